@@ -22,7 +22,7 @@ const { outputFiles } = await build({
   minify: true,
   lineLimit: 200,
   format: "esm",
-  target: ["chrome123", "firefox120", "safari17.5"],
+  target: ["chrome123", "firefox128", "safari18"],
   banner: { js: await notices(), css: "/*! Contains the styles of uPlot. Its licence is at the top of app.js. */" },
   write: false,
 });

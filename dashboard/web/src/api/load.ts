@@ -28,19 +28,23 @@ export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number
   const [state, setState] = useState<{ key?: string; data?: T; error?: Failure }>({});
   const latest = useRef({ load, everyMs, run: () => {} });
   Object.assign(latest.current, { load, everyMs });
+  const rounds = useRef({ asked: 0, shown: 0 }).current;
   useEffect(() => {
-    let [timer, round] = [0, 0];
+    let [timer, isOver] = [0, false];
     const run = async () => {
       clearTimeout(timer);
-      const mine = ++round;
+      const mine = ++rounds.asked;
       const result: { data?: T; error?: Failure } = await latest.current.load().then(
         (data) => ({ data, error: undefined }),
         (error) => ({ error: failure(error) }),
       );
-      if (mine !== round) return;
+      // An answer to an earlier key is shown, too. Otherwise a slow server would show nothing while the slider is dragged.
+      if (mine < rounds.shown) return;
+      rounds.shown = mine;
       setState((before) => ({ data: before.key === key ? before.data : undefined, ...result, key }));
+      if (isOver || mine < rounds.asked) return;
       const wait = latest.current.everyMs ?? (PASSING.includes(result.error?.code ?? "") ? RETRY_MS : undefined);
-      // The answer may have ended the wish for more of them.
+      // The caller may drop `everyMs` once it has seen this answer.
       const isDue = () => !document.hidden && (result.error || latest.current.everyMs);
       if (wait) timer = setTimeout(() => isDue() && run(), wait);
     };
@@ -50,7 +54,7 @@ export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number
     changes.addEventListener("change", run);
     document.addEventListener("visibilitychange", wake);
     return () => {
-      round += 1;
+      isOver = true;
       clearTimeout(timer);
       changes.removeEventListener("change", run);
       document.removeEventListener("visibilitychange", wake);

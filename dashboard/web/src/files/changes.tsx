@@ -47,12 +47,13 @@ export function Changes({ path, between: [from, to], restore }: { path: string; 
               label="Changes"
               rows={changes}
               first={50}
+              isPlain
               id={(change) => `${change.change} ${change.path}`}
               empty="Nothing has changed between these instants."
               columns={[
                 ["Path", name, "wide"],
                 ["Change", ({ change }) => <Tag mark={[LEVELS[change], change]} />],
-                ["By", ({ by }) => by],
+                ["Who", ({ by }) => by && `by ${by}`],
                 ["Size", ({ size }) => size !== null && bytes(size), "number"],
                 ["Undo", undo, "number"],
               ]}

@@ -1,6 +1,6 @@
 // One file: its contents at the slider's instant, and all its versions.
 
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { useGet, useLoad } from "../api/load";
 import { fetched, send, url } from "../api/request";
 import { isBefore, toMs } from "../api/time";
@@ -8,6 +8,7 @@ import type { Instant, Version } from "../api/types";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
 import { Ask } from "../ui/ask";
+import { useFocusHeir } from "../ui/focus";
 import { Icon } from "../ui/icon";
 import { Empty } from "../ui/parts";
 import { Await } from "../ui/states";
@@ -30,6 +31,12 @@ async function textAt(address: string): Promise<string | null> {
 }
 
 function Text({ address, size }: { address: string; size: number }) {
+  // It is read once: after a change, this address may be that of another version.
+  const read = useRef<Promise<string | null>>();
+  const load = () => {
+    read.current = read.current?.catch(() => textAt(address)) ?? textAt(address);
+    return read.current;
+  };
   const shown = (text: string | null) =>
     text === null ? (
       <Empty>No preview for this kind of file.</Empty>
@@ -40,17 +47,41 @@ function Text({ address, size }: { address: string; size: number }) {
         {size > TEXT_BYTES_MAX && <small>The first {bytes(TEXT_BYTES_MAX)} are shown.</small>}
       </section>
     );
-  return <Await of={useLoad(address, () => textAt(address))}>{shown}</Await>;
+  return <Await of={useLoad(address, load)}>{shown}</Await>;
 }
 
-function Preview({ path, version: { kind, size, at } }: { path: string; version: Version }) {
-  const [broken, setBroken] = useState("");
+/** The current version is read in the present: the instant of its creation may no longer be kept. */
+const instantOf = (version: Version) => (version.died_at ? version.at : undefined);
+
+function Preview({ path, version }: { path: string; version: Version }) {
+  const [{ kind, size }, at] = [version, instantOf(version)];
+  const [isBroken, setBroken] = useState(false);
   const address = url("/files/content", { path, at, inline: true });
   if (kind !== "file") return <Empty>This is a {kind === "special" ? "special file" : kind}.</Empty>;
   if (!size) return <Empty>The file is empty.</Empty>;
   if (!IMAGE.test(path)) return <Text address={address} size={size} />;
-  if (size > IMAGE_BYTES_MAX || broken === address) return <Empty>This image cannot be shown here.</Empty>;
-  return <img src={address} alt={`Preview of ${nameOf(path)}`} onError={() => setBroken(address)} />;
+  if (size > IMAGE_BYTES_MAX || isBroken) return <Empty>This image cannot be shown here.</Empty>;
+  return <img src={address} alt={`Preview of ${nameOf(path)}`} onError={() => setBroken(true)} />;
+}
+
+function DeleteButton({ path }: { path: string }) {
+  const [isAsking, setAsking] = useState(false);
+  const remove = async () => {
+    await send("delete", "/files", { query: { path } });
+    return `Deleted ${nameOf(path)}.`;
+  };
+  return (
+    <>
+      <button ref={useFocusHeir()} type="button" class="small" onClick={() => setAsking(true)}>
+        Delete
+      </button>
+      {isAsking && (
+        <Ask title={`Delete ${nameOf(path)}`} verb="Delete" isRisky act={remove} onClose={() => setAsking(false)}>
+          <p>You can restore it for as long as the folder keeps its past.</p>
+        </Ask>
+      )}
+    </>
+  );
 }
 
 interface Props {
@@ -62,28 +93,25 @@ interface Props {
 
 function Versions({ path, at, here, restore, versions, more }: Props & { versions: Version[]; more: boolean }) {
   const can = useCan();
-  const [isDeleting, setDeleting] = useState(false);
   // A name that was deleted by then shows its last version.
   const shown = versions.find((version) => !at || !isBefore(at, version.created_at));
   const isTaken = versions[0]?.died_at === null;
-  const remove = async () => {
-    await send("delete", "/files", { query: { path } });
-    return `Deleted ${nameOf(path)}.`;
-  };
   const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : "current");
   return (
     <>
-      <div class="preview">{shown ? <Preview path={path} version={shown} /> : <Empty>This name did not exist yet.</Empty>}</div>
+      <div class="preview">
+        {shown ? (
+          <Preview key={`${shown.created_at} ${shown.died_at} ${shown.size}`} path={path} version={shown} />
+        ) : (
+          <Empty>This name did not exist yet.</Empty>
+        )}
+      </div>
       <div class="apart">
         <h4>{more ? `The latest ${versions.length} versions` : counted(versions.length, "version")}</h4>
         <div class="tools">
-          {can.write && shown?.died_at === null && (
-            <button type="button" class="small" onClick={() => setDeleting(true)}>
-              Delete
-            </button>
-          )}
+          {can.write && shown?.died_at === null && <DeleteButton path={path} />}
           {shown?.kind === "file" && (
-            <a class="button small" href={url("/files/content", { path, at: shown.at })} download>
+            <a class="button small" href={url("/files/content", { path, at: instantOf(shown) })} download>
               <Icon name="download" />
               Download
             </a>
@@ -93,7 +121,7 @@ function Versions({ path, at, here, restore, versions, more }: Props & { version
       <ol class="versions" aria-label="Versions">
         {versions.map((version) => (
           <li key={version.created_at} class={version === shown ? "shown" : ""}>
-            <a href={here({ at: version.died_at ? version.at : undefined })} aria-current={version === shown}>
+            <a href={here({ at: instantOf(version) })} aria-current={version === shown}>
               {moment(toMs(version.created_at))}
               <small>
                 {joined([version.size !== null && bytes(version.size), version.came === "undeleted" && "restored", fate(version)], " · ")}
@@ -105,11 +133,6 @@ function Versions({ path, at, here, restore, versions, more }: Props & { version
           </li>
         ))}
       </ol>
-      {isDeleting && (
-        <Ask title={`Delete ${nameOf(path)}`} verb="Delete" isRisky act={remove} onClose={() => setDeleting(false)}>
-          <p>You can restore it for as long as the folder keeps its past.</p>
-        </Ask>
-      )}
     </>
   );
 }

@@ -1,9 +1,10 @@
 // The tab of files: one directory at one instant. The URL has `path`, `at`, `from` for a comparison, and `open` for a file.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { useGet } from "../api/load";
-import { send } from "../api/request";
+import { useLoad } from "../api/load";
+import { failure, get, send } from "../api/request";
 import { asInstant } from "../api/time";
+import type { Instant } from "../api/types";
 import { link, type Params, replace } from "../route";
 import { useCan } from "../shell/session";
 import { Ask } from "../ui/ask";
@@ -22,6 +23,8 @@ import "./files.css";
 import "./slider.css";
 
 const TIMELINE_MS = 5 * SECOND;
+/** The timeline of a large directory costs the cluster thousands of entries. */
+const LARGE_TIMELINE_MS = 60 * SECOND;
 /** While a handle is dragged or a name is typed, the cluster is asked at most this often. */
 const FOLLOW_MS = 120;
 
@@ -38,6 +41,12 @@ function useThrottled<T>(value: T): T {
   }, [value]);
   return shown;
 }
+
+/** The directory may be deleted by now, or younger than `at`. */
+const timelineOf = (path: string, at?: Instant) =>
+  get("/files/timeline", { path, at }).catch((error) =>
+    at && ["not_found", "not_kept"].includes(failure(error).code) ? get("/files/timeline", { path }) : Promise.reject(error),
+  );
 
 function Make({ what, path, onClose }: { what: "folder" | "snapshot"; path: string; onClose: () => void }) {
   const act = async (field: (name: string) => string) => {
@@ -62,14 +71,18 @@ export function Files({ params }: { params: Params }) {
   const can = useCan();
   // The URL changes when a handle is let go: browsers limit how often a page may change it.
   const [dragged, setDragged] = useState<When>();
-  const when = dragged ?? { at: asInstant(params.at), from: asInstant(params.from) };
-  const [at, from] = [useThrottled(when.at), useThrottled(when.from)];
+  const settled = { at: asInstant(params.at), from: asInstant(params.from) };
+  const when = dragged ?? settled;
+  const at = useThrottled(when.at);
+  // A comparison may read a large tree, so it waits until the handle is let go.
+  const { from } = settled;
   const [typed, setTyped] = useState("");
   const prefix = useThrottled(typed);
   const [making, setMaking] = useState<"folder" | "snapshot">();
-  // The directory may be deleted by now, so it is looked for at the instant at which it was opened.
   const [openedAt] = useState(when.at);
-  const timeline = useGet("/files/timeline", { path, at: openedAt }, TIMELINE_MS);
+  const isLarge = useRef(false);
+  const timeline = useLoad(path, () => timelineOf(path, openedAt), isLarge.current ? LARGE_TIMELINE_MS : TIMELINE_MS);
+  isLarge.current = timeline.data?.complete === false;
   const here = (more: Params) => link("files", { ...params, ...more });
   const move = ({ at, from }: When, isDone: boolean) => {
     setDragged(isDone ? undefined : { at, from });
@@ -82,6 +95,7 @@ export function Files({ params }: { params: Params }) {
   return (
     <section class="card files" aria-label="Files" {...(mayAdd && uploads.dropZone)}>
       <Clock timeline={timeline.data} when={when} onMove={move} />
+      {!timeline.data && timeline.error && <small>There is no slider: {timeline.error.message}</small>}
       <div class="card-head">
         <Crumbs path={path} to={(path) => here({ path, open: undefined })} />
         {!from && (
@@ -109,7 +123,7 @@ export function Files({ params }: { params: Params }) {
       </div>
       <Uploads />
       {from ? (
-        <Changes path={path} between={inOrder(from, at)} restore={restore} />
+        <Changes path={path} between={inOrder(from, settled.at)} restore={restore} />
       ) : (
         <div class={params.open ? "panes two" : "panes"}>
           <Listing query={{ path, at, prefix, deleted: showsDeleted }} open={params.open} here={here} restore={restore} />

@@ -2,15 +2,15 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
-import { failure, get, url } from "../api/request";
-import type { Entry, Instant, Reply } from "../api/types";
+import { failure } from "../api/request";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
 import { Icon } from "../ui/icon";
 import { Empty } from "../ui/parts";
 import { Await, Since, Trouble } from "../ui/states";
 import { bytes, counted, joined, SECOND } from "../words";
-import { escaped, visible } from "./paths";
+import { loadPage, type Name, PAGE_MAX, type Page, type Query } from "./pages";
+import { visible } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
 
 /** As in files.css. */
@@ -19,15 +19,9 @@ const ROW_HEIGHT = 44;
 const ROWS_DRAWN = 44;
 const ROWS_ABOVE = 10;
 const FIRST_PAGE = 200;
-const NEXT_PAGE = 1000;
+/** After a change or at another instant, the list loads pages again to keep its place, but only this far. */
+const ROWS_KEPT_MAX = 10_000;
 const REFRESH_MS = 3 * SECOND;
-
-interface Query {
-  path: string;
-  at?: Instant;
-  prefix: string;
-  deleted: boolean;
-}
 
 interface Props {
   query: Query;
@@ -36,9 +30,10 @@ interface Props {
   restore: Restore;
 }
 
-function Fate({ entry }: { entry: Entry }) {
+function Fate({ entry }: { entry: Name }) {
   if (!entry.died_at) return <Since at={entry.modified_at ?? entry.created_at} />;
-  const verb = entry.moved ? "moved away" : entry.replaced ? "replaced" : "deleted";
+  const loss = entry.deleted || entry.isTaken === false ? "deleted" : entry.isTaken ? "changed" : "changed or deleted";
+  const verb = entry.moved ? "moved away" : loss;
   return (
     <>
       {joined([verb, !entry.deleted && "later", entry.by && `by ${entry.by}`], " ")}, <Since at={entry.died_at} />
@@ -46,7 +41,7 @@ function Fate({ entry }: { entry: Entry }) {
   );
 }
 
-function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> & { entry: Entry; index: number; total: number }) {
+function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> & { entry: Name; index: number; total: number }) {
   const { name, path, kind, size, deleted, died_at, at } = entry;
   const isFolder = kind === "directory";
   const href = isFolder ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
@@ -66,24 +61,25 @@ function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> 
       </span>
       <span class="size">{size !== null && bytes(size)}</span>
       <span class="act">
-        {useCan().write && died_at && !entry.moved && <RestoreButton path={path} at={at} isTaken={entry.replaced} restore={restore} />}
+        {useCan().write && died_at && !entry.moved && <RestoreButton path={path} at={at} isTaken={entry.isTaken} restore={restore} />}
       </span>
     </li>
   );
 }
 
-function Rows({ first, ...props }: Props & { first: Reply<"/files"> & { query: Query } }) {
+function Rows({ first, ...props }: Props & { first: Page }) {
   const { query } = first;
   const [top, setTop] = useState(0);
   const [more, setMore] = useState({ first, entries: first.entries, next: first.next, trouble: "" });
   const pages = more.first === first ? more : { first, entries: first.entries, next: first.next, trouble: "" };
   const { entries, next, trouble } = pages;
   const start = Math.max(0, Math.min(top, entries.length) - ROWS_ABOVE);
+  const rows = next !== null && top < ROWS_KEPT_MAX ? Math.max(entries.length, top + ROWS_DRAWN) : entries.length;
   const wantsMore = next !== null && !trouble && start + 3 * ROWS_DRAWN > entries.length;
   useEffect(() => {
     if (!wantsMore) return;
     let isWanted = true;
-    get("/files", { ...query, prefix: escaped(query.prefix), after: next, limit: NEXT_PAGE }).then(
+    loadPage(query, PAGE_MAX, next).then(
       (page) => isWanted && setMore({ ...pages, entries: entries.concat(page.entries), next: page.next }),
       (error) => isWanted && setMore({ ...pages, trouble: failure(error).message }),
     );
@@ -102,7 +98,7 @@ function Rows({ first, ...props }: Props & { first: Reply<"/files"> & { query: Q
   return (
     <>
       <div class="rows" ref={list} onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}>
-        <ul aria-label="Names" style={{ height: entries.length * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
+        <ul aria-label="Names" style={{ height: rows * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
           {entries.slice(start, start + ROWS_DRAWN).map((entry, i) => (
             <Row key={entry.path} entry={entry} index={start + i} total={next === null ? entries.length : -1} {...props} />
           ))}
@@ -116,15 +112,14 @@ function Rows({ first, ...props }: Props & { first: Reply<"/files"> & { query: Q
 
 export function Listing(props: Props) {
   const { query } = props;
-  const asked = { ...query, prefix: escaped(query.prefix), limit: FIRST_PAGE };
   // The present is followed, but not in a long list: it would lose the pages that were scrolled to.
   const isLong = useRef(false);
   const load = async () => {
-    const page = await get("/files", asked);
+    const page = await loadPage(query, FIRST_PAGE);
     isLong.current = page.next !== null;
-    return { ...page, query };
+    return page;
   };
-  const first = useLoad(url("/files", asked), load, query.at || isLong.current ? undefined : REFRESH_MS);
+  const first = useLoad(JSON.stringify(query), load, query.at || isLong.current ? undefined : REFRESH_MS);
   const code = first.error?.code;
   return (
     <div class="listing" aria-busy={!first.isCurrent}>

@@ -6,9 +6,16 @@ export const parent = (path: string) => path.slice(0, path.lastIndexOf("/")) || 
 
 /** Shows control characters and those that turn the direction of text, with which one name could pass for another. */
 export const visible = (name: string) =>
-  name.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
+  name.replace(/[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (character) => {
+    const hex = character.charCodeAt(0).toString(16);
+    return hex.length <= 2 ? `\\x${hex.padStart(2, "0")}` : `\\u{${hex}}`;
+  });
 
-export const nameOf = (path: string) => visible(path.slice(path.lastIndexOf("/") + 1).replaceAll("%25", "%")) || "/";
+/** The last name of a path, written as the server writes names. */
+export function nameOf(path: string): string {
+  const name = path.slice(path.lastIndexOf("/") + 1);
+  return visible(name.replace(/%([0-9a-f]{2})/gi, (_, hex) => (hex === "25" ? "%" : `\\x${hex.toLowerCase()}`))) || "/";
+}
 
 /** A link to each directory on the way. */
 export function Crumbs({ path, to }: { path: string; to: (path: string) => string }) {

@@ -7,6 +7,7 @@ import { failure, send } from "../api/request";
 import type { Instant } from "../api/types";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
+import { useFocusHeir } from "../ui/focus";
 import { Icon } from "../ui/icon";
 import { say, Trouble } from "../ui/states";
 import { counted } from "../words";
@@ -71,7 +72,7 @@ export function RestoreButton({ path, at, isTaken, restore }: Wish & { isTaken?:
     setBusy(false);
   };
   return (
-    <button type="button" class="small" aria-label={`Restore ${nameOf(path)}`} aria-disabled={isBusy} onClick={click}>
+    <button ref={useFocusHeir()} type="button" class="small" aria-label={`Restore ${nameOf(path)}`} aria-disabled={isBusy} onClick={click}>
       <Icon name="restore" />
       Restore
     </button>

@@ -8,6 +8,13 @@ import type { Instant, Timeline } from "../api/types";
 import { DAY, HOUR, MINUTE, roughly, SECOND } from "../words";
 
 const AGES = [10 * SECOND, MINUTE, 10 * MINUTE, HOUR, 6 * HOUR, DAY, 7 * DAY, 30 * DAY, 365 * DAY];
+/** The ages that may get a label. */
+const TICKS = [
+  ...AGES.slice(1),
+  ...[2, 5, 20, 30].map((n) => n * MINUTE),
+  ...[3, 12].map((n) => n * HOUR),
+  ...[3, 14, 90].map((n) => n * DAY),
+].sort((a, b) => a - b);
 /** The room between knots that are only milliseconds apart. A second has about twice as much. */
 const ROOM_MIN = 0.6;
 /** Changes with shorter pauses, as those of one `rm -r`, are one mark and one step of the arrow keys. */
@@ -72,7 +79,10 @@ export function scaleOf({ now, oldest, snapshots, ...timeline }: Timeline): Scal
       // Before the oldest instant, only snapshots can be read.
       return isBefore(instant, oldest) ? (stops.findLast((stop) => !isBefore(instant, stop)) ?? start) : instant;
     },
-    ticks: ages.map((age) => ({ place: interpolate(last - age, knots, places), words: `${roughly(age)} ago` })),
+    ticks: TICKS.filter((age) => last - age > first).map((age) => ({
+      place: interpolate(last - age, knots, places),
+      words: `${roughly(age)} ago`,
+    })),
     earlier: (instant) => stops.findLast((stop) => !instant || isBefore(stop, instant)) ?? start,
     later: (instant) => instant && stops.find((stop) => isBefore(instant, stop)),
   };

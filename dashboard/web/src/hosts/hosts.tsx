@@ -105,7 +105,7 @@ function DiskDialog({ cluster, disk, onClose }: { cluster: Cluster; disk: Disk; 
   const sentence = (text?: string | null) => text && <Sentence text={text} />;
   return (
     <Dialog title={disk.path || disk.id} onClose={onClose}>
-      {!isOver(disk) && <RoomBar disks={[disk]} />}
+      {!isAway(disk) && <RoomBar disks={[disk]} />}
       <Facts
         of={[
           ["State", <Tag key="state" mark={diskMark(disk)} />],

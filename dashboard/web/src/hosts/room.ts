@@ -58,7 +58,7 @@ export function room(disks: Disk[]): Room {
     }
   }
   const reasons = [...shut].map(([word, [number, size]]) => `${counted(number, "disk")} ${word} (${bytes(size)})`);
-  const why = joined([...reasons, reserve > 0 && `other data and reserve (${bytes(reserve)})`]);
+  const why = joined([...reasons, reserve > 0 && `other data and reserve${shut.size > 0 ? ` (${bytes(reserve)})` : ""}`]);
   const level = free >= open / 10 ? "plain" : free >= open / 20 ? "warn" : "bad";
   return { capacity, used, free, closed: Math.max(0, capacity - used - free), why, level };
 }

@@ -9,10 +9,18 @@ import { useCan } from "../shell/session";
 import { Card, Choice, type Mark, Sentence, Tag } from "../ui/parts";
 import { Await } from "../ui/states";
 import { Table } from "../ui/table";
-import { capital, moment, SECOND } from "../words";
+import { capital, joined, moment, SECOND } from "../words";
 
 const REFRESH_MS = 3 * SECOND;
 const PAGE = 50;
+/** The operations whose names are not the words of `eggsctl`. */
+const OPERATIONS: Record<string, string> = {
+  put_pin: "make snapshot",
+  delete_pin: "remove snapshot",
+  put_job: "start job",
+  set_flags: "change disk",
+  forget_block_services: "forget disk",
+};
 
 function eventMark({ ended, severity }: Reply<"/events">["events"][number]): Mark {
   if (ended) return ["good", "over"];
@@ -43,6 +51,7 @@ function EventLog() {
           <>
             <Table
               label="Events"
+              isPlain
               rows={events}
               first={PAGE}
               id={(event) => event.id}
@@ -70,6 +79,7 @@ function AuditLog() {
           <>
             <Table
               label="Audit log"
+              isPlain
               rows={entries}
               first={PAGE}
               id={(entry) => entry.id}
@@ -77,9 +87,8 @@ function AuditLog() {
               columns={[
                 ["When", (entry) => moment(toMs(entry.at)), "short"],
                 ["Who", (entry) => entry.user],
-                ["Did", (entry) => entry.operation.replaceAll("_", " "), "short"],
-                ["To", (entry) => entry.object, "wide"],
-                ["Source", (entry) => (entry.reported ? "the client" : "the registry"), "short"],
+                ["Action", (entry) => OPERATIONS[entry.operation] ?? entry.operation.replaceAll("_", " "), "short"],
+                ["What", (entry) => joined([entry.object, entry.reported && "(reported by the client)"], " "), "wide"],
               ]}
             />
             <Pages trail={trail} next={next} onTurn={setTrail} />

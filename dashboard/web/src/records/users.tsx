@@ -110,6 +110,7 @@ export function Users() {
             label="Users"
             rows={users}
             first={50}
+            isPlain
             id={(user) => user.name}
             empty="There are no users yet."
             columns={[

@@ -90,32 +90,38 @@ function headline({ data, error }: Loaded<Answer>): [Level, string, string] {
 export function TheAnswer({ of }: { of: Loaded<Answer> }) {
   const [showsAll, setShowsAll] = useState(false);
   const [level, title, detail] = headline(of);
-  const problems = of.data?.problems ?? [];
-  const rest = problems.length - PROBLEMS_FIRST;
+  const all = of.data?.problems ?? [];
+  // A note says that nothing is wrong, and may stay for good. So it is shown only on request.
+  const first = all.filter((problem) => problem.severity !== "note").slice(0, PROBLEMS_FIRST);
+  const rest = all.length - first.length;
+  const shown = showsAll ? all : first;
   return (
     <>
-      <div class={`answer ${level}`} role="status" data-state={of.error ? "away" : of.data?.state}>
-        <span class="seal">
-          <Icon name={level === "good" ? "check" : of.data || of.error ? "alert" : "clock"} />
-        </span>
-        <div>
-          <h1>{title}</h1>
-          <p>
-            <Sentence text={detail} />
-          </p>
+      <div class="apart top">
+        <div class={`answer ${level}`} role="status">
+          <span class="seal">
+            <Icon name={level === "good" ? "check" : of.data || of.error ? "alert" : "clock"} />
+          </span>
+          <div>
+            <h1>{title}</h1>
+            <p>
+              <Sentence text={detail} />
+            </p>
+          </div>
         </div>
+        {rest > 0 && (
+          <button type="button" class="bare" aria-expanded={showsAll} onClick={() => setShowsAll(!showsAll)}>
+            {counted(rest, all[first.length]?.severity === "note" ? "note" : "more problem")}
+            <Icon name="right" />
+          </button>
+        )}
       </div>
-      {problems.length > 0 && (
+      {shown.length > 0 && (
         <ul class="problems" aria-label="Problems">
-          {(showsAll ? problems : problems.slice(0, PROBLEMS_FIRST)).map((problem) => (
+          {shown.map((problem) => (
             <ProblemCard key={problem.id} problem={problem} />
           ))}
         </ul>
-      )}
-      {rest > 0 && (
-        <button type="button" class="more" aria-expanded={showsAll} onClick={() => setShowsAll(!showsAll)}>
-          {showsAll ? "Show fewer problems" : `Show ${counted(rest, "more problem")}`}
-        </button>
       )}
     </>
   );

@@ -25,10 +25,10 @@ const total = (usage: Amounts) => usage.bytes + usage.past_bytes;
 const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapshot_bytes);
 
 /** How much of the quota is used, by the limit that is nearer. Only what lives counts. */
-function quotaMark({ quota, bytes: size, files }: Usage): Mark | undefined {
+function quotaMark({ quota, bytes: size, entries }: Usage): Mark | undefined {
   const limits: [number, number | null | undefined, string][] = [
     [size, quota?.bytes, bytes(quota?.bytes ?? 0)],
-    [files, quota?.files, counted(quota?.files ?? 0, "file")],
+    [entries, quota?.files, counted(quota?.files ?? 0, "file")],
   ];
   const shares = limits.flatMap(([used, limit, words]) => (limit == null ? [] : [[limit ? (100 * used) / limit : 100, words] as const]));
   const [nearest] = shares.sort(([a], [b]) => b - a);
@@ -71,14 +71,14 @@ function Folders({ space: { directory, children, more } }: { space: Reply<"/spac
   if (children.length === 0 && total(own) === 0) return <Empty>Nothing takes space here.</Empty>;
   return (
     <ul class="folders" aria-label="Folders">
-      {children.map((child) => {
+      {children.map((child, index) => {
         const mark = quotaMark(child);
         return (
-          <li key={child.path}>
+          <li key={child.deleted ? `${index}` : child.path} class={child.deleted ? "deleted" : ""}>
             <Icon name="folder" />
-            <a class="name" href={link("space", { path: child.path })}>
+            <a class="name" href={child.deleted ? link("files", { path: directory.path }) : link("space", { path: child.path })}>
               <bdi>{visible(child.name)}</bdi>
-              <small>{counted(child.files, "file")}</small>
+              <small>{child.deleted ? "deleted" : counted(child.files, "file")}</small>
             </a>
             <Amount usage={child} limit={child.quota?.bytes} whole={whole} />
             <span class="total">
@@ -91,7 +91,7 @@ function Folders({ space: { directory, children, more } }: { space: Reply<"/spac
       {total(own) > 0 && (
         <li>
           <Icon name="file" />
-          <span class="name quiet">{more > 0 ? `Files here, and ${count(more)} more folders` : "Files here, and deleted folders"}</span>
+          <span class="name quiet">{more > 0 ? `Files here, and ${count(more)} more folders` : "Files in this folder"}</span>
           <Amount usage={own} whole={whole} />
           <span class="total">
             <b>{bytes(total(own))}</b>
@@ -105,7 +105,7 @@ function Folders({ space: { directory, children, more } }: { space: Reply<"/spac
 function Totals({ usage }: { usage: Usage }) {
   const mark = quotaMark(usage);
   const left = usage.next_freed_at && toMs(usage.next_freed_at) - nowMs();
-  const freed = typeof left === "number" && (left > 0 ? `the first is freed in ${roughly(left)}` : "some is being freed");
+  const freed = typeof left === "number" && (left > 0 ? `freed in ${roughly(left)}` : "due to be freed");
   const limits = joined([
     usage.quota?.bytes != null && bytes(usage.quota.bytes),
     usage.quota?.files != null && counted(usage.quota.files, "file"),

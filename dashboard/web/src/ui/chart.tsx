@@ -20,6 +20,8 @@ interface Props {
 }
 
 const HEIGHT = 190;
+/** A young cluster has only its last points. The chart begins with them, but shows at least this many. */
+const POINTS_MIN = 48;
 const BINARY_STEPS = Array.from({ length: 62 }, (_, power) => 2 ** power);
 
 /** A canvas knows no CSS variables. */
@@ -32,7 +34,7 @@ function options(element: HTMLElement, { lines, words, isBinary }: Props, onPoin
   const [stroke, grid] = [resolved(element, "quiet"), { stroke: resolved(element, "line"), width: 1 }];
   const axis = { stroke, font: `12px ${getComputedStyle(element).fontFamily}`, ticks: { show: false } };
   const times: uPlot.Axis.Values = (_plot, splits, _axis, _space, step) =>
-    splits.map((ms) => (step < DAY ? hourAndMinute : dayAndMonth)(ms));
+    splits.map((ms) => (step < DAY && hourAndMinute(ms) !== "00:00" ? hourAndMinute : dayAndMonth)(ms));
   const series = lines.map(([, colour]): uPlot.Series => {
     const stroke = resolved(element, colour);
     // A value between two gaps is no line, so it gets a dot.
@@ -40,7 +42,12 @@ function options(element: HTMLElement, { lines, words, isBinary }: Props, onPoin
       const values = data[line] ?? [];
       return Array.from(values.keys()).filter((i) => values[i] != null && values[i - 1] == null && values[i + 1] == null);
     };
-    return { stroke, width: 1.75, fill: `rgb(from ${stroke} r g b / 10%)`, points: { show: false, filter: alone, fill: stroke, size: 5 } };
+    return {
+      stroke,
+      width: 1.75,
+      fill: `rgb(from ${stroke} r g b / 10%)`,
+      points: { show: false, filter: alone, fill: stroke, size: 6, width: 1 },
+    };
   });
   return {
     width: element.clientWidth,
@@ -52,7 +59,14 @@ function options(element: HTMLElement, { lines, words, isBinary }: Props, onPoin
     scales: { y: { range: (_plot, _min, max) => [0, max ? max * 1.1 : isBinary ? 1024 : 1] } },
     axes: [
       { ...axis, grid: { show: false }, size: 28, space: 70, values: times },
-      { ...axis, grid, size: 84, space: 36, incrs: isBinary ? BINARY_STEPS : undefined, values: (_plot, splits) => splits.map(words) },
+      {
+        ...axis,
+        grid,
+        size: 76,
+        space: 36,
+        incrs: isBinary ? BINARY_STEPS : undefined,
+        values: (_plot, splits) => splits.map((value) => words(value).replace(".0 ", " ")),
+      },
     ],
     series: [{}, ...series],
     hooks: { setCursor: [(plot) => onPoint(plot.cursor.idx ?? null)] },
@@ -60,12 +74,15 @@ function options(element: HTMLElement, { lines, words, isBinary }: Props, onPoin
 }
 
 export function Chart(props: Props) {
-  const { time, lines, words } = props;
+  const { time, words } = props;
+  const firsts = props.lines.map(([, , values]) => values.findIndex((value) => value !== null)).filter((index) => index >= 0);
+  const skipped = Math.max(0, Math.min(...firsts, (props.lines[0]?.[2].length ?? 0) - POINTS_MIN));
+  const lines = props.lines.map(([name, colour, values]): Line => [name, colour, values.slice(skipped)]);
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>();
   const [pointed, setPointed] = useState<number | null>(null);
   const [theme] = useTheme();
-  const times = (lines[0]?.[2] ?? []).map((_, i) => toMs(time.start) + i * time.step_seconds * SECOND);
+  const times = (lines[0]?.[2] ?? []).map((_, i) => toMs(time.start) + (skipped + i) * time.step_seconds * SECOND);
   const data = (): uPlot.AlignedData => [times, ...lines.map(([, , values]) => values)];
   useEffect(() => {
     const element = box.current;

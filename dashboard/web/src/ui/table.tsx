@@ -14,11 +14,13 @@ interface Props<T> {
   id: (row: T, index: number) => string | number;
   empty: string;
   first?: number;
+  /** The cells speak for themselves, so the cards of a narrow page need no titles. */
+  isPlain?: boolean;
 }
 
 const MORE_ROWS = 100;
 
-export function Table<T>({ label, rows, columns, id, empty, first = 10 }: Props<T>) {
+export function Table<T>({ label, rows, columns, id, empty, first = 10, isPlain }: Props<T>) {
   const [shown, setShown] = useState(first);
   if (rows.length === 0) return <Empty>{empty}</Empty>;
   const rest = rows.length - shown;
@@ -38,7 +40,7 @@ export function Table<T>({ label, rows, columns, id, empty, first = 10 }: Props<
           {rows.slice(0, shown).map((row, index) => (
             <tr key={id(row, index)}>
               {columns.map(([title, cell, style]) => (
-                <td key={title} class={style} data-label={title}>
+                <td key={title} class={style} data-label={isPlain ? undefined : title}>
                   {cell(row) || null}
                 </td>
               ))}
