@@ -1,0 +1,44 @@
+//! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of `dashboard/web/test/` against it.
+
+use std::process::Command;
+
+use eggs_tests::{TOO_LONG, Up, checkout, run, scratch};
+
+/// What this machine lacks for these tests.
+fn missing() -> Option<&'static str> {
+    let is_missing = |program: &&str| Command::new(program).arg("--version").output().is_err();
+    let has_packages = checkout().join("dashboard/web/node_modules/playwright-core").exists();
+    ["node", "chromium"].into_iter().find(is_missing).or((!has_packages).then_some("npm ci in dashboard/web"))
+}
+
+fn drive(script: &str) {
+    if let Some(missing) = missing() {
+        return eggs_testkit::skip(format_args!("the browser tests need {missing}"));
+    }
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--closed", "--disks", "7"]);
+    // The script runs `eggsctl` itself, with the environment that it has in all tests.
+    let eggsctl = up.ctl().command([""; 0]);
+    let mut node = Command::new("node");
+    for (name, value) in eggsctl.get_envs() {
+        match value {
+            Some(value) => node.env(name, value),
+            None => node.env_remove(name),
+        };
+    }
+    node.arg(checkout().join("dashboard/web/test").join(script))
+        .arg(eggsctl.get_program())
+        .arg(folder.path());
+    print!("{}", run(&mut node, b"", 15 * TOO_LONG).code(0).text());
+    up.stop();
+}
+
+#[test]
+fn a_deleted_file_is_restored_with_the_slider() {
+    drive("files.mjs");
+}
+
+#[test]
+fn a_lost_disk_and_its_repair_are_shown() {
+    drive("disks.mjs");
+}
