@@ -76,6 +76,7 @@ pub(crate) enum Message {
 pub(crate) trait Look {
     fn led(&self, group: GroupId) -> Option<&dyn Table>;
     fn local(&self, group: GroupId) -> Option<&dyn Table>;
+    fn is_idle(&self, group: GroupId) -> bool;
 }
 
 /// The state of the groups here; valid within one read.
@@ -101,6 +102,11 @@ impl<'a> Views<'a> {
     /// for its first snapshot.
     pub fn local(&self, group: GroupId) -> Option<&'a dyn Table> {
         self.look.local(group)
+    }
+
+    /// Whether the replica here has applied all entries that it has, also those that it has just proposed.
+    pub fn is_idle(&self, group: GroupId) -> bool {
+        self.look.is_idle(group)
     }
 }
 

@@ -38,6 +38,10 @@ impl<M: Machine> Look for FileReplicas<M> {
     fn local(&self, group: GroupId) -> Option<&dyn Table> {
         self.local_view(group).map(|table| table as &dyn Table)
     }
+
+    fn is_idle(&self, group: GroupId) -> bool {
+        self.has_applied_all(group)
+    }
 }
 
 /// Options for the consensus of a store.

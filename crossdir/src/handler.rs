@@ -47,7 +47,8 @@ impl Handler {
     pub(crate) async fn call(&self, request: pb::CrossdirRequest, caller: &Caller) -> pb::CrossdirReply {
         let asked = request.op.as_ref().map(|op| (operation(op), object(op), op.needs()));
         let name = asked.as_ref().map(|(name, ..)| *name);
-        let measured = Measured::begin("eggs_crossdir_request_seconds", name);
+        let measured = Measured::begin("eggs_crossdir_request_seconds", name)
+            .in_history(&self.shell, !caller.is_daemon());
         let result = self.answer(request, caller).await.unwrap_or_else(Answer::Error);
         let error = if let Answer::Error(error) = &result { Some(error) } else { None };
         measured.end(error.is_some());
@@ -82,7 +83,7 @@ impl Handler {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
-                self.transaction(op, session, sequence, (shards.level(), shard), room).await
+                self.transaction(op, session, sequence, (shards.level(), shard), room, caller.name()).await
             }
         }
     }
@@ -115,6 +116,7 @@ impl Handler {
         sequence: u64,
         (level, shard): (u32, Option<ShardId>),
         room: Room,
+        by: Arc<str>,
     ) -> Result<Answer, pb::Error> {
         // No queue can be longer than the number of unfinished transactions, so asking is necessary only if that is
         // high.
@@ -125,7 +127,15 @@ impl Handler {
         let prepare = move |view: &dyn Table, _: Time| {
             let has_room = room.check(view, session, sequence);
             match has_room.and_then(|()| prepare(view, &op, session, sequence, level, shard)) {
-                Ok(command) => Ok(Bytes::from(command.encode_to_vec())),
+                Ok(mut command) => {
+                    // The rows of older replicas would lack it.
+                    if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command
+                        && level >= eggs_proto::limits::LEVEL_TOTALS
+                    {
+                        begin.by = by.to_string();
+                    }
+                    Ok(Bytes::from(command.encode_to_vec()))
+                }
                 Err(error) => Err(Bytes::from(error.encode_to_vec())),
             }
         };

@@ -49,6 +49,7 @@ pub(crate) mod purpose {
     pub const CHANGE_DIRECTORIES: &str = "changing directories";
     pub const PURGE: &str = "purging";
     pub const SHARE: &str = "setting the policy share";
+    pub const SET_QUOTAS: &str = "setting quotas";
     pub const LOCK: &str = "locking files";
     pub const CHANGE_KEYS: &str = "changing keys";
     pub const KEEP_PAST: &str = "changing how long the past is kept";
@@ -102,6 +103,14 @@ impl Caller {
                 Caller::Anybody => !needs.secret,
                 Caller::Known { role, .. } => *role >= needs.role,
             }
+    }
+
+    /// Who it is, for the past. Empty in an open cluster.
+    pub fn name(&self) -> Arc<str> {
+        match self {
+            Caller::Anybody => Arc::default(),
+            Caller::Known { name, .. } => Arc::clone(name),
+        }
     }
 
     /// Whether it has the cluster secret, as its pass says.

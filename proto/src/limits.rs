@@ -23,6 +23,10 @@ pub const LEVEL_PLACEHOLDERS: u32 = 3;
 pub const LEVEL_LOANS: u32 = LEVEL_PLACEHOLDERS;
 /// Spans are in buckets, and directories are exported.
 pub const LEVEL_TIERS: u32 = LEVEL_PLACEHOLDERS;
+/// The registry stores samples, events and the audit log.
+pub const LEVEL_HISTORY: u32 = LEVEL_PLACEHOLDERS;
+/// From this level on, directories have totals and quotas, and dead entries name who has ended them.
+pub const LEVEL_TOTALS: u32 = LEVEL_PLACEHOLDERS;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -164,6 +168,8 @@ pub const MOUNT_AWAY_AFTER: Duration = Duration::from_secs(35);
 pub const ACTIVITY_PERIOD: Duration = Duration::from_secs(2);
 /// Longest text that a mount registers with ([`crate::names::mount_text`]).
 pub const MOUNT_TEXT_BYTES_MAX: usize = 384;
+/// The most events, or entries of the audit log, in one answer.
+pub const HISTORY_PAGE_MAX: u32 = 500;
 /// Paths of unfinished files in one report of a mount.
 pub const UNFINISHED_MAX: usize = 8;
 

@@ -42,10 +42,13 @@ macro_rules! shard_requests {
                 ListGarbage       "list_garbage"        Old    DAEMON    garbage::list(view, op);
                 GetPlaces         "get_places"          Long   READER    places::get(shard, view, op);
                 ListPolicies      "list_policies"       Long   DAEMON    places::list_policies(view, op);
+                GetTotals         "get_totals"          Long   READER    reports::get(shard, view, op);
+                ListChildren      "list_children"       Long   READER    reports::list_children(shard, view, op);
             }
             {
                 Walk              "walk"                Brief  READER;
                 ListDue           "list_due"            Old    DAEMON;
+                ListUntold        "list_untold"         Long   READER;
                 // These two read no rows for the caller, and count as long.
                 Status            "status"              Long   READER;
                 Write             "write"               Long   any_of_its_operations;
@@ -83,6 +86,7 @@ macro_rules! shard_writes {
                 Purge          ADMIN        PURGE               works    purge::apply(&op);
                 SetSharing     ADMIN        SHARE               works    set_sharing::apply(&op);
                 SetTiers       WRITER       WRITE               refused  set_tiers::apply(&op);
+                SetQuota       ADMIN        SET_QUOTAS          works    set_quota::apply(&op);
                 Lend           WRITER       WRITE               refused  lend::apply(&op);
                 ReturnLoans    ADMIN        PURGE               works    return_loans::apply(&op);
                 TrustLoans     ADMIN        PURGE               works    return_loans::trust(&op);
@@ -115,6 +119,10 @@ macro_rules! shard_writes {
                 Unmark              unmark::apply(&op);
                 Collect             collect::apply(&op);
                 Visited             visited::apply(&op);
+                CountIn             tell_totals::count_in(&op);
+                TellTotals          tell_totals::apply(op);
+                Told                tell_totals::told(&op);
+                CountEntries        count_entries::apply(&op);
                 // Of the coordinator.
                 ForgetTransactions  forget_transactions::apply(&op);
                 // Of the shard's own leader. No caller may ask for it.

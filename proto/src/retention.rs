@@ -96,7 +96,11 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     let near = near.unwrap_or_default();
     let kept = near.kept.map(|near| over(&near, &far.kept.unwrap_or_default())).or(far.kept);
     let tiers = near.tiers.unwrap_or_default().over(far.tiers.unwrap_or_default()).if_set();
-    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers })
+    let mut quotas = near.quotas;
+    // A walk that continues at a directory passes it twice.
+    quotas.retain(|near| far.quotas.iter().all(|far| far.directory != near.directory));
+    quotas.extend(&far.quotas);
+    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers, quotas })
 }
 
 /// What is wrong with it, for people.
@@ -125,7 +129,7 @@ pub fn changed(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before, share, tiers } = retention.unwrap_or_default();
+    let Retention { kept, mut before, share, tiers, quotas } = retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
         let mut kept = over(set, &kept);
@@ -157,7 +161,7 @@ pub fn changed(
         before.push(FormerKept { kept: Some(former), until: now.saturating_add(POLICY_DELAY).0 });
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
-    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share, tiers };
+    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share, tiers, quotas };
     Ok((retention != Retention::default()).then_some(retention))
 }
 
@@ -197,6 +201,7 @@ mod tests {
             before: Vec::new(),
             share: None,
             tiers: None,
+            quotas: Vec::new(),
         };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
         assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), weekly: None });

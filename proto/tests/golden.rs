@@ -38,7 +38,7 @@ fn a_log_entry() {
 }
 
 fn begin(op: pb::begin_transaction::Op) -> pb::CrossdirCommand {
-    let begin = pb::BeginTransaction { op: Some(op), shard: 7, session: 8, sequence: 9 };
+    let begin = pb::BeginTransaction { op: Some(op), shard: 7, session: 8, sequence: 9, by: String::new() };
     pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) }
 }
 

@@ -30,6 +30,7 @@ fn object(op: &write_op::Op) -> Object {
         Op::SetPolicy(op) => Object::Inode("directory", op.directory),
         Op::SetRetention(op) => Object::Inode("directory", op.directory),
         Op::SetSharing(op) => Object::Inode("directory", op.directory),
+        Op::SetQuota(op) => Object::Inode("directory", op.quota.unwrap_or_default().directory),
         Op::ExtendEden(op) => Object::Inode("file", op.file),
         Op::CertifyEarly(op) => Object::Inode("file", op.file),
         Op::ReplaceBlocks(op) => Object::Inode("file", op.file),

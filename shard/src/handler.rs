@@ -7,13 +7,13 @@ use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId, Views};
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
-use eggs_proto::access::Caller;
+use eggs_proto::access::{Caller, Role};
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, reports};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -42,6 +42,9 @@ impl Handler {
     /// Answers one request. Failures are answers, too.
     pub(crate) async fn call(&self, request: pb::ShardRequest, caller: &Caller) -> pb::ShardReply {
         let measured = Measured::begin("eggs_shard_request_seconds", request.op.as_ref().map(Op::name));
+        let is_of_user = |op: &Op| op.needs().role <= Role::Writer && op.kept_for().is_zero();
+        let measured = measured
+            .in_history(&self.shell, !caller.is_daemon() && request.op.as_ref().is_some_and(is_of_user));
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
         let result = self.answer(request, caller).await.unwrap_or_else(Answer::Error);
@@ -62,7 +65,7 @@ impl Handler {
             (|time| self.shell.consensus.observe(time), |secret: &Bytes| self.secret.matches(secret));
         let Admitted { header, shard, op, authorized } = admit(request, cluster, observe, caller, is_secret)?;
         match op {
-            Op::Write(write) => self.write(shard, &header, authorized, write).await,
+            Op::Write(write) => self.write(shard, &header, (caller.name(), authorized), write).await,
             Op::Status(_) => self.status(shard).await,
             Op::AwaitChange(op) => Box::pin(self.await_change(shard, op)).await,
             read => match eggs_shard_core::read_kind(&read) {
@@ -76,7 +79,7 @@ impl Handler {
         &self,
         shard: ShardId,
         header: &pb::RequestHeader,
-        authorized: bool,
+        (by, authorized): (Arc<str>, bool),
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
@@ -89,7 +92,9 @@ impl Handler {
                 let command =
                     room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
                 match command {
-                    Ok(command) => Ok(Bytes::from(command.encode_to_vec())),
+                    Ok(command) => {
+                        Ok(pb::ShardCommand { by: by.to_string(), ..command }.encode_to_vec().into())
+                    }
                     Err(error) => Err(Bytes::from(error.encode_to_vec())),
                 }
             }
@@ -124,7 +129,12 @@ impl Handler {
     async fn read(&self, shard: ShardId, op: Op, present: Present) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
         let look = move |views: &Views<'_>, now| {
-            eggs_shard_core::look(|shard: ShardId| views.get(shard.into()), shard, &op, &cluster, now)
+            let led = |shard: ShardId| views.get(shard.into());
+            let Op::ListUntold(op) = &op else {
+                return eggs_shard_core::look(led, shard, &op, &cluster, now);
+            };
+            let is_idle = |shard: ShardId| views.is_idle(shard.into());
+            led(shard).map(|_| reports::list_untold(led, is_idle, op, now).map(Answer::ListUntold))
         };
         let (shell, group) = (&self.shell, GroupId::from(shard));
         let answer: Option<Result<Answer, TableError>> = match present {

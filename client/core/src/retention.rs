@@ -442,7 +442,7 @@ mod tests {
 
     fn keep(keep_ns: u64) -> Option<Retention> {
         let kept = Some(Kept { keep_ns: Some(keep_ns), ..Kept::default() });
-        Some(Retention { kept, before: Vec::new(), share: None, tiers: None })
+        Some(Retention { kept, before: Vec::new(), share: None, tiers: None, quotas: Vec::new() })
     }
 
     fn place(directory: InodeId, owner: InodeId, retention: Option<Retention>) -> DirectoryPlaces {
@@ -560,7 +560,7 @@ mod tests {
     fn a_former_parent_with_more_versions_is_not_forgotten() {
         let versions = |versions| {
             let kept = Some(Kept { versions: Some(versions), ..Kept::default() });
-            Some(Retention { kept, before: Vec::new(), share: None, tiers: None })
+            Some(Retention { kept, before: Vec::new(), share: None, tiers: None, quotas: Vec::new() })
         };
         let is_over = |there, here, own| {
             let was_in = vec![FormerParent { directory: inode(3).0, until: 5 * HOUR }];

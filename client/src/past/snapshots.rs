@@ -212,8 +212,13 @@ impl Client {
             .unwrap_or_default()
             .snapshot
             .map(retention::of_snapshot);
-        let own =
-            own.map(|kept| pb::Retention { kept: Some(kept), before: Vec::new(), share: None, tiers: None });
+        let own = own.map(|kept| pb::Retention {
+            kept: Some(kept),
+            before: Vec::new(),
+            share: None,
+            tiers: None,
+            quotas: Vec::new(),
+        });
         let changed = retention::changed(own, set, unset, self.now(), true).map_err(ClientError::Invalid)?;
         let kept = changed.and_then(|retention| retention.kept).unwrap_or_default();
         let value = retention::to_snapshot(&kept)

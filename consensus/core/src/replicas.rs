@@ -387,6 +387,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         (replica.applied.index > 0).then(|| self.state.table(id))
     }
 
+    /// Whether the replica of a group has applied every entry of its log.
+    pub fn has_applied_all(&self, id: GroupId) -> bool {
+        self.replicas.get(&id).is_some_and(|replica| replica.applied.index == replica.last_index())
+    }
+
     pub fn role(&self, id: GroupId) -> Role {
         self.replicas.get(&id).map_or(Role::Removed, Replica::role_now)
     }

@@ -175,6 +175,8 @@ pub struct Driver {
 #[derive(Debug)]
 struct Running {
     steps: Box<dyn Steps + Send>,
+    /// The login of its caller.
+    by: String,
     started_at: Time,
     shards: BTreeSet<ShardId>,
     answer: Option<pb::CrossdirReply>,
@@ -418,6 +420,7 @@ impl Driver {
         let owned = steps.owned();
         let running = Running {
             steps,
+            by: begin.by,
             started_at,
             shards,
             answer: None,
@@ -449,7 +452,10 @@ impl Driver {
         self.ask(transaction, request, now, out);
     }
 
-    fn ask(&mut self, transaction: TransactionId, request: Request, now: Time, out: &mut Vec<Output>) {
+    fn ask(&mut self, transaction: TransactionId, mut request: Request, now: Time, out: &mut Vec<Output>) {
+        if let Some(running) = self.running.get(&transaction) {
+            request.sign(&running.by);
+        }
         let tag = self.tag(Asked::Transaction(transaction));
         let timer = now.saturating_add(STEP_TIMEOUT);
         out.push(send(&request, tag));
@@ -659,6 +665,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
         Some(
             Wire::Eden(_)
             | Wire::Lend(_)
+            | Wire::Totals(_)
             | Wire::HardLink(_)
             | Wire::Numbers(_)
             | Wire::Hold(_)

@@ -79,8 +79,13 @@ pub fn prepare<T: Table + ?Sized>(
         Ok(_) => {}
         Err(error) => return Err(CrossdirError::Internal.with(error)),
     }
-    let begin =
-        pb::BeginTransaction { op: Some(op), shard: u32::from(shard.0), session: session.0, sequence };
+    let begin = pb::BeginTransaction {
+        op: Some(op),
+        shard: u32::from(shard.0),
+        session: session.0,
+        sequence,
+        by: String::new(),
+    };
     Ok(pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) })
 }
 

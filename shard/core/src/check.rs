@@ -1,4 +1,4 @@
-//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20 and SH-22 to SH-24, row by row.
+//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24 and TO-1, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
@@ -7,6 +7,7 @@ mod leases;
 mod links;
 mod loans;
 mod shapes;
+mod totals;
 
 use std::collections::BTreeMap;
 
@@ -164,6 +165,9 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
                     self.find(24, format_args!("directory {directory} is listed, and has no policy"));
                 }
             }
+            Some(Key::Child(directory, child)) => self.child(directory, child, value)?,
+            Some(Key::Untold(inode)) => self.untold(inode)?,
+            Some(Key::Awaited(directory, child)) => self.awaited(directory, child)?,
             Some(Key::Transaction(transaction, step)) => self.transaction(transaction, step, value),
             Some(Key::Lease(id)) => self.lease(id, value)?,
             Some(Key::Locks(file)) => self.file_locks(file, value)?,
@@ -221,6 +225,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             self.reply.living_directories.push(id.0);
         }
         self.inode(id);
+        self.recount(id, &row)?;
         if row.visit != 0 && !self.exists(&schema::visit_key(Time(row.visit), id))? {
             self.find(22, format_args!("the visit of directory {id} is not listed"));
         }

@@ -1,5 +1,7 @@
 //! What an operation has in hand while it is applied.
 
+use std::collections::BTreeMap;
+
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{
@@ -67,6 +69,10 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub token: u64,
     /// Set if the operation comes from the queue of a holder.
     pub queued: Option<pb::Queued>,
+    /// The login that has asked for this operation.
+    pub by: String,
+    /// The tallies that this command has read, as they are now ([`crate::tally`]).
+    pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
 
 impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
@@ -90,6 +96,8 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             effects: Vec::new(),
             token: 0,
             queued: None,
+            by: String::new(),
+            tallies: BTreeMap::new(),
         })
     }
 
@@ -103,7 +111,8 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
     }
 
     /// Ends a command.
-    pub fn finish(self) -> Result<Vec<Effect>, TableError> {
+    pub fn finish(mut self) -> Result<Vec<Effect>, TableError> {
+        self.store_tallies()?;
         if self.meta_has_changed {
             self.tx.put(schema::META_KEY, self.meta.encode_to_vec())?;
         }
@@ -202,6 +211,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
         self.forget_attributes(id)?;
         self.forget_collection(id)?;
         self.forget_keys(id)?;
+        self.forget_totals(id)?;
         self.count_gone(id);
         self.tx.delete(schema::directory_key(id))
     }

@@ -7,6 +7,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 use crate::context::{Context, Stop, check_name};
 use crate::edges::quoted;
 use crate::schema;
+use crate::tally::Owner;
 
 /// One death of one name.
 #[derive(Debug, Clone, Copy)]
@@ -62,12 +63,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
 
     /// The past keeps it; its target lives elsewhere now.
     pub fn disown(&mut self, death: Death<'_>, row: &pb::DeadEdgeRow) -> Result<(), TableError> {
+        self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
         if death.directory.is_anchor() {
             // It is a stub, which no instant shows.
             self.tx.delete(death.key())?;
             return self.tidy_anchor(death.directory);
         }
-        self.put(death.key(), &pb::DeadEdgeRow { owned: false, transaction: 0, ..row.clone() })
+        self.put(death.key(), &pb::DeadEdgeRow { owned: false, transaction: 0, size: None, ..row.clone() })
     }
 
     /// Locked by `transaction`; 0: by nobody.

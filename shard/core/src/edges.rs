@@ -9,6 +9,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 use crate::context::{Context, Stop, check_name};
 use crate::ops::purge_file;
 use crate::schema::{self, Key};
+use crate::tally::Owner;
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// The living edge under a valid name.
@@ -84,19 +85,21 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             self.add_dead_edge(directory, name, old, true, self.time, None)?;
         }
         let (inode, created_at) = (new.target, self.time.0);
-        self.give(directory, name, &pb::EdgeRow { created_at, ..new })?;
+        self.give(directory, name, pb::EdgeRow { created_at, ..new })?;
         let replaced = old.map_or(0, |old| old.target);
         Ok(pb::write_result::Result::Link(pb::LinkReply { inode, replaced, created_at }))
     }
 
-    /// Writes a new living edge.
-    fn give(&mut self, directory: InodeId, name: &[u8], row: &pb::EdgeRow) -> Result<(), TableError> {
+    /// Writes a new living edge. That of a new file comes with its `size`.
+    fn give(&mut self, directory: InodeId, name: &[u8], mut row: pb::EdgeRow) -> Result<(), TableError> {
         if InodeId(row.target).is_link() {
             self.mark_link(InodeId(row.target), true, Time(row.created_at))?;
         } else if row.came_from.is_some() {
             self.renamed(InodeId(row.target))?;
         }
-        self.put(schema::living_key(directory, name), row)
+        self.note_change(directory, false)?;
+        row.size = self.count_entry(Owner::living(directory, name, &row))?;
+        self.put(schema::living_key(directory, name), &row)
     }
 
     /// An inode that is moved has changed. One of another shard does not learn of it.
@@ -136,7 +139,23 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<(), TableError> {
         self.add_dead_edge(directory, name, old, false, at, other.clone())?;
         let row = pb::EdgeRow { target: target.0, created_at: at.0, came_from: other, ..Default::default() };
-        self.give(directory, name, &row)
+        self.give(directory, name, row)
+    }
+
+    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is still locked, so that counts
+    /// no longer.
+    pub fn lock_edge(
+        &mut self,
+        directory: InodeId,
+        name: &[u8],
+        row: pb::EdgeRow,
+        transaction: u64,
+    ) -> Result<(), TableError> {
+        let owner = Owner::living(directory, name, &row);
+        self.note_change(directory, false)?;
+        self.uncount_entry(owner)?;
+        let size = if transaction == 0 { self.count_entry(owner)? } else { None };
+        self.put(schema::living_key(directory, name), &pb::EdgeRow { transaction, size, ..row })
     }
 
     /// Records the death of `old`. The caller removes or overwrites the living edge.
@@ -149,6 +168,12 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         died_at: Time,
         went_to: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
+        let is_kept = owned && !old.placeholder;
+        self.note_change(directory, is_kept)?;
+        let size = match is_kept {
+            true => self.count_death(Owner::living(directory, name, old))?,
+            false => self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?,
+        };
         if old.placeholder {
             // No dead edge will own its file, so that goes now, unless it lives on under another name.
             return if owned { purge_file::purge(self, InodeId(old.target)) } else { Ok(()) };
@@ -164,6 +189,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             went_to,
             thinned: old.thinned,
             transaction: 0,
+            size,
+            ended_by: if self.has_totals() { self.by.clone() } else { String::new() },
         };
         self.has_buried |= self.has_past();
         self.put(schema::dead_key(directory, name, died_at), &row)

@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS};
+use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS};
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -27,7 +27,7 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }
     let raise = pb::SetLevel { level, root_keep_ns: cluster.keep_ns };
     let op = Some(pb::WriteOp { op: Some(Op::SetLevel(raise)) });
-    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }] }))
+    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() }))
 }
 
 /// Stops a replica whose group does what this program does not know, before it does something else.
@@ -61,12 +61,13 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 5] = [
+    const STEPS: [(u32, Take); 6] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
         (LEVEL_PLACEHOLDERS, take_leases),
         (LEVEL_TIERS, take_tiers),
+        (LEVEL_TOTALS, take_totals),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -146,6 +147,15 @@ fn take_tiers(op: &mut Op) -> Addition {
     }
 }
 
+/// The part of level 3 that is about totals. The fields that it has added to older operations have no effect below it.
+fn take_totals(op: &mut Op) -> Addition {
+    match op {
+        Op::SetQuota(_) => Addition::All("quotas"),
+        Op::CountIn(_) | Op::CountEntries(_) | Op::TellTotals(_) | Op::Told(_) => Addition::All("totals"),
+        _ => Addition::Parts(None),
+    }
+}
+
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
 fn take_level_2(op: &mut Op) -> Addition {
     Addition::Parts(match op {
@@ -206,6 +216,11 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::RecordScrub(_)
         | Op::SwapSpan(_)
         | Op::SetTiers(_)
+        | Op::SetQuota(_)
+        | Op::CountIn(_)
+        | Op::CountEntries(_)
+        | Op::TellTotals(_)
+        | Op::Told(_)
         | Op::SetSharing(_)
         | Op::Lend(_)
         | Op::ReturnLoans(_)

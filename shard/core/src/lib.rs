@@ -62,6 +62,14 @@
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
 //!   has no dead entries, and neither it nor the edge is locked.
 //!
+//! Of totals (`tally`, [`reports`]):
+//!
+//! - **TO-1** The tally of a directory is the sum of its counted entries and of its C rows. Unless the directory is still being counted,
+//!   every unlocked living entry is counted, and every dead one that owns its target.
+//! - **TO-2** If the totals in a C row are old, the row is awaited, or an inode at or below its child is untold, or a child below it is
+//!   awaited. So a reader that has listed H knows which totals it can believe.
+//! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
+//!
 //! Of [`leases`]:
 //!
 //! - **LE-1** Unless it is given back or its key is changed, a lease ends only a whole lifetime after its last renewal was sent, and after
@@ -104,12 +112,14 @@ pub mod prepare;
 mod publish;
 pub mod read;
 mod removal;
+pub mod reports;
 mod room;
 pub mod schema;
 pub mod shapes;
 mod sign;
 mod span;
 mod stored;
+mod tally;
 mod trees;
 mod visits;
 pub mod walk;

@@ -15,6 +15,7 @@ use crate::edges::{Lookup, resolve};
 use crate::ops::purge_file;
 use crate::read;
 use crate::schema::{self, ShardTable};
+use crate::tally::Owner;
 
 /// Entries of an anchor that one operation removes. The collector takes the rest.
 const ENTRIES_AT_ONCE: usize = 128;
@@ -114,7 +115,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     fn count_links(&mut self, anchor: InodeId, links: i32, named: i32) -> Result<(), TableError> {
         let Some(mut row) = self.anchor_row(anchor)? else { return Ok(()) };
         row.links = row.links.saturating_add_signed(links);
+        let had_names = row.named_links > 0;
         row.named_links = row.named_links.saturating_add_signed(named);
+        if had_names != (row.named_links > 0) {
+            self.changing(anchor)?;
+        }
         // Programs do not see that a dead name is purged.
         if links == 0 || named != 0 {
             row.changed_at = self.time.0;
@@ -126,6 +131,14 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     pub fn purge_link(&mut self, link: InodeId) -> Result<(), TableError> {
         let Some(row) = self.anchored(link)? else { return Ok(()) };
         self.tx.delete(schema::file_key(link))?;
+        self.tx.delete(schema::untold_key(link))?;
+        self.tx.delete(schema::child_key(InodeId(row.anchor), link))?;
+        // The first link reports the past of the file, and this one may have been the first.
+        if let Some((key, _)) = self.tx.first_rows(schema::CHILD, row.anchor, 1)?.first()
+            && let Some(schema::Key::Child(_, first)) = schema::Key::parse(key)
+        {
+            self.mark_file(first)?;
+        }
         self.count_gone(link);
         self.count_links(InodeId(row.anchor), -1, -i32::from(row.named))?;
         self.tidy_anchor(InodeId(row.anchor))
@@ -166,6 +179,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         let has_dead = self.tx.has_rows(schema::DEAD, anchor.0)?;
         if !has_dead && !self.tx.has_rows(schema::LIVING, anchor.0)? {
             self.forget_collection(anchor)?;
+            self.forget_totals(anchor)?;
             return self.tx.delete(schema::directory_key(anchor));
         }
         if row.links == 0 || !self.stubs(anchor)?.is_empty() {
@@ -185,7 +199,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         }
         self.has_buried = has_buried;
         for (key, value) in self.tx.first_rows(schema::DEAD, anchor.0, ENTRIES_AT_ONCE)? {
-            if self.release_version(&schema::decode(value)?)? {
+            let edge = schema::decode(value)?;
+            if self.release_version(&edge)? {
+                self.uncount_entry(Owner::dead(anchor, &[], &edge))?;
                 self.tx.delete(key)?;
             }
         }
@@ -203,8 +219,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if let Some(before) = &edge.came_from {
             let key = schema::dead_key(InodeId(before.directory), &before.name, Time(edge.created_at));
             if let Some(older) = schema::get::<pb::DeadEdgeRow, _>(&*self.tx, &key)? {
-                self.put(key, &pb::DeadEdgeRow { owned: true, went_to: None, ..older })?;
                 self.put(schema::file_key(version), &pb::FileRow { anchor: 0, ..row })?;
+                let size = self.count_entry(Owner::dead(InodeId(before.directory), &before.name, &older))?;
+                self.put(key, &pb::DeadEdgeRow { owned: true, went_to: None, size, ..older })?;
                 return Ok(true);
             }
         }

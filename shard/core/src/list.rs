@@ -17,6 +17,7 @@ use crate::context::{Stop, local_directory};
 use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::schema::{self, Key, Step};
+use crate::tally;
 use crate::{holds, removal};
 
 /// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
@@ -229,6 +230,7 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
                 rows.skip_to(schema::dead_name_end(directory, &name));
             } else {
                 let edge: pb::DeadEdgeRow = schema::decode(value)?;
+                let size = tally::size_of_dead(self.view, directory, &edge)?;
                 let entry = pb::Entry {
                     name: name.clone(),
                     target: edge.target,
@@ -237,6 +239,8 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
                     owned: edge.owned,
                     came_from: edge.came_from,
                     went_to: edge.went_to,
+                    ended_by: edge.ended_by,
+                    size,
                     ..Default::default()
                 };
                 if !self.add(entry)? {
@@ -298,7 +302,7 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
 }
 
 fn living_entry(name: Bytes, edge: pb::EdgeRow) -> pb::Entry {
-    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, thinned: _ } = edge;
+    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, .. } = edge;
     pb::Entry { name, target, created_at, locked_by, came_from, placeholder, ..Default::default() }
 }
 

@@ -73,7 +73,11 @@ eggs_proto::shard_requests!(present);
 
 /// Of a request that is not a write.
 pub fn read_kind(op: &Op) -> ReadKind {
-    if instant(op).is_unset() { ReadKind::Present(present(op)) } else { ReadKind::Past }
+    match op {
+        Op::ListUntold(op) if op.may_be_old => ReadKind::Present(Present::Old),
+        _ if instant(op).is_unset() => ReadKind::Present(present(op)),
+        _ => ReadKind::Past,
+    }
 }
 
 /// The instant that a read is about; unset for the present.
@@ -101,6 +105,9 @@ pub fn instant(op: &Op) -> Time {
         | Op::ListPolicies(_)
         | Op::ListUnderSpread(_)
         | Op::ListDue(_)
+        | Op::GetTotals(_)
+        | Op::ListChildren(_)
+        | Op::ListUntold(_)
         | Op::Status(_)
         | Op::Write(_) => 0,
     })
@@ -122,6 +129,7 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     Some(match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
+        Op::ListUntold(op) => crate::reports::list_untold(views, |_| false, op, now).map(Reply::ListUntold),
         op => read(shard, view, op, now),
     })
 }

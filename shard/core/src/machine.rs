@@ -38,7 +38,7 @@ impl Machine for ShardMachine {
         command: &[u8],
     ) -> Result<Outcome<Self::Effect>, TableError> {
         let (results, effects) = match pb::ShardCommand::decode_slice(command) {
-            Ok(command) if command.ops.len() <= BATCH_OPS_MAX => self.apply_all(tx, time, command.ops)?,
+            Ok(command) if command.ops.len() <= BATCH_OPS_MAX => self.apply_all(tx, time, command)?,
             _ => {
                 let error = ShardError::Malformed.with("command");
                 (vec![result(time, pb::write_result::Result::Error(error))], Vec::new())
@@ -54,9 +54,10 @@ impl ShardMachine {
         &self,
         tx: &mut Tx<'_, T>,
         time: Time,
-        ops: Vec<pb::ChosenOp>,
+        pb::ShardCommand { ops, by }: pb::ShardCommand,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
+        context.by = by;
         let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
         for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);

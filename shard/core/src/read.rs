@@ -79,7 +79,7 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
     }
     let expire = pb::write_op::Op::ExpireEden(pb::ExpireEden { limit: EXPIRE_PER_COMMAND });
     let op = Some(pb::WriteOp { op: Some(expire) });
-    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }] }))
+    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() }))
 }
 
 /// Whether an [`pb::ExpireEden`] is due.

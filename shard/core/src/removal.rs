@@ -12,6 +12,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 use crate::context::{Context, Stop};
 use crate::dead_edges::Death;
 use crate::schema;
+use crate::tally::Owner;
 
 /// What a command says of a removal, with the instants of snapshots in order.
 pub(crate) fn order(removal: Option<&pb::Removal>) -> Result<pb::Removal, pb::Error> {
@@ -72,6 +73,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         removal: &pb::Removal,
     ) -> Result<(), TableError> {
         self.tx.delete(death.key())?;
+        self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
         if !self.has_past() {
             return Ok(());
         }

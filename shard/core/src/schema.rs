@@ -23,6 +23,9 @@
 //! G time dir               (empty)           dead entries to be looked at when the grace has passed since
 //! K dir                    KeptRow           instants of snapshots at which nothing that was removed is missing
 //! P dir                    (empty)           directories with a policy of their own
+//! C dir inode              ChildRow          entries that have totals of their own; of an anchor: its links
+//! H inode                  ChangedRow        inodes whose totals may not have reached the root
+//! H dir inode              ChangedRow        C rows whose totals have not come yet
 //! T transaction step       TransactionRow    outcome of a coordinator's step
 //! I lease                  LeaseRow          its id is the instant at which it was taken
 //! O identity kind          LocksRow          the ranges of a file that leases hold or wait for
@@ -54,6 +57,8 @@ pub const DOMAINS: u8 = b'W';
 pub const VISIT: u8 = b'G';
 pub const KEPT: u8 = b'K';
 pub const POLICY: u8 = b'P';
+pub const CHILD: u8 = b'C';
+pub const UNTOLD: u8 = b'H';
 pub const TRANSACTION: u8 = b'T';
 pub const LEASE: u8 = b'I';
 pub const LOCKS: u8 = b'O';
@@ -209,6 +214,18 @@ pub fn policy_key(directory: InodeId) -> Vec<u8> {
     id_key(POLICY, directory.0)
 }
 
+pub fn child_key(directory: InodeId, child: InodeId) -> Vec<u8> {
+    two_ids(CHILD, directory.0, child.0)
+}
+
+pub fn untold_key(inode: InodeId) -> Vec<u8> {
+    id_key(UNTOLD, inode.0)
+}
+
+pub fn awaited_key(directory: InodeId, child: InodeId) -> Vec<u8> {
+    two_ids(UNTOLD, directory.0, child.0)
+}
+
 pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
     [&[TRANSACTION][..], &transaction.0.to_be_bytes(), &[step as u8]].concat()
 }
@@ -270,6 +287,9 @@ pub enum Key<'a> {
     Visit(Time, InodeId),
     Kept(InodeId),
     Policy(InodeId),
+    Child(InodeId, InodeId),
+    Untold(InodeId),
+    Awaited(InodeId, InodeId),
     Transaction(TransactionId, Step),
     Lease(u64),
     Locks(LockedFile),
@@ -320,6 +340,9 @@ impl<'a> Key<'a> {
             KEYS_VERSION => only(Key::KeysVersion(InodeId(first))),
             KEPT => only(Key::Kept(InodeId(first))),
             POLICY => only(Key::Policy(InodeId(first))),
+            CHILD => Some(Key::Child(InodeId(first), InodeId(then_u64()?))),
+            UNTOLD if rest.is_empty() => Some(Key::Untold(InodeId(first))),
+            UNTOLD => Some(Key::Awaited(InodeId(first), InodeId(then_u64()?))),
             TRANSACTION => match rest {
                 [step] => Some(Key::Transaction(TransactionId(first), Step::from_byte(*step)?)),
                 _ => None,
@@ -421,6 +444,9 @@ mod tests {
             ),
             (visit_key(Time(5), DIR), "4700000000000000050020000000000102", Key::Visit(Time(5), DIR)),
             (policy_key(DIR), "500020000000000102", Key::Policy(DIR)),
+            (child_key(DIR, FILE_ID), "4300200000000001022020000000000003", Key::Child(DIR, FILE_ID)),
+            (untold_key(DIR), "480020000000000102", Key::Untold(DIR)),
+            (awaited_key(DIR, FILE_ID), "4800200000000001022020000000000003", Key::Awaited(DIR, FILE_ID)),
             (kept_key(DIR), "4b0020000000000102", Key::Kept(DIR)),
             (
                 transaction_key(TransactionId(9), Step::LinkEdge),

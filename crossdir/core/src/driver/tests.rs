@@ -51,7 +51,13 @@ impl Rig {
 
     fn begin(&mut self, op: pb::begin_transaction::Op) -> Vec<Output> {
         let shard = u32::from(CHOSEN.0);
-        self.log(Command::Begin(pb::BeginTransaction { op: Some(op), shard, session: 0, sequence: 0 }))
+        self.log(Command::Begin(pb::BeginTransaction {
+            op: Some(op),
+            shard,
+            session: 0,
+            sequence: 0,
+            by: String::new(),
+        }))
     }
 
     fn answer(&mut self, tag: u64, result: pb::write_result::Result) -> Vec<Output> {

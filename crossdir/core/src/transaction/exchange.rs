@@ -150,6 +150,7 @@ impl Exchange {
             target: self.op.other_target,
             new_target: self.op.target,
             other: other_name(self.op.directory, &self.op.name),
+            by: String::new(),
         };
         Request::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }
@@ -176,6 +177,7 @@ impl Exchange {
             new_target: self.op.other_target,
             exchanged_at: exchanged_at.0,
             other: other_name(self.op.other_directory, &self.op.other_name),
+            by: String::new(),
         };
         Request::Write(self.directory().shard(), Op::SettleEdge(step))
     }

@@ -29,6 +29,22 @@ pub(crate) enum Request {
     Stat(InodeId),
 }
 
+impl Request {
+    /// Names the caller in a step that can end an entry.
+    pub fn sign(&mut self, login: &str) {
+        if let Request::Write(
+            _,
+            Op::LinkEdge(pb::LinkEdge { by, .. })
+            | Op::UnlinkEdge(pb::UnlinkEdge { by, .. })
+            | Op::ExchangeEdge(pb::ExchangeEdge { by, .. })
+            | Op::SettleEdge(pb::SettleEdge { by, .. }),
+        ) = self
+        {
+            login.clone_into(by);
+        }
+    }
+}
+
 /// The outcome of a step. It is certain, and a repetition would not change it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Outcome {
@@ -129,6 +145,7 @@ fn link_edge(
         replace: pb::Replace::Refuse.into(),
         came_from,
         replaced_directory: 0,
+        by: String::new(),
     };
     Request::Write(directory.shard(), Op::LinkEdge(step))
 }

@@ -137,6 +137,7 @@ impl Move {
             replace: replace.into(),
             came_from: other_name(self.op.old_directory, &self.op.old_name),
             replaced_directory: self.op.replaced_directory,
+            by: String::new(),
         };
         self.state = State::Linking;
         Next::Step(Request::Write(self.new_directory().shard(), Op::LinkEdge(step)))
@@ -152,6 +153,7 @@ impl Move {
             owned: false,
             died_at: moved_at.0,
             went_to: other_name(self.op.new_directory, &self.op.new_name),
+            by: String::new(),
         };
         self.state = State::Unlinking(answer.clone(), moved_at);
         Next::AnswerThen(answer, Request::Write(self.old_directory().shard(), Op::UnlinkEdge(step)))

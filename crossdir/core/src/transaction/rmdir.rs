@@ -59,6 +59,7 @@ impl Rmdir {
             owned: true,
             died_at: 0,
             went_to: None,
+            by: String::new(),
         };
         Request::Write(self.parent().shard(), Op::UnlinkEdge(step))
     }

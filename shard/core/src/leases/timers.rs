@@ -96,7 +96,9 @@ impl Timers {
         }
         let batches =
             ends.iter().flat_map(|(&shard, ops)| ops.chunks(LOCK_OPS_MAX).map(move |ops| (shard, ops)));
-        batches.map(|(shard, ops)| (shard, pb::ShardCommand { ops: ops.to_vec() })).collect()
+        batches
+            .map(|(shard, ops)| (shard, pb::ShardCommand { ops: ops.to_vec(), by: String::new() }))
+            .collect()
     }
 
     fn start(&mut self, shard: ShardId, lease: u64, timer: Timer) {

@@ -39,6 +39,7 @@ pub(crate) fn make<T: Table + ?Sized>(
         xattrs: more.xattrs,
         changed_at: context.changed_at(),
         held_by: context.queued.map_or(0, |queued| queued.lease),
+        tally: context.new_tally(),
         ..Default::default()
     };
     context.put(schema::directory_key(directory), &row)

@@ -16,6 +16,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
     let now = context.time;
+    context.by.clone_from(&op.by);
     context.exchange(directory, &op.name, &edge, new, now, op.other.clone())?;
     context.touch(directory, row)?;
     linked(new.0, edge.target, now.0)

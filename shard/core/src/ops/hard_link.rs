@@ -65,7 +65,8 @@ fn first_link<T: Table + ?Sized>(
     let anchor = context.new_inode(InodeType::Directory)?.for_links();
     // It does not weigh as a directory does.
     context.count_gone(anchor);
-    let mut row = pb::DirectoryRow { created_at: context.time.0, ..Default::default() };
+    let mut row =
+        pb::DirectoryRow { created_at: context.time.0, tally: context.new_tally(), ..Default::default() };
     let link = new_link(context, file, anchor, &mut row)?;
     context.put(schema::file_key(file), &pb::FileRow { anchor: anchor.0, ..version })?;
     let (came_from, went_to) =
@@ -94,6 +95,10 @@ fn new_link<T: Table + ?Sized>(
     let own =
         pb::FileRow { anchor: anchor.0, named: true, created_at: now, changed_at: now, ..Default::default() };
     context.put_new(schema::file_key(link), &own);
+    context.put_new(schema::child_key(anchor, link), &pb::ChildRow::default());
+    if row.named_links == 1 {
+        context.changing(anchor)?;
+    }
     Ok(link)
 }
 

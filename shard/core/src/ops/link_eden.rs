@@ -35,7 +35,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.append(file, &mut row, span)?;
     }
     let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.take().unwrap_or_default());
-    let mut published = context.published(file, row.created_at, own, attributes, more, old.as_ref())?;
+    let mut published =
+        context.published((file, directory), row.created_at, own, attributes, more, old.as_ref())?;
     context.add_pieces(file, &pieces)?;
     context.publish_pieces(file, &mut published, row, (directory, &name))?;
     if op.appends {
@@ -43,7 +44,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     }
     context.put(schema::file_key(file), &published)?;
     context.tx.delete(schema::eden_key(file))?;
-    let reply = context.link(directory, &name, file, old.as_ref(), None)?;
+    let edge = pb::EdgeRow { target: file.0, size: Some(published.size), ..Default::default() };
+    let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &published, old.as_ref())?;
     Ok(reply)
 }

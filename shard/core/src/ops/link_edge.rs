@@ -18,6 +18,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if old.as_ref().is_some_and(|old| old.target == target.0) {
         return Err(ShardError::Exists.with("the name already leads to this inode").into());
     }
+    context.by.clone_from(&op.by);
     let reply = context.link(directory, &op.name, target, old.as_ref(), op.came_from.clone())?;
     context.touch(directory, row)?;
     Ok(reply)

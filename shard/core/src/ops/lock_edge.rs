@@ -6,16 +6,15 @@ use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, done, local_directory};
 use crate::edges::quoted;
-use crate::schema::{self, Step};
+use crate::schema::Step;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockEdge) -> Answer {
     let (directory, _) = context.directory(op.directory)?;
-    let mut edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
+    let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
     if edge.target != op.target {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
-    edge.transaction = op.transaction;
-    context.put(schema::living_key(directory, &op.name), &edge)?;
+    context.lock_edge(directory, &op.name, edge, op.transaction)?;
     done()
 }
 
@@ -23,9 +22,8 @@ pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
     let directory = local_directory(context.shard, op.directory)?;
     let edge = context.edge(directory, &op.name)?;
     context.forbid_if_late(op.transaction, Step::LockEdge)?;
-    if let Some(mut edge) = edge.filter(|edge| edge.transaction == op.transaction) {
-        edge.transaction = 0;
-        context.put(schema::living_key(directory, &op.name), &edge)?;
+    if let Some(edge) = edge.filter(|edge| edge.transaction == op.transaction) {
+        context.lock_edge(directory, &op.name, edge, 0)?;
     }
     done()
 }

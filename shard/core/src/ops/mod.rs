@@ -5,6 +5,7 @@
 
 pub(crate) mod abandon_eden;
 pub(crate) mod collect;
+pub(crate) mod count_entries;
 pub(crate) mod count_spans;
 pub(crate) mod create_directories;
 pub(crate) mod create_directory;
@@ -42,6 +43,7 @@ pub(crate) mod set_level;
 pub(crate) mod set_owner;
 pub(crate) mod set_owners;
 pub(crate) mod set_policy;
+pub(crate) mod set_quota;
 pub(crate) mod set_retention;
 pub(crate) mod set_sharing;
 pub(crate) mod set_tiers;
@@ -52,6 +54,7 @@ pub(crate) mod swap_blocks;
 pub(crate) mod swap_contents;
 pub(crate) mod swap_span;
 pub(crate) mod take_numbers;
+pub(crate) mod tell_totals;
 pub(crate) mod undelete;
 pub(crate) mod unlink;
 pub(crate) mod unlink_edge;

@@ -75,6 +75,9 @@ fn remove<T: Table + ?Sized>(
         left |= schema::decode::<pb::Span>(span.clone())?.blocks.is_some();
     }
     context.tx.delete(schema::file_key(file))?;
+    if row.counted_since != 0 {
+        context.tx.delete(schema::untold_key(file))?;
+    }
     context.forget_attributes(file)?;
     match left {
         true => context.count_file(file, -1)?,

@@ -29,7 +29,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     let attributes = op.attributes.unwrap_or_default();
     let crc = crc32fast::hash(&op.bytes);
     let sums = (op.bytes.len() as u64, crc);
-    let mut row = context.published(file, context.time.0, sums, attributes, more, old.as_ref())?;
+    let mut row =
+        context.published((file, directory), context.time.0, sums, attributes, more, old.as_ref())?;
     if special.is_some_and(SpecialFile::is_device) {
         row.device = op.device;
     }
@@ -44,7 +45,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     }
     // A name that goes from one file to the next must not be missing from the past in between.
     let placeholder = op.placeholder && old.as_ref().is_none_or(|old| old.placeholder);
-    let edge = pb::EdgeRow { target: file.0, placeholder, ..Default::default() };
+    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(row.size), ..Default::default() };
     let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;
     Ok(reply)

@@ -38,6 +38,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
             xattrs: &mut row.xattrs,
         };
         let replaced = fields.change(&op)?;
+        if replaced != pb::PastAttributesRow::default() {
+            context.note_attributes(inode, &row)?;
+        }
         keep(context, inode, replaced, row.changed_at)?;
         row.changed_at = context.changed_at();
         context.put(key, &row)?;

@@ -20,6 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if at.0 <= edge.created_at || at > context.time {
         return Err(ShardError::Malformed.with(format_args!("an exchange at {}", at.0)).into());
     }
+    context.by.clone_from(&op.by);
     context.exchange(directory, &op.name, &edge, new, at, op.other.clone())?;
     context.touch(directory, row)?;
     done()

@@ -19,6 +19,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         at if at.0 > edge.created_at && at <= context.time => at,
         at => return Err(ShardError::Malformed.with(format_args!("a death at {}", at.0)).into()),
     };
+    context.by.clone_from(&op.by);
     context.unlink(directory, &op.name, &edge, op.owned, died_at, op.went_to.clone())?;
     context.touch(directory, row)?;
     done()

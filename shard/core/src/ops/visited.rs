@@ -16,7 +16,14 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if row.owner != 0 && row.transaction == 0 {
         row.was_in.retain(|was| !op.over.contains(was));
     }
-    let next = match (context.tx.has_rows(schema::DEAD, directory.0)?, op.next) {
+    let has_dead = context.tx.has_rows(schema::DEAD, directory.0)?;
+    if let Some(pinned) = op.pinned_bytes.filter(|_| context.has_totals()) {
+        let pinned = if has_dead { pinned } else { 0 };
+        if context.tally(directory)?.own.unwrap_or_default().pinned_bytes != pinned {
+            context.changing(directory)?.own.get_or_insert_default().pinned_bytes = pinned;
+        }
+    }
+    let next = match (has_dead, op.next) {
         (false, _) => Time::ZERO,
         (true, 0) if row.visit != 0 => Time(row.visit),
         // What died before the group had the level was never planned.

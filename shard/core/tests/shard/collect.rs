@@ -369,7 +369,7 @@ fn the_first_death_calls_the_collector() {
     shard.put(ROOT, "g", b"1");
     shard.ok(unlink(ROOT, "g"));
     assert_eq!((due(&shard, died_at - 1), due(&shard, died_at)), (vec![], vec![ROOT]));
-    let visited = |next| Op::Visited(pb::Visited { directory: ROOT, next, over: vec![] });
+    let visited = |next| Op::Visited(pb::Visited { directory: ROOT, next, over: vec![], pinned_bytes: None });
     shard.ok(visited(died_at + HOUR));
     assert_eq!((due(&shard, died_at + HOUR - 1), due(&shard, died_at + HOUR)), (vec![], vec![ROOT]));
     // Something is left, and it is looked at as planned.

@@ -26,6 +26,7 @@ fn sample() -> Shard {
             refused: None,
             ..Default::default()
         }],
+        by: String::new(),
     };
     let results = shard.apply(&choose(start(directory, Some(blocks_span(0, 10, 1, 1, 1))), &[2, 7], &[]));
     let file = eden(answer(&results[0]).unwrap());
@@ -68,7 +69,10 @@ fn sample_of_the_past() -> Shard {
     shard.ok(Op::SetOwner(pb::SetOwner { transaction: 4, directory, owner: 5 }));
     let start = pb::StartEden { directory: ROOT, more: Some(more()), ..Default::default() };
     let op = Some(pb::WriteOp { op: Some(Op::StartEden(start)) });
-    shard.apply(&pb::ShardCommand { ops: vec![pb::ChosenOp { op, cookie: 6, ..Default::default() }] });
+    shard.apply(&pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, cookie: 6, ..Default::default() }],
+        by: String::new(),
+    });
     shard
 }
 

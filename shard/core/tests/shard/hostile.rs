@@ -330,6 +330,7 @@ fn steps() -> impl Strategy<Value = Op> {
                     replace,
                     came_from,
                     replaced_directory: 0,
+                    by: String::new(),
                 })
             }
         ),
@@ -343,6 +344,7 @@ fn steps() -> impl Strategy<Value = Op> {
                     owned,
                     died_at: target,
                     went_to,
+                    by: String::new(),
                 })
             }
         ),
@@ -363,7 +365,15 @@ fn steps() -> impl Strategy<Value = Op> {
         ),
         (transaction(), ids(), names(), ids(), ids(), other()).prop_map(
             |(transaction, directory, name, target, new_target, other)| {
-                let step = pb::ExchangeEdge { transaction, directory, name, target, new_target, other };
+                let step = pb::ExchangeEdge {
+                    transaction,
+                    directory,
+                    name,
+                    target,
+                    new_target,
+                    other,
+                    by: String::new(),
+                };
                 Op::ExchangeEdge(step)
             }
         ),
@@ -518,6 +528,10 @@ fn reads() -> impl Strategy<Value = Read> {
                 Read::ListUnderSpread(pb::ListUnderSpread { shape, after_file, limit })
             }
         ),
+        prop::collection::vec(ids(), 0..5).prop_map(|inodes| Read::GetTotals(pb::GetTotals { inodes })),
+        (ids(), times(), any::<bool>()).prop_map(|(directory, after_inode, directories_only)| {
+            Read::ListChildren(pb::ListChildren { directory, after_inode, directories_only })
+        }),
         prop::collection::vec(ids(), 0..5).prop_map(|inodes| Read::OpenMany(pb::OpenMany { inodes })),
         (names(), numbers()).prop_map(|(cursor, limit_rows)| Read::Check(pb::Check { cursor, limit_rows })),
         (ids(), prop::collection::vec(names(), 0..4), times()).prop_map(|(start, components, at)| {
@@ -604,7 +618,7 @@ proptest! {
             under_spread: false,
             block_services,
             refused: None, ..Default::default() });
-        shard.apply(&pb::ShardCommand { ops: ops.collect() });
+        shard.apply(&pb::ShardCommand { ops: ops.collect(), by: String::new() });
         shard.verify();
     }
 
@@ -624,7 +638,7 @@ fn the_end_of_time_is_survived() {
         op: Some(pb::WriteOp { op: Some(put_small(ROOT, "a", b"", pb::Replace::File)) }),
         ..Default::default()
     };
-    let command = pb::ShardCommand { ops: vec![op; 3] };
+    let command = pb::ShardCommand { ops: vec![op; 3], by: String::new() };
     let mut tx = Tx::new(&shard.table, shard.hash);
     eggs_machine::Machine::apply(&machine, &mut tx, Time::MAX, &command.encode_to_vec()).unwrap();
 }
@@ -632,8 +646,12 @@ fn the_end_of_time_is_survived() {
 #[test]
 fn more_operations_than_a_batch_holds_are_refused() {
     let mut shard = peopled(true);
-    let command = pb::ShardCommand { ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1] };
+    let command =
+        pb::ShardCommand { ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1], by: String::new() };
     assert_eq!(shard.apply(&command).len(), 1);
-    assert_eq!(shard.apply(&pb::ShardCommand { ops: vec![pb::ChosenOp::default(); 3] }).len(), 3);
+    assert_eq!(
+        shard.apply(&pb::ShardCommand { ops: vec![pb::ChosenOp::default(); 3], by: String::new() }).len(),
+        3
+    );
     shard.verify();
 }

@@ -314,7 +314,10 @@ fn all_of_it_waits_for_its_level() {
     for (op, is_known) in [(take(false), false), (put_key(ROOT, "k", None, 0), false), (late, true)] {
         assert_eq!(shard.refused(op.clone()), ShardError::UnsupportedVersion);
         let logged = pb::ChosenOp { op: Some(pb::WriteOp { op: Some(op) }), ..Default::default() };
-        assert_eq!(answer(&shard.apply(&pb::ShardCommand { ops: vec![logged] })[0]).is_ok(), is_known);
+        assert_eq!(
+            answer(&shard.apply(&pb::ShardCommand { ops: vec![logged], by: String::new() })[0]).is_ok(),
+            is_known
+        );
     }
 }
 

@@ -35,7 +35,7 @@ fn other(name: &'static str) -> pb::OtherName {
 /// As a log may have it: nothing was refused before.
 fn logged(op: Option<Op>) -> pb::ShardCommand {
     let op = Some(pb::WriteOp { op });
-    pb::ShardCommand { ops: vec![pb::ChosenOp { op, cookie: 7, ..Default::default() }] }
+    pb::ShardCommand { ops: vec![pb::ChosenOp { op, cookie: 7, ..Default::default() }], by: String::new() }
 }
 
 fn put(name: &str, change: impl FnOnce(&mut pb::PutSmall)) -> Op {

@@ -33,6 +33,7 @@ impl Requests {
                 before: this.many(|this| pb::FormerKept { kept: this.kept(), until: this.u64() }),
                 share: None,
                 tiers: this.tiers(),
+                quotas: Vec::new(),
             }),
         })
     }
@@ -123,7 +124,7 @@ impl Requests {
         let replace = self.rng.random_range(-1..3);
         let (directory, file, cookie, name) = (self.inode(), self.inode(), self.u64(), self.name());
         let (transaction, owner) = (self.u64(), self.inode());
-        let op = match self.rng.random_range(0..48) {
+        let op = match self.rng.random_range(0..53) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
             0 => WriteOp::StartEden(pb::StartEden {
                 directory,
@@ -219,6 +220,7 @@ impl Requests {
                     replace,
                     came_from,
                     replaced_directory: 0,
+                    by: String::new(),
                 })
             }
             18 => WriteOp::UnlinkEdge(pb::UnlinkEdge {
@@ -229,6 +231,7 @@ impl Requests {
                 owned: true,
                 died_at: self.u64(),
                 went_to: self.other_name(),
+                by: String::new(),
             }),
             19 => WriteOp::SetOwner(pb::SetOwner { transaction, directory, owner }),
             20 => WriteOp::ForgetTransactions(pb::ForgetTransactions {
@@ -262,6 +265,7 @@ impl Requests {
                 target: file,
                 new_target: owner,
                 other: self.other_name(),
+                by: String::new(),
             }),
             26 => WriteOp::SettleEdge(pb::SettleEdge {
                 transaction,
@@ -271,6 +275,7 @@ impl Requests {
                 new_target: owner,
                 exchanged_at: self.u64(),
                 other: self.other_name(),
+                by: String::new(),
             }),
             27 => WriteOp::SetOwners(pb::SetOwners {
                 transaction,
@@ -319,6 +324,7 @@ impl Requests {
                 directory,
                 next: self.u64(),
                 over: self.many(|this| pb::FormerParent { directory: this.inode(), until: this.u64() }),
+                pinned_bytes: None,
             }),
             41 => WriteOp::LocalMkdir(pb::LocalMkdir {
                 parent: directory,
@@ -358,6 +364,24 @@ impl Requests {
                     _ => pb::swap_span::Change::DropCopy(this.u64()),
                 }),
             }),
+            47 => WriteOp::SetQuota(pb::SetQuota {
+                quota: self.some(|this| pb::Quota {
+                    directory,
+                    bytes: this.some(Self::u64),
+                    files: this.some(Self::u64),
+                }),
+            }),
+            48 => WriteOp::CountIn(pb::CountIn { inode: file, directory, since: self.u64() }),
+            49 => WriteOp::CountEntries(pb::CountEntries { directory }),
+            50 => WriteOp::Told(pb::Told { inode: directory, version: self.u64() }),
+            51 => WriteOp::TellTotals(pb::TellTotals {
+                report: self.some(|this| pb::TotalsReport {
+                    inode: file,
+                    counted_in: directory,
+                    version: this.u64(),
+                    ..Default::default()
+                }),
+            }),
             _ => return pb::WriteOp::default(),
         };
         pb::WriteOp { op: Some(op) }
@@ -392,7 +416,7 @@ impl Requests {
             2..5 => self.rng.random_range(0..256),
             _ => 1,
         };
-        let op = match self.rng.random_range(0..18) {
+        let op = match self.rng.random_range(0..21) {
             0 => {
                 let second = self.some(|this| Box::new(this.walk()));
                 Op::Walk(pb::Walk { second, ..self.walk() })
@@ -436,6 +460,17 @@ impl Requests {
                 after_visit: self.u64(),
             }),
             _ if self.rng.random_bool(0.2) => self.lease_read(),
+            18 => Op::GetTotals(pb::GetTotals { inodes: self.many(Self::u64) }),
+            19 => Op::ListChildren(pb::ListChildren {
+                directory: self.u64(),
+                after_inode: self.u64(),
+                directories_only: false,
+            }),
+            20 => Op::ListUntold(pb::ListUntold {
+                shards: self.many(Self::u32),
+                at: self.u64(),
+                ..Default::default()
+            }),
             _ => Op::Write(pb::Write { ops: self.many(Self::write_op), ..Default::default() }),
         };
         pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op) }

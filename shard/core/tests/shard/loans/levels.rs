@@ -55,7 +55,10 @@ fn nothing_is_shared_below_the_level() {
     ] {
         assert_eq!(shard.refused(op.clone()), ShardError::UnsupportedVersion);
         let op = Some(pb::WriteOp { op: Some(op) });
-        shard.apply(&pb::ShardCommand { ops: vec![pb::ChosenOp { op, cookie: 1, ..Default::default() }] });
+        shard.apply(&pb::ShardCommand {
+            ops: vec![pb::ChosenOp { op, cookie: 1, ..Default::default() }],
+            by: String::new(),
+        });
     }
     assert_eq!((shard.rows_of(b"QRV"), shard.check_all().borrowed.len()), (0, 0));
     assert_eq!(shard.stat(file.file + 1).unwrap().grows_from, 0);

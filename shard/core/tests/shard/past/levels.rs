@@ -65,6 +65,7 @@ fn below_its_level_a_group_does_not_know_new_fields() {
             replace: 0,
             came_from,
             replaced_directory: 0,
+            by: String::new(),
         };
         Some(Op::LinkEdge(link))
     };

@@ -77,7 +77,7 @@ fn former_parents_are_forgotten_when_the_collector_says_so() {
     let [first, second] = before.was_in[..] else { panic!("{before:?}") };
     // The collector has not heard yet that the directory was there again.
     let old = pb::FormerParent { until: second.until - 1, ..second };
-    shard.ok(Op::Visited(pb::Visited { directory, next: 0, over: vec![first, old] }));
+    shard.ok(Op::Visited(pb::Visited { directory, next: 0, over: vec![first, old], pinned_bytes: None }));
     assert_eq!(row(&shard), pb::DirectoryRow { was_in: vec![second], ..before });
     shard.verify();
 }

@@ -43,6 +43,7 @@ fn what_takes_its_name_leaves_nothing_of_it() {
         replace: pb::Replace::File.into(),
         came_from: None,
         replaced_directory: 0,
+        by: String::new(),
     };
     let renamed_here = rename(ROOT, "g", "f", pb::Replace::File);
     for op in [put("f", |_| {}), placeholder("f"), unlink(ROOT, "f"), renamed_here, Op::LinkEdge(moved_here)]
@@ -113,6 +114,7 @@ fn while_it_is_locked_only_an_exchange_shows_its_name() {
         new_target,
         exchanged_at: at,
         other: None,
+        by: String::new(),
     };
     shard.ok(Op::SettleEdge(settle));
     assert_eq!((f_at(&shard, at - 1), f_at(&shard, at)), (None, Some(other)));
@@ -148,7 +150,8 @@ fn in_the_place_of_a_file_it_is_a_version() {
 #[test]
 fn fsck_finds_one_with_contents() {
     let mut shard = Shard::raised();
-    let row = pb::EdgeRow { target: shard.put(ROOT, "f", b"1"), placeholder: true, ..Default::default() };
+    let target = shard.put(ROOT, "f", b"1");
+    let row = pb::EdgeRow { target, placeholder: true, size: Some(1), ..Default::default() };
     let (key, row) = (schema::living_key(InodeId::ROOT, b"f"), prost::Message::encode_to_vec(&row));
     shard.table.apply(Batch { changes: vec![(key.into(), Some(row.into()))] });
     assert!(matches!(&shard.findings()[..], [finding] if finding.starts_with("SH-23")));

@@ -1,0 +1,74 @@
+//! CountEntries: one step in counting the entries that a directory got below level 3, first the living ones and then the dead. An entry
+//! says itself whether it is counted, so other operations need not know how far this has come.
+//!
+//! In an anchor, the step marks the next links as untold.
+
+use bytes::Bytes;
+use eggs_machine::table::{after, prefix_end};
+use eggs_machine::{Row, Table, TableError};
+use eggs_proto::{InodeId, pb};
+
+use super::tell_totals::answer;
+use crate::context::{Answer, Context, done, local_directory};
+use crate::schema::{self, Key};
+use crate::tally::Owner;
+
+/// The rows of one step, for which all shards of a host wait.
+const ROWS: usize = 256;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CountEntries) -> Answer {
+    let directory = local_directory(context.shard, op.directory)?;
+    if context.tx.get(&schema::directory_key(directory))?.is_none() {
+        return done();
+    }
+    if directory.is_anchor() {
+        context.mark_links(directory)?;
+    } else if let Some(cursor) = context.tally(directory)?.counting.clone() {
+        let next = count_after(context, directory, &cursor)?;
+        context.changing(directory)?.counting = next;
+        // Nothing says when these entries have changed last.
+        context.note_change(directory, false)?;
+    }
+    answer(context, directory)
+}
+
+/// Returns where the next step continues, if there is one.
+fn count_after<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    directory: InodeId,
+    cursor: &[u8],
+) -> Result<Option<Bytes>, TableError> {
+    for tag in [schema::LIVING, schema::DEAD] {
+        let first = schema::id_key(tag, directory.0);
+        let (to, from) = (prefix_end(&first), after(cursor).max(first));
+        let rows = context.tx.page(&from, &to, ROWS)?;
+        rows.iter().try_for_each(|row| count(context, row))?;
+        if let Some((last, _)) = rows.get(ROWS - 1) {
+            return Ok(Some(last.clone()));
+        }
+    }
+    Ok(None)
+}
+
+fn count<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, (key, value): &Row) -> Result<(), TableError> {
+    match Key::parse(key) {
+        Some(Key::Living(directory, name)) => {
+            let row: pb::EdgeRow = schema::decode(value.clone())?;
+            if row.size.is_none() && row.transaction == 0 {
+                let size = context.count_entry(Owner::living(directory, name, &row))?;
+                context.put(key.to_vec(), &pb::EdgeRow { size, ..row })?;
+            }
+        }
+        Some(Key::Dead(directory, name, died_at)) => {
+            let row: pb::DeadEdgeRow = schema::decode(value.clone())?;
+            if row.size.is_none() && row.owned {
+                let size = context.count_entry(Owner::dead(directory, name, &row))?;
+                let own = context.tally(directory)?.own.get_or_insert_default();
+                own.deleted_at = own.deleted_at.max(died_at.0);
+                context.put(key.to_vec(), &pb::DeadEdgeRow { size, ..row })?;
+            }
+        }
+        _ => return Err(TableError("a key of the living or dead map is invalid".to_owned())),
+    }
+    Ok(())
+}

@@ -1,0 +1,20 @@
+//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and clients enforce it.
+
+use eggs_machine::Table;
+use eggs_proto::{pb, totals};
+
+use crate::context::{Answer, Context, done};
+use crate::{schema, tally};
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetQuota) -> Answer {
+    let quota = op.quota.unwrap_or_default();
+    let (directory, mut row) = context.directory(quota.directory)?;
+    let mut policies = row.policies.take().unwrap_or_default();
+    totals::set_quota(&mut policies, quota);
+    row.policies = (policies != pb::Policies::default()).then_some(policies);
+    row.changed_at = context.changed_at();
+    context.changing(directory)?.own.get_or_insert_default().quotas = tally::quota(&row).is_some().into();
+    context.note_policies(directory, &row)?;
+    context.put(schema::directory_key(directory), &row)?;
+    done()
+}

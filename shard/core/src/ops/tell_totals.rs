@@ -1,0 +1,78 @@
+//! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
+//!
+//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that is told does not become
+//! untold: the inode that has changed stays so until the root has heard of it (TO-2).
+
+use eggs_machine::Table;
+use eggs_proto::pb::write_result::Result as Reply;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+
+use crate::context::{Answer, Context, done, local_directory};
+use crate::{reports, schema};
+
+pub(crate) fn count_in<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CountIn) -> Answer {
+    let (inode, counted_in, counted_since) = (context.local(op.inode)?, op.directory, op.since);
+    let directory = InodeId(counted_in);
+    if !directory.is_directory() || directory == inode || inode == InodeId::ROOT || inode.is_anchor() {
+        return Err(ShardError::Malformed.with(format_args!("{inode} in {directory}")).into());
+    }
+    if inode.is_directory() && context.tx.get(&schema::directory_key(inode))?.is_some() {
+        let tally = context.changing(inode)?;
+        if tally.counted_since <= counted_since {
+            (tally.counted_in, tally.counted_since) = (counted_in, counted_since);
+        }
+        return answer(context, inode);
+    }
+    let key = schema::file_key(inode);
+    let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else {
+        // It was purged, or its shard has lost it. Its directory must not wait for ever.
+        let (totals, version) = (Some(pb::Totals::of(inode, 0)), context.time.0);
+        let report = pb::TotalsReport { inode: inode.0, totals, version, ..Default::default() };
+        return Ok(Reply::Totals(pb::TotalsReport { counted_in, counted_since, ..report }));
+    };
+    if row.counted_since <= counted_since {
+        context.put(key, &pb::FileRow { counted_in, counted_since, ..row })?;
+    }
+    context.mark_file(inode)?;
+    answer(context, inode)
+}
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TellTotals) -> Answer {
+    let report = op.report.unwrap_or_default();
+    let (directory, child) = (local_directory(context.shard, report.counted_in)?, InodeId(report.inode));
+    if context.tx.get(&schema::directory_key(directory))?.is_none() {
+        return done();
+    }
+    // A locked entry has no row. Still the directory learns that something has changed below it.
+    let row = context.child(directory, child)?.filter(|_| !directory.is_anchor());
+    let (now, totals) = (context.time.0, report.totals.unwrap_or_default());
+    let is_new = |row: &pb::ChildRow| row.since <= report.counted_since && row.version < report.version;
+    if let Some(row) = row.filter(is_new) {
+        let row = pb::ChildRow { totals: Some(totals), version: report.version, ..row };
+        context.put_child(directory, child, Some(row))?;
+    }
+    let tally = context.tally(directory)?;
+    let sum = if child.is_directory() { &mut tally.children } else { &mut tally.own };
+    sum.get_or_insert_default().add(&pb::Totals { changed_at: totals.changed_at, ..Default::default() });
+    tally.version = now.max(tally.version.saturating_add(1));
+    answer(context, directory)
+}
+
+pub(crate) fn told<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Told) -> Answer {
+    let inode = context.local(op.inode)?;
+    let key = schema::untold_key(inode);
+    let Some(mark) = schema::get::<pb::ChangedRow, _>(&*context.tx, &key)? else { return done() };
+    if inode.is_directory() {
+        let tally = context.tally(inode)?;
+        tally.untold = tally.version != op.version || tally.counting.is_some();
+    } else if mark.changed_at == op.version {
+        context.tx.delete(key)?;
+    }
+    done()
+}
+
+/// The report of an inode as it is now.
+pub(super) fn answer<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, inode: InodeId) -> Answer {
+    context.store_tallies()?;
+    reports::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))
+}

@@ -1,0 +1,162 @@
+//! Reads the totals that [`crate::tally`] keeps.
+
+use eggs_machine::table::{after, prefix_end, scan};
+use eggs_machine::{Table, TableError, group};
+use eggs_proto::limits::{LEVEL_TOTALS, PAGE_ENTRIES_MAX};
+use eggs_proto::pb::{Totals, TotalsReport};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
+
+use crate::context::{Stop, local, local_directory, read_meta};
+use crate::schema::{self, Key, ShardTable};
+use crate::{read, tally};
+
+/// Rows of one page: a few milliseconds.
+const ROWS: usize = 1024;
+
+/// Of an inode of the view's shard. `None`: it is not there.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn report<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<TotalsReport>, TableError> {
+    if inode.is_directory() {
+        let row = schema::get(view, &schema::directory_key(inode))?;
+        return Ok(row.map(|row| of_directory(inode, &row, &tally::of(&row))));
+    }
+    let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(inode))? else { return Ok(None) };
+    let mark: pb::ChangedRow = schema::get(view, &schema::untold_key(inode))?.unwrap_or_default();
+    let totals = match inode.is_link() {
+        true => of_link(view, inode, InodeId(row.anchor))?,
+        false => Totals::of(inode, row.size),
+    };
+    Ok(Some(TotalsReport {
+        inode: inode.0,
+        totals: Some(Totals { changed_at: mark.changed_at, ..totals }),
+        version: mark.changed_at,
+        counted_in: row.counted_in,
+        counted_since: row.counted_since,
+        ..TotalsReport::default()
+    }))
+}
+
+pub(crate) fn of_directory(inode: InodeId, row: &pb::DirectoryRow, tally: &pb::Tally) -> TotalsReport {
+    TotalsReport {
+        inode: inode.0,
+        totals: Some(tally::sum(tally)),
+        version: tally.version,
+        counted_in: tally.counted_in,
+        counted_since: tally.counted_since,
+        own: tally.own,
+        is_counting: tally.counting.is_some(),
+        quota: tally::quota(row),
+    }
+}
+
+/// Every link has the size of the present version. What the anchor keeps of the past counts once, with its first link.
+fn of_link<T: Table + ?Sized>(view: &T, link: InodeId, anchor: InodeId) -> Result<Totals, TableError> {
+    let size = read::attributes(view, link, Time::ZERO)?.map_or(0, |version| version.size);
+    let living = Totals::of(link, size);
+    let first = view.first_rows(schema::CHILD, anchor.0, 1)?;
+    if first.first().is_none_or(|(key, _)| key[..] != schema::child_key(anchor, link)) {
+        return Ok(living);
+    }
+    let row: pb::DirectoryRow = schema::get(view, &schema::directory_key(anchor))?.unwrap_or_default();
+    let Totals { past_files, past_bytes, pinned_bytes, deleted_at, .. } = tally::sum(&tally::of(&row));
+    let past_bytes = past_bytes.wrapping_add(if row.named_links == 0 { living.bytes } else { 0 });
+    Ok(Totals { past_files, past_bytes, pinned_bytes, deleted_at, ..living })
+}
+
+pub(crate) fn get<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::GetTotals,
+) -> Result<pb::GetTotalsReply, Stop> {
+    if op.inodes.len() > PAGE_ENTRIES_MAX as usize {
+        return Err(ShardError::Malformed.with(format_args!("{} inodes", op.inodes.len())).into());
+    }
+    let mut reply = pb::GetTotalsReply::default();
+    for &inode in &op.inodes {
+        reply.reports.extend(report(view, local(shard, inode)?)?);
+    }
+    Ok(reply)
+}
+
+pub(crate) fn list_children<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    op: &pb::ListChildren,
+) -> Result<pb::ListChildrenReply, Stop> {
+    let directory = local_directory(shard, op.directory)?;
+    let report = report(view, directory)?.filter(|_| !directory.is_anchor());
+    let report = report.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {directory}")))?;
+    let mut reply = pb::ListChildrenReply { report: Some(report), ..Default::default() };
+    let from = after(&schema::child_key(directory, InodeId(op.after_inode)));
+    scan(view, &from, &prefix_end(&schema::id_key(schema::CHILD, directory.0)), |key, value| {
+        let Some(Key::Child(_, inode)) = Key::parse(key) else { return Err(not_a_key()) };
+        // Directories have the lowest ids.
+        let is_wanted = inode.is_directory() || !op.directories_only;
+        reply.more = is_wanted && reply.children.len() == ROWS;
+        if is_wanted && !reply.more {
+            let pb::ChildRow { name, since, dead, totals, version } = schema::decode(value.clone())?;
+            let is_awaited = version == 0;
+            reply.children.push(pb::Child { inode: inode.0, name, since, dead, totals, is_awaited });
+        }
+        Ok(is_wanted && !reply.more)
+    })?;
+    Ok(reply)
+}
+
+/// Lists the H rows of those wanted shards that `views` has. `is_idle` says of a shard that it has applied all that was proposed.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn list_untold<'a, T: Table + ?Sized + 'a>(
+    views: impl Fn(ShardId) -> Option<&'a T>,
+    is_idle: impl Fn(ShardId) -> bool,
+    op: &pb::ListUntold,
+    now: Time,
+) -> Result<pb::ListUntoldReply, TableError> {
+    let mut reply = pb::ListUntoldReply::default();
+    for (index, &number) in op.shards.iter().enumerate().take(ShardId::all().count()) {
+        let Ok(shard) = ShardId::try_from(number) else { continue };
+        let Some(view) = views(shard) else { continue };
+        // What is proposed from now on gets a later instant than `now`.
+        if op.at > group::clock(view)?.0 && !(op.at < now.0 && is_idle(shard)) {
+            continue;
+        }
+        let cursor = if index == 0 { &op.cursor[..] } else { &[] };
+        if cursor.is_empty() && shard == InodeId::ROOT.shard() {
+            reply.untold.extend(uncounted_root(view)?);
+        }
+        let rows = view.page(&after(cursor).max(vec![schema::UNTOLD]), &[schema::UNTOLD + 1], ROWS)?;
+        for (key, value) in &rows {
+            match Key::parse(key).ok_or_else(not_a_key)? {
+                Key::Awaited(directory, inode) => {
+                    let since = schema::decode::<pb::ChangedRow>(value.clone())?.changed_at;
+                    reply.awaited.push(pb::CountIn { inode: inode.0, directory: directory.0, since });
+                }
+                Key::Untold(inode) => reply.untold.extend(report(view, inode)?),
+                _ => return Err(not_a_key()),
+            }
+        }
+        if let Some((last, _)) = rows.get(ROWS - 1) {
+            (reply.cursor, reply.cursor_shard) = (last.clone(), number);
+            break;
+        }
+        reply.shards.push(number);
+        if reply.untold.len() + reply.awaited.len() >= ROWS {
+            break;
+        }
+    }
+    Ok(reply)
+}
+
+/// Counting begins at the root, which is older than every level.
+fn uncounted_root<T: Table + ?Sized>(view: &T) -> Result<Option<TotalsReport>, TableError> {
+    let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId::ROOT))?;
+    let is_due = read_meta(view)?.level >= LEVEL_TOTALS && row.is_some_and(|row| row.tally.is_none());
+    if is_due { report(view, InodeId::ROOT) } else { Ok(None) }
+}
+
+fn not_a_key() -> TableError {
+    TableError("a key of the totals is invalid".to_owned())
+}

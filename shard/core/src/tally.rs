@@ -1,0 +1,284 @@
+//! Counts entries as they change (TO-1), and marks the inodes whose totals must be told upwards (TO-2).
+//!
+//! A plain file of this shard is counted by the size in its entry. Directories, hard links and files of other shards change without
+//! their entry, so each has a C row with the totals that it last reported ([`crate::reports`]).
+//!
+//! Operations hold copies of D rows and write them back. So tallies are changed beside them, and go into the rows when the command ends.
+
+use bytes::Bytes;
+use eggs_machine::table::{after, prefix_end};
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_TOTALS;
+use eggs_proto::pb::{ChildRow, Tally, Totals};
+use eggs_proto::{InodeId, pb};
+
+use crate::context::Context;
+use crate::schema::{self, Key, ShardTable};
+
+/// Links that one operation marks when their file has changed. `CountEntries` marks the rest.
+const LINKS_AT_ONCE: usize = 128;
+
+/// What the totals need to know of a living entry, or of a dead one that owns its target.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Owner<'a> {
+    pub directory: InodeId,
+    pub name: &'a [u8],
+    pub target: InodeId,
+    pub since: u64,
+    pub is_dead: bool,
+    /// As in its row.
+    pub size: Option<u64>,
+}
+
+impl<'a> Owner<'a> {
+    pub fn living(directory: InodeId, name: &'a [u8], row: &pb::EdgeRow) -> Owner<'a> {
+        let (target, since) = (InodeId(row.target), row.created_at);
+        Owner { directory, name, target, since, is_dead: false, size: row.size }
+    }
+
+    pub fn dead(directory: InodeId, name: &'a [u8], row: &pb::DeadEdgeRow) -> Owner<'a> {
+        let (target, since) = (InodeId(row.target), row.created_at);
+        Owner { directory, name, target, since, is_dead: true, size: row.size }
+    }
+
+    /// Whether it is counted by a C row.
+    pub fn has_child(&self) -> bool {
+        self.target.is_directory() || self.target.is_link() || self.target.shard() != self.directory.shard()
+    }
+}
+
+/// The tally of a directory. One that has none is yet to be counted.
+pub(crate) fn of(row: &pb::DirectoryRow) -> Tally {
+    row.tally.clone().unwrap_or_else(|| {
+        let own = Totals { quotas: quota(row).is_some().into(), ..Totals::default() };
+        Tally { own: Some(own), counting: Some(Bytes::new()), ..Tally::default() }
+    })
+}
+
+pub(crate) fn quota(row: &pb::DirectoryRow) -> Option<pb::Quota> {
+    eggs_proto::totals::quotas(row.policies.as_ref()?).first().copied()
+}
+
+pub(crate) fn sum(tally: &Tally) -> Totals {
+    let mut sum = tally.own.unwrap_or_default();
+    sum.add(&tally.children.unwrap_or_default());
+    sum
+}
+
+/// What a child adds to its directory.
+pub(crate) fn weight(child: InodeId, row: &ChildRow) -> Totals {
+    row.totals.unwrap_or_default().as_entry(child, row.dead)
+}
+
+/// The size of the plain file that a dead entry owns, of whatever shard; 0 if that is not known.
+pub(crate) fn size_of_dead<T: Table + ?Sized>(
+    view: &T,
+    directory: InodeId,
+    edge: &pb::DeadEdgeRow,
+) -> Result<u64, TableError> {
+    let target = InodeId(edge.target);
+    if edge.size.is_none() || target.is_directory() || target.is_link() || target.shard() == directory.shard()
+    {
+        return Ok(edge.size.unwrap_or(0));
+    }
+    let row: Option<ChildRow> = schema::get(view, &schema::child_key(directory, target))?;
+    Ok(row.and_then(|row| row.totals).map_or(0, |totals| totals.bytes))
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    pub fn has_totals(&self) -> bool {
+        self.meta().level >= LEVEL_TOTALS
+    }
+
+    /// For the row of a directory that is made now.
+    pub fn new_tally(&self) -> Option<Tally> {
+        self.has_totals().then(Tally::default)
+    }
+
+    /// A directory without a row is being made, or is gone.
+    pub fn tally(&mut self, directory: InodeId) -> Result<&mut Tally, TableError> {
+        if !self.tallies.contains_key(&directory) {
+            let row = schema::get(&*self.tx, &schema::directory_key(directory))?;
+            self.tallies.insert(directory, row.as_ref().map(of).unwrap_or_default());
+        }
+        Ok(self.tallies.entry(directory).or_default())
+    }
+
+    /// The tally of a directory whose totals change now.
+    pub fn changing(&mut self, directory: InodeId) -> Result<&mut Tally, TableError> {
+        let now = self.time.0;
+        let tally = self.tally(directory)?;
+        tally.version = now.max(tally.version.saturating_add(1));
+        tally.untold = true;
+        if directory.is_anchor() {
+            tally.counting = Some(Bytes::new());
+        }
+        Ok(tally)
+    }
+
+    /// A name of the directory has changed, or the attributes of one of its files.
+    pub fn note_change(&mut self, directory: InodeId, is_deletion: bool) -> Result<(), TableError> {
+        if self.has_totals() {
+            let (changed_at, deleted_at) = (self.time.0, if is_deletion { self.time.0 } else { 0 });
+            let own = self.changing(directory)?.own.get_or_insert_default();
+            own.add(&Totals { changed_at, deleted_at, ..Totals::default() });
+        }
+        Ok(())
+    }
+
+    /// The attributes of a file have changed.
+    pub fn note_attributes(&mut self, file: InodeId, row: &pb::FileRow) -> Result<(), TableError> {
+        match InodeId(row.counted_in) {
+            directory if directory.is_null() => Ok(()),
+            directory if directory.shard() == self.shard => self.note_change(directory, false),
+            _ => self.mark_file(file),
+        }
+    }
+
+    pub fn mark_file(&mut self, file: InodeId) -> Result<(), TableError> {
+        self.put(schema::untold_key(file), &pb::ChangedRow { changed_at: self.time.0 })
+    }
+
+    /// Adds an entry to the totals of its directory. Returns the `size` for its row.
+    pub fn count_entry(&mut self, owner: Owner<'_>) -> Result<Option<u64>, TableError> {
+        if !self.has_totals() {
+            return Ok(None);
+        }
+        if owner.has_child() {
+            return self.add_child(owner).map(|()| Some(0));
+        }
+        let size = owner.size.map_or_else(|| self.take_in_file(owner), Ok)?;
+        let own = self.changing(owner.directory)?.own.get_or_insert_default();
+        own.add(&Totals::of(owner.target, size).as_entry(owner.target, owner.is_dead));
+        Ok(Some(size))
+    }
+
+    /// Takes an entry out of the totals of its directory.
+    pub fn uncount_entry(&mut self, owner: Owner<'_>) -> Result<(), TableError> {
+        let Some(size) = owner.size else { return Ok(()) };
+        if owner.has_child() {
+            // A transaction gives the new name before it ends the old one, and both may be in this directory.
+            if self.child(owner.directory, owner.target)?.is_some_and(|row| row.since <= owner.since) {
+                self.changing(owner.directory)?;
+                self.put_child(owner.directory, owner.target, None)?;
+            }
+            return Ok(());
+        }
+        let own = self.changing(owner.directory)?.own.get_or_insert_default();
+        own.subtract(&Totals::of(owner.target, size).as_entry(owner.target, owner.is_dead));
+        Ok(())
+    }
+
+    /// A living entry dies, and keeps its target. Returns the `size` for its row.
+    pub fn count_death(&mut self, living: Owner<'_>) -> Result<Option<u64>, TableError> {
+        let child = if living.has_child() { self.child(living.directory, living.target)? } else { None };
+        if let Some(row) = child {
+            self.put_child(living.directory, living.target, Some(ChildRow { dead: true, ..row }))?;
+            return Ok(Some(0));
+        }
+        self.uncount_entry(living)?;
+        self.count_entry(Owner { is_dead: true, ..living })
+    }
+
+    /// Tells a file of this shard where it is counted, and returns its size.
+    fn take_in_file(&mut self, owner: Owner<'_>) -> Result<u64, TableError> {
+        let key = schema::file_key(owner.target);
+        let Some(row) = schema::get::<pb::FileRow, _>(&*self.tx, &key)? else { return Ok(0) };
+        let (size, counted_in, counted_since) =
+            (row.size, owner.directory.0, owner.since.max(row.counted_since));
+        self.put(key, &pb::FileRow { counted_in, counted_since, ..row })?;
+        Ok(size)
+    }
+
+    fn add_child(&mut self, owner: Owner<'_>) -> Result<(), TableError> {
+        let Owner { directory, target, since, is_dead: dead, .. } = owner;
+        if self.child(directory, target)?.is_some_and(|row| row.since > since) {
+            return Ok(());
+        }
+        let (name, totals) = (Bytes::copy_from_slice(owner.name), Some(Totals::of(target, 0)));
+        let mut row = ChildRow { name, since, dead, totals, version: 0 };
+        // A directory of this shard needs no janitor for this.
+        if target.is_directory() && target.shard() == self.shard {
+            let tally = self.tally(target)?;
+            if tally.counting.is_none() && tally.counted_since <= since {
+                (tally.counted_in, tally.counted_since) = (directory.0, since);
+                (row.totals, row.version) = (Some(sum(tally)), tally.version.max(1));
+            }
+        }
+        self.changing(directory)?;
+        self.put_child(directory, target, Some(row))
+    }
+
+    pub fn child(&self, directory: InodeId, child: InodeId) -> Result<Option<ChildRow>, TableError> {
+        schema::get(&*self.tx, &schema::child_key(directory, child))
+    }
+
+    /// Writes or deletes a C row, and keeps the sum of the directory and the H row in step with it.
+    pub fn put_child(
+        &mut self,
+        directory: InodeId,
+        child: InodeId,
+        row: Option<ChildRow>,
+    ) -> Result<(), TableError> {
+        let old = self.child(directory, child)?;
+        let children = self.tally(directory)?.children.get_or_insert_default();
+        old.iter().for_each(|old| children.subtract(&weight(child, old)));
+        row.iter().for_each(|row| children.add(&weight(child, row)));
+        let awaited = |row: &Option<ChildRow>| {
+            row.as_ref().filter(|row| row.version == 0).map(|row| pb::ChangedRow { changed_at: row.since })
+        };
+        if awaited(&old) != awaited(&row) {
+            self.put_or_delete(schema::awaited_key(directory, child), awaited(&row).as_ref())?;
+        }
+        self.put_or_delete(schema::child_key(directory, child), row.as_ref())
+    }
+
+    /// A directory or an anchor goes for good. Only one that was never linked still has a child.
+    pub fn forget_totals(&mut self, directory: InodeId) -> Result<(), TableError> {
+        if !self.has_totals() {
+            return Ok(());
+        }
+        self.tallies.remove(&directory);
+        for tag in [schema::CHILD, schema::UNTOLD] {
+            for (key, _) in self.tx.first_rows(tag, directory.0, LINKS_AT_ONCE)? {
+                self.tx.delete(key)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the next links of an anchor that has changed.
+    pub fn mark_links(&mut self, anchor: InodeId) -> Result<(), TableError> {
+        let Some(cursor) = self.tally(anchor)?.counting.clone() else { return Ok(()) };
+        let first = schema::id_key(schema::CHILD, anchor.0);
+        let rows = self.tx.page(&after(&cursor).max(first.clone()), &prefix_end(&first), LINKS_AT_ONCE)?;
+        for (key, _) in &rows {
+            if let Some(Key::Child(_, link)) = Key::parse(key) {
+                self.mark_file(link)?;
+            }
+        }
+        let tally = self.tally(anchor)?;
+        tally.counting = rows.get(LINKS_AT_ONCE - 1).map(|(key, _)| key.clone());
+        tally.untold = tally.counting.is_some();
+        Ok(())
+    }
+
+    /// Puts the tallies into their rows. Afterwards the rows say all.
+    pub fn store_tallies(&mut self) -> Result<(), TableError> {
+        let has_changed = |tally: &Tally| tally.counting.as_ref().is_some_and(Bytes::is_empty);
+        let anchors = self.tallies.iter().filter(|(id, tally)| id.is_anchor() && has_changed(tally));
+        for anchor in Vec::from_iter(anchors.map(|(id, _)| *id)) {
+            self.mark_links(anchor)?;
+        }
+        for (directory, tally) in std::mem::take(&mut self.tallies) {
+            let key = schema::directory_key(directory);
+            let Some(row) = schema::get::<pb::DirectoryRow, _>(&*self.tx, &key)? else { continue };
+            if tally.untold != row.tally.as_ref().is_some_and(|old| old.untold) {
+                let mark = tally.untold.then(pb::ChangedRow::default);
+                self.put_or_delete(schema::untold_key(directory), mark.as_ref())?;
+            }
+            self.put(key, &pb::DirectoryRow { tally: Some(tally), ..row })?;
+        }
+        Ok(())
+    }
+}
