@@ -34,6 +34,7 @@ pub mod service;
 mod snapshots;
 mod spread;
 mod tiers;
+mod totals;
 
 pub use args::Settings;
 pub use service::{Config, Service};

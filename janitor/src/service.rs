@@ -14,7 +14,7 @@ use crate::args::Settings;
 use crate::context::Context;
 use crate::{
     collect, exports, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub, snapshots,
-    spread, tiers,
+    spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -104,7 +104,7 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 16] = [
+            let kinds: [BoxFuture<'_, ()>; 17] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -120,6 +120,7 @@ impl Service {
                 Box::pin(collect::count::run(&context)),
                 Box::pin(snapshots::run(&context)),
                 Box::pin(tiers::run(&context)),
+                Box::pin(totals::run(&context)),
                 Box::pin(exports::run(&context)),
             ];
             // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one

@@ -1,12 +1,13 @@
 //! Copies spans to buckets and drops them from the disks, as the policies `cloud` and `local` say.
 //!
-//! A round walks the trees that have such policies, with their deleted files and the nameless files that they borrow from. It keeps no
-//! cursor: every step can be repeated, and a round that begins again only looks at what is done.
+//! The first round walks the trees that have such policies, with their deleted files and the nameless files that they borrow from. Later
+//! ones list only the directories that have changed, and those in which a file has come of age. Nothing of that is stored: every step can
+//! be repeated, and a walk that begins again only looks at what is done.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use eggs_client::{ClientError, Directory, Entry, ListOptions, Refusal, Span};
+use eggs_client::{Census, ClientError, Directory, Entry, ListOptions, Refusal, Span};
 use eggs_janitor_core::tiers::{Spent, Step, full_classes, next_step};
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -21,10 +22,47 @@ const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
 /// A round that has found nothing to do is followed by a pause of this many times its length.
 const IDLE_TIMES: u32 = 10;
+/// A tree is walked whole after this many intervals, a day by default. That finds spans which were rewritten where they are.
+const WHOLE_INTERVALS: u32 = 1440;
+/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names.
+const PIECES_INTERVALS: u32 = 10;
+/// With more directories that have something to do later (JA-5), each round walks the whole tree.
+const DUE_MAX: usize = 1 << 16;
+
+/// What the last round has left of a tree.
+struct Walked {
+    /// Changes after this instant may not have been seen.
+    at: Time,
+    whole_at: Instant,
+    /// All but the tree that has decided what was due.
+    grounds: Grounds,
+    due: BTreeMap<InodeId, Time>,
+}
+
+#[derive(PartialEq)]
+struct Grounds {
+    tiers: pb::Tiers,
+    tops: BTreeSet<InodeId>,
+    full: BTreeSet<u32>,
+    /// Id, flags and damaged objects of each bucket.
+    buckets: Vec<(u64, u32, bool)>,
+    /// Jobs such as restripe give files new spans. These are their ids, and whether they are done.
+    jobs: Vec<(u64, bool)>,
+}
+
+/// How much of a directory a round looks at.
+#[derive(Clone, Copy, PartialEq)]
+enum Extent {
+    Whole,
+    ChangedSince(Time),
+    OwnFiles,
+}
 
 struct Round<'a> {
     context: &'a Context,
     spent: &'a Mutex<Spent>,
+    /// When the directory that is being listed has something to do next.
+    next: Mutex<Option<Time>>,
     counted: Mutex<Counted>,
 }
 
@@ -38,12 +76,15 @@ struct Counted {
 }
 
 pub(crate) async fn run(context: &Context) {
-    let (spent, mut pause) = (Mutex::default(), context.settings.tier_interval);
+    let (spent, mut walked, mut pause) = (Mutex::default(), BTreeMap::new(), context.settings.tier_interval);
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
         context.until(|map| context.is_chosen(map) && has_bucket(map)).await;
-        let (round, began) = (Round { context, spent: &spent, counted: Mutex::default() }, Instant::now());
-        if let Err(error) = round.all().await {
+        let (round, began) = (
+            Round { context, spent: &spent, next: Mutex::default(), counted: Mutex::default() },
+            Instant::now(),
+        );
+        if let Err(error) = round.all(&mut walked).await {
             round.waits(&error);
         }
         let counted = round.counted.lock();
@@ -72,7 +113,7 @@ fn is_gone(error: &ClientError) -> bool {
 }
 
 impl Round<'_> {
-    async fn all(&self) -> Result<(), ClientError> {
+    async fn all(&self, walked: &mut BTreeMap<InodeId, Walked>) -> Result<(), ClientError> {
         let mut tops = BTreeSet::new();
         for shard in ShardId::all() {
             let mut after = Some(InodeId::NULL);
@@ -87,50 +128,122 @@ impl Round<'_> {
                 after = Some(InodeId(page.looked_at)).filter(|next| !next.is_null());
             }
         }
+        walked.retain(|top, _| tops.contains(top));
+        if tops.is_empty() {
+            return Ok(());
+        }
+        let at = self.context.now();
+        let census = self.context.client.census_after(at).await?;
         for &top in &tops {
-            match self.tree(top, &tops).await {
+            match self.tree(top, &tops, (&census, at), walked.remove(&top)).await {
+                Ok(now) => walked.extend(now.map(|now| (top, now))),
                 Err(error) if !is_gone(&error) => self.waits(&error),
-                _ => {}
+                Err(_) => {}
             }
         }
         Ok(())
     }
 
-    /// Leaves out the other `tops`, which have policies of their own.
-    async fn tree(&self, top: InodeId, tops: &BTreeSet<InodeId>) -> Result<(), ClientError> {
-        let policies = self.context.client.directory_inode(top).await?;
+    fn grounds(&self, tiers: pb::Tiers, tops: &BTreeSet<InodeId>) -> Grounds {
+        let map = self.context.map.get();
+        let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
+        let is_done = |job: &pb::Job| job.progress.as_ref().is_some_and(|progress| progress.done);
+        Grounds {
+            tiers,
+            tops: tops.clone(),
+            full: full_classes(&self.context.disks()),
+            buckets: buckets.map(|info| (info.id, info.flags, info.reported_blocks > 0)).collect(),
+            jobs: map.jobs.iter().map(|job| (job.id, is_done(job))).collect(),
+        }
+    }
+
+    /// Leaves out the other `tops`, which have policies of their own. Returns `None` if the next round must walk the whole tree.
+    async fn tree(
+        &self,
+        top: InodeId,
+        tops: &BTreeSet<InodeId>,
+        (census, at): (&Census, Time),
+        before: Option<Walked>,
+    ) -> Result<Option<Walked>, ClientError> {
+        let (client, policies) = (&self.context.client, self.context.client.directory_inode(top).await?);
         let tiers = pb::Tiers::of(policies.policies());
-        let mut waiting = Vec::from_iter(tiers.copies_at().or(tiers.drops_at()).map(|_| top));
-        while let Some(directory) = waiting.pop() {
-            for dead in [false, true] {
-                let mut listing = self
-                    .context
-                    .client
-                    .list_inode(directory, ListOptions { dead, page: PAGE, ..ListOptions::default() });
-                while self.context.works() && has_bucket(&self.context.map.get()) {
-                    let page = listing
-                        .next_page()
-                        .await
-                        .or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })?;
-                    let Some(page) = page else { break };
-                    let owned =
-                        page.iter().filter(|entry: &&Entry| !dead || entry.owned).map(|entry| entry.target);
-                    let (directories, files): (Vec<_>, Vec<_>) =
-                        owned.partition(|target| target.is_directory());
-                    waiting.extend(directories.into_iter().filter(|below| !tops.contains(below)));
-                    let files = Vec::from_iter(
-                        files
-                            .into_iter()
-                            .filter(|file| file.is_file())
-                            .map(|file| self.file(file, &policies)),
-                    );
-                    let anchors: Vec<_> =
-                        stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect().await?;
-                    waiting.extend(anchors.into_iter().flatten());
+        if tiers.copies_at().or(tiers.drops_at()).is_none() {
+            return Ok(None);
+        }
+        let (grounds, lasts) =
+            (self.grounds(tiers, tops), self.context.settings.tier_interval * WHOLE_INTERVALS);
+        let before = before.filter(|before| before.grounds == grounds && before.whole_at.elapsed() < lasts);
+        let mut waiting =
+            vec![(top, before.as_ref().map_or(Extent::Whole, |before| Extent::ChangedSince(before.at)))];
+        let (whole_at, mut due) =
+            before.map_or((Instant::now(), BTreeMap::new()), |before| (before.whole_at, before.due));
+        waiting.extend(
+            due.extract_if(.., |_, due| *due <= at).map(|(directory, _)| (directory, Extent::OwnFiles)),
+        );
+        let mut is_complete = true;
+        while let Some((directory, mut extent)) = waiting.pop() {
+            if let Extent::ChangedSince(since) = extent {
+                let Some(changes) = census.changes(directory, since).await? else {
+                    waiting.push((directory, Extent::Whole));
+                    continue;
+                };
+                let below = changes.directories.iter().filter(|child| child.is_new || child.has_changes);
+                let below =
+                    below.map(|child| (child.inode, if child.is_new { Extent::Whole } else { extent }));
+                waiting.extend(below.filter(|(below, _)| !tops.contains(below)));
+                if !changes.is_changed {
+                    continue;
                 }
+                extent = Extent::OwnFiles;
+            }
+            // A directory that was due may have been moved out of the tree.
+            let own =
+                if extent == Extent::OwnFiles { client.directory_inode(directory).await.ok() } else { None };
+            let below = self.directory(directory, own.as_ref().unwrap_or(&policies)).await?;
+            let below = below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor());
+            waiting.extend(below.filter(|below| !tops.contains(below)).map(|below| (below, Extent::Whole)));
+            let next = self.next.lock().take();
+            is_complete &= self.goes_on() && due.len() < DUE_MAX;
+            due.remove(&directory);
+            due.extend(next.filter(|_| is_complete).map(|next| (directory, next)));
+        }
+        Ok(is_complete.then_some(Walked { at, whole_at, grounds, due }))
+    }
+
+    fn goes_on(&self) -> bool {
+        self.context.works() && has_bucket(&self.context.map.get())
+    }
+
+    /// Does what is due for the files of a directory. Returns the directories in it, and the anchors of its hard links.
+    async fn directory(&self, directory: InodeId, policies: &Directory) -> Result<Vec<InodeId>, ClientError> {
+        let mut below = Vec::new();
+        for dead in [false, true] {
+            let options = ListOptions { dead, page: PAGE, ..ListOptions::default() };
+            let mut listing = self.context.client.list_inode(directory, options);
+            while self.goes_on() {
+                let page = listing
+                    .next_page()
+                    .await
+                    .or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })?;
+                let Some(page) = page else { break };
+                let owned =
+                    page.iter().filter(|entry: &&Entry| !dead || entry.owned).map(|entry| entry.target);
+                let (directories, files): (Vec<_>, Vec<_>) = owned.partition(|target| target.is_directory());
+                let files = Vec::from_iter(
+                    files.into_iter().filter(|file| file.is_file()).map(|file| self.file(file, policies)),
+                );
+                let anchors: Vec<_> =
+                    stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect().await?;
+                below.extend(directories.into_iter().chain(anchors.into_iter().flatten()));
             }
         }
-        Ok(())
+        Ok(below)
+    }
+
+    /// The directory that is being listed has something to do after this time.
+    fn again_in(&self, time: Duration) {
+        let (at, mut next) = (self.context.now().saturating_add(time), self.next.lock());
+        *next = Some(next.map_or(at, |next| next.min(at)));
     }
 
     /// A hard link has no spans. Then this returns the directory with the versions of its file.
@@ -153,6 +266,7 @@ impl Round<'_> {
             let moves = Vec::from_iter(spans.into_iter().map(|span| self.span(next, span, age, policies)));
             stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect::<()>().await;
             if found.own_size.is_some() {
+                self.again_in(self.context.settings.tier_interval * PIECES_INTERVALS);
                 let lenders = upkeep
                     .lenders(next)
                     .await
@@ -201,6 +315,11 @@ impl Round<'_> {
             Err(error) if !is_gone(&error) => self.waits(&error),
             _ => {}
         }
+        // A step that has failed, or has not been confirmed, is due again at once.
+        let ages = [tiers.copies_at(), tiers.drops_at()].into_iter().flatten().map(Duration::from_nanos);
+        let due =
+            ages.chain([age]).filter(|&then| next_step(&span, then.max(age), &tiers, &full).is_some()).min();
+        due.inspect(|due| self.again_in(due.saturating_sub(age)));
     }
 
     fn waits(&self, error: &ClientError) {

@@ -221,10 +221,15 @@ impl Upkeep {
     }
 
     /// Removes dead entries of one directory that nothing keeps any more. The reply names those that the shard has
-    /// left. With `next`, the same request does what [`Upkeep::visited`] does.
+    /// left. With `next`, the same request does what [`Upkeep::visited`] does where no snapshot keeps anything.
     pub async fn collect(&self, op: pb::Collect, next: Option<Time>) -> Result<pb::CollectReply> {
         let directory = InodeId(op.directory);
-        let visited = next.map(|next| pb::Visited { directory: directory.0, next: next.0, over: Vec::new() });
+        let visited = next.map(|next| pb::Visited {
+            directory: directory.0,
+            next: next.0,
+            over: Vec::new(),
+            pinned_bytes: Some(0),
+        });
         let ops = [Some(write_op::Op::Collect(op)), visited.map(write_op::Op::Visited)];
         let ops = ops.into_iter().flatten().collect();
         let results = self.client.shared.shard_write(directory.shard(), ops).await?;
@@ -243,14 +248,20 @@ impl Upkeep {
         self.client.shared.transact(op, &what).await.map(drop)
     }
 
-    /// Reports that the collector has looked at a directory, and when it should look again.
-    pub async fn visited(&self, directory: InodeId, next: Time) -> Result<()> {
-        self.tell_visited(pb::Visited { directory: directory.0, next: next.0, over: Vec::new() }).await
+    /// Reports that the collector has looked at a directory, when it should look again, and what only snapshots keep there.
+    pub async fn visited(&self, directory: InodeId, next: Time, pinned_bytes: Option<u64>) -> Result<()> {
+        self.tell_visited(pb::Visited {
+            directory: directory.0,
+            next: next.0,
+            over: Vec::new(),
+            pinned_bytes,
+        })
+        .await
     }
 
     /// Lets a directory forget former parents whose policies and snapshots keep nothing of it any more.
     pub async fn forget_parents(&self, directory: InodeId, over: Vec<pb::FormerParent>) -> Result<()> {
-        self.tell_visited(pb::Visited { directory: directory.0, next: 0, over }).await
+        self.tell_visited(pb::Visited { directory: directory.0, next: 0, over, pinned_bytes: None }).await
     }
 
     async fn tell_visited(&self, op: pb::Visited) -> Result<()> {

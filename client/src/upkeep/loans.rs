@@ -35,18 +35,27 @@ impl Upkeep {
     }
 
     /// Those of these files that were purged and stay for their borrowers, each with the bytes that it stores.
-    pub async fn nameless(&self, mut files: Vec<InodeId>) -> Result<Vec<(InodeId, u64)>> {
+    pub async fn nameless(&self, files: Vec<InodeId>) -> Result<Vec<(InodeId, u64)>> {
+        self.own_sizes(files, |file| file.nameless).await
+    }
+
+    /// Those of the files that exist and are `wanted`, each with the bytes of its own spans. Hard links are left out.
+    pub async fn own_sizes(
+        &self,
+        mut files: Vec<InodeId>,
+        wanted: fn(&pb::Attributes) -> bool,
+    ) -> Result<Vec<(InodeId, u64)>> {
         files.sort_unstable_by_key(|file| file.shard());
-        let (mut rest, mut nameless) = (&files[..], Vec::new());
+        let (mut rest, mut sizes) = (&files[..], Vec::new());
         while let Some(shard) = rest.first().map(|file| file.shard()) {
             let asked = rest.iter().take(BATCH_OPS_MAX).take_while(|file| file.shard() == shard);
             let asked: Vec<u64> = asked.map(|file| file.0).collect();
             let page = self.client.open_page(shard, &asked).await?;
             rest = &rest[page.len()..];
-            let found = page.into_iter().filter_map(|opened| opened.attributes).filter(|file| file.nameless);
-            nameless.extend(found.map(|file| (InodeId(file.inode), file.own_size.unwrap_or(file.size))));
+            let found = page.into_iter().filter_map(|opened| opened.attributes).filter(wanted);
+            sizes.extend(found.map(|file| (InodeId(file.inode), file.own_size.unwrap_or(file.size))));
         }
-        Ok(nameless)
+        Ok(sizes)
     }
 
     /// The marked versions of a shard after `after`, in the order of their ids.

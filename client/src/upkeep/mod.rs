@@ -8,11 +8,13 @@ mod repair;
 mod rewrite;
 mod shards;
 mod tiers;
+mod totals;
 mod trial;
 
 use crate::Client;
 
 pub use crate::names::levels::walk_levels;
+pub use crate::totals::untold::Untold;
 pub use collecting::DeadEntries;
 pub use keepers::Keepers;
 pub use repair::BlockVerdict;

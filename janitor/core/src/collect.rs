@@ -228,7 +228,7 @@ pub fn size(entry: &Entry) -> u64 {
         .attributes
         .as_ref()
         .filter(|found| owns_file && !stays(found))
-        .map_or(0, |file| file.own_size.unwrap_or(file.size))
+        .map_or(entry.size, |file| file.own_size.unwrap_or(file.size))
 }
 
 /// Whether collection must wait for a transaction that has been under way for half the grace. It may have moved a

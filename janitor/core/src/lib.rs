@@ -7,7 +7,7 @@
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
 //! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes); [`garbage`] (which loans
-//! end), [`marked`] (which versions get plain spans).
+//! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -91,6 +91,7 @@ pub mod snapshots;
 pub mod spread;
 pub mod throttle;
 pub mod tiers;
+pub mod totals;
 
 pub use disks::{Disk, Disks, Presence};
 pub use eggs_client_core::{retention as places, snapshot_paths as ways};

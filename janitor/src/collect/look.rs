@@ -76,11 +76,12 @@ impl<'a> Look<'a> {
             (task.files_pinned, task.bytes_pinned) = (pinned.entries, pinned.bytes);
         });
         // The shard plans no look at a directory without dead entries, whatever time it was given.
-        if self.planned.is_some_and(|planned| self.left.is_empty || planned == self.visit.next()) {
+        let (next, pinned_bytes) = (self.visit.next(), self.visit.pinned.bytes);
+        if self.planned.is_some_and(|planned| self.left.is_empty || (planned, 0) == (next, pinned_bytes)) {
             return Ok(());
         }
         let began = Instant::now();
-        context.upkeep.visited(self.directory, self.visit.next()).await?;
+        context.upkeep.visited(self.directory, next, Some(pinned_bytes)).await?;
         rest(effort(context), began).await;
         Ok(())
     }

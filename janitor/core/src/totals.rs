@@ -1,0 +1,164 @@
+//! Carries changed totals up to the root (TO-2), in waves of requests that can all be sent at once.
+//!
+//! First, awaited children learn where they are counted, and old directories are counted a little further. Then each report goes to its
+//! directory, which answers with its own, until the root has answered. Only then the inodes stop being untold. So a janitor that ends at
+//! any point leaves nothing that the next one would not find.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Answer;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+
+/// Steps that one climb counts in a directory. Its totals are told after each climb.
+const COUNTING_STEPS: u32 = 16;
+/// More than any tree has levels. While directories are moved, their reports can lead in a circle.
+const WAVES_MAX: u32 = 1 << 16;
+
+/// The work on one page of `ListUntold`.
+#[derive(Debug, Default)]
+pub struct Climb {
+    awaited: Vec<pb::CountIn>,
+    /// Reports that their directories do not have yet.
+    waiting: BTreeMap<InodeId, pb::TotalsReport>,
+    /// The last report of each inode that was passed on.
+    passed: BTreeMap<InodeId, pb::TotalsReport>,
+    untold: BTreeSet<InodeId>,
+    waves: u32,
+    is_telling: bool,
+    has_failed: bool,
+    has_counted: bool,
+}
+
+impl Climb {
+    pub fn new(page: pb::ListUntoldReply) -> Climb {
+        let waiting =
+            BTreeMap::from_iter(page.untold.into_iter().map(|report| (InodeId(report.inode), report)));
+        let awaited = page.awaited.iter().map(|child| InodeId(child.inode));
+        let untold = waiting.keys().copied().chain(awaited).collect();
+        Climb { awaited: page.awaited, waiting, untold, ..Climb::default() }
+    }
+
+    /// The next operations, each with an inode of its shard; none at the end. All must be [`Climb::answered`] before the next call.
+    pub fn next_wave(&mut self) -> Vec<(InodeId, Op)> {
+        self.waves += 1;
+        if !self.is_telling {
+            let wave = self.count();
+            if !wave.is_empty() {
+                return wave;
+            }
+            self.is_telling = true;
+        }
+        self.has_failed |= self.waves > WAVES_MAX;
+        while !self.waiting.is_empty() && self.waves <= WAVES_MAX {
+            let wave = self.tell();
+            if !wave.is_empty() {
+                return wave;
+            }
+        }
+        let untold = std::mem::take(&mut self.untold).into_iter().filter(|_| !self.has_failed);
+        let told = |inode: InodeId| pb::Told { inode: inode.0, version: self.passed[&inode].version };
+        untold
+            .filter(|inode| self.passed.contains_key(inode))
+            .map(|inode| (inode, Op::Told(told(inode))))
+            .collect()
+    }
+
+    /// Takes the answer to an operation of the last wave, or `None` if there was none.
+    pub fn answered(&mut self, answer: Option<Answer>) {
+        match answer {
+            Some(Answer::Totals(report)) => {
+                let known = self.waiting.entry(InodeId(report.inode)).or_insert(report);
+                if known.version <= report.version {
+                    *known = report;
+                }
+            }
+            // Asking again would not help a damaged row, and the others must not wait for it.
+            Some(Answer::Error(error)) => self.has_failed |= error.code != ShardError::Malformed.code(),
+            Some(_) => {}
+            None => self.has_failed = true,
+        }
+    }
+
+    /// Whether it has counted old entries, so that the next climb probably has more of them.
+    pub fn has_counted(&self) -> bool {
+        self.has_counted && !self.has_failed
+    }
+
+    fn count(&mut self) -> Vec<(InodeId, Op)> {
+        let awaited = self.awaited.drain(..).map(|child| (InodeId(child.inode), Op::CountIn(child)));
+        let counts = self.waves <= COUNTING_STEPS && !self.has_failed;
+        let counting = self.waiting.values().filter(|report| report.is_counting && counts);
+        let step = |directory| (InodeId(directory), Op::CountEntries(pb::CountEntries { directory }));
+        let steps = Vec::from_iter(counting.map(|report| step(report.inode)));
+        self.has_counted |= !steps.is_empty();
+        awaited.chain(steps).collect()
+    }
+
+    fn tell(&mut self) -> Vec<(InodeId, Op)> {
+        // A directory whose child is told now will have a later report.
+        let above = BTreeSet::from_iter(self.waiting.values().map(|report| InodeId(report.counted_in)));
+        let is_circle = self.waiting.keys().all(|inode| above.contains(inode));
+        let mut wave = Vec::new();
+        for (inode, report) in self.waiting.extract_if(.., |inode, _| is_circle || !above.contains(inode)) {
+            let before = self.passed.insert(inode, report);
+            let is_same =
+                before.is_some_and(|before| pb::TotalsReport { version: report.version, ..before } == report);
+            if report.counted_in != 0 && !is_same {
+                wave.push((
+                    InodeId(report.counted_in),
+                    Op::TellTotals(pb::TellTotals { report: Some(report) }),
+                ));
+            }
+        }
+        wave
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(inode: u64, counted_in: u64) -> pb::TotalsReport {
+        pb::TotalsReport { inode, counted_in, version: 1, ..Default::default() }
+    }
+
+    /// Runs a climb over directories of which `parent` says where they are. Returns the names of its operations.
+    fn run(untold: impl Iterator<Item = u64>, parent: fn(u64) -> u64, silent: u64) -> Vec<&'static str> {
+        let untold = untold.map(|inode| report(inode, parent(inode))).collect();
+        let (mut climb, mut sent) =
+            (Climb::new(pb::ListUntoldReply { untold, ..Default::default() }), Vec::new());
+        while let wave = climb.next_wave()
+            && !wave.is_empty()
+        {
+            for (InodeId(at), op) in wave {
+                sent.push(op.name());
+                let answer = match op {
+                    Op::Told(_) => Answer::Done(pb::Done {}),
+                    _ => Answer::Totals(pb::TotalsReport {
+                        version: sent.len() as u64,
+                        ..report(at, parent(at))
+                    }),
+                };
+                climb.answered(Some(answer).filter(|_| at != silent));
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn each_level_of_a_deep_tree_is_told_once() {
+        let sent = run(1..=1000, |inode| inode - 1, 0);
+        assert_eq!(sent, [vec!["TellTotals"; 999], vec!["Told"; 1000]].concat());
+    }
+
+    #[test]
+    fn nothing_counts_as_told_that_has_not_reached_the_root() {
+        assert_eq!(run(5..=5, |inode| inode - 1, 2), ["TellTotals"; 3]);
+    }
+
+    #[test]
+    fn reports_that_lead_in_a_circle_end() {
+        assert_eq!(run(1..=1, |inode| 3 - inode, 0), ["TellTotals", "TellTotals", "Told"]);
+    }
+}
