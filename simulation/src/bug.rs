@@ -255,6 +255,12 @@ bugs! {
     DropForgetsCopy = "drop-forgets-copy", seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
     SpillForgetsBlocks = "spill-forgets-blocks", seed 1 of Tiers;
+    /// Totals are dated when they are sent, so old ones overwrite newer ones.
+    OldTotalsWin = "old-totals-win", seed 1;
+    /// An inode counts as told once its directory has heard of it.
+    ToldAtParent = "told-at-parent", seed 1;
+    /// A file that is moved within a shard is not counted in its new directory.
+    MoveLosesBytes = "move-loses-bytes", seed 1;
 }
 
 impl Bug {
@@ -440,6 +446,11 @@ fn spoil_before<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Res
     match (bug, op) {
         (Bug::AnchorGoesEarly, Op::Purge(_) | Op::PurgeFile(_) | Op::Collect(_)) => {
             links::count_only_names(tx)
+        }
+        (Bug::MoveLosesBytes, Op::LocalMove(op)) => {
+            edit(tx, &directory_key(InodeId(op.new_directory)), |row: &mut pb::DirectoryRow| {
+                row.tally.iter_mut().flat_map(|tally| &mut tally.own).for_each(|own| own.bytes = 0);
+            })
         }
         (Bug::NoTransactionCheck, op) => forget_step(tx, op),
         (Bug::PurgeIgnoresLoans, Op::Purge(op)) if op.owned => delete_all(tx, &id_key(LOAN, op.target)),

@@ -15,7 +15,7 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`loans`] at shared contents, [`tiers`] at the bucket,
+//! [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
 //! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
@@ -41,6 +41,7 @@ pub(crate) mod rest;
 pub(crate) mod safety;
 pub(crate) mod silence;
 pub(crate) mod tiers;
+pub(crate) mod totals;
 pub(crate) mod tree;
 
 use std::time::Duration;
@@ -66,7 +67,9 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|error| vec![error])?;
     audit(world, &facts, &mut wrong);
+    totals::check(world, false, &mut wrong);
     wrong.extend(repaired::work_off(world).err());
+    totals::check(world, true, &mut wrong);
     let facts = Facts::read(world).map_err(|error| vec![error])?;
     world.report.files = facts.files.len();
     world.report.versions = facts.versions.values().map(Vec::len).sum();
@@ -105,18 +108,21 @@ pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
 fn of_links(world: &mut World) -> Result<(), Vec<String>> {
     let mut wrong = Vec::new();
     links::check(world, false, &mut wrong);
+    totals::check(world, false, &mut wrong);
     // The collector may purge a last link only after the first silence.
     for _ in 0..3 {
         world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
         wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
     }
     links::check(world, true, &mut wrong);
+    totals::check(world, true, &mut wrong);
     of_rows(world, wrong)
 }
 
 /// The checks that need no history, and what the clients have found themselves.
 fn of_rows(world: &mut World, mut wrong: Vec<String>) -> Result<(), Vec<String>> {
     let mut facts = Facts::read(world).map_err(|error| vec![error])?;
+    totals::check(world, false, &mut wrong);
     facts.files.retain(|file, _| !file.is_link());
     world.report.files = facts.files.len();
     audit(world, &facts, &mut wrong);
@@ -155,6 +161,7 @@ fn expiry(world: &mut World, wrong: &mut Vec<String>) {
                 wrong.push(format!("of file {file}, which nobody writes, something is left for ever"));
             }
             tree::check(world, &facts, wrong);
+            totals::check(world, true, wrong);
             loans::check(&facts, wrong);
             past::check(&facts, wrong);
             kept::check(world, &facts, wrong);

@@ -170,7 +170,11 @@ impl Collector {
         let mut places = self.places(directory, round.until).await?;
         for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
         {
-            self.tell_visited(pb::Visited { directory: moved.0, next: 0, over }, round.until).await?;
+            self.tell_visited(
+                pb::Visited { directory: moved.0, next: 0, over, pinned_bytes: None },
+                round.until,
+            )
+            .await?;
         }
         // Old versions of linked files go as early as they can.
         places.longest = Some(Default::default());
@@ -189,7 +193,7 @@ impl Collector {
         let next = self.told(round, look.visit.next());
         if look.planned.is_none_or(|planned| !look.left.is_empty && planned != next) {
             self.tell_visited(
-                pb::Visited { directory: directory.0, next: next.0, over: Vec::new() },
+                pb::Visited { directory: directory.0, next: next.0, over: Vec::new(), pinned_bytes: None },
                 round.until,
             )
             .await?;
@@ -392,6 +396,7 @@ impl Collector {
             directory: look.directory.0,
             next: next.0,
             over: Vec::new(),
+            pinned_bytes: None,
         });
         let ops = [Op::Collect(op)].into_iter().chain(visited.map(Op::Visited)).collect();
         let results = calls.write(shard, ops, look.round.until).await?;

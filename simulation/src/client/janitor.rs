@@ -28,6 +28,7 @@ use super::collecting::Collector;
 use super::files::FileError;
 use super::port::Port;
 use super::sharing::Member;
+use super::telling::Teller;
 use super::workload::Common;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
@@ -51,6 +52,7 @@ pub(crate) struct Janitor {
     calls: Calls,
     common: Rc<Common>,
     collector: Collector,
+    teller: Teller,
     share: Rc<Cell<Share>>,
     /// It also gives up disks, collects and erases.
     does_the_rest: bool,
@@ -72,6 +74,8 @@ pub(crate) struct Findings {
     pub lost: usize,
     /// Dead entries that were collected.
     pub collected: usize,
+    /// Inodes whose totals had not reached the root.
+    pub untold: usize,
     /// Blocks to erase, loans to return and files to restripe.
     pub garbage: usize,
     /// Shards that did not answer, and blocks that were to be looked at and nobody looked at.
@@ -125,6 +129,7 @@ impl Janitor {
         let calls = Calls::join(port).await.with_secret();
         Janitor {
             collector: Collector::new(calls.clone(), Rc::clone(&common)),
+            teller: Teller::default(),
             calls,
             common,
             share: Rc::new(Cell::new(Share::ALL)),
@@ -150,6 +155,11 @@ impl Janitor {
             let until = self.until();
             match self.collector.round(self.thorough, until).await {
                 Ok(gone) => found.collected = gone,
+                Err(GaveUp) => found.silent += 1,
+            }
+            let until = self.until();
+            match self.teller.round(&self.calls, until).await {
+                Ok(untold) => found.untold = untold,
                 Err(GaveUp) => found.silent += 1,
             }
         }

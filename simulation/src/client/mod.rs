@@ -25,6 +25,7 @@ mod probing;
 mod removing;
 mod reviving;
 pub(crate) mod sharing;
+mod telling;
 mod tiering;
 pub(crate) mod traps;
 pub(crate) mod workload;

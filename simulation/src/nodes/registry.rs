@@ -85,7 +85,7 @@ impl Registry {
 
     /// Logs what the registry has decided by itself.
     fn log(&mut self, kernel: &mut Kernel, command: Command) -> Result<(), String> {
-        let command = encode(&pb::RegistryCommand { command: Some(command) });
+        let command = encode(&pb::RegistryCommand { command: Some(command), audit: None });
         self.store.propose(kernel, &self.me, GROUP, command)
     }
 

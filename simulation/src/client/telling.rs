@@ -1,0 +1,79 @@
+//! Totals go up to the root, as in `janitor/src/totals.rs`. This janitor also drops climbs halfway, and sends old reports again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_janitor_core::totals::Climb;
+use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::pb::shard_request::Op as Read;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Answer;
+use eggs_proto::{InodeId, ShardId, pb};
+
+use super::calls::{Calls, GaveUp};
+use crate::bug::Bug;
+
+/// In percent: waves after which a climb is dropped, and reports that come again a round later.
+const DROPS: u32 = 5;
+const REPEATS: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct Teller {
+    late: Vec<(InodeId, Op)>,
+}
+
+impl Teller {
+    /// Returns how much was untold.
+    pub async fn round(&mut self, calls: &Calls, until: u64) -> Result<usize, GaveUp> {
+        let (mut left, mut found) = (BTreeSet::from_iter(calls.port.cluster.shards()), 0);
+        let late = std::mem::take(&mut self.late);
+        while let Some(first) = left.first().copied() {
+            let shards = left.iter().map(|shard| shard.0.into()).collect();
+            let op = Read::ListUntold(pb::ListUntold { shards, may_be_old: true, ..Default::default() });
+            let Ok(ShardAnswer::ListUntold(page)) = calls.read(first, op, until).await? else {
+                return Err(GaveUp);
+            };
+            left.retain(|shard| *shard != first && !page.shards.contains(&shard.0.into()));
+            found += page.untold.len() + page.awaited.len();
+            let mut climb = Climb::new(page);
+            while let wave = climb.next_wave()
+                && !wave.is_empty()
+                && !calls.port.chance(DROPS)
+            {
+                let repeated =
+                    wave.iter().filter(|(_, op)| !matches!(op, Op::CountIn(_)) && calls.port.chance(REPEATS));
+                self.late.extend(repeated.cloned());
+                let is_heard = |answer: &_| {
+                    calls.port.cluster.bug != Some(Bug::ToldAtParent)
+                        || !matches!(answer, Some(Answer::Totals(_)))
+                };
+                send(calls, wave, until)
+                    .await
+                    .into_iter()
+                    .filter(is_heard)
+                    .for_each(|answer| climb.answered(answer));
+            }
+        }
+        found += late.len();
+        send(calls, late, until).await;
+        Ok(found)
+    }
+}
+
+async fn send(calls: &Calls, wave: Vec<(InodeId, Op)>, until: u64) -> Vec<Option<Answer>> {
+    let (mut shards, mut answers) = (BTreeMap::<ShardId, Vec<Op>>::new(), Vec::new());
+    for (inode, mut op) in wave {
+        if let (Some(Bug::OldTotalsWin), Op::TellTotals(pb::TellTotals { report: Some(report) })) =
+            (calls.port.cluster.bug, &mut op)
+        {
+            report.version = calls.port.time().0;
+        }
+        shards.entry(inode.shard()).or_default().push(op);
+    }
+    for (shard, ops) in shards {
+        match calls.write(shard, ops, until).await {
+            Ok(results) => answers.extend(results.into_iter().map(|result| result.result)),
+            Err(GaveUp) => answers.push(None),
+        }
+    }
+    answers
+}
