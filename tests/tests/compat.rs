@@ -45,6 +45,15 @@ fn opens_whole(release: &str, name: &str) {
     eggs_tests::until("the shards have counted the old spans", eggs_tests::TOO_LONG, || {
         up.ctl().ok("status --json").json()["can_lose"]["disks"].as_u64()
     });
+    runtime().block_on(async {
+        let client = up.client().await;
+        until_upgraded(&client).await;
+        crate::totals::assert_totals_are_right(&up.ctl());
+        let past = up.ctl().ok("du -s --past /").text();
+        crate::totals::until_told(&client).await;
+        crate::totals::assert_totals_are_right(&up.ctl());
+        assert_eq!(up.ctl().ok("du -s --past /").text(), past);
+    });
     stored::change(&up.ctl());
     up.stop();
     // And once more, by the version that has written into it.

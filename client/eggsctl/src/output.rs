@@ -298,6 +298,11 @@ pub fn counts<const N: usize>(parts: [(u64, &str, &str); N]) -> Option<String> {
     parts.reduce(|all, part| format!("{all}, {part}"))
 }
 
+/// Follows the time at which a name has ended.
+pub fn by_login(login: Option<&str>) -> String {
+    login.map(|login| format!(" by {}", eggs_trees::path::escape(login.as_bytes()))).unwrap_or_default()
+}
+
 /// `0644`.
 pub fn octal(mode: u32) -> String {
     format!("{:04o}", mode & 0o7777)

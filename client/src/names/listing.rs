@@ -50,6 +50,7 @@ pub(crate) struct Listed {
     pub came_from: Option<pb::OtherName>,
     pub went_to: Option<pb::OtherName>,
     pub locked_by: u64,
+    pub ended_by: Option<String>,
 }
 
 /// Attributes asked for at once that the directory's own shard does not have.
@@ -153,14 +154,29 @@ impl Listing {
             if !self.ready.is_empty() {
                 return Ok(Some(self.ready.drain(..).collect()));
             }
-            while !self.ended {
-                let page = self.fetch().await?;
-                if !page.is_empty() {
-                    return Ok(Some(page));
-                }
-            }
-            self.check_whole().map(|()| None)
+            Ok(self.next_listed().await?.map(|page| page.into_iter().map(|listed| listed.entry).collect()))
         })
+    }
+
+    /// As [`Listing::next_page`], with the login that has ended each dead entry, as in [`Version::ended_by`](crate::Version::ended_by).
+    /// Do not mix it with [`Listing::next`].
+    pub fn next_page_with_logins(&mut self) -> BoxFuture<'_, Result<Option<Vec<(Entry, Option<String>)>>>> {
+        Box::pin(async move {
+            Ok(self
+                .next_listed()
+                .await?
+                .map(|page| page.into_iter().map(|listed| (listed.entry, listed.ended_by)).collect()))
+        })
+    }
+
+    async fn next_listed(&mut self) -> Result<Option<Vec<Listed>>> {
+        while !self.ended {
+            let page = self.fetch().await?;
+            if !page.is_empty() {
+                return Ok(Some(page));
+            }
+        }
+        self.check_whole().map(|()| None)
     }
 
     /// The next entry; `None` at the end.
@@ -208,7 +224,7 @@ impl Listing {
         Err(ClientError::refused(Refusal::Other, reason, &self.what))
     }
 
-    async fn fetch(&mut self) -> Result<Vec<Entry>> {
+    async fn fetch(&mut self) -> Result<Vec<Listed>> {
         let (after, asked) = (self.after_name.clone(), Instant::now());
         let mut page = self.fetch_listed().await;
         if let Some(removals) = self.removals.clone()
@@ -222,7 +238,7 @@ impl Listing {
                 removals.have_found(self.directory, targets.filter(|target| target.is_directory()), asked);
             }
         }
-        Ok(page?.into_iter().map(|listed| listed.entry).collect())
+        page
     }
 
     /// The next page, which may be empty before the end.
@@ -386,7 +402,7 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         return Err(ClientError::protocol("an entry leads to no inode"));
     }
     let metadata = entry.attributes.map(|attributes| Metadata::from_wire(target, attributes)).transpose()?;
-    let pb::Entry { came_from, went_to, locked_by, .. } = entry;
+    let pb::Entry { came_from, went_to, locked_by, ended_by, .. } = entry;
     let entry = Entry {
         name: entry.name,
         target,
@@ -395,5 +411,11 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         owned: entry.owned,
         metadata,
     };
-    Ok(Listed { entry, came_from, went_to, locked_by })
+    Ok(Listed {
+        entry,
+        came_from,
+        went_to,
+        locked_by,
+        ended_by: Some(ended_by).filter(|login| !login.is_empty()),
+    })
 }

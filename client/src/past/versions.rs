@@ -31,6 +31,8 @@ pub struct Version {
     pub came: Came,
     /// `None`: it is there.
     pub went: Option<Went>,
+    /// The login that has deleted, replaced or moved it. An open cluster has no logins, and 0.2.0 did not record them.
+    pub ended_by: Option<String>,
     /// Whether what died is still dead, so that [`Client::undelete`] brings it back.
     pub owned: bool,
     /// The present attributes. Sizes and checksums never change. `None` if the inode is gone.
@@ -187,15 +189,18 @@ impl Versions {
     /// The next version that the hard link has led to. The newest has the link as its target if that is dead, for [`Client::undelete`].
     async fn next_behind_link(&mut self) -> Result<Option<Version>> {
         while let Some((link, behind)) = self.linked.as_deref_mut() {
-            let Some(Version { target, created_at, metadata, .. }) = behind.next_entry().await? else {
+            let Some(Version { target, created_at, metadata, ended_by, .. }) = behind.next_entry().await?
+            else {
                 // The older ones were collected.
                 return Ok(self.linked.take().map(|linked| Version { metadata: None, ..linked.0 }));
             };
             if link.died_at.is_some_and(|died_at| died_at <= created_at) {
                 continue;
             }
-            let version =
-                Version { target: if link.owned { link.target } else { target }, metadata, ..link.clone() };
+            let ended_by =
+                if link.went == Some(Went::Replaced) { ended_by } else { None }.or(link.ended_by.clone());
+            let target = if link.owned { link.target } else { target };
+            let version = Version { target, metadata, ended_by, ..link.clone() };
             if created_at <= link.created_at {
                 self.linked = None;
                 return Ok(Some(version));
@@ -228,6 +233,7 @@ impl Versions {
             died_at: entry.died_at,
             came,
             went,
+            ended_by: listed.ended_by,
             owned: entry.owned,
             metadata: entry.metadata,
         }))
@@ -344,7 +350,7 @@ mod tests {
             owned,
             metadata: None,
         };
-        Listed { entry, came_from: None, went_to: None, locked_by: 0 }
+        Listed { ended_by: None, entry, came_from: None, went_to: None, locked_by: 0 }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Entries of a tree as events carry them: one by one, and added up.
 
 use bytes::Bytes;
-use eggs_client::{Entry, Metadata};
+use eggs_client::{Entry, Metadata, Usage};
 use eggs_proto::InodeId;
 
 use crate::TreePath;
@@ -16,6 +16,8 @@ pub struct ListedEntry {
     pub link: Option<Bytes>,
     /// Whether this is the path that was given, and not an entry in it.
     pub is_itself: bool,
+    /// Of a dead entry, as [`Version::ended_by`](eggs_client::Version::ended_by).
+    pub ended_by: Option<String>,
 }
 
 /// How much there is in a tree, or how much of it an operation has reported.
@@ -28,9 +30,16 @@ pub struct Totals {
     pub files: u64,
     pub links: u64,
     pub directories: u64,
+    /// All that the cluster knows of a directory. Only [`Trees::totals`](crate::Trees::totals) of the present sets it.
+    pub usage: Option<Usage>,
 }
 
 impl Totals {
+    pub(crate) fn of(usage: Usage) -> Totals {
+        let Usage { bytes, files, symlinks: links, directories, .. } = usage;
+        Totals { bytes, files, links, directories, usage: Some(usage) }
+    }
+
     pub(crate) fn count(&mut self, inode: InodeId, metadata: Option<&Metadata>) {
         self.bytes += metadata.filter(|found| found.is_file()).map_or(0, |found| found.size);
         match inode {

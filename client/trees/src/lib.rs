@@ -41,6 +41,7 @@ mod cache;
 mod checksum;
 mod copy;
 mod copy_options;
+mod diff;
 mod directory_paths;
 mod entries;
 mod error;
@@ -77,6 +78,7 @@ mod transfer;
 mod tree_path;
 mod undelete;
 mod unfinished;
+mod usage;
 mod verify;
 mod walk;
 mod xattrs;
@@ -91,6 +93,7 @@ pub use bench::{BENCH_JOBS, BENCH_SMALL_BYTES, Bench, BenchOptions, BenchStep, M
 pub use cache::{CacheAction, CacheTotals};
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
 pub use copy_options::{Copied, CopyOptions, NotKept};
+pub use diff::{Change, Difference, Differences};
 pub use directory_paths::DirectoryPaths;
 pub use eggs_glob::Pattern;
 pub use entries::{ListedEntry, Totals};
@@ -121,6 +124,7 @@ pub use transfer::destination::own_attributes;
 pub use tree_path::TreePath;
 pub use undelete::{UndeleteOptions, Undeleted, UndeletedContents};
 pub use unfinished::UnfinishedFile;
+pub use usage::DirectoryUsage;
 pub use verify::{Verification, VerifyOptions};
 
 /// An operation that returns its summary `S` also if it fails.

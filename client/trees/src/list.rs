@@ -125,7 +125,7 @@ impl Lister {
                 owned: true,
                 metadata: Some(found.metadata),
             };
-            return self.report(vec![itself(path, entry)]).await;
+            return self.report(vec![itself(path, (entry, None))]).await;
         }
         walk::visit(self.clone(), vec![(path.into(), inode)], &self.run).await
     }
@@ -139,19 +139,19 @@ impl Lister {
         let options = ListOptions { dead, since, until, attributes, ..ListOptions::default() };
         let (mut listing, mut all) = (self.view.list_inode(inode, options), Vec::new());
         let end = loop {
-            let page = match listing.next_page().await.about(path) {
+            let page = match listing.next_page_with_logins().await.about(path) {
                 Ok(Some(page)) => page,
                 Ok(None) => break Ok(()),
                 // Some names have lost their versions of then. The others are reported before that error.
                 Err(error) if listing.has_ended() && !error.is_final() => break Err(error),
                 Err(error) => return Err(error),
             };
-            for entry in page.into_iter().filter(|entry| self.options.wants(entry)) {
+            for (entry, ended_by) in page.into_iter().filter(|(entry, _)| self.options.wants(entry)) {
                 let path = path.join(&entry.name);
                 if recursive && !dead && entry.target.is_directory() {
                     below.push((path.clone(), entry.target));
                 }
-                all.push(ListedEntry { path, entry, link: None, is_itself: false });
+                all.push(ListedEntry { path, entry, link: None, is_itself: false, ended_by });
             }
             if order == Order::Name && !reverse {
                 self.report(std::mem::take(&mut all)).await?;
@@ -179,12 +179,12 @@ impl Lister {
         let options = ListOptions { dead: true, prefix, attributes, ..ListOptions::default() };
         let mut listing = self.view.list(path.parent().as_bytes(), options).await.about(path)?;
         let mut has_died = false;
-        while let Some(page) = listing.next_page().await.about(path)? {
+        while let Some(page) = listing.next_page_with_logins().await.about(path)? {
             // Longer names that begin with this one come after it.
-            let count = page.iter().take_while(|entry| entry.name[..] == *name).count();
+            let count = page.iter().take_while(|(entry, _)| entry.name[..] == *name).count();
             let is_last = count < page.len();
             has_died |= count > 0;
-            let wanted = page.into_iter().take(count).filter(|entry| self.options.wants(entry));
+            let wanted = page.into_iter().take(count).filter(|(entry, _)| self.options.wants(entry));
             let wanted = wanted.map(|entry| itself(path, entry)).collect();
             self.report(wanted).await?;
             if is_last {
@@ -207,8 +207,8 @@ impl Lister {
     }
 }
 
-fn itself(path: &ClusterPath, entry: Entry) -> ListedEntry {
-    ListedEntry { path: path.into(), entry, link: None, is_itself: true }
+fn itself(path: &ClusterPath, (entry, ended_by): (Entry, Option<String>)) -> ListedEntry {
+    ListedEntry { path: path.into(), entry, link: None, is_itself: true, ended_by }
 }
 
 async fn read_link(view: &View, listed: &mut ListedEntry) -> Result {

@@ -25,6 +25,8 @@ pub enum Event<'a> {
     Matched { path: &'a TreePath, metadata: &'a Metadata },
     /// [`Trees::totals`](crate::Trees::totals) has added up everything below a path.
     Summed { path: &'a TreePath, totals: Totals },
+    /// [`Trees::diff`](crate::Trees::diff) has found a difference.
+    Differs(&'a crate::Difference),
     /// [`Trees::verify`](crate::Trees::verify) has read a file, with or without faults.
     Verified { path: &'a TreePath, verified: &'a Verified },
     /// [`Trees::verify`](crate::Trees::verify) could not verify this path. [`Event::Refused`] follows, whose subject may be above it.

@@ -1,5 +1,6 @@
 //! Removes deleted entries for good.
 
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -50,6 +51,8 @@ pub enum PurgeOnly {
 pub struct Purged {
     /// Everything but directories.
     pub files: u64,
+    /// What those files store themselves, without redundancy. It becomes free, but for `shared_bytes`.
+    pub bytes: u64,
     pub directories: u64,
     /// Old names whose inode still has another name, or is purged under another one.
     pub names: u64,
@@ -89,6 +92,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         purged: Mutex::default(),
         unasked: Mutex::default(),
         shared: Mutex::default(),
+        unlinked: Mutex::default(),
         is_denied: AtomicBool::new(false),
     });
     let result =
@@ -114,6 +118,8 @@ struct PurgeTree {
     /// Purged files that may still be stored, and those that were when their shards were asked.
     unasked: Mutex<Vec<InodeId>>,
     shared: Mutex<Vec<InodeId>>,
+    /// The files with hard links whose bytes are counted.
+    unlinked: Mutex<HashSet<u64>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
 }
@@ -280,11 +286,16 @@ impl PurgeTree {
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
             let linked = self.linked(deaths, path).await?;
+            let sizes = self.sizes(deaths).await.about(path)?;
             let purged = match self.dry_run {
                 false => self.run.client().purge_many(directory, deaths).await,
                 true => self.run.client().check_purge(deaths).await,
             };
             for (death, purged) in deaths.iter().zip(purged) {
+                if purged.is_ok() && death.owned {
+                    let bytes = &mut self.purged.lock().bytes;
+                    *bytes = bytes.saturating_add(sizes.get(&death.target).copied().unwrap_or(0));
+                }
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
                 entered.broken |= self.run.is_refused(self.note(death, path, purged))?;
             }
@@ -302,6 +313,26 @@ impl PurgeTree {
             }
         }
         Ok(())
+    }
+
+    /// The bytes that go with each entry.
+    async fn sizes(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, u64>> {
+        let files =
+            deaths.iter().filter(|death| death.owned && death.target.is_file()).map(|death| death.target);
+        let (upkeep, (links, files)) =
+            (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
+        let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
+        for link in links {
+            // A file with hard links counts once, if it has lost all of its names.
+            if let Some(file) = upkeep.attributes_of(link).await?
+                && file
+                    .linked
+                    .is_some_and(|linked| linked.names == 0 && self.unlinked.lock().insert(linked.version))
+            {
+                sizes.insert(link, file.own_size.unwrap_or(file.size));
+            }
+        }
+        Ok(sizes)
     }
 
     /// The anchors of the files that may lose their last hard link with these entries of the directory at `path`.

@@ -1,8 +1,8 @@
-//! Adds up the sizes of directories.
+//! The sizes of directories. The cluster knows those of the present, and those of the past are added up from listings.
 
 use std::sync::Arc;
 
-use eggs_client::View;
+use eggs_client::{Census, View};
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
@@ -10,7 +10,7 @@ use crate::options::options;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
+use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
     /// Options of [`Trees::totals`].
@@ -39,12 +39,49 @@ impl Trees {
                     return run.report(Event::Summed { path: &path, totals: *totals.lock() });
                 }
                 let root = Node { path, inode: found.inode, depth: 0, totals: totals.clone(), above: None };
+                if view.time().is_unset() {
+                    let census = view.client().census().await.about(&root.path)?;
+                    let usage = census.usage(root.inode).await.about(&root.path)?;
+                    *totals.lock() = Totals::of(usage);
+                    let visitor = ReadTree { run: run.clone(), census, report_depth: options.report_depth };
+                    return walk::visit(Arc::new(visitor), vec![root], &run).await;
+                }
                 let visitor =
                     SumTree { run: run.clone(), view: view.clone(), report_depth: options.report_depth };
                 walk::visit(Arc::new(visitor), vec![root], &run).await
             };
             run.finish(result.await, *totals.lock())
         })
+    }
+}
+
+struct ReadTree {
+    run: Run,
+    census: Census,
+    report_depth: u32,
+}
+
+impl Visitor for ReadTree {
+    type Node = Node;
+    const IN_ORDER: bool = true;
+
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        if node.depth == self.report_depth || node.totals.lock().directories == 0 {
+            return Ok(());
+        }
+        let children = self.census.children(node.inode).await.about(&node.path)?;
+        entered.children.extend(children.into_iter().filter(|child| !child.is_deleted).map(|child| Node {
+            path: node.path.join(&child.name),
+            inode: child.inode,
+            depth: node.depth + 1,
+            totals: Arc::new(Totals::of(child.usage).into()),
+            above: None,
+        }));
+        Ok(())
+    }
+
+    async fn leave(&self, node: &Node, _: bool) -> Result {
+        self.run.report(Event::Summed { path: &node.path, totals: *node.totals.lock() })
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Clusters of earlier versions have no past that can be read and collected. They only say how fast they make new files.
 
+mod totals;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -52,6 +54,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     read(setup, report, &client).await?;
     if setup.wants_any(&["snapshot_20000", "undelete_20000"]) {
         bring_back(setup, report, &cluster, &client).await?;
+    }
+    if setup.wants_any(&totals::ROWS) {
+        totals::run(setup, report, &cluster, &client).await?;
     }
     client.close().await;
     cluster.stop()?;

@@ -1,16 +1,30 @@
-//! `df`: space, by storage class and by disk.
+//! `df`: space, by storage class and by disk, and what takes it.
+
+use std::time::Duration;
 
 use clap::Args;
+use eggs_client::Usage;
+use eggs_proto::Time;
 use eggs_report::{ClassSpace, Collection, Disk, heard_map};
+use eggs_trees::{ClusterPath, DirectoryUsage, times};
+use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::cli::{HumanFlag, JsonFlag};
 use crate::cluster::{collection_line, disk_table, sort_disks};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{percent, size, table};
+use crate::output::{count, json_time, percent, size, table};
+use crate::stderr::warn;
+
+/// `df` is run when shards are down, too. It waits this long for the totals.
+const TOTALS_MAX: Duration = Duration::from_secs(3);
 
 /// Print space used and free, by storage class and by disk
+///
+/// The last lines say what takes it: living files, and the past. Those are sizes as files are read. The disks hold more for
+/// redundancy, and less where files share contents, have holes, or are small enough to be kept with their names.
+/// `eggsctl du --past -h -d 1` says in which directories they are.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Df {
@@ -27,6 +41,28 @@ struct JsonDf {
     disks: Vec<Disk>,
     /// The removal of deleted files.
     collection: Collection,
+    /// Left out if the shards have not answered in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    totals: Option<JsonTotals>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonTotals {
+    files: u64,
+    directories: u64,
+    bytes: u64,
+    past_files: u64,
+    past_bytes: u64,
+    snapshot_bytes: u64,
+    past_freed_by: Option<String>,
+}
+
+impl JsonTotals {
+    fn of(root: DirectoryUsage) -> JsonTotals {
+        let Usage { files, directories, bytes, past_files, past_bytes, snapshot_bytes, .. } = root.usage;
+        let past_freed_by = root.freed_by.and_then(json_time);
+        JsonTotals { files, directories, bytes, past_files, past_bytes, snapshot_bytes, past_freed_by }
+    }
 }
 
 impl Df {
@@ -36,9 +72,20 @@ impl Df {
         let collection = Collection::of(&map);
         sort_disks(&mut map);
         let classes = ClassSpace::all(&map.block_services);
-        let out = &context.out;
+        let (out, trees, root) = (&context.out, context.trees().await?, ClusterPath::root());
+        let root = tokio::time::timeout(TOTALS_MAX, trees.usage(&root)).await.ok().and_then(Result::ok);
+        if root.is_none() {
+            warn(
+                "the totals of files are left out: a shard does not answer, or they are still being counted",
+            );
+        }
         if self.json.json {
-            out.json(&JsonDf { classes, disks: Disk::all(&map), collection })
+            out.json(&JsonDf {
+                classes,
+                disks: Disk::all(&map),
+                collection,
+                totals: root.map(JsonTotals::of),
+            })
         } else if map.block_services.is_empty() {
             out.line("no disks have registered yet")
         } else {
@@ -46,9 +93,36 @@ impl Df {
             out.line("")?;
             out.line(disk_table(&map.block_services))?;
             out.line("")?;
+            if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
+                out.line(format_args!(
+                    "living files:  {} in {}",
+                    size(usage.bytes),
+                    count(usage.files, "file", "files")
+                ))?;
+                out.line(format_args!("the past:      {}", past_line(&usage, freed_by, client.now())))?;
+            }
             out.line(format_args!("deleted files: {}", collection_line(&collection)))
         }
     }
+}
+
+fn past_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
+    if usage.past_files == 0 {
+        return "nothing".to_owned();
+    }
+    let files = count(usage.past_files, "deleted file or old version", "deleted files and old versions");
+    let snapshots = match usage.snapshot_bytes {
+        0 => String::new(),
+        bytes => format!(", {} of it only for snapshots", size(bytes)),
+    };
+    let when = match freed_by {
+        None => "the policy of / keeps it for ever".to_owned(),
+        Some(at) if at > now => {
+            format!("the policy of / frees it by {}", times::local(at, &TimeZone::system()))
+        }
+        Some(_) => "the policy of / does not keep it any more".to_owned(),
+    };
+    format!("{} in {files}{snapshots}; {when}", size(usage.past_bytes))
 }
 
 fn class_table(classes: &[ClassSpace]) -> String {

@@ -1,6 +1,7 @@
 //! `du`: the sizes of directories.
 
 use clap::Args;
+use eggs_client::Usage;
 use eggs_trees::{ClusterPath, Event, Totals, TotalsOptions, glob};
 use serde::Serialize;
 
@@ -11,8 +12,10 @@ use crate::output::{JsonPath, size};
 
 /// Print the sizes of directories
 ///
-/// Adds up the sizes of files as they are read. On disks they take more space because of their redundancy, and deleted
-/// files take space, too: `eggsctl df` prints how much is left. A directory is printed after those in it.
+/// Adds up the sizes of files as they are read. On disks they take more space because of their redundancy: `eggsctl df` prints
+/// how much is left. A directory is printed after those in it.
+///
+/// The cluster knows these sums, so they come at once for a tree of any size. With --at, the tree is listed.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Du {
@@ -22,6 +25,9 @@ pub struct Du {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
+    /// Print columns: what lives, what deleted files and old versions take, and the part of that which only snapshots keep
+    #[arg(short, long, conflicts_with = "at")]
+    past: bool,
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -43,6 +49,15 @@ struct JsonSum {
     files: u64,
     links: u64,
     directories: u64,
+    #[serde(flatten)]
+    past: Option<JsonPast>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonPast {
+    past_files: u64,
+    past_bytes: u64,
+    snapshot_bytes: u64,
 }
 
 impl Du {
@@ -51,15 +66,25 @@ impl Du {
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
         let (options, json, human) =
             (TotalsOptions::new().report_depth(depth), self.json.json, self.human.human);
+        let with_past = self.past;
+        if with_past && !json {
+            context.out.line("LIVING\tPAST\tSNAPSHOTS\tPATH")?;
+        }
         let trees = context.printing(view.client(), move |out, event| {
             let Event::Summed { path, totals } = event else { return Ok(()) };
             let (path, Totals { bytes, files, links, directories, .. }) = (path.to_bytes(), totals);
+            let Usage { past_files, past_bytes, snapshot_bytes, .. } = totals.usage.unwrap_or_default();
             if json {
-                let path = JsonPath::of(&path);
-                return out.json_row(&JsonSum { path, bytes, size: bytes, files, links, directories });
+                let (path, past) = (
+                    JsonPath::of(&path),
+                    with_past.then_some(JsonPast { past_files, past_bytes, snapshot_bytes }),
+                );
+                return out.json_row(&JsonSum { path, bytes, size: bytes, files, links, directories, past });
             }
-            let size = if human { size(bytes) } else { bytes.to_string() };
-            out.named_line(&format!("{size}\t"), &path, None, b"")
+            let sizes = [bytes, past_bytes, snapshot_bytes].into_iter().take(if with_past { 3 } else { 1 });
+            let columns: String =
+                sizes.map(|bytes| if human { size(bytes) } else { bytes.to_string() } + "\t").collect();
+            out.named_line(&columns, &path, None, b"")
         });
         for path in &glob::expand(&view, &self.paths).await? {
             context.out.summary(trees.totals(&view, path, &options).await)?;

@@ -11,11 +11,11 @@ use serde::Serialize;
 use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{JsonPath, Out, json_crc, json_time, size};
+use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
 
 /// Print the versions of a name, newest first
 ///
-/// Prints when each version appeared, its size, and how it appeared and ended. Every former version is followed by
+/// Prints when each version appeared, its size, how it appeared and ended, and in a closed cluster who has ended it. Every former version is followed by
 /// the command that reads or restores it. `eggsctl cp --at TIME PATH PATH` makes an old version the newest.
 ///
 /// If the directory of PATH was deleted since, --at finds it as it was at that time. All versions are printed, also later
@@ -64,6 +64,9 @@ struct JsonVersion {
     came: &'static str,
     from: Option<JsonPath>,
     went: Option<&'static str>,
+    /// The login that has deleted, replaced or moved it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended_by: Option<String>,
     to: Option<JsonPath>,
     command: Option<String>,
 }
@@ -169,7 +172,7 @@ fn words(row: &Row, zone: &TimeZone) -> String {
         _ => "appeared".to_owned(),
     };
     let Some(died_at) = row.version.died_at else { return came };
-    let died_at = times::local(died_at, zone);
+    let died_at = times::local(died_at, zone) + &by_login(row.version.ended_by.as_deref());
     match row.version.went {
         Some(Went::Replaced) => format!("{came}, replaced {died_at}"),
         Some(Went::To(_)) => format!("{came}, moved to {} {died_at}", path(&row.to)),
@@ -205,6 +208,7 @@ fn json(path: &ClusterPath, row: Row) -> JsonVersion {
             Went::To(_) => "moved",
             _ => "elsewhere",
         }),
+        ended_by: version.ended_by,
         to: other(row.to),
         command: row.command,
     }

@@ -16,7 +16,7 @@ use crate::cli::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{
-    JsonAttributes, JsonLink, JsonName, JsonPath, Out, device, json_time, known, permissions, size,
+    JsonAttributes, JsonLink, JsonName, JsonPath, Out, by_login, device, json_time, known, permissions, size,
 };
 
 /// List directories
@@ -24,8 +24,8 @@ use crate::output::{
 #[command(group = ArgGroup::new("past").args(["dead", "deleted"]).multiple(true))]
 #[command(disable_help_flag = true, after_help = format!(
     "Times are {}.\n--dead -l prints since when each name is gone, when it was created, and whether it was deleted \
-     (`eggsctl undelete` restores it) or moved (away, or undeleted since). A terminal gets a heading, local times and sizes; other \
-     output has exact times and the inode. One name may be listed many times.",
+     (`eggsctl undelete` restores it) or moved (away, or undeleted since). A terminal gets a heading, local times, sizes and the \
+     login that did it; other output has exact times and the inode, and --json has all. One name may be listed many times.",
     times::FORMS
 ))]
 pub struct Ls {
@@ -109,6 +109,8 @@ struct JsonDeath {
     died_at_ns: u64,
     died_at: Option<String>,
     owned: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ended_by: Option<String>,
 }
 
 impl Ls {
@@ -201,9 +203,11 @@ impl Lines {
         let entries = page.iter().map(|row| &row.entry);
         let before = match self.form {
             Form::Json => {
-                return page
-                    .iter()
-                    .try_for_each(|row| out.json_row(&json_row(&row.path, &row.entry, row.link.as_deref())));
+                return page.iter().try_for_each(|row| {
+                    let mut json = json_row(&row.path, &row.entry, row.link.as_deref());
+                    json.death.iter_mut().for_each(|death| death.ended_by.clone_from(&row.ended_by));
+                    out.json_row(&json)
+                });
             }
             Form::Names => vec![String::new(); page.len()],
             Form::Long => {
@@ -221,7 +225,11 @@ impl Lines {
         for (row, before) in page.iter().zip(before) {
             let name = if row.is_itself { row.path.to_bytes().into() } else { row.entry.name.clone() };
             let after = row.link.as_deref().map(|target| [b" -> ", target].concat());
-            out.named_line(&before, &name, Some(row.entry.kind()), &after.unwrap_or_default())?;
+            let mut after = after.unwrap_or_default();
+            if self.form == Form::DeadForPeople && row.ended_by.is_some() {
+                after.extend(format!("  ({})", by_login(row.ended_by.as_deref()).trim_start()).bytes());
+            }
+            out.named_line(&before, &name, Some(row.entry.kind()), &after)?;
         }
         Ok(())
     }
@@ -295,6 +303,7 @@ fn json_row(path: &TreePath, entry: &Entry, link: Option<&[u8]>) -> JsonRow {
             died_at_ns: died_at.0,
             died_at: json_time(died_at),
             owned: entry.owned,
+            ended_by: None,
         }),
     }
 }

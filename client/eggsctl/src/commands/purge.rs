@@ -63,6 +63,8 @@ struct JsonReport {
     files: u64,
     directories: u64,
     refused: u64,
+    /// The sizes of the files that become free, without redundancy.
+    freed_bytes: u64,
     /// Purged files that stay stored because others share their contents.
     shared_files: u64,
     shared_bytes: u64,
@@ -98,6 +100,11 @@ impl Purge {
             (directories, "directory", "directories"),
             (names, "old name", "old names"),
         ]);
+        let freed_bytes = purged.bytes.saturating_sub(shared_bytes);
+        let counted = counted.map(|counted| match freed_bytes {
+            0 => counted,
+            _ => format!("{counted}, which frees {}", size(freed_bytes)),
+        });
         let words = match (counted, self.yes) {
             (Some(counted), true) if shared_files > 0 => format!(
                 "purged {counted}; {} of {} stay stored while other files share them",
@@ -118,6 +125,7 @@ impl Purge {
                 files,
                 directories,
                 refused,
+                freed_bytes,
                 shared_files,
                 shared_bytes,
             })?;

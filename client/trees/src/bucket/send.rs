@@ -1,10 +1,11 @@
 //! Makes a bucket like a directory of the cluster. What the bucket has is known from its listing, or from an earlier view of the directory.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use eggs_client::{Metadata, View};
+use eggs_client::{Census, Metadata, View};
 use eggs_cloud::Upload;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
@@ -20,7 +21,8 @@ const EXPORT: &str = "export";
 struct Sender {
     job: Arc<Job>,
     view: View,
-    earlier: Option<View>,
+    /// With what has changed since.
+    earlier: Option<(View, Census)>,
     export: Option<String>,
     has_entries: AtomicBool,
     /// Keys that a sync removes after everything was copied.
@@ -49,6 +51,10 @@ pub(super) async fn run(
         job.bucket.list("", None).await.map_err(|error| Error::of_bucket(job.bucket.address(), &error))?;
     }
     job.summary.lock().has_started = true;
+    let earlier = match earlier {
+        Some(earlier) => Some((earlier, view.client().census_after(view.time()).await.about(&path)?)),
+        None => None,
+    };
     let export = export.map(|id| id.to_string());
     let send = Arc::new(Sender {
         job: job.clone(),
@@ -76,11 +82,27 @@ impl Visitor for Sender {
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let (job, node) = (&*self.job, &*node);
-        let mut now = End::in_cluster(&self.view, node.now, &node.path);
+        let changes = match (&self.earlier, node.now.filter(|_| node.now == node.known)) {
+            (Some((earlier, census)), Some(same)) => {
+                census.changes(same, earlier.time()).await.about(&node.path)?
+            }
+            _ => None,
+        };
+        let is_listed = changes.as_ref().is_none_or(|changes| changes.is_changed);
+        let mut now = End::in_cluster(&self.view, node.now.filter(|_| is_listed), &node.path);
         let mut known = match &self.earlier {
-            Some(earlier) => End::in_cluster(earlier, node.known, &node.path),
+            Some((earlier, _)) => End::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path),
             None => End::in_bucket(node.known.map(|_| &node.key[..])),
         };
+        let mut unchanged = HashSet::new();
+        for child in changes.into_iter().flat_map(|changes| changes.directories) {
+            if !child.has_changes {
+                unchanged.insert(child.inode);
+            } else if !is_listed && !child.is_deleted {
+                now.directories.insert(child.name.clone(), child.inode);
+                known.directories.insert(child.name, child.inode);
+            }
+        }
         while let pairs = merge::next_pairs(job, &mut now, &mut known).await?
             && !pairs.is_empty()
         {
@@ -92,6 +114,7 @@ impl Visitor for Sender {
         entered.broken |= now.is_broken || known.is_broken;
         for (name, now, known) in merge::directories(now, known) {
             if (now.is_some() || may_remove)
+                && !(now == known && now.is_some_and(|same| unchanged.contains(&same)))
                 && !job.options.leaves_out(&node.below, &name, true)
                 && let Some(key) = self.key(node, &name, now.is_some())?
             {

@@ -1,0 +1,118 @@
+//! Reads one level of a tree: what a directory holds itself, and its children with their totals, as far as those can be believed.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use eggs_proto::pb::Totals;
+use eggs_proto::{InodeId, Time, pb};
+
+use super::stale::{Trust, reports};
+use crate::Client;
+use crate::error::{Result, if_found};
+use crate::types::ListOptions;
+
+#[derive(Debug, Default)]
+pub(super) struct Level {
+    /// Of all but `directories`.
+    pub rest: Totals,
+    pub directories: Vec<Child>,
+    /// The last change of one of its own names or files.
+    pub changed_at: Time,
+    pub quota: Option<pb::Quota>,
+}
+
+#[derive(Debug)]
+pub(super) struct Child {
+    pub name: Bytes,
+    pub inode: InodeId,
+    pub since: Time,
+    pub is_dead: bool,
+    /// `None`: its own level must be read.
+    pub totals: Option<Totals>,
+}
+
+/// `None`: the directory is not counted, so only [`listed`] can tell.
+pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) -> Result<Option<Level>> {
+    let stale = match trust {
+        Trust::AllBut(stale) => Some(stale),
+        Trust::Own => None,
+        Trust::Nothing => return Ok(None),
+    };
+    let directories_only = stale.is_some_and(|stale| stale.parents.get(&directory) != Some(&true));
+    let mut op = pb::ListChildren { directory: directory.0, after_inode: 0, directories_only };
+    let mut page = client.shared.ask_about(directory, op).await?;
+    let Some(report) = page.report.filter(|report| !report.is_counting) else { return Ok(None) };
+    let own = report.own.unwrap_or_default();
+    let mut level =
+        Level { rest: own, changed_at: Time(own.changed_at), quota: report.quota, ..Level::default() };
+    // One page is of one instant, so the rest of the sum is that of the files which it has left out.
+    if !page.more {
+        level.rest = report.totals.unwrap_or_default();
+        for child in &page.children {
+            level.rest.subtract(&child.totals.unwrap_or_default().as_entry(InodeId(child.inode), child.dead));
+        }
+    }
+    loop {
+        let mut files = HashMap::new();
+        for child in page.children {
+            let (inode, is_dead) = (InodeId(child.inode), child.dead);
+            let totals = stale.and_then(|stale| match stale.reports.get(&inode) {
+                None => child.totals.filter(|_| !child.is_awaited),
+                Some(fresh) => {
+                    fresh.totals.filter(|_| !fresh.is_counting && !stale.parents.contains_key(&inode))
+                }
+            });
+            op.after_inode = inode.0;
+            if inode.is_directory() {
+                level.directories.push(Child {
+                    name: child.name,
+                    inode,
+                    since: Time(child.since),
+                    is_dead,
+                    totals,
+                });
+            } else if let Some(totals) = totals {
+                level.changed_at = level.changed_at.max(Time(totals.changed_at));
+                level.rest.add(&totals.as_entry(inode, is_dead));
+            } else {
+                level.changed_at = Time::MAX;
+                files.insert(inode, is_dead);
+            }
+        }
+        for report in reports(client, files.keys().copied().collect()).await? {
+            let inode = InodeId(report.inode);
+            level
+                .rest
+                .add(&report.totals.unwrap_or_default().as_entry(inode, files.get(&inode) == Some(&true)));
+        }
+        if !page.more {
+            return Ok(Some(level));
+        }
+        page = client.shared.ask_about(directory, pb::ListChildren { directories_only: false, ..op }).await?;
+    }
+}
+
+/// Counts by listing the living and the dead map.
+pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<Level> {
+    let policies = client.stat_inode(directory).await?.policies.unwrap_or_default();
+    let quota = eggs_proto::totals::quotas(&policies).first().copied();
+    let mut level = Level { changed_at: Time::MAX, quota, ..Level::default() };
+    level.rest.quotas = quota.is_some().into();
+    for is_dead in [false, true] {
+        let options = ListOptions { dead: is_dead, attributes: true, ..ListOptions::default() };
+        let mut listing = client.list_inode(directory, options);
+        // A deleted directory has no living map.
+        while let Some(page) = if_found(listing.next_page().await)?.flatten() {
+            for entry in page.into_iter().filter(|entry| entry.owned || !is_dead) {
+                let (name, inode, since) = (entry.name, entry.target, entry.created_at);
+                level.rest.deleted_at = level.rest.deleted_at.max(entry.died_at.unwrap_or_default().0);
+                if inode.is_directory() {
+                    level.directories.push(Child { name, inode, since, is_dead, totals: None });
+                } else if let Some(file) = entry.metadata {
+                    level.rest.add(&Totals::of(inode, file.size).as_entry(inode, is_dead));
+                }
+            }
+        }
+    }
+    Ok(level)
+}

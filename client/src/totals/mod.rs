@@ -1,0 +1,8 @@
+//! How much is below a directory, where something has changed, and quotas (docs/adr/0052).
+
+pub(crate) mod census;
+mod level;
+pub(crate) mod quota;
+mod stale;
+pub(crate) mod untold;
+pub(crate) mod usage;

@@ -1,0 +1,63 @@
+//! Asks all shards which inodes are untold, with one request for all that a host leads.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::{ShardId, Time, pb};
+
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result};
+
+/// The pause while a shard applies what it was sent before the instant.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// The pages of all shards.
+#[derive(Debug)]
+pub struct Untold {
+    client: Client,
+    /// The next request, with the shards that are left.
+    op: pb::ListUntold,
+}
+
+impl Untold {
+    /// With an instant, no change up to then is missing that has not reached the root.
+    pub(crate) fn new(client: &Client, at: Time, may_be_old: bool) -> Untold {
+        let shards = ShardId::all().map(|shard| shard.0.into()).collect();
+        Untold {
+            client: client.clone(),
+            op: pb::ListUntold { shards, cursor: Bytes::new(), at: at.0, may_be_old },
+        }
+    }
+
+    /// `None` at the end. After an error, this continues without the shard that was asked.
+    pub async fn next(&mut self) -> Result<Option<pb::ListUntoldReply>> {
+        let Some(&first) = self.op.shards.first() else { return Ok(None) };
+        let reply = self.ask(ShardId(first as u8)).await;
+        let (listed, cursor) = match &reply {
+            Ok(reply) => (&reply.shards[..], Some(reply).filter(|reply| !reply.cursor.is_empty())),
+            Err(_) => (std::slice::from_ref(&first), None),
+        };
+        self.op.shards.retain(|shard| !listed.contains(shard));
+        self.op.cursor = cursor.map(|reply| reply.cursor.clone()).unwrap_or_default();
+        if let Some(at) =
+            cursor.and_then(|reply| self.op.shards.iter().position(|&shard| shard == reply.cursor_shard))
+        {
+            self.op.shards.swap(0, at);
+        }
+        reply.map(Some)
+    }
+
+    async fn ask(&self, shard: ShardId) -> Result<pb::ListUntoldReply> {
+        let patience = self.client.shared.patience();
+        loop {
+            let reply = self.client.shared.ask_shard(shard, self.op.clone()).await?;
+            if !reply.shards.is_empty() || !reply.cursor.is_empty() {
+                return Ok(reply);
+            }
+            if !patience.sleep(PAUSE).await {
+                let reason = "it has not reached that instant yet";
+                return Err(ClientError::refused(Refusal::Busy, reason, format_args!("shard {shard}")));
+            }
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! What differs in a tree between two instants. Only directories in which something has changed since the first one are listed.
+//!
+//! A name that has come with an old inode, and one that has gone, may be a move. So those are held back until the rest is compared.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use eggs_client::{Census, Entry, Listing, Metadata, View};
+use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
+
+use crate::error::unless_missing;
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor, with_attributes};
+use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
+
+/// One path that differs.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Difference {
+    pub change: Change,
+    /// At the later instant, unless it was removed.
+    pub path: TreePath,
+    /// At the earlier instant, if it was moved.
+    pub moved_from: Option<TreePath>,
+    pub inode: InodeId,
+    /// Its size at the earlier and at the later instant; 0 for a directory, and where it was missing.
+    pub size_before: u64,
+    pub size: u64,
+}
+
+/// How a path differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Added,
+    Removed,
+    /// Another version or file has the name.
+    Modified,
+    /// The same version has another mode, owner or modification time, or other extended attributes.
+    Attributes,
+    /// A moved directory is one difference. Changes in it follow under its new path.
+    Moved,
+}
+
+/// How many paths differ in each way.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Differences {
+    pub added: u64,
+    pub removed: u64,
+    /// Also those with other attributes.
+    pub modified: u64,
+    pub moved: u64,
+}
+
+impl Trees {
+    /// Reports an [`Event::Differs`] for each path at or below `path` that differs between two instants. An unset `to` is now.
+    pub fn diff<'a>(&'a self, path: &'a ClusterPath, from: Time, to: Time) -> Operation<'a, Differences> {
+        Box::pin(async move {
+            let (run, counts) = (Run::new(self), Arc::<Mutex<Differences>>::default());
+            let result = async {
+                // The answer of a shard brings the cluster's time up to date.
+                self.client.resolve("/").await.about(path)?;
+                let [from, to] = [from, to].map(|at| if at.is_unset() { self.client.now() } else { at });
+                let differ = Arc::new(Differ {
+                    census: self.client.census_after(from.max(to)).await.about(path)?,
+                    views: [from, to].map(|at| self.client.at(at)),
+                    run: run.clone(),
+                    counts: counts.clone(),
+                    held: Mutex::default(),
+                });
+                differ.run(path).await
+            };
+            run.finish(result.await, *counts.lock())
+        })
+    }
+}
+
+struct Differ {
+    run: Run,
+    census: Census,
+    /// Of `from` and `to`.
+    views: [View; 2],
+    counts: Arc<Mutex<Differences>>,
+    held: Mutex<Held>,
+}
+
+/// Names that may be one end of a move, by their inodes. A file with hard links may have several.
+#[derive(Default)]
+struct Held {
+    gone: BTreeMap<InodeId, Vec<Found>>,
+    come: BTreeMap<InodeId, Vec<Found>>,
+    /// Nothing of this kind is held back any more.
+    reports_gone: bool,
+    reports_come: bool,
+}
+
+/// What a path led to at one of the instants.
+#[derive(Clone)]
+struct Found {
+    path: TreePath,
+    inode: InodeId,
+    size: u64,
+}
+
+/// A directory before and after. One of them may be missing.
+type Node = [Option<Found>; 2];
+
+fn take(held: &mut BTreeMap<InodeId, Vec<Found>>, inode: InodeId) -> Option<Found> {
+    held.get_mut(&inode)?.pop()
+}
+
+impl Differ {
+    async fn run(self: &Arc<Self>, path: &ClusterPath) -> Result {
+        let mut top = [None, None];
+        for (view, found) in self.views.iter().zip(&mut top) {
+            if unless_missing(view.stat(path).await).about(path)?.is_some() {
+                *found = Some((TreePath::from(path), stat_behind_links(view, path).await?));
+            }
+        }
+        if top.iter().all(Option::is_none) {
+            return Err(Error::refused(path, "no such file or directory at either time"));
+        }
+        let mut next = Vec::new();
+        self.compare(top, &mut next)?;
+        loop {
+            self.run.is_refused(walk::visit(self.clone(), std::mem::take(&mut next), &self.run).await)?;
+            let mut held = self.held.lock();
+            let (is_gone, left) = match (held.reports_gone, held.reports_come) {
+                (false, _) => (true, std::mem::take(&mut held.gone)),
+                (true, false) => (false, std::mem::take(&mut held.come)),
+                (true, true) => return Ok(()),
+            };
+            (held.reports_gone, held.reports_come) = (true, !is_gone);
+            drop(held);
+            let mut left = Vec::from_iter(left.into_values().flatten());
+            left.sort_by_cached_key(|found| found.path.to_bytes());
+            for found in left {
+                self.report(
+                    if is_gone { [Some(found), None] } else { [None, Some(found)] },
+                    None,
+                    &mut next,
+                )?;
+            }
+        }
+    }
+
+    /// Compares what one name led to. Adds the directories that must be compared to `below`.
+    fn compare(&self, sides: [Option<(TreePath, Metadata)>; 2], below: &mut Vec<Node>) -> Result {
+        let found =
+            |(path, of): &(TreePath, Metadata)| Found { path: path.clone(), inode: of.inode, size: of.size };
+        let [before, after] = sides.each_ref().map(|side| side.as_ref().map(found));
+        match sides.each_ref().map(|side| side.as_ref().map(|(_, metadata)| metadata)) {
+            [Some(old), Some(new)] if old.is_directory() && new.is_directory() => below.push([before, after]),
+            [Some(old), Some(new)] if !old.is_directory() && !new.is_directory() => {
+                let attributes = |of: &Metadata| (of.mode, of.uid, of.gid, of.mtime, of.xattrs.clone());
+                if old.inode != new.inode {
+                    self.report([before, after], Some(Change::Modified), below)?;
+                } else if attributes(old) != attributes(new) {
+                    self.report([before, after], Some(Change::Attributes), below)?;
+                }
+            }
+            [_, new] => {
+                before.map_or(Ok(()), |before| self.gone(before, below))?;
+                let is_old = new.is_some_and(|new| new.created_at <= self.views[0].time());
+                after.map_or(Ok(()), |after| self.come(after, is_old, below))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn gone(&self, found: Found, below: &mut Vec<Node>) -> Result {
+        let mut held = self.held.lock();
+        let after = take(&mut held.come, found.inode);
+        if after.is_none() && !held.reports_gone {
+            held.gone.entry(found.inode).or_default().push(found);
+            return Ok(());
+        }
+        self.report([Some(found), after], None, below)
+    }
+
+    fn come(&self, found: Found, is_old: bool, below: &mut Vec<Node>) -> Result {
+        let mut held = self.held.lock();
+        let before = take(&mut held.gone, found.inode);
+        if before.is_none() && is_old && !held.reports_come {
+            held.come.entry(found.inode).or_default().push(found);
+            return Ok(());
+        }
+        self.report([before, Some(found)], None, below)
+    }
+
+    /// Without a `change`, the sides say whether it was added, removed or moved.
+    fn report(&self, sides: Node, change: Option<Change>, below: &mut Vec<Node>) -> Result {
+        let (change, shown) = match &sides {
+            [Some(_), Some(after)] => (change.unwrap_or(Change::Moved), after),
+            [None, Some(after)] => (Change::Added, after),
+            [Some(before), None] => (Change::Removed, before),
+            [None, None] => return Ok(()),
+        };
+        let mut counts = self.counts.lock();
+        *match change {
+            Change::Added => &mut counts.added,
+            Change::Removed => &mut counts.removed,
+            Change::Modified | Change::Attributes => &mut counts.modified,
+            Change::Moved => &mut counts.moved,
+        } += 1;
+        let [size_before, size] = sides.each_ref().map(|side| side.as_ref().map_or(0, |found| found.size));
+        let moved_from =
+            sides[0].as_ref().filter(|_| change == Change::Moved).map(|before| before.path.clone());
+        let (path, inode) = (shown.path.clone(), shown.inode);
+        below.extend(inode.is_directory().then_some(sides));
+        self.run.report(Event::Differs(&Difference { change, path, moved_from, inode, size_before, size }))
+    }
+}
+
+impl Visitor for Differ {
+    type Node = Node;
+    const IN_ORDER: bool = true;
+
+    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        let mut unchanged = HashSet::new();
+        if let [Some(before), Some(after)] = node
+            && before.inode == after.inode
+            && let since = self.views[0].time().min(self.views[1].time())
+            && let Some(changes) = self.census.changes(after.inode, since).await.about(&after.path)?
+        {
+            for child in changes.directories {
+                let found =
+                    |above: &Found| Found { path: above.path.join(&child.name), inode: child.inode, size: 0 };
+                if !child.has_changes {
+                    unchanged.insert(child.inode);
+                } else if !changes.is_changed && !child.is_deleted {
+                    entered.children.push([Some(found(before)), Some(found(after))]);
+                }
+            }
+            if !changes.is_changed {
+                return Ok(());
+            }
+        }
+        let mut sides = [0, 1].map(|side| Side::new(&self.views[side], node[side].as_ref()));
+        loop {
+            let [before, after] = &mut sides;
+            let names = tokio::try_join!(before.peek(&self.run), after.peek(&self.run))?;
+            let Some(name) = names.0.into_iter().chain(names.1).min() else { break };
+            let pair = [before.take(&name), after.take(&name)];
+            let is_unchanged = matches!(&pair, [Some((_, old)), Some((_, new))] if old.inode == new.inode && unchanged.contains(&new.inode));
+            if !is_unchanged {
+                self.compare(pair, &mut entered.children)?;
+            }
+        }
+        entered.broken = sides.iter().any(|side| side.is_broken);
+        Ok(())
+    }
+}
+
+/// The entries of a directory at one of the instants.
+struct Side {
+    listing: Option<(Listing, TreePath)>,
+    /// The next one is last.
+    page: Vec<Entry>,
+    is_broken: bool,
+}
+
+impl Side {
+    fn new(view: &View, directory: Option<&Found>) -> Side {
+        let listing =
+            directory.map(|found| (view.list_inode(found.inode, with_attributes()), found.path.clone()));
+        Side { listing, page: Vec::new(), is_broken: false }
+    }
+
+    async fn peek(&mut self, run: &Run) -> Result<Option<bytes::Bytes>> {
+        while self.page.is_empty()
+            && let Some((listing, path)) = &mut self.listing
+        {
+            let Some(page) = run.next_page(listing, &*path, &mut self.is_broken).await? else {
+                self.listing = None;
+                break;
+            };
+            for entry in page.into_iter().rev() {
+                match entry.metadata {
+                    Some(_) => self.page.push(entry),
+                    None => run.tolerate(Error::refused(path.join(&entry.name), "it was purged since"))?,
+                }
+            }
+        }
+        Ok(self.page.last().map(|entry| entry.name.clone()))
+    }
+
+    fn take(&mut self, name: &[u8]) -> Option<(TreePath, Metadata)> {
+        let entry = self.page.pop_if(|entry| entry.name == name)?;
+        Some((self.listing.as_ref()?.1.join(name), entry.metadata?))
+    }
+}
