@@ -51,8 +51,13 @@ static REFUSED: Mutex<BTreeMap<Arc<str>, Instant>> = Mutex::new(BTreeMap::new())
 
 /// Logs a change to the cluster of a kind that people make. `has_secret`: the request has the cluster secret in its header.
 pub fn changed(caller: &Caller, has_secret: bool, operation: &str, object: &str) {
-    let (user, role) = if has_secret { BY_SECRET } else { words(caller) };
+    let (user, role) = sender(caller, has_secret);
     tracing::info!(target: "audit", user, role, operation, object, "audit: changed");
+}
+
+/// The user and the role under which a change is logged.
+pub fn sender(caller: &Caller, has_secret: bool) -> (&str, &'static str) {
+    if has_secret { BY_SECRET } else { words(caller) }
 }
 
 /// Logs a refusal, but not each one of a caller that goes on asking.

@@ -28,6 +28,8 @@ pub mod special_file;
 pub mod spread;
 pub mod tiers;
 pub mod time;
+pub mod totals;
+pub mod traffic;
 pub mod xattrs;
 
 /// The messages of `proto/eggs/v1/*.proto`. `cargo xtask proto` writes their code.

@@ -64,11 +64,12 @@ messages! {
     // Rows of all groups, of shards, of the coordinator and of the registry.
     AppliedRow Membership SessionRow
     BlockCountRow DeadEdgeRow DirectoryRow Done EdenRow EdgeRow FileRow KeptRow PastAttributesRow ShardMetaRow Span TransactionRow
-    LeaseRow LocksRow KeyRow ChangedRow
+    LeaseRow LocksRow KeyRow ChangedRow ChildRow
     DiskDomains SpanCountRow
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
     BlockServiceRow Export GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
+    AuditEntry ClusterEvent Sample
 
     // What people paste.
     Invitation Login

@@ -42,6 +42,8 @@ impl registry_request::Op {
             Self::Whoami(_) | Self::ReportActivity(_) => Needs::READER,
             // The list has the names of users.
             Self::ListActivity(_) => Needs::ADMIN,
+            Self::ReadSamples(_) | Self::ListEvents(_) | Self::ListProblems(_) => Needs::READER,
+            Self::ListAudit(_) | Self::NoteChange(_) => Needs::ADMIN,
             Self::Map(map) if map.with_keys => Needs::DAEMON,
             Self::ListCaches(list) if list.all => Needs::DAEMON,
             Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
@@ -80,6 +82,7 @@ impl registry_request::Op {
             (Self::DeletePin(_), _) => "removing snapshots",
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
             (Self::ListActivity(_), _) => "seeing what others do",
+            (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",
             (Self::ListUsers(_), _) => "seeing who has a login",
             (_, Role::Stranger | Role::Reader) => purpose::READ,
             (_, Role::Writer | Role::Admin) => purpose::CHANGE_CLUSTER,

@@ -1,11 +1,14 @@
 //! What people change about the cluster, in words for the audit log.
 
+use std::net::IpAddr;
+
 use eggs_daemon::audit;
-use eggs_proto::access::Role;
+use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::pb::UserRole;
 use eggs_proto::pb::change_export::Change;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockServiceId, GroupId, InodeId};
+use eggs_proto::{BlockServiceId, GroupId, InodeId, pb};
+use eggs_shuckle_core::operation_name;
 use eggs_shuckle_core::repairs::task_kind;
 
 /// What a request changes. `None`: nothing that belongs in the audit log.
@@ -35,12 +38,17 @@ pub(crate) fn object(op: &Op) -> Option<String> {
             Change::Remove(id) => Some(format!("export {id}, removed")),
             Change::Report(_) => None,
         },
+        Op::NoteChange(op) => Some(format!("{}: {}", op.operation, op.object)),
         Op::Hello(_)
         | Op::ListCaches(_)
         | Op::ListExports(_)
         | Op::Whoami(_)
         | Op::ReportActivity(_)
         | Op::ListActivity(_)
+        | Op::ReadSamples(_)
+        | Op::ListEvents(_)
+        | Op::ListProblems(_)
+        | Op::ListAudit(_)
         | Op::Map(_)
         | Op::ReportBlocks(_)
         | Op::RegisterStore(_)
@@ -56,6 +64,43 @@ pub(crate) fn object(op: &Op) -> Option<String> {
     }
 }
 
+/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers may do get none: either
+/// could push the changes of admins out of it.
+pub(crate) fn entry(
+    op: &Op,
+    caller: &Caller,
+    has_secret: bool,
+    address: Option<IpAddr>,
+) -> Option<pb::AuditEntry> {
+    let (operation, object) = match op {
+        Op::NoteChange(op) => (&op.operation[..], op.object.clone()),
+        Op::PutPin(pb::PutPin { pin: Some(pin) }) if is_by_admin(pin, caller) => {
+            (operation_name(op), format!("snapshot {} of {}", pin.name, pin.path))
+        }
+        Op::PutJob(_) if op.needs().role < Role::Admin => return None,
+        Op::DeletePin(op) if is_of_export(&op.name) => return None,
+        op => (operation_name(op), object(op)?),
+    };
+    Some(pb::AuditEntry {
+        user: audit::sender(caller, has_secret).0.to_owned(),
+        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        operation: operation.to_owned(),
+        object,
+        reported: matches!(op, Op::NoteChange(_)),
+        ..Default::default()
+    })
+}
+
+/// The janitor makes the snapshots of exports, and those of policies such as `daily=7`.
+fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {
+    caller.may(Needs::ADMIN, false) && !pin.is_of_export() && !pin.made_by.contains('=')
+}
+
+fn is_of_export(name: &str) -> bool {
+    let instant = name.rsplit('-').next().and_then(|instant| instant.parse().ok()).unwrap_or(0);
+    pb::Pin { name: name.to_owned(), instant, ..Default::default() }.is_of_export()
+}
+
 fn with_role(name: &str, role: UserRole) -> String {
     format!("{name} with the role {}", Role::of_user(role).map_or("none", Role::name))
 }
@@ -67,8 +112,6 @@ fn disks(ids: &[u64]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::pb;
-
     use super::*;
 
     #[test]
@@ -78,5 +121,24 @@ mod tests {
         assert_eq!(object(&Op::PutJob(job.clone())).unwrap(), "restripe of /d");
         let cancelled = pb::PutJob { id: 3, cancel: true, ..job };
         assert_eq!(object(&Op::PutJob(cancelled)).unwrap(), "job 3, cancelled");
+    }
+
+    #[test]
+    fn routine_work_and_writers_get_no_stored_entry() {
+        let has_entry =
+            |op, role| entry(&op, &Caller::Known { name: "ann".into(), role }, false, None).is_some();
+        let put = |name: &str, made_by: &str| {
+            let pin =
+                pb::Pin { name: name.into(), made_by: made_by.into(), instant: 5, ..Default::default() };
+            Op::PutPin(pb::PutPin { pin: Some(pin) })
+        };
+        let delete = |name: &str| Op::DeletePin(pb::DeletePin { name: name.into(), directory: 1 });
+        assert!(has_entry(put("s", "ann"), Role::Admin) && has_entry(delete("export-1"), Role::Admin));
+        assert!(!has_entry(put("s", "ann"), Role::Writer));
+        let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
+        let collect = Op::PutJob(pb::PutJob { kind, ..Default::default() });
+        for op in [put("s", "daily=7"), put("export-1-5", "export"), delete("export-1-5"), collect] {
+            assert!(!has_entry(op.clone(), Role::Daemon), "{op:?}");
+        }
     }
 }

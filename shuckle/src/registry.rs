@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus::{Applied, ConsensusError, GroupId, Views};
 use eggs_daemon::clock::Stopwatch;
-use eggs_daemon::server::{caller_of, is_private};
+use eggs_daemon::server::{address_of, caller_of, is_private};
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{self, Caller};
@@ -23,7 +23,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, bind_to_secret, operation_name,
+    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, audited, bind_to_secret, operation_name,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -163,6 +163,7 @@ impl Registry {
             }
         })?;
         let changed = changes::object(&op);
+        let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         if passed_on && matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
             let mut health = self.inner.health.lock();
@@ -181,7 +182,7 @@ impl Registry {
                     "permission denied: a host can join only over an encrypted connection".to_owned();
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
-            op => self.run(op, write).await?,
+            op => self.run(op, write, entry).await?,
         };
         if let Some(object) = changed.filter(|_| !matches!(answer, Answer::Error(_))) {
             audit::changed(&caller, has_secret, operation, &object);
@@ -306,8 +307,8 @@ impl Registry {
         map
     }
 
-    /// Runs a request on the consensus thread. What is worth logging is logged before the answer.
-    async fn run(&self, op: Op, write: WriteId) -> Result<Answer, pb::Error> {
+    /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its `entry` of the audit log.
+    async fn run(&self, op: Op, write: WriteId, entry: Option<pb::AuditEntry>) -> Result<Answer, pb::Error> {
         let WriteId { session, sequence } = self.in_log(write, &op).await?;
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
@@ -316,10 +317,12 @@ impl Registry {
                 Op::Join(op) => eggs_shuckle_core::let_in(view, op, time),
                 op => health.request(view, op, stopwatch.now()),
             };
-            match step {
-                Ok(Step::Log(command)) => Ok(command.encode_to_vec().into()),
-                Ok(Step::Answer(answer)) => Err(encode(answer)),
-                Err(error) => Err(encode(Answer::Error(storage(&error)))),
+            let failed = |error| encode(Answer::Error(storage(&error)));
+            match step.map_err(failed)? {
+                Step::Log(command) => {
+                    Ok(audited(view, command, entry).map_err(failed)?.encode_to_vec().into())
+                }
+                Step::Answer(answer) => Err(encode(answer)),
             }
         };
         let written = self.inner.shell.consensus.write(GROUP, session, sequence, prepare);
@@ -371,17 +374,21 @@ impl Registry {
         self.inner.news.notified().await;
     }
 
-    /// Logs what the leader changes by itself: epochs, and what the planner finds.
+    /// Logs what the leader changes by itself: epochs, what the planner finds, and the history.
     pub(crate) async fn plan(&self) -> Result<(), pb::Error> {
         if !self.leads() {
             return Ok(());
         }
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let epoch = self.inner.secret.gate().access().epoch;
-        let prepare = move |view: &dyn Table, _: Time| {
-            let mut health = health.lock();
+        let prepare = move |view: &dyn Table, time: Time| {
+            let (mut health, now) = (health.lock(), stopwatch.now());
             health.saw_epoch(epoch);
-            match health.next_command(view, stopwatch.now()) {
+            let next = match health.next_command(view, now) {
+                Ok(None) => health.record_history(view, now, time),
+                next => next,
+            };
+            match next {
                 Ok(Some(command)) => Ok(command.encode_to_vec().into()),
                 Ok(None) => Err(encode(Answer::Registered(pb::Registered::default()))),
                 Err(error) => Err(encode(Answer::Error(storage(&error)))),
@@ -396,6 +403,7 @@ impl Registry {
                 tracing::debug!(epoch = access.epoch, "the passes of the oldest epoch have ended");
                 self.learn(Some(&access));
             }
+            Answer::Events(_) => {}
             _ if is_logged => tracing::info!("the planned replicas or leaders have changed"),
             _ => {}
         }
@@ -484,7 +492,7 @@ impl Registry {
 
     async fn ask_leader(&self, op: Op) -> Option<Answer> {
         if self.leads() {
-            self.run(op, WriteId::NONE).await.ok()
+            self.run(op, WriteId::NONE, None).await.ok()
         } else if let Some(joined) = self.inner.joined.get() {
             let asked = tokio::time::timeout(ASK_MAX, joined.registry.call(op)).await;
             asked.ok().and_then(Result::ok)

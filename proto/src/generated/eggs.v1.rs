@@ -212,6 +212,20 @@ pub struct Retention {
     /// Here for the same reason.
     #[prost(message, optional, tag = "170")]
     pub tiers: ::core::option::Option<Tiers>,
+    /// Here for the same reason. A directory has at most one of its own, and inherits all of those above it.
+    #[prost(message, repeated, tag = "180")]
+    pub quotas: ::prost::alloc::vec::Vec<Quota>,
+}
+/// Limits what lives below a directory. Clients enforce it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Quota {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub bytes: ::core::option::Option<u64>,
+    /// Counts files, symlinks and directories.
+    #[prost(uint64, optional, tag = "3")]
+    pub files: ::core::option::Option<u64>,
 }
 /// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from publication; 2^64 - 1 is never.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -447,6 +461,35 @@ pub struct Envelope {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub message: ::core::option::Option<::prost::bytes::Bytes>,
 }
+/// What is below a directory, or what one file adds to that (`eggs_proto::totals`). Sums wrap, so every addition can be taken back.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Totals {
+    /// These four count living names. Files are all but directories and symlinks, and `bytes` are their sizes as they are read.
+    #[prost(uint64, tag = "1")]
+    pub files: u64,
+    #[prost(uint64, tag = "2")]
+    pub symlinks: u64,
+    #[prost(uint64, tag = "3")]
+    pub directories: u64,
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// Deleted files and old versions.
+    #[prost(uint64, tag = "5")]
+    pub past_files: u64,
+    #[prost(uint64, tag = "6")]
+    pub past_bytes: u64,
+    /// The part of `past_bytes` that only snapshots kept when the collector last looked.
+    #[prost(uint64, tag = "7")]
+    pub pinned_bytes: u64,
+    /// Living directories that have a quota.
+    #[prost(uint64, tag = "8")]
+    pub quotas: u64,
+    /// These two never fall: the last change of a name or of a file's attributes, and the last deletion.
+    #[prost(fixed64, tag = "9")]
+    pub changed_at: u64,
+    #[prost(fixed64, tag = "10")]
+    pub deleted_at: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Steps {
     /// At most STEPS_MAX, of STEPS_BYTES_MAX together. Each needs the cluster secret.
@@ -470,7 +513,7 @@ pub struct ShardRequest {
     pub shard: u32,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -530,6 +573,13 @@ pub mod shard_request {
         ListDue(super::ListDue),
         #[prost(message, tag = "25")]
         ListUnderSpread(super::ListUnderSpread),
+        #[prost(message, tag = "180")]
+        GetTotals(super::GetTotals),
+        #[prost(message, tag = "181")]
+        ListChildren(super::ListChildren),
+        /// Of several shards, as ListDue.
+        #[prost(message, tag = "182")]
+        ListUntold(super::ListUntold),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -538,7 +588,7 @@ pub struct ShardReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -597,6 +647,12 @@ pub mod shard_reply {
         ListDue(super::ListDueReply),
         #[prost(message, tag = "25")]
         ListUnderSpread(super::ListUnderSpreadReply),
+        #[prost(message, tag = "180")]
+        GetTotals(super::GetTotalsReply),
+        #[prost(message, tag = "181")]
+        ListChildren(super::ListChildrenReply),
+        #[prost(message, tag = "182")]
+        ListUntold(super::ListUntoldReply),
     }
 }
 /// Resolves components from `start`. A symlink is not followed; it ends the walk.
@@ -805,6 +861,12 @@ pub struct Entry {
     /// transaction had exchanged it by then.
     #[prost(bool, tag = "10")]
     pub placeholder: bool,
+    /// Dead map only: the login that has deleted, replaced or moved it. Empty in an open cluster, and if it died below level 3.
+    #[prost(string, tag = "180")]
+    pub ended_by: ::prost::alloc::string::String,
+    /// Dead map only: the size of the file that it owns, as the totals have it.
+    #[prost(uint64, tag = "181")]
+    pub size: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListReply {
@@ -1665,7 +1727,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1836,6 +1898,17 @@ pub mod write_op {
         SetTiers(super::SetTiers),
         #[prost(message, tag = "171")]
         SwapSpan(super::SwapSpan),
+        #[prost(message, tag = "180")]
+        SetQuota(super::SetQuota),
+        /// Of the janitor, again.
+        #[prost(message, tag = "181")]
+        CountIn(super::CountIn),
+        #[prost(message, tag = "182")]
+        CountEntries(super::CountEntries),
+        #[prost(message, tag = "183")]
+        TellTotals(super::TellTotals),
+        #[prost(message, tag = "184")]
+        Told(super::Told),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1845,7 +1918,7 @@ pub struct WriteResult {
     pub time: u64,
     #[prost(
         oneof = "write_result::Result",
-        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 150, 90, 91"
+        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 150, 90, 91, 180"
     )]
     pub result: ::core::option::Option<write_result::Result>,
 }
@@ -1877,6 +1950,8 @@ pub mod write_result {
         Lease(super::LeaseReply),
         #[prost(message, tag = "91")]
         Lock(super::LockReply),
+        #[prost(message, tag = "180")]
+        Totals(super::TotalsReport),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2448,6 +2523,9 @@ pub struct LinkEdge {
     /// Not 0, from level 3 on: the name must lead to this directory, which the transaction has locked. It moves to the dead map.
     #[prost(fixed64, tag = "140")]
     pub replaced_directory: u64,
+    /// As in ShardCommand, of the transaction's caller.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
 }
 /// The living entry moves to the dead map.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2468,6 +2546,9 @@ pub struct UnlinkEdge {
     pub died_at: u64,
     #[prost(message, optional, tag = "7")]
     pub went_to: ::core::option::Option<OtherName>,
+    /// As in ShardCommand, of the transaction's caller.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetOwner {
@@ -2533,6 +2614,9 @@ pub struct ExchangeEdge {
     /// The name that the exchange is with.
     #[prost(message, optional, tag = "6")]
     pub other: ::core::option::Option<OtherName>,
+    /// As in ShardCommand, of the transaction's caller.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
 }
 /// A name that the transaction has locked leads to another inode as of an instant since which nobody could read it as what
 /// it was; it is unlocked.
@@ -2552,6 +2636,9 @@ pub struct SettleEdge {
     pub exchanged_at: u64,
     #[prost(message, optional, tag = "7")]
     pub other: ::core::option::Option<OtherName>,
+    /// As in ShardCommand, of the transaction's caller.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
 }
 /// SetOwner of several directories of one shard, each as if alone; none if one is refused.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2829,6 +2916,9 @@ pub struct Visited {
     /// Former parents of the directory that keep nothing any more, in it or below it.
     #[prost(message, repeated, tag = "3")]
     pub over: ::prost::alloc::vec::Vec<FormerParent>,
+    /// Set if it has looked at the entries: the bytes of those that only snapshots keep. Ignored below level 3.
+    #[prost(uint64, optional, tag = "180")]
+    pub pinned_bytes: ::core::option::Option<u64>,
 }
 /// One step in counting the spans that were stored before level 3, or before a disk moved to another failure domain.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2929,6 +3019,146 @@ pub struct Queued {
     /// The reserved id of the inode that the operation makes.
     #[prost(fixed64, tag = "3")]
     pub inode: u64,
+}
+/// The totals of a directory with all below it, or of a file, and where they belong.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TotalsReport {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    #[prost(message, optional, tag = "2")]
+    pub totals: ::core::option::Option<Totals>,
+    /// Rises with every change of `totals`. Of a file it is 0 unless the file is untold.
+    #[prost(fixed64, tag = "3")]
+    pub version: u64,
+    /// The directory whose entry owns it, and the `created_at` of that entry. 0: it is the root or an anchor, or CountIn has not come yet.
+    #[prost(fixed64, tag = "4")]
+    pub counted_in: u64,
+    #[prost(fixed64, tag = "5")]
+    pub counted_since: u64,
+    /// The part of `totals` that comes from no child.
+    #[prost(message, optional, tag = "6")]
+    pub own: ::core::option::Option<Totals>,
+    /// Some entries of the directory are not counted yet. Of an anchor: some of its links are not marked as untold yet.
+    #[prost(bool, tag = "7")]
+    pub is_counting: bool,
+    #[prost(message, optional, tag = "8")]
+    pub quota: ::core::option::Option<Quota>,
+}
+/// Nothing is answered of inodes that are not there.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTotals {
+    /// At most `PAGE_ENTRIES_MAX`.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub inodes: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetTotalsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<TotalsReport>,
+}
+/// The entries of a directory that have totals of their own: directories, hard links and files of other shards, in the order of their ids.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListChildren {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(fixed64, tag = "2")]
+    pub after_inode: u64,
+    /// Leaves out links and files.
+    #[prost(bool, tag = "3")]
+    pub directories_only: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListChildrenReply {
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<TotalsReport>,
+    #[prost(message, repeated, tag = "2")]
+    pub children: ::prost::alloc::vec::Vec<Child>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Child {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    /// The `created_at` of its entry.
+    #[prost(fixed64, tag = "3")]
+    pub since: u64,
+    #[prost(bool, tag = "4")]
+    pub dead: bool,
+    #[prost(message, optional, tag = "5")]
+    pub totals: ::core::option::Option<Totals>,
+    /// Its totals have not come yet.
+    #[prost(bool, tag = "6")]
+    pub is_awaited: bool,
+}
+/// The inodes whose changes may not have reached the root, of those of `shards` that the host leads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUntold {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// To continue the first of them: the `cursor` of the reply before.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// Not 0: shards at which something may still happen at this instant or before are left out.
+    #[prost(fixed64, tag = "3")]
+    pub at: u64,
+    /// The answer may be old, and wakes no group.
+    #[prost(bool, tag = "4")]
+    pub may_be_old: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUntoldReply {
+    /// These were listed to their end.
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "2")]
+    pub untold: ::prost::alloc::vec::Vec<TotalsReport>,
+    /// Children whose totals have not come yet.
+    #[prost(message, repeated, tag = "3")]
+    pub awaited: ::prost::alloc::vec::Vec<CountIn>,
+    /// Not empty: the page has ended in `cursor_shard`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub cursor: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "5")]
+    pub cursor_shard: u32,
+}
+/// From now on the totals of an inode belong to this directory, unless it knows of a later entry. It becomes untold. Answers totals.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountIn {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(fixed64, tag = "3")]
+    pub since: u64,
+}
+/// One step in counting the entries that were made below level 3, or in marking the links of an anchor. Answers totals.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountEntries {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+}
+/// Gives a report to the directory that it names. It may be repeated, and come late. Answers the totals of that directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TellTotals {
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<TotalsReport>,
+}
+/// This version of the inode's totals has reached the root. If there is no later one, the inode is not untold any more.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Told {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    #[prost(fixed64, tag = "2")]
+    pub version: u64,
+}
+/// A quota without limits removes that of its directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuota {
+    #[prost(message, optional, tag = "1")]
+    pub quota: ::core::option::Option<Quota>,
 }
 /// Where new directories go that are made in a directory, as its shard says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4612,13 +4842,236 @@ pub mod crossdir_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Counts. A heartbeat has those since its daemon started, and a sample those of its step.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Traffic {
+    /// Of blocks on disks, with parity.
+    #[prost(uint64, tag = "1")]
+    pub read_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub written_bytes: u64,
+    /// The same for buckets.
+    #[prost(uint64, tag = "3")]
+    pub cloud_read_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub cloud_written_bytes: u64,
+    /// The number of requests in each bucket of latency (`eggs_proto::traffic`): to shards and coordinator, and for blocks.
+    #[prost(uint64, repeated, tag = "5")]
+    pub metadata_latencies: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "6")]
+    pub block_latencies: ::prost::alloc::vec::Vec<u64>,
+    /// As clients report them.
+    #[prost(message, optional, tag = "7")]
+    pub cache: ::core::option::Option<CacheTraffic>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CacheTraffic {
+    /// Reads that the cache of the client's host had, and those that were fetched for it.
+    #[prost(uint64, tag = "1")]
+    pub hits: u64,
+    #[prost(uint64, tag = "2")]
+    pub misses: u64,
+    #[prost(uint64, tag = "3")]
+    pub hit_bytes: u64,
+    /// Read from the caches of other hosts.
+    #[prost(uint64, tag = "4")]
+    pub peer_bytes: u64,
+}
+/// The sums over all disks, and over all buckets.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Usage {
+    #[prost(uint64, tag = "1")]
+    pub used_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub capacity_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub available_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub cloud_bytes: u64,
+}
+/// One step of time.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Sample {
+    #[prost(fixed64, tag = "1")]
+    pub start: u64,
+    /// How much of the step a leader of the registry has watched.
+    #[prost(uint64, tag = "2")]
+    pub covered_us: u64,
+    #[prost(message, optional, tag = "3")]
+    pub traffic: ::core::option::Option<Traffic>,
+    /// The last one that was seen in the step.
+    #[prost(message, optional, tag = "4")]
+    pub usage: ::core::option::Option<Usage>,
+}
+/// Answers samples.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadSamples {
+    /// Otherwise the last hour.
+    #[prost(bool, tag = "1")]
+    pub month: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Samples {
+    /// The range has `steps` steps from `start` on.
+    #[prost(fixed64, tag = "1")]
+    pub start: u64,
+    #[prost(uint32, tag = "2")]
+    pub step_seconds: u32,
+    #[prost(uint32, tag = "3")]
+    pub steps: u32,
+    /// The oldest first. A step without a sample is a gap.
+    #[prost(message, repeated, tag = "4")]
+    pub samples: ::prost::alloc::vec::Vec<Sample>,
+    /// Of the month. Absent: the history is too short.
+    #[prost(message, optional, tag = "5")]
+    pub forecast: ::core::option::Option<Forecast>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Forecast {
+    /// 0: the disks do not fill, or too slowly to matter.
+    #[prost(uint64, tag = "1")]
+    pub bytes_per_day: u64,
+    #[prost(uint64, tag = "2")]
+    pub full_in_seconds: u64,
+    /// The length of the history that it goes by.
+    #[prost(uint64, tag = "3")]
+    pub based_on_seconds: u64,
+}
+/// Something that happened to the cluster. The event with which a problem began also stands for the problem while it lasts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterEvent {
+    /// Counts up from 1. 0 in a problem.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(fixed64, tag = "2")]
+    pub at: u64,
+    /// Kind, host and disk identify a problem. The kinds are those of findings, and a few more.
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "5")]
+    pub disk: u64,
+    #[prost(enumeration = "Severity", tag = "6")]
+    pub severity: i32,
+    /// The problem is over.
+    #[prost(bool, tag = "7")]
+    pub ended: bool,
+    /// One line for people. Empty: another event says it all, so this one is not listed.
+    #[prost(string, tag = "8")]
+    pub text: ::prost::alloc::string::String,
+}
+/// Answers events, the newest first.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListEvents {
+    /// Only lower ids. 0: from the newest on.
+    #[prost(uint64, tag = "1")]
+    pub before: u64,
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+}
+/// Answers events: the beginnings of the present problems, the oldest first.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListProblems {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClusterEvents {
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    /// `before` of the next page. 0: there is none.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+}
+/// A change that a person has made.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditEntry {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(fixed64, tag = "2")]
+    pub at: u64,
+    /// As the port knows the sender.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    /// The IP address of the sender. Empty if another replica has passed the request on.
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub operation: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub object: ::prost::alloc::string::String,
+    /// It comes from a NoteChange, so operation and object are the sender's words.
+    #[prost(bool, tag = "7")]
+    pub reported: bool,
+}
+/// Answers audit_entries, the newest first. The fields are those of ListEvents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAudit {
+    #[prost(uint64, tag = "1")]
+    pub before: u64,
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuditEntries {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<AuditEntry>,
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+}
+/// Adds a change that the caller has made elsewhere, as on a shard, to the audit log. Answers registered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NoteChange {
+    /// Lower-case letters and `_`.
+    #[prost(string, tag = "1")]
+    pub operation: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub object: ::prost::alloc::string::String,
+}
+/// The command by which the leader stores what it has seen.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordHistory {
+    /// It is added to the stored sample with the same start.
+    #[prost(message, optional, tag = "1")]
+    pub sample: ::core::option::Option<Sample>,
+    /// Problems that have begun or ended.
+    #[prost(message, repeated, tag = "2")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    Info = 0,
+    Warning = 1,
+    Critical = 2,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Info => "SEVERITY_INFO",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Critical => "SEVERITY_CRITICAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_INFO" => Some(Self::Info),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegistryRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -4694,6 +5147,16 @@ pub mod registry_request {
         ReportActivity(super::ReportActivity),
         #[prost(message, tag = "176")]
         ListActivity(super::ListActivity),
+        #[prost(message, tag = "190")]
+        ReadSamples(super::ReadSamples),
+        #[prost(message, tag = "191")]
+        ListEvents(super::ListEvents),
+        #[prost(message, tag = "192")]
+        ListProblems(super::ListProblems),
+        #[prost(message, tag = "193")]
+        ListAudit(super::ListAudit),
+        #[prost(message, tag = "194")]
+        NoteChange(super::NoteChange),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4702,7 +5165,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171, 172, 173"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -4745,6 +5208,12 @@ pub mod registry_reply {
         Identity(super::Identity),
         #[prost(message, tag = "173")]
         Activities(super::Activities),
+        #[prost(message, tag = "190")]
+        Samples(super::Samples),
+        #[prost(message, tag = "191")]
+        Events(super::ClusterEvents),
+        #[prost(message, tag = "192")]
+        AuditEntries(super::AuditEntries),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5068,6 +5537,9 @@ pub struct RegisterStore {
     /// Stores that share a group with it, and from which nothing arrives.
     #[prost(fixed64, repeated, tag = "40")]
     pub unheard: ::prost::alloc::vec::Vec<u64>,
+    /// Since `boot`.
+    #[prost(message, optional, tag = "190")]
+    pub traffic: ::core::option::Option<Traffic>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedGroup {
@@ -5136,6 +5608,9 @@ pub struct RegisterBlockServices {
     /// The machine, as in RegisterStore. Empty: the daemon is of an earlier version.
     #[prost(string, tag = "30")]
     pub host: ::prost::alloc::string::String,
+    /// Since `boot`.
+    #[prost(message, optional, tag = "190")]
+    pub traffic: ::core::option::Option<Traffic>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockServiceReport {
@@ -5556,6 +6031,8 @@ pub struct Activity {
     /// Requests of both kinds that failed.
     #[prost(uint64, tag = "13")]
     pub errors: u64,
+    #[prost(message, optional, tag = "190")]
+    pub cache: ::core::option::Option<CacheTraffic>,
 }
 /// Answers registered. A client that was idle sends none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5568,7 +6045,11 @@ pub struct ReportActivity {
 }
 /// Answers activities.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListActivity {}
+pub struct ListActivity {
+    /// The sums of requests, bytes and `cache` over about an hour, by user, host and name. The busiest come first.
+    #[prost(bool, tag = "190")]
+    pub last_hour: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Activities {
     /// The last report of each client that has sent one recently.
@@ -7761,6 +8242,9 @@ pub struct LogEntry {
 pub struct ShardCommand {
     #[prost(message, repeated, tag = "1")]
     pub ops: ::prost::alloc::vec::Vec<ChosenOp>,
+    /// The login of the caller in a closed cluster. Ignored below level 3.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChosenOp {
@@ -7824,6 +8308,9 @@ pub struct BeginTransaction {
     pub session: u64,
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
+    /// As in ShardCommand; empty below level 3.
+    #[prost(string, tag = "180")]
+    pub by: ::prost::alloc::string::String,
     #[prost(oneof = "begin_transaction::Op", tags = "1, 2, 3, 20, 21, 40, 41")]
     pub op: ::core::option::Option<begin_transaction::Op>,
 }
@@ -7894,9 +8381,12 @@ pub struct RetireTransactions {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegistryCommand {
+    /// Who has asked for the command. It is stored if the command succeeds. From level 3 on.
+    #[prost(message, optional, tag = "192")]
+    pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -7947,6 +8437,11 @@ pub mod registry_command {
         ChangeExport(super::ChangeExport),
         #[prost(message, tag = "171")]
         SetRole(super::SetRole),
+        #[prost(message, tag = "190")]
+        RecordHistory(super::RecordHistory),
+        /// It changes nothing: `audit` has its words.
+        #[prost(message, tag = "191")]
+        NoteChange(super::NoteChange),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -8098,7 +8593,50 @@ pub struct DirectoryRow {
     /// When its holder was last asked to let go.
     #[prost(fixed64, tag = "151")]
     pub recalled_at: u64,
+    /// Unset: it was made below level 3, and nothing of it is counted yet.
+    #[prost(message, optional, tag = "180")]
+    pub tally: ::core::option::Option<Tally>,
 }
+/// The counters of a directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tally {
+    /// Of its entries that have no C row.
+    #[prost(message, optional, tag = "1")]
+    pub own: ::core::option::Option<Totals>,
+    /// Of its C rows.
+    #[prost(message, optional, tag = "2")]
+    pub children: ::core::option::Option<Totals>,
+    /// These as in TotalsReport.
+    #[prost(fixed64, tag = "3")]
+    pub version: u64,
+    #[prost(fixed64, tag = "4")]
+    pub counted_in: u64,
+    #[prost(fixed64, tag = "5")]
+    pub counted_since: u64,
+    /// It has an H row.
+    #[prost(bool, tag = "6")]
+    pub untold: bool,
+    /// Set while CountEntries has work here: the last key that it has looked at.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub counting: ::core::option::Option<::prost::bytes::Bytes>,
+}
+/// C: an entry that owns a directory, a hard link, or a file of another shard. In an anchor: one of its links, without any field.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChildRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// The `created_at` of the entry.
+    #[prost(fixed64, tag = "2")]
+    pub since: u64,
+    #[prost(bool, tag = "3")]
+    pub dead: bool,
+    #[prost(message, optional, tag = "4")]
+    pub totals: ::core::option::Option<Totals>,
+    /// Of the TotalsReport that has brought `totals`. 0: there was none yet, and an H row says so.
+    #[prost(fixed64, tag = "5")]
+    pub version: u64,
+}
+/// H is a ChangedRow: of a file, when it has changed; of a child, its `since`.
 /// L
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EdgeRow {
@@ -8118,6 +8656,9 @@ pub struct EdgeRow {
     /// As in PutSmall. Its target is an empty file of this shard, and it is never `thinned`.
     #[prost(bool, tag = "6")]
     pub placeholder: bool,
+    /// Set if the directory's totals include it: the size of its file, or 0 if a C row has that. A locked entry is not counted.
+    #[prost(uint64, optional, tag = "15")]
+    pub size: ::core::option::Option<u64>,
 }
 /// X
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8139,6 +8680,12 @@ pub struct DeadEdgeRow {
     /// As in EdgeRow.
     #[prost(bool, tag = "6")]
     pub thinned: bool,
+    /// As in EdgeRow. Only an entry that owns its target is counted.
+    #[prost(uint64, optional, tag = "15")]
+    pub size: ::core::option::Option<u64>,
+    /// As in Entry.
+    #[prost(string, tag = "14")]
+    pub ended_by: ::prost::alloc::string::String,
 }
 /// G has no fields.
 /// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.
@@ -8201,6 +8748,11 @@ pub struct FileRow {
     pub lenders: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint32, tag = "15")]
     pub device: u32,
+    /// These as in TotalsReport. A file that has never moved has no `counted_since`.
+    #[prost(fixed64, tag = "16")]
+    pub counted_in: u64,
+    #[prost(fixed64, tag = "17")]
+    pub counted_since: u64,
 }
 /// A: what the change of attributes at the instant in the key replaced. To read an earlier instant, the rows after it are taken
 /// back, the latest first. Fields that did not change are unset.

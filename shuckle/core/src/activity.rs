@@ -9,6 +9,7 @@ use eggs_proto::limits::{ACTIVITY_PERIOD, MESSAGE_BYTES_MAX, MOUNT_TEXT_BYTES_MA
 use eggs_proto::{RegistryError, ServiceError, Time, pb};
 
 use crate::health::{Step, registered};
+use crate::history::busiest::Busiest;
 use crate::machine::Stop;
 use crate::validate;
 
@@ -24,6 +25,7 @@ const _: () = assert!(CLIENTS_MAX * 4 * MOUNT_TEXT_BYTES_MAX <= MESSAGE_BYTES_MA
 pub(crate) struct Activities {
     reports: BTreeMap<(String, u64), (pb::Activity, Time)>,
     pruned_at: Time,
+    last_hour: Busiest,
 }
 
 impl Activities {
@@ -37,6 +39,7 @@ impl Activities {
         if now.since(self.pruned_at) >= LISTED_FOR {
             self.prune(now);
         }
+        self.last_hour.add(activity, now);
         let key = (activity.user.clone(), op.client);
         if self.reports.len() < CLIENTS_MAX || self.reports.contains_key(&key) {
             self.reports.insert(key, (activity.clone(), now));
@@ -44,7 +47,10 @@ impl Activities {
         Ok(registered())
     }
 
-    pub(crate) fn list(&mut self, now: Time) -> pb::Activities {
+    pub(crate) fn list(&mut self, op: pb::ListActivity, now: Time) -> pb::Activities {
+        if op.last_hour {
+            return self.last_hour.list(now);
+        }
         self.prune(now);
         pb::Activities { activities: self.reports.values().map(|(activity, _)| activity.clone()).collect() }
     }
@@ -70,9 +76,13 @@ mod tests {
         for op in [report(1, "ann", 1), report(1, "ann", 2), report(1, "bob", 3)] {
             activities.report(&op, start).unwrap();
         }
-        let listed = activities.list(start.saturating_add(ACTIVITY_PERIOD)).activities;
+        let listed =
+            activities.list(pb::ListActivity::default(), start.saturating_add(ACTIVITY_PERIOD)).activities;
         assert_eq!(listed.iter().map(|activity| activity.errors).collect::<Vec<_>>(), [2, 3]);
-        assert_eq!(activities.list(start.saturating_add(LISTED_FOR)).activities, []);
+        assert_eq!(
+            activities.list(pb::ListActivity::default(), start.saturating_add(LISTED_FOR)).activities,
+            []
+        );
     }
 
     #[test]

@@ -25,6 +25,7 @@ use crate::caches::Caches;
 use crate::claims::{Claims, Taken};
 use crate::cuts::Detours;
 use crate::forgetting::is_forgotten;
+use crate::history::{History, audit, events};
 use crate::machine::Stop;
 use crate::mounts::Mounts;
 use crate::shared_map::LastMap;
@@ -89,6 +90,7 @@ pub struct Health {
     pub(crate) janitors: Janitors,
     pub(crate) mounts: Mounts,
     activities: Activities,
+    pub(crate) history: History,
     pub(crate) caches: Caches,
     pub(crate) bucket_hosts: BucketHosts,
     pub(crate) last_map: LastMap,
@@ -156,6 +158,7 @@ impl Health {
             janitors: Janitors::default(),
             mounts: Mounts::default(),
             activities: Activities::default(),
+            history: History::default(),
             caches: Caches::default(),
             bucket_hosts: BucketHosts::default(),
             last_map: LastMap::default(),
@@ -184,6 +187,7 @@ impl Health {
     /// If the table fails.
     pub fn request<T: Table + ?Sized>(&mut self, view: &T, op: &Op, now: Time) -> Result<Step, TableError> {
         self.last_map.note(op);
+        self.history.samples.note(op, now);
         let step = match op {
             Op::Hello(_) => match machine::hello(view)? {
                 Some(hello) => Ok(Step::Answer(Reply::Hello(hello))),
@@ -216,7 +220,14 @@ impl Health {
             Op::SetRole(op) => users::request_role(view, op),
             Op::Whoami(_) => Err(RegistryError::Internal.with("only the port knows the caller").into()),
             Op::ReportActivity(op) => self.activities.report(op, now),
-            Op::ListActivity(_) => Ok(Step::Answer(Reply::Activities(self.activities.list(now)))),
+            Op::ListActivity(op) => Ok(Step::Answer(Reply::Activities(self.activities.list(*op, now)))),
+            Op::ReadSamples(op) => {
+                Ok(Step::Answer(Reply::Samples(self.history.samples.read(view, *op, now)?)))
+            }
+            Op::ListEvents(op) => Ok(Step::Answer(Reply::Events(events::list(view, *op)?))),
+            Op::ListProblems(_) => Ok(Step::Answer(Reply::Events(self.history.events.problems(view)?))),
+            Op::ListAudit(op) => Ok(Step::Answer(Reply::AuditEntries(audit::list(view, *op)?))),
+            Op::NoteChange(op) => audit::note(view, op),
             Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(users::list(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
             // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.
@@ -244,7 +255,7 @@ impl Health {
             let groups = planner::plan(view, self, now)?;
             command = (!groups.is_empty()).then_some(Command::PutGroups(pb::PutGroups { groups }));
         }
-        Ok(command.map(|command| pb::RegistryCommand { command: Some(command) }))
+        Ok(command.map(|command| pb::RegistryCommand { command: Some(command), audit: None }))
     }
 
     pub(crate) fn fresh(last_seen: Time, now: Time) -> bool {
@@ -475,7 +486,7 @@ pub(crate) fn registered() -> Step {
 }
 
 pub(crate) fn log(command: Command) -> Step {
-    Step::Log(pb::RegistryCommand { command: Some(command) })
+    Step::Log(pb::RegistryCommand { command: Some(command), audit: None })
 }
 
 #[cfg(test)]

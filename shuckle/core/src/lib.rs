@@ -8,7 +8,7 @@
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
-//! [`repairs`], [`safety`] with `spans`), [`validate`].
+//! [`repairs`], [`safety`] with `spans`), [`validate`], `history`.
 //!
 //! # Invariants
 //! - **RG-1** A cluster is created once, and its id never changes.
@@ -76,6 +76,9 @@
 //!   hosts healthy until it can tell whether there is a cut.
 //! - **RG-28** The cluster survives the loss of as many hosts or disks as it says that it can lose, with the spans that were certified when
 //!   the shards last counted. It gives no number unless the leader of every shard has reported counts that go by the disks of the map.
+//! - **RG-33** The history is bounded: 744 samples, 5,000 events, 4,096 problems and 10,000 entries of the audit log. A sample has no
+//!   traffic of a time that no leader has watched. A problem has one event for its beginning, whoever leads.
+//! - **RG-34** From level 3 on, an entry of the audit log is stored if and only if its change is, under the name that the port has found.
 
 mod access;
 mod activity;
@@ -89,6 +92,7 @@ pub mod cuts;
 mod exports;
 mod forgetting;
 pub mod health;
+mod history;
 mod invitations;
 mod janitor;
 mod kind;
@@ -121,6 +125,7 @@ pub use admit::{Admitted, NO_CLUSTER, admit, identity};
 pub use binding::bind_to_secret;
 pub use caches::group_secret;
 pub use health::{Health, REPLACE_AFTER, Reported, Step};
+pub use history::audit::audited;
 pub use invitations::let_in;
 pub use kind::Kind;
 pub use machine::{RegistryMachine, hello, same_set};

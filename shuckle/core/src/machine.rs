@@ -6,11 +6,14 @@ use std::convert::Infallible;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, PROTOCOL_VERSION, REPLICAS};
 use eggs_proto::{
-    BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, flags, pb,
+    BlockServiceId, ClusterId, GroupId, Message, RegistryError, ServiceError, StoreId, Time, address, flags,
+    pb,
 };
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
+use crate::history::{self, audit, events};
+use crate::repairs::count;
 use crate::{access, exports, forgetting, invitations, janitor, pins, schema, usage, users, validate};
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -56,7 +59,8 @@ impl Machine for RegistryMachine {
         time: Time,
         command: &[u8],
     ) -> Result<Outcome<Infallible>, TableError> {
-        let command = pb::RegistryCommand::decode_slice(command).ok().and_then(|command| command.command);
+        let pb::RegistryCommand { command, audit } =
+            pb::RegistryCommand::decode_slice(command).unwrap_or_default();
         let result = match command {
             Some(Command::Found(op)) => found(tx, time, &op),
             Some(Command::PutBlockServices(op)) => put_block_services(tx, time, &op),
@@ -67,7 +71,7 @@ impl Machine for RegistryMachine {
             Some(Command::PutJob(op)) => put_job(tx, time, &op),
             Some(Command::PutJobProgress(op)) => put_job_progress(tx, &op),
             Some(Command::ForgetBlockServices(op)) => forget_block_services(tx, &op),
-            Some(Command::RaiseLevel(op)) => raise_level(tx, op),
+            Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
             Some(Command::PutPin(op)) => pins::put(tx, time, op),
             Some(Command::DeletePin(op)) => pins::delete(tx, &op),
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
@@ -79,8 +83,13 @@ impl Machine for RegistryMachine {
             Some(Command::Close(_)) => access::close(tx),
             Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
             Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
+            Some(Command::RecordHistory(op)) => history::record(tx, op),
+            Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
             None => Err(RegistryError::Malformed.with("command").into()),
         };
+        if let Some(entry) = audit.filter(|_| result.is_ok()) {
+            audit::store(tx, time, entry)?;
+        }
         let reply = pb::RegistryReply { header: None, result: Some(result.or_else(Stop::reply)?) };
         Ok(Outcome { reply: reply.encode_to_vec().into(), effects: Vec::new() })
     }
@@ -117,11 +126,18 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
 }
 
 /// RG-21.
-fn raise_level<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseLevel) -> Result<Reply, Stop> {
+fn raise_level<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: pb::RaiseLevel) -> Result<Reply, Stop> {
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     if op.level > meta.level {
         let row = pb::RegistryMetaRow { level: op.level, ..meta };
         tx.put(schema::META, row.encode_to_vec())?;
+        events::happened(
+            tx,
+            time,
+            "upgraded",
+            "",
+            format!("all hosts are upgraded: the cluster has level {}", op.level),
+        )?;
     }
     Ok(Reply::Registered(pb::Registered::default()))
 }
@@ -168,6 +184,11 @@ fn put_block_services<T: Table + ?Sized>(
     }
     for (id, row) in rows {
         tx.put(schema::block_service_key(id), row.encode_to_vec())?;
+    }
+    if new > 0 {
+        let host = if op.host.is_empty() { address::host(&op.address) } else { &op.host };
+        let text = format!("host {host} has {}", count(new as u64, "new disk", "new disks"));
+        events::happened(tx, time, "disks_added", host, text)?;
     }
     Ok(Reply::Registered(pb::Registered::default()))
 }
@@ -218,6 +239,9 @@ fn put_store<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::PutStor
     let others = schema::stores(tx)?;
     if known.is_none() && others.len() >= validate::STORES_MAX {
         return Err(RegistryError::Malformed.with("the cluster has no room for more stores").into());
+    }
+    if others.iter().all(|(_, other)| other.host != op.host) {
+        events::happened(tx, time, "host_added", &op.host, format!("host {} has joined", op.host))?;
     }
     let mut on_host = others.iter().filter(|(_, other)| other.host == op.host);
     let row = pb::StoreRow {

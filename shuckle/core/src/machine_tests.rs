@@ -9,11 +9,11 @@ use pb::StoreKind::{StoreCrossdir, StoreShard, StoreShuckle};
 use super::*;
 
 pub(crate) fn apply(table: &mut MemoryTable, time: u64, command: Command) -> Reply {
-    let command = pb::RegistryCommand { command: Some(command) }.encode_to_vec();
+    let command = pb::RegistryCommand { command: Some(command), audit: None }.encode_to_vec();
     apply_bytes(table, time, &command)
 }
 
-fn apply_bytes(table: &mut MemoryTable, time: u64, command: &[u8]) -> Reply {
+pub(crate) fn apply_bytes(table: &mut MemoryTable, time: u64, command: &[u8]) -> Reply {
     let mut tx = Tx::new(&*table, StateHash::default());
     let outcome = RegistryMachine.apply(&mut tx, Time(time), command).unwrap();
     let (batch, _) = tx.finish();

@@ -11,6 +11,10 @@
 //! | `S` store id (u64, big endian) | [`pb::StoreRow`] |
 //! | `U` name | [`pb::UserRow`] |
 //! | `I` BLAKE3 of a number | [`pb::InvitationRow`] |
+//! | `H` start of an hour (u64, big endian) | [`pb::Sample`] |
+//! | `V` complement of an id (u64, big endian) | [`pb::ClusterEvent`] |
+//! | `T` disk (u64, big endian) kind 0x00 host | [`pb::ClusterEvent`]: the beginning of a problem that lasts |
+//! | `A` complement of an id (u64, big endian) | [`pb::AuditEntry`] |
 
 use std::ops::RangeInclusive;
 
@@ -22,12 +26,16 @@ use eggs_proto::{BlockServiceId, GroupId, Message, StoreId, pb};
 use pb::StoreKind;
 
 pub(crate) const META: &[u8] = b"M";
+pub(crate) const AUDIT: &[u8] = b"A";
+pub(crate) const EVENTS: &[u8] = b"V";
 const BLOCK_SERVICES: &[u8] = b"B";
 const EXPORTS: &[u8] = b"E";
 const GROUPS: &[u8] = b"G";
 const INVITATIONS: &[u8] = b"I";
 const JOBS: &[u8] = b"J";
 const PINS: &[u8] = b"P";
+const PROBLEMS: &[u8] = b"T";
+const SAMPLES: &[u8] = b"H";
 const STORES: &[u8] = b"S";
 const USERS: &[u8] = b"U";
 
@@ -93,6 +101,14 @@ pub(crate) fn user_key(name: &str) -> Vec<u8> {
 
 pub(crate) fn invitation_key(number_hash: &[u8]) -> Vec<u8> {
     [INVITATIONS, number_hash].concat()
+}
+
+pub(crate) fn sample_key(start: u64) -> Vec<u8> {
+    [SAMPLES, &start.to_be_bytes()].concat()
+}
+
+pub(crate) fn problem_key(event: &pb::ClusterEvent) -> Vec<u8> {
+    [PROBLEMS, &event.disk.to_be_bytes(), event.kind.as_bytes(), b"\0", event.host.as_bytes()].concat()
 }
 
 pub(crate) fn meta<T: Table + ?Sized>(table: &T) -> Result<Option<pb::RegistryMetaRow>, TableError> {
@@ -164,12 +180,20 @@ pub(crate) fn pin<T: Table + ?Sized>(
 
 /// By directory and name.
 pub(crate) fn pins<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Pin>, TableError> {
-    let mut pins = Vec::new();
-    scan(table, PINS, &prefix_end(PINS), |_, value| {
-        pins.push(decode(value, "snapshot row")?);
-        Ok(true)
-    })?;
-    Ok(pins)
+    values(table, PINS, "snapshot row")
+}
+
+pub(crate) fn sample<T: Table + ?Sized>(table: &T, start: u64) -> Result<Option<pb::Sample>, TableError> {
+    get(table, &sample_key(start), "sample row")
+}
+
+/// The oldest first.
+pub(crate) fn samples<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Sample>, TableError> {
+    values(table, SAMPLES, "sample row")
+}
+
+pub(crate) fn problems<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::ClusterEvent>, TableError> {
+    values(table, PROBLEMS, "problem row")
 }
 
 /// In the order of the ids.
@@ -221,6 +245,15 @@ fn count<T: Table + ?Sized>(table: &T, tag: &[u8]) -> Result<usize, TableError> 
     Ok(count)
 }
 
+fn values<T: Table + ?Sized, R: Message>(table: &T, tag: &[u8], what: &str) -> Result<Vec<R>, TableError> {
+    let mut values = Vec::new();
+    scan(table, tag, &prefix_end(tag), |_, value| {
+        values.push(decode(value, what)?);
+        Ok(true)
+    })?;
+    Ok(values)
+}
+
 fn all<T: Table + ?Sized, I, R: Message, const N: usize>(
     table: &T,
     tag: &[u8],
@@ -241,6 +274,6 @@ fn get<T: Table + ?Sized, R: Message>(table: &T, key: &[u8], what: &str) -> Resu
     table.get(key)?.map(|bytes| decode(&bytes, what)).transpose()
 }
 
-fn decode<R: Message>(bytes: &Bytes, what: &str) -> Result<R, TableError> {
+pub(crate) fn decode<R: Message>(bytes: &Bytes, what: &str) -> Result<R, TableError> {
     R::decode(bytes.clone()).map_err(|error| TableError(format!("{what}: {error}")))
 }

@@ -68,6 +68,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::Invite(_)
         | Op::Join(_)
         | Op::ChangeExport(_)
+        | Op::NoteChange(_)
         | Op::Close(_) => true,
         Op::Hello(_)
         | Op::Map(_)
@@ -85,6 +86,10 @@ pub fn is_write(op: &Op) -> bool {
         | Op::Whoami(_)
         | Op::ReportActivity(_)
         | Op::ListActivity(_)
+        | Op::ReadSamples(_)
+        | Op::ListEvents(_)
+        | Op::ListProblems(_)
+        | Op::ListAudit(_)
         | Op::ListUsers(_) => false,
     }
 }

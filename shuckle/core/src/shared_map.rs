@@ -22,7 +22,7 @@ const MAP_REUSED_FOR: Duration = Duration::from_millis(200);
 /// The map as it was built at one moment.
 #[derive(Debug)]
 pub struct SharedMap {
-    whole: pb::ClusterMapReply,
+    pub(crate) whole: pb::ClusterMapReply,
     routes: pb::ClusterMapReply,
     /// Of the block services of `whole`, in their order (RG-8).
     keys: Vec<Bytes>,
@@ -52,6 +52,10 @@ impl LastMap {
                 | Op::Whoami(_)
                 | Op::ReportActivity(_)
                 | Op::ListActivity(_)
+                | Op::ReadSamples(_)
+                | Op::ListEvents(_)
+                | Op::ListProblems(_)
+                | Op::ListAudit(_)
         );
     }
 }
@@ -82,6 +86,19 @@ impl Health {
         let (built, builds) = (Some((Arc::clone(&map), applied)), self.last_map.builds + 1);
         self.last_map = LastMap { built, has_reports: false, builds };
         Ok(map)
+    }
+
+    /// A map that is younger than `age`. Daemons ask more often than that, so this builds none as a rule.
+    pub(crate) fn recent_map<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        now: Time,
+        age: Duration,
+    ) -> Result<Arc<SharedMap>, TableError> {
+        match &self.last_map.built {
+            Some((map, _)) if now.since(Time(map.whole.now)) < age => Ok(Arc::clone(map)),
+            _ => self.shared_map(view, &pb::ClusterMap::default(), now),
+        }
     }
 
     /// How often [`Health::shared_map`] has built the map.

@@ -44,8 +44,12 @@ async fn rows(registry: &Registry) -> String {
         panic!("no pins")
     };
     let users = registry.call(Op::ListUsers(pb::ListUsers {})).await.unwrap();
+    let audit = registry.call(Op::ListAudit(pb::ListAudit { before: 0, limit: 100 })).await.unwrap();
     let (wanted, jobs, paused) = (&map.groups[0].wanted, &map.jobs, map.collection_paused);
-    format!("{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {invitations}", pins.pins)
+    format!(
+        "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {invitations} {audit:?}",
+        pins.pins
+    )
 }
 
 fn hash(secret: &[u8]) -> Bytes {
@@ -96,6 +100,7 @@ fn writes(now: u64) -> Vec<Op> {
             Op::Invite(pb::Invite { number_hash: hash(b"number") }),
             Op::Join(pb::Join { number: "number".into() }),
         ],
+        vec![Op::NoteChange(pb::NoteChange { operation: "purge".to_owned(), object: "/d".to_owned() })],
         vec![Op::Close(pb::Close {})],
     ]
     .concat()

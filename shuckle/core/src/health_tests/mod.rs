@@ -5,6 +5,7 @@ mod away;
 mod buckets;
 mod cuts;
 mod disks;
+mod history;
 mod hostile;
 mod level;
 mod maps;

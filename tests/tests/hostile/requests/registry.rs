@@ -32,7 +32,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..26) {
+        let op = match self.rng.random_range(0..31) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -151,7 +151,7 @@ impl Requests {
             }),
             21 => Op::SetRole(pb::SetRole { name: self.user(), role: self.rng.random_range(-1..5) }),
             22 => Op::Whoami(pb::Whoami {}),
-            23 => Op::ListActivity(pb::ListActivity {}),
+            23 => Op::ListActivity(pb::ListActivity { last_hour: self.rng.random() }),
             24 => Op::ReportActivity(pb::ReportActivity {
                 client: self.u64(),
                 activity: self.some(|this| pb::Activity {
@@ -162,6 +162,11 @@ impl Requests {
                     ..Default::default()
                 }),
             }),
+            25 => Op::ReadSamples(pb::ReadSamples { month: self.rng.random() }),
+            26 => Op::ListEvents(pb::ListEvents { before: self.u64(), limit: self.u32() }),
+            27 => Op::ListProblems(pb::ListProblems {}),
+            28 => Op::ListAudit(pb::ListAudit { before: self.u64(), limit: self.u32() }),
+            29 => Op::NoteChange(pb::NoteChange { operation: self.user(), object: self.user() }),
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,
                 failure_domain: "h".repeat(self.rng.random_range(0..200)),

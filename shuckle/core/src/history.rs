@@ -1,0 +1,88 @@
+//! What the registry remembers of the past: traffic and space, events, and the audit log (RG-33, RG-34).
+//!
+//! The leader watches heartbeats and maps, and logs what it has seen with `RecordHistory`. Nothing is stored below
+//! [`LEVEL_HISTORY`], because replicas of earlier versions would not store it.
+//!
+//! - [`samples`] adds up traffic by steps of time, and [`forecast`] says when the disks will be full.
+//! - [`busiest`] adds up the reports of each client.
+//! - [`problems`] finds the problems in a map, and [`events`] decides when they have begun and ended.
+//! - [`audit`] stores who has changed what. Events and audit entries are in a [`ring`] each.
+
+pub(crate) mod audit;
+pub(crate) mod busiest;
+pub(crate) mod events;
+mod forecast;
+mod problems;
+mod ring;
+pub(crate) mod samples;
+
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::limits::{LEVEL_HISTORY, STALE_AFTER};
+use eggs_proto::{Time, pb};
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::health::Health;
+use crate::machine::Stop;
+use crate::{schema, summarize};
+
+/// How often the leader looks for problems in the map.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// What the leader has seen and not stored.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    pub(crate) samples: samples::Recorder,
+    pub(crate) events: events::Watcher,
+    looked_at: Time,
+}
+
+impl Health {
+    /// Advances the history, and returns the command that stores it, if one is due. The leader calls this about once a second. `time` is
+    /// the cluster's time, by which all stored instants go. The command's reply is `Events`.
+    ///
+    /// # Errors
+    /// If the table fails.
+    pub fn record_history<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        now: Time,
+        time: Time,
+    ) -> Result<Option<pb::RegistryCommand>, TableError> {
+        let (is_stored, mut events) = (is_stored(view)?, Vec::new());
+        if now.since(self.history.looked_at) >= LOOK_EVERY {
+            self.history.looked_at = now;
+            let shared = self.recent_map(view, now, LOOK_EVERY)?;
+            let (map, summary) = (&shared.whole, summarize(&shared.whole));
+            if !map.listening {
+                self.history.samples.saw(map, &summary);
+            }
+            // A new leader has not heard of everybody, so it would end problems that last.
+            if is_stored && Time(map.now).since(self.started_at) >= STALE_AFTER {
+                events = self.history.events.look(view, map, &summary, now, time)?;
+            }
+        }
+        // The log is written for the events anyway.
+        let sample = self.history.samples.advance(now, time, !events.is_empty());
+        let is_due = is_stored && (sample.is_some() || !events.is_empty());
+        let command = Some(Command::RecordHistory(pb::RecordHistory { sample, events }));
+        Ok(is_due.then_some(pb::RegistryCommand { command, audit: None }))
+    }
+}
+
+fn is_stored<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+    Ok(schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_HISTORY))
+}
+
+/// Applies the command.
+pub(crate) fn record<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RecordHistory) -> Result<Reply, Stop> {
+    if let Some(sample) = &op.sample {
+        samples::store(tx, sample)?;
+    }
+    for event in op.events {
+        events::store(tx, event)?;
+    }
+    Ok(Reply::Events(pb::ClusterEvents::default()))
+}

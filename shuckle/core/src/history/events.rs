@@ -1,0 +1,133 @@
+//! Events: when problems begin and end, and what was added to the cluster.
+//!
+//! A problem has a row while it lasts, so a new leader repeats no event and knows since when the problem has lasted. A problem begins
+//! when two looks in a row have found it, and ends when it has been gone for a while. That while doubles with each return, so a disk that
+//! comes and goes makes a few events and then counts as one long problem.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::{Message, Time, pb};
+
+use super::problems::{self, Key, Problems};
+use super::ring::Ring;
+use crate::{Summary, schema};
+
+const EVENTS: Ring = Ring { tag: schema::EVENTS, rows_max: 5000 };
+/// Problems that have rows. Further ones wait for room.
+const PROBLEMS_MAX: usize = 4096;
+/// The most events of one command. The others follow with the next look.
+const EVENTS_PER_LOOK_MAX: usize = 256;
+/// A problem that has come once ends after it was gone for this long, …
+const CALM_MIN: Duration = Duration::from_secs(2);
+/// … and one that keeps coming back after this long.
+const CALM_MAX: Duration = Duration::from_secs(30 * 60);
+/// A problem that comes back later than this counts as a new one.
+const REMEMBERED_FOR: Duration = Duration::from_secs(60 * 60);
+
+/// What the leader has seen of one problem.
+#[derive(Debug)]
+struct Seen {
+    is_present: bool,
+    /// When `is_present` last changed: on the even clock, and in the cluster.
+    changed: (Time, Time),
+    /// How often it has ended.
+    ends: u32,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Watcher(BTreeMap<Key, Seen>);
+
+impl Watcher {
+    /// The beginnings and ends that must be stored.
+    pub(super) fn look<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        map: &pb::ClusterMapReply,
+        summary: &Summary,
+        now: Time,
+        time: Time,
+    ) -> Result<Vec<pb::ClusterEvent>, TableError> {
+        let open: Problems =
+            schema::problems(view)?.into_iter().map(|row| (problems::key(&row), row)).collect();
+        let present = problems::find(map, summary, &open);
+        for key in present.keys().chain(open.keys()) {
+            if !self.0.contains_key(key) {
+                self.0.insert(key.clone(), Seen { is_present: true, changed: (now, time), ends: 0 });
+            }
+        }
+        let (mut events, mut room) = (Vec::new(), PROBLEMS_MAX.saturating_sub(open.len()));
+        for (key, seen) in &mut self.0 {
+            if seen.is_present != present.contains_key(key) {
+                (seen.is_present, seen.changed) = (!seen.is_present, (now, time));
+            }
+            let (lasted, at) = (now.since(seen.changed.0), seen.changed.1.0);
+            let calm = CALM_MIN.saturating_mul(2u32.saturating_pow(seen.ends)).min(CALM_MAX);
+            match (present.get(key), open.get(key)) {
+                _ if events.len() >= EVENTS_PER_LOOK_MAX => {}
+                (Some(problem), None) if room > 0 && (!lasted.is_zero() || problems::is_certain(problem)) => {
+                    room -= 1;
+                    events.push(pb::ClusterEvent { at, ..problem.clone() });
+                }
+                (None, Some(problem)) if lasted >= calm => {
+                    seen.ends += 1;
+                    let (text, severity) =
+                        (problems::ending(problem, map, &present), pb::Severity::Info.into());
+                    events.push(pb::ClusterEvent { at, ended: true, text, severity, ..problem.clone() });
+                }
+                _ => {}
+            }
+        }
+        self.0.retain(|key, seen| {
+            seen.is_present
+                || open.contains_key(key)
+                || seen.ends > 0 && now.since(seen.changed.0) < REMEMBERED_FOR
+        });
+        // Causes come before the state that follows from them.
+        events.sort_by_key(|event| (event.at, problems::is_state(event)));
+        Ok(events)
+    }
+
+    /// The stored problems, without those that were gone at the last look. The oldest comes first.
+    pub(crate) fn problems<T: Table + ?Sized>(&self, view: &T) -> Result<pb::ClusterEvents, TableError> {
+        let mut events = schema::problems(view)?;
+        events.retain(|row| self.0.get(&problems::key(row)).is_none_or(|seen| seen.is_present));
+        events.sort_by_key(|row| row.at);
+        Ok(pb::ClusterEvents { events, next: 0 })
+    }
+}
+
+pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListEvents) -> Result<pb::ClusterEvents, TableError> {
+    let (events, next) = EVENTS.page(view, op.before, op.limit)?;
+    Ok(pb::ClusterEvents { events, next })
+}
+
+/// Begins or ends a problem. A second beginning or end changes nothing, because a leader may log one again before it is applied.
+pub(super) fn store<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    event: pb::ClusterEvent,
+) -> Result<(), TableError> {
+    let key = schema::problem_key(&event);
+    match (event.ended, tx.get(&key)?.is_some()) {
+        (false, false) => tx.put(key, event.encode_to_vec())?,
+        (true, true) => tx.delete(key)?,
+        _ => return Ok(()),
+    }
+    if event.text.is_empty() { Ok(()) } else { EVENTS.push(tx, |id| pb::ClusterEvent { id, ..event }) }
+}
+
+/// Adds the event of a command that is being applied, if the cluster keeps a history. `host` may be empty.
+pub(crate) fn happened<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    time: Time,
+    kind: &str,
+    host: &str,
+    text: String,
+) -> Result<(), TableError> {
+    if !super::is_stored(tx)? {
+        return Ok(());
+    }
+    let (kind, host) = (kind.to_owned(), host.to_owned());
+    EVENTS.push(tx, |id| pb::ClusterEvent { id, at: time.0, kind, host, text, ..Default::default() })
+}

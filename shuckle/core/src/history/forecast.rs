@@ -1,0 +1,100 @@
+//! When the disks will be full, if they go on filling as they have.
+//!
+//! The growth is the slope of a least-squares line through the used bytes. It counts only if both halves of the time show it, so one
+//! large copy is not taken for a trend. All disks count as one pool, although one class of them may fill earlier.
+
+use eggs_proto::pb;
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// Two weeks see what is written once a week, and two days see a new habit. The faster growth counts.
+const WINDOW_DAYS: [f64; 2] = [14.0, 2.0];
+/// There is no forecast from a shorter history.
+const HISTORY_DAYS_MIN: f64 = 1.0;
+/// Each half must grow at least this fast, as a part of the growth of the whole.
+const HALF_GROWTH_MIN: f64 = 0.25;
+/// Disks are replaced before that.
+const FULL_IN_DAYS_MAX: f64 = 3650.0;
+
+/// Days before the last sample, as a negative number, and used bytes.
+type Point = (f64, f64);
+
+/// `samples` are in the order of time. `None` if they are too few.
+pub(super) fn forecast(samples: &[pb::Sample]) -> Option<pb::Forecast> {
+    let usages = || samples.iter().filter_map(|sample| Some((sample.start, sample.usage?)));
+    let (end, last) = usages().next_back()?;
+    let point = |(start, usage): (u64, pb::Usage)| {
+        (-(end.saturating_sub(start) as f64) / 1e9 / DAY_SECONDS, usage.used_bytes as f64)
+    };
+    let points: Vec<Point> = usages().map(point).collect();
+    let windows =
+        WINDOW_DAYS.iter().filter_map(|days| growth(&points[points.partition_point(|p| p.0 < -days)..]));
+    // Of equal ones, the longer window.
+    let (per_day, days) = windows.reduce(|best, other| if other.0 > best.0 { other } else { best })?;
+    let steady = pb::Forecast { based_on_seconds: (days * DAY_SECONDS) as u64, ..Default::default() };
+    let full_in_days = last.available_bytes as f64 / per_day;
+    if per_day < 1.0 || full_in_days > FULL_IN_DAYS_MAX {
+        return Some(steady);
+    }
+    let full_in_seconds = (full_in_days * DAY_SECONDS) as u64;
+    Some(pb::Forecast { bytes_per_day: per_day.round() as u64, full_in_seconds, ..steady })
+}
+
+/// The growth in bytes per day, which is 0 without a trend, and the days that the points span.
+fn growth(points: &[Point]) -> Option<(f64, f64)> {
+    let days = Some(-points.first()?.0).filter(|days| *days >= HISTORY_DAYS_MIN)?;
+    let (early, late) = points.split_at(points.partition_point(|point| point.0 < -days / 2.0));
+    let (whole, slower_half) = (slope(points)?, slope(early)?.min(slope(late)?));
+    Some((if whole > 0.0 && slower_half >= whole * HALF_GROWTH_MIN { whole } else { 0.0 }, days))
+}
+
+/// `None` with fewer than two points.
+fn slope(points: &[Point]) -> Option<f64> {
+    let mean = |of: fn(&Point) -> f64| points.iter().map(of).sum::<f64>() / points.len() as f64;
+    let (mean_x, mean_y) = (mean(|point| point.0), mean(|point| point.1));
+    let variance: f64 = points.iter().map(|(x, _)| (x - mean_x) * (x - mean_x)).sum();
+    let covariance: f64 = points.iter().map(|(x, y)| (x - mean_x) * (y - mean_y)).sum();
+    (variance > 0.0).then(|| covariance / variance)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GB: u64 = 1_000_000_000;
+
+    /// The days until 984 GB are used up, from hourly samples of GB. `None` within: steady.
+    fn days_left(hours: impl Iterator<Item = u64>, used: fn(u64) -> u64) -> Option<Option<u64>> {
+        let sample = |hour: u64| {
+            let usage =
+                pb::Usage { used_bytes: used(hour) * GB, available_bytes: 984 * GB, ..Default::default() };
+            pb::Sample { start: hour * 3600 * GB, usage: Some(usage), ..Default::default() }
+        };
+        let found = forecast(&hours.map(sample).collect::<Vec<_>>())?;
+        Some((found.bytes_per_day > 0).then(|| (found.full_in_seconds as f64 / DAY_SECONDS).round() as u64))
+    }
+
+    #[test]
+    fn steady_growth_gives_the_day_also_through_gaps() {
+        assert_eq!(days_left(0..744, |hour| hour), Some(Some(41)));
+        assert_eq!(days_left(0..25, |hour| hour), Some(Some(41)));
+        assert_eq!(days_left((0..744).filter(|hour| hour % 24 < 8), |hour| hour), Some(Some(41)));
+        assert_eq!(days_left(0..744, |hour| hour.saturating_sub(690)), Some(Some(41)), "a new habit");
+        assert_eq!(
+            days_left(0..200, |hour| hour + 9000 * u64::from(hour > 9)),
+            Some(Some(41)),
+            "after an import"
+        );
+        let weekly = days_left(0..744, |hour| hour / 168 * 168);
+        assert!(matches!(weekly, Some(Some(30..60))), "{weekly:?}");
+    }
+
+    #[test]
+    fn there_is_no_day_without_a_trend() {
+        assert_eq!(days_left(0..0, |hour| hour), None);
+        assert_eq!(days_left(0..24, |hour| hour), None, "less than a day");
+        assert_eq!(days_left([0, 100].into_iter(), |hour| hour), None, "two points");
+        assert_eq!(days_left(0..744, |_| 500), Some(None));
+        assert_eq!(days_left(0..744, |hour| 1000 - hour), Some(None));
+        assert_eq!(days_left(0..744, |hour| 500 * u64::from(hour > 730)), Some(None), "one copy");
+    }
+}

@@ -1,0 +1,181 @@
+//! Traffic and space by steps of time: the last hour in the leader's memory, and the last month in rows.
+//!
+//! A heartbeat has the counts since its daemon started. The leader adds only the difference to the previous heartbeat of the same
+//! start. So a restart of either side, a repeated heartbeat and a long silence make no spike.
+//!
+//! Each sample says how much of its step a leader has watched, and rates go by that. So what a dying leader had not stored is missing from
+//! the counts and from the time alike.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::limits::{ACTIVITY_PERIOD, EPOCH, STALE_AFTER};
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{Message, Time, flags, pb};
+
+use super::forecast::forecast;
+use crate::{Summary, schema, validate};
+
+/// Steps of equal length that end with the present one.
+struct Range {
+    step_seconds: u32,
+    steps: u32,
+}
+
+/// A step is ten heartbeats long, so a steady load gives a level line.
+const HOUR: Range = Range { step_seconds: 15, steps: 240 };
+const MONTH: Range = Range { step_seconds: 3600, steps: 31 * 24 };
+/// The present step is shown once it is this old, because all daemons and clients have reported in it by then.
+const SHOWN_AFTER: Duration = ACTIVITY_PERIOD.saturating_add(Duration::from_secs(1));
+/// How much of the month a leader's end can lose while data flows, …
+const BUSY_STORED_EVERY: Duration = Duration::from_secs(60);
+/// … and otherwise. A closed cluster logs its epochs as often.
+const IDLE_STORED_EVERY: Duration = EPOCH;
+/// Daemons whose traffic is counted: the stores, and as many processes with disks.
+const DAEMONS_MAX: usize = 2 * validate::STORES_MAX;
+
+impl Range {
+    fn step_ns(&self) -> u64 {
+        u64::from(self.step_seconds) * 1_000_000_000
+    }
+
+    /// The start of the step that has `time`.
+    fn step_of(&self, time: u64) -> u64 {
+        time - time % self.step_ns()
+    }
+
+    /// The start of the range whose last step has `time`.
+    fn start(&self, time: u64) -> u64 {
+        self.step_of(time).saturating_sub(u64::from(self.steps - 1) * self.step_ns())
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Recorder {
+    /// The highest counts of each daemon, by its `boot`, and when it was last heard.
+    daemons: BTreeMap<u64, (pb::Traffic, Time)>,
+    /// What has come in since the last advance.
+    traffic: pb::Traffic,
+    usage: Option<pb::Usage>,
+    /// The time of the last advance, on the even clock and in the cluster.
+    advanced: Option<(Time, Time)>,
+    hour: VecDeque<pb::Sample>,
+    /// The part of the month's present step that is not stored yet.
+    unstored: Option<pb::Sample>,
+    /// Whether blocks have moved or a client has reported in that part.
+    is_busy: bool,
+}
+
+impl Recorder {
+    /// Takes in the counts that a request has.
+    pub(crate) fn note(&mut self, op: &Op, now: Time) {
+        match op {
+            Op::RegisterStore(op) => self.heard(op.boot, op.traffic.as_ref(), now),
+            Op::RegisterBlockServices(op) => self.heard(op.boot, op.traffic.as_ref(), now),
+            // Only clients know what their caches have answered.
+            Op::ReportActivity(pb::ReportActivity { activity: Some(activity), .. }) => {
+                self.is_busy = true;
+                self.traffic.add(&pb::Traffic { cache: activity.cache, ..Default::default() });
+            }
+            _ => {}
+        }
+    }
+
+    fn heard(&mut self, boot: u64, counts: Option<&pb::Traffic>, now: Time) {
+        let Some(counts) = counts else { return };
+        if self.daemons.len() >= DAEMONS_MAX && !self.daemons.contains_key(&boot) {
+            return;
+        }
+        let (highest, heard_at) = self.daemons.entry(boot).or_default();
+        let mut new = counts.clone();
+        new.subtract(highest);
+        highest.add(&new);
+        if !heard_at.is_unset() && now.since(*heard_at) < STALE_AFTER {
+            self.is_busy |= new.block_latencies.iter().any(|&count| count > 0);
+            self.traffic.add(&new);
+        }
+        *heard_at = now;
+    }
+
+    /// Takes in the space of the disks and buckets.
+    pub(super) fn saw(&mut self, map: &pb::ClusterMapReply, summary: &Summary) {
+        let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
+        self.usage = Some(pb::Usage {
+            used_bytes: summary.total.used_bytes,
+            capacity_bytes: summary.total.capacity_bytes,
+            available_bytes: summary.total.available_bytes,
+            cloud_bytes: buckets.fold(0, |sum, info| sum.saturating_add(info.used_bytes)),
+        });
+    }
+
+    /// Puts what has come in into the present steps. Returns a part of the month if one must be stored now, or if `store` asks for it.
+    pub(super) fn advance(&mut self, now: Time, time: Time, store: bool) -> Option<pb::Sample> {
+        let traffic = Some(std::mem::take(&mut self.traffic));
+        self.daemons.retain(|_, (_, heard_at)| now.since(*heard_at) < STALE_AFTER);
+        let (before, _) = self.advanced.replace((now, time))?;
+        // A leader that was stopped for long has not watched that time.
+        let covered = Some(now.since(before)).filter(|covered| *covered < STALE_AFTER)?;
+        let part =
+            pb::Sample { start: 0, covered_us: covered.as_micros() as u64, traffic, usage: self.usage };
+        let empty = |range: Range| pb::Sample { start: range.step_of(time.0), ..Default::default() };
+
+        if self.hour.back().is_none_or(|last| last.start < HOUR.step_of(time.0)) {
+            self.hour.push_back(empty(HOUR));
+            // The present step may not be shown yet.
+            self.hour.drain(..self.hour.len().saturating_sub(HOUR.steps as usize + 1));
+        }
+        self.hour.back_mut()?.add(&part);
+
+        let ended = self.unstored.take_if(|sample| sample.start != MONTH.step_of(time.0));
+        let unstored = self.unstored.get_or_insert_with(|| empty(MONTH));
+        unstored.add(&part);
+        let every = if self.is_busy { BUSY_STORED_EVERY } else { IDLE_STORED_EVERY };
+        if ended.is_some() || !store && Duration::from_micros(unstored.covered_us) < every {
+            return ended;
+        }
+        self.is_busy = false;
+        self.unstored.take()
+    }
+
+    /// Answers the request.
+    pub(crate) fn read<T: Table + ?Sized>(
+        &self,
+        view: &T,
+        op: pb::ReadSamples,
+        now: Time,
+    ) -> Result<pb::Samples, TableError> {
+        let time = self.advanced.map_or(now, |(_, time)| time).0;
+        let (range, last, mut samples) = if op.month {
+            (MONTH, time, self.month(view)?)
+        } else {
+            (HOUR, time.saturating_sub(SHOWN_AFTER.as_nanos() as u64), self.hour.iter().cloned().collect())
+        };
+        let start = range.start(last);
+        samples.retain(|sample| (start..=last).contains(&sample.start));
+        let forecast = op.month.then(|| forecast(&samples)).flatten();
+        Ok(pb::Samples { start, step_seconds: range.step_seconds, steps: range.steps, samples, forecast })
+    }
+
+    fn month<T: Table + ?Sized>(&self, view: &T) -> Result<Vec<pb::Sample>, TableError> {
+        let mut samples = schema::samples(view)?;
+        match (samples.last_mut(), &self.unstored) {
+            (Some(last), Some(unstored)) if last.start == unstored.start => last.add(unstored),
+            (_, unstored) => samples.extend(unstored.clone()),
+        }
+        Ok(samples)
+    }
+}
+
+/// Adds a part to the row of its step, and drops the rows that are out of the month.
+pub(super) fn store<T: Table + ?Sized>(tx: &mut Tx<'_, T>, part: &pb::Sample) -> Result<(), TableError> {
+    let start = MONTH.step_of(part.start);
+    let mut row = schema::sample(tx, start)?.unwrap_or(pb::Sample { start, ..Default::default() });
+    row.add(part);
+    tx.put(schema::sample_key(start), row.encode_to_vec())?;
+    let (first, kept) = (schema::sample_key(0), schema::sample_key(MONTH.start(start)));
+    for (key, _) in tx.page(&first, &kept, MONTH.steps as usize)? {
+        tx.delete(key)?;
+    }
+    Ok(())
+}
