@@ -9,6 +9,7 @@ use bytes::Bytes;
 use eggs_blockd_core::WriteAdmission;
 use eggs_blockd_core::admission::{admit_erase, check_range};
 use eggs_blockd_core::record::PAGE_BYTES;
+use eggs_daemon::meter::{Latencies, Meter};
 use eggs_proto::limits::BLOCK_BYTES_MAX;
 use eggs_proto::{BlockError, BlockId, mac, pb};
 use futures_util::future::{BoxFuture, join_all};
@@ -48,16 +49,17 @@ impl Service {
             self.check_batch(request.header.as_ref(), request.blocks.len(), bytes)?;
             // The memory is held as long as any disk works on it, since the request may be given up before.
             let memory = Arc::new(self.batch_memory(bytes)?);
+            let meter = Arc::clone(self.meter());
             let work = move |store: &Arc<Store>, blocks| {
                 let _held = &memory;
-                write_blocks(store, blocks)
+                write_blocks(store, &meter, blocks)
             };
             let in_bucket: InBucket<_, _> = |bucket, block| Box::pin(bucket.write_whole(block));
             Ok(all(self
                 .by_disk(request.blocks, |block| block.block_service, Work::Write, work, in_bucket)
                 .await))
         };
-        let (error, results) = measured("write_many", answers, proven).await;
+        let (error, results) = measured("write_many", Some(&self.meter().blocks), answers, proven).await;
         pb::WriteBlocksReply { header: Some(reply_header()), error, results }
     }
 
@@ -73,9 +75,10 @@ impl Service {
         let memory = checked.and_then(|()| self.batch_memory(held)).map(Arc::new);
         let answers = async {
             let memory = memory.clone()?;
+            let meter = Arc::clone(self.meter());
             let work = move |store: &Arc<Store>, ranges| {
                 let _held = &memory;
-                read_ranges(store, ranges)
+                read_ranges(store, &meter, ranges)
             };
             let in_bucket: InBucket<_, _> =
                 |bucket, range| Box::pin(bucket.fetch_range(range).map_ok(|data| (data, None)));
@@ -83,7 +86,7 @@ impl Service {
                 .by_disk(request.ranges, |range| range.block_service, Work::Read, work, in_bucket)
                 .await))
         };
-        let (error, results) = measured("fetch_many", answers, fetched).await;
+        let (error, results) = measured("fetch_many", Some(&self.meter().blocks), answers, fetched).await;
         pb::FetchBlocksReply { header: Some(reply_header()), error, results }
     }
 
@@ -96,7 +99,7 @@ impl Service {
                 .by_disk(request.blocks, |block| block.block_service, Work::Write, erase_blocks, in_bucket)
                 .await))
         };
-        let (error, results) = measured("erase", answers, proven).await;
+        let (error, results) = measured("erase", None, answers, proven).await;
         pb::EraseBlocksReply { header: Some(reply_header()), error, results }
     }
 
@@ -113,7 +116,7 @@ impl Service {
             Ok(answers.into_iter().map_while(|answer| answer).collect())
         };
         let checked = |answer: Answer<()>| pb::CheckedBlock { error: answer.err().map(Into::into) };
-        let (error, results) = measured("check", answers, checked).await;
+        let (error, results) = measured("check", None, answers, checked).await;
         pb::CheckBlocksReply { header: Some(reply_header()), error, results }
     }
 
@@ -210,7 +213,7 @@ async fn check_place(disk: &Disk) -> Result<tokio::sync::OwnedSemaphorePermit, R
     place.map_err(|_| busy())?.map_err(|_| busy())
 }
 
-fn write_blocks(store: &Arc<Store>, blocks: Vec<pb::WholeBlock>) -> Answers<mac::Mac> {
+fn write_blocks(store: &Arc<Store>, meter: &Meter, blocks: Vec<pb::WholeBlock>) -> Answers<mac::Mac> {
     let mut answers: Answers<mac::Mac> = Vec::with_capacity(blocks.len());
     let mut numbers = Vec::new();
     let mut wanted = Vec::new();
@@ -239,11 +242,15 @@ fn write_blocks(store: &Arc<Store>, blocks: Vec<pb::WholeBlock>) -> Answers<mac:
     for (number, answer) in numbers.into_iter().zip(store.write_many(wanted)) {
         answers[number] = Some(answer);
     }
-    telemetry::written(store.identity().service, blocks as u64, bytes);
+    telemetry::written(&meter.written_bytes, store.identity().service, blocks as u64, bytes);
     answers
 }
 
-fn read_ranges(store: &Arc<Store>, ranges: Vec<pb::BlockRange>) -> Answers<(Bytes, Option<pb::RestOfCell>)> {
+fn read_ranges(
+    store: &Arc<Store>,
+    meter: &Meter,
+    ranges: Vec<pb::BlockRange>,
+) -> Answers<(Bytes, Option<pb::RestOfCell>)> {
     let mut bytes = 0;
     let blocks = ranges.len();
     let read = |range: pb::BlockRange| {
@@ -260,7 +267,7 @@ fn read_ranges(store: &Arc<Store>, ranges: Vec<pb::BlockRange>) -> Answers<(Byte
         Ok((data, rest))
     };
     let answers = ranges.into_iter().map(read).map(Some).collect();
-    telemetry::read(store.identity().service, blocks as u64, bytes);
+    telemetry::read(&meter.read_bytes, store.identity().service, blocks as u64, bytes);
     answers
 }
 
@@ -316,8 +323,10 @@ fn fetched(answer: Answer<(Bytes, Option<pb::RestOfCell>)>) -> pb::FetchedRange 
 }
 
 /// Runs a request and counts it. Returns the parts of its reply: the refusal of the whole, or a result for each block.
+/// `history` is for the requests that users wait for.
 async fn measured<T, R>(
     operation: &'static str,
+    history: Option<&Latencies>,
     answers: impl Future<Output = Result<Vec<Answer<T>>, Refusal>>,
     result: impl Fn(Answer<T>) -> R,
 ) -> (Option<pb::Error>, Vec<R>) {
@@ -327,6 +336,9 @@ async fn measured<T, R>(
         Err(refusal) => (Some(refusal), Vec::new()),
     };
     let first = error.as_ref().or_else(|| answers.iter().find_map(|answer| answer.as_ref().err()));
+    if let Some(history) = history {
+        history.record(begun.elapsed());
+    }
     telemetry::done(operation, begun, first);
     (error.map(Into::into), answers.into_iter().map(result).collect())
 }

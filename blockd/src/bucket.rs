@@ -11,6 +11,7 @@ use bytes::Bytes;
 use eggs_blockd_core::admission::{Receiving, admit_erase};
 use eggs_blockd_core::{Identity, WriteAdmission};
 use eggs_cloud::{ErrorKind, Metadata, Upload};
+use eggs_daemon::meter::Meter;
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD, DATA_MESSAGE_BYTES};
 use eggs_proto::pb::write_block_request::Part;
 use eggs_proto::{BlockError, BlockServiceId, mac, pb};
@@ -40,6 +41,7 @@ pub(crate) struct Bucket {
     /// Bytes that streams of blocks hold until the bucket has them.
     uploads: Semaphore,
     requests: Semaphore,
+    meter: Arc<Meter>,
 }
 
 #[derive(Debug, Default)]
@@ -62,10 +64,17 @@ fn metadata(crc: u32) -> Metadata {
 }
 
 impl Bucket {
-    pub fn new(objects: eggs_cloud::Bucket) -> Arc<Bucket> {
+    pub fn new(objects: eggs_cloud::Bucket, meter: Arc<Meter>) -> Arc<Bucket> {
         let (uploads, requests) =
             (Semaphore::new(BUCKET_UPLOADS_BYTES_MAX), Semaphore::new(BUCKET_REQUESTS_MAX));
-        Arc::new(Bucket { objects, identity: OnceLock::new(), state: Mutex::default(), uploads, requests })
+        Arc::new(Bucket {
+            objects,
+            identity: OnceLock::new(),
+            state: Mutex::default(),
+            uploads,
+            requests,
+            meter,
+        })
     }
 
     pub fn id(&self) -> Option<BlockServiceId> {
@@ -150,7 +159,12 @@ impl Bucket {
         receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
         let _place = self.take(&self.requests, 1).await?;
         upload.finish().await.map_err(|error| self.failure(&error))?;
-        telemetry::written(self.identity()?.service, 1, admission.size.into());
+        telemetry::written(
+            &self.meter.cloud_written_bytes,
+            self.identity()?.service,
+            1,
+            admission.size.into(),
+        );
         let mut state = self.state.lock();
         (state.blocks, state.used_bytes) = (state.blocks + 1, state.used_bytes + u64::from(admission.size));
         Ok(admission.proof)
@@ -213,7 +227,7 @@ impl Bucket {
                 }
             }
         }
-        telemetry::read(service, 1, length.into());
+        telemetry::read(&self.meter.cloud_read_bytes, service, 1, length.into());
         Ok(hasher.finalize())
     }
 

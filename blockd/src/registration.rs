@@ -110,6 +110,7 @@ impl Service {
             block_services,
             boot: self.boot(),
             level: LEVEL,
+            traffic: Some(self.meter().traffic()),
             ..Default::default()
         }
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use eggs_blockd_core::admission::check_header;
 use eggs_blockd_core::{Extent, WriteAdmission};
 use eggs_daemon::CancellationToken;
+use eggs_daemon::meter::Meter;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::write_block_request::Part;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ClusterId, ServiceError, mac, pb};
@@ -54,6 +55,7 @@ struct Inner {
     boot: u64,
     disks: Vec<Arc<Disk>>,
     buckets: Vec<Arc<Bucket>>,
+    meter: Arc<Meter>,
     writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     waiting_writes: Semaphore,
@@ -98,13 +100,15 @@ impl Service {
             monitors.spawn(closing.clone().run_until_cancelled_owned(monitor(Arc::clone(disk))));
             monitors.spawn(closing.clone().run_until_cancelled_owned(maintenance));
         }
+        let meter = Arc::<Meter>::default();
         Ok(Service {
             inner: Arc::new(Inner {
                 cluster,
                 // Without entropy it is 0, which means unknown.
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
-                buckets: buckets.into_iter().map(Bucket::new).collect(),
+                buckets: buckets.into_iter().map(|bucket| Bucket::new(bucket, Arc::clone(&meter))).collect(),
+                meter,
                 writes: Arc::new(Semaphore::new(WRITES_MAX)),
                 reads: Arc::new(Semaphore::new(READS_MAX)),
                 waiting_writes: Semaphore::new(WAITING_MAX),
@@ -120,6 +124,10 @@ impl Service {
     /// The cluster it serves.
     pub fn cluster(&self) -> ClusterId {
         self.inner.cluster
+    }
+
+    pub(crate) fn meter(&self) -> &Arc<Meter> {
+        &self.inner.meter
     }
 
     /// The number of blocks that are being written to a disk; for tests.
@@ -195,6 +203,7 @@ impl Service {
     {
         let begun = Instant::now();
         let result = self.try_write(messages).await;
+        self.meter().blocks.record(begun.elapsed());
         telemetry::done("write", begun, result.as_ref().err());
         use pb::write_block_reply::Result::{Error, Proof};
         let result = match result {
@@ -227,12 +236,17 @@ impl Service {
         let place = self.write_place(&disk).await?;
         let (pieces, receiver) = mpsc::channel(PIECES_QUEUED);
         let task = {
-            let disk = Arc::clone(&disk);
+            let (disk, meter) = (Arc::clone(&disk), Arc::clone(self.meter()));
             tokio::task::spawn_blocking(move || {
                 let _place = place;
                 let result = receive(&store, admission, receiver).map_err(|error| disk.fault(&error));
                 if result.is_ok() {
-                    telemetry::written(store.identity().service, 1, u64::from(admission.size));
+                    telemetry::written(
+                        &meter.written_bytes,
+                        store.identity().service,
+                        1,
+                        u64::from(admission.size),
+                    );
                 }
                 result
             })
@@ -256,6 +270,7 @@ impl Service {
         tokio::spawn(async move {
             let begun = Instant::now();
             let result = service.try_fetch(&request, &pieces).await;
+            service.meter().blocks.record(begun.elapsed());
             telemetry::done("fetch", begun, result.as_ref().err());
             use pb::fetch_block_reply::Part;
             let last = match result {
@@ -281,13 +296,13 @@ impl Service {
         let place = self.read_place(&disk).await?;
         let deadline = Instant::now() + TRANSFER_MAX;
         let (block, offset, length) = (BlockId(request.block), request.offset, request.length);
-        let (pieces, runtime) = (pieces.clone(), Handle::current());
+        let (pieces, runtime, meter) = (pieces.clone(), Handle::current(), Arc::clone(self.meter()));
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
             let result =
                 send(&store, block, offset, length, |piece| give(&runtime, &pieces, piece, deadline));
             if result.is_ok() {
-                telemetry::read(store.identity().service, 1, u64::from(length));
+                telemetry::read(&meter.read_bytes, store.identity().service, 1, u64::from(length));
             }
             result.map_err(|error| disk.fault(&error))
         });

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use eggs_daemon::meter::Count;
 use eggs_proto::{BlockServiceId, pb};
 use metrics::{counter, gauge, histogram};
 
@@ -19,13 +20,15 @@ pub fn done(name: &'static str, begun: Instant, refusal: Option<&Refusal>) {
     }
 }
 
-pub fn written(service: BlockServiceId, blocks: u64, bytes: u64) {
+pub fn written(total: &Count, service: BlockServiceId, blocks: u64, bytes: u64) {
+    total.add(bytes);
     let disk = service.to_string();
     counter!("eggs_blocks_written_total", "disk" => disk.clone()).increment(blocks);
     counter!("eggs_block_written_bytes_total", "disk" => disk).increment(bytes);
 }
 
-pub fn read(service: BlockServiceId, blocks: u64, bytes: u64) {
+pub fn read(total: &Count, service: BlockServiceId, blocks: u64, bytes: u64) {
+    total.add(bytes);
     let disk = service.to_string();
     counter!("eggs_block_fetches_total", "disk" => disk.clone()).increment(blocks);
     counter!("eggs_block_read_bytes_total", "disk" => disk).increment(bytes);

@@ -243,6 +243,12 @@ impl Counters {
             bytes_read: self.block_bytes_read.get(),
             bytes_written: self.block_bytes_written.get(),
             errors: sum(&metadata, |of| of.errors.get()) + sum(&blocks, |of| of.errors.get()),
+            cache: Some(pb::CacheTraffic {
+                hits: self.cache_hits.get(),
+                misses: self.cache_misses.get(),
+                hit_bytes: self.cache_hit_bytes.get(),
+                peer_bytes: self.peer_bytes.get(),
+            }),
             ..pb::Activity::default()
         }
     }

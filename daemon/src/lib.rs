@@ -17,7 +17,7 @@
 //!   emptied or put aside comes back under another id ([`directory`]).
 //! - **DA-7** In a closed cluster, a port passes on no gRPC request of a stranger, except to the registry, which checks them itself
 //!   ([`server`]).
-//! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no other route changes anything ([`server`]).
+//! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no cookie counts for one ([`server`]).
 //! - **DA-9** systemd's watchdog is fed while the runtime and every consensus thread make progress, and only then ([`watchdog`]).
 //! - **DA-10** A new data directory is made only on a file system of 1 GiB or more. One that exists opens on any ([`directory`]).
 
@@ -30,7 +30,7 @@ pub mod descriptors;
 pub mod directory;
 pub mod gate;
 pub mod logging;
-
+pub mod meter;
 pub mod metrics;
 pub mod peer_user;
 mod reach;

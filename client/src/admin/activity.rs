@@ -103,7 +103,7 @@ impl Activity {
 impl Client {
     /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only admins.
     pub async fn activity(&self) -> Result<Vec<Activity>> {
-        let list = self.shared.ask_new_of_registry(pb::ListActivity {}, "listing activity").await?;
+        let list = self.shared.ask_new_of_registry(pb::ListActivity::default(), "listing activity").await?;
         Ok(list.activities.into_iter().map(Activity::from_wire).collect())
     }
 
@@ -129,6 +129,8 @@ async fn report(shared: Weak<Shared>, sender: pb::Activity, mut before: pb::Acti
         if now == before {
             continue;
         }
+        let mut cache = now.cache.unwrap_or_default();
+        cache.subtract(&before.cache.unwrap_or_default());
         let activity = Some(pb::Activity {
             period_us: period.as_micros() as u64,
             metadata_requests: now.metadata_requests - before.metadata_requests,
@@ -138,6 +140,7 @@ async fn report(shared: Weak<Shared>, sender: pb::Activity, mut before: pb::Acti
             bytes_read: now.bytes_read - before.bytes_read,
             bytes_written: now.bytes_written - before.bytes_written,
             errors: now.errors - before.errors,
+            cache: Some(cache),
             ..sender.clone()
         });
         before = now;

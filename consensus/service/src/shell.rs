@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus::{ConsensusError, GroupId, Handle};
 use eggs_daemon::BoxFuture;
+use eggs_daemon::meter::Meter;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb;
 
@@ -55,12 +56,19 @@ pub struct Shell {
     pub consensus: Handle,
     pub quorum: Arc<Quorum>,
     pub relay: Arc<Relay>,
+    meter: Arc<Meter>,
     options: ShellOptions,
 }
 
 impl Shell {
-    pub(crate) fn new(consensus: Handle, quorum: Arc<Quorum>, relay: Relay, options: ShellOptions) -> Self {
-        Shell { consensus, quorum, relay: Arc::new(relay), options }
+    pub(crate) fn new(
+        consensus: Handle,
+        quorum: Arc<Quorum>,
+        relay: Relay,
+        meter: Arc<Meter>,
+        options: ShellOptions,
+    ) -> Self {
+        Shell { consensus, quorum, relay: Arc::new(relay), meter, options }
     }
 
     /// The beginning of every reply.
@@ -118,21 +126,31 @@ impl Shell {
 
 /// A request that is being answered, for a histogram with the labels `op` and `outcome`.
 #[derive(Debug)]
-pub struct Measured {
+pub struct Measured<'a> {
+    meter: Option<&'a Meter>,
     metric: &'static str,
     op: &'static str,
     started: Instant,
 }
 
-impl Measured {
+impl<'a> Measured<'a> {
     /// `op` is `None` if the request has no operation.
     pub fn begin(metric: &'static str, op: Option<&'static str>) -> Self {
-        Measured { metric, op: op.unwrap_or("none"), started: Instant::now() }
+        Measured { meter: None, metric, op: op.unwrap_or("none"), started: Instant::now() }
+    }
+
+    /// Counts it for the cluster's history too, if `is_counted`. That is for what users wait for, not for the cluster's own work.
+    #[must_use]
+    pub fn in_history(self, shell: &'a Shell, is_counted: bool) -> Self {
+        Measured { meter: is_counted.then_some(&shell.meter), ..self }
     }
 
     pub fn end(self, is_error: bool) {
+        let took = self.started.elapsed();
+        if let Some(meter) = self.meter {
+            meter.metadata.record(took);
+        }
         let outcome = if is_error { "error" } else { "ok" };
-        metrics::histogram!(self.metric, "op" => self.op, "outcome" => outcome)
-            .record(self.started.elapsed().as_secs_f64());
+        metrics::histogram!(self.metric, "op" => self.op, "outcome" => outcome).record(took.as_secs_f64());
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use eggs_consensus::{Event, GroupId, GroupStatus, Handle, PeerHandler, Runner};
+use eggs_daemon::meter::Meter;
 use eggs_daemon::registry::{JoinError, MapWatch, Registry};
 use eggs_daemon::server::Routes;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret};
@@ -97,6 +98,7 @@ pub struct Store {
     handle: Handle,
     runner: Runner,
     quorum: Arc<Quorum>,
+    meter: Arc<Meter>,
     /// Distinguishes this run of the process from earlier ones.
     boot: u64,
     /// Triggers a heartbeat, because the leader or the members of a group have changed.
@@ -171,6 +173,7 @@ impl Store {
             directory: Mutex::new(directory),
             cluster: Arc::new(known),
             quorum: Arc::new(Quorum::new(handle.clone())),
+            meter: Arc::default(),
             handle,
             runner,
             boot,
@@ -196,7 +199,7 @@ impl Store {
     /// For the handler of its service.
     pub fn shell(&self, options: ShellOptions) -> Shell {
         let relay = Relay::new(self.handle.clone(), self.secret.clone(), self.name);
-        Shell::new(self.handle.clone(), Arc::clone(&self.quorum), relay, options)
+        Shell::new(self.handle.clone(), Arc::clone(&self.quorum), relay, Arc::clone(&self.meter), options)
     }
 
     /// Answers the other stores; belongs into the one call of `peer_streams` for the port.
@@ -359,6 +362,7 @@ impl Store {
             full,
             closed_below: self.directory.lock().closed_below(),
             unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
+            traffic: Some(self.meter.traffic()),
         })
     }
 
