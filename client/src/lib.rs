@@ -8,6 +8,7 @@ mod error;
 mod link;
 mod metrics;
 mod names;
+mod totals;
 mod types;
 
 mod contents;
@@ -34,8 +35,12 @@ use link::connection::Shared;
 use upkeep::Keepers;
 
 pub use admin::activity::{Activity, Load, Program};
+pub use admin::events::{AuditEntry, ClusterEvent, HistoryPage, Problem};
 pub use admin::exports::Export;
 pub use admin::fsck::loans::FsckLoans;
+pub use admin::history::{
+    BusyClient, CacheUse, ClusterHistory, DiskUsage, Forecast, HistoryRange, HistorySample,
+};
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;
@@ -55,6 +60,8 @@ pub use contents::reader::{Beginning, FileReader, Piece};
 pub use contents::span_reader::{FetchEnd, FetchTold};
 pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
+#[doc(hidden)]
+pub use eggs_client_core::quota::{Amount, Headroom};
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
@@ -75,6 +82,10 @@ pub use names::view::{DirectoryView, View};
 pub use past::deleted::{Deaths, LastDeaths};
 pub use past::snapshots::Snapshot;
 pub use past::versions::{Came, OtherName, Version, Versions, Went};
+pub use totals::census::{Census, Changes, ChildChanges};
+#[doc(hidden)]
+pub use totals::quota::Claim;
+pub use totals::usage::{ChildUsage, Quota, Usage};
 pub use types::*;
 #[doc(hidden)]
 pub use upkeep::{BlockVerdict, Placement, Rewrite};
@@ -92,6 +103,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | change | [`set_attributes`](Self::set_attributes), [`set_policy`](Self::set_policy) |
 /// | delete | [`unlink`](Self::unlink), [`rmdir`](Self::rmdir), [`purge`](Self::purge) |
 /// | use the past | [`at`](Self::at), [`versions`](Self::versions), [`undelete`](Self::undelete), [`snapshots`](Self::snapshots) |
+/// | measure and limit | [`census`](Self::census), [`set_quota`](Self::set_quota) |
 /// | coordinate | [`lock`](Self::lock), [`key`](Self::key) |
 /// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`fsck`](Self::fsck) |
 #[derive(Debug, Clone)]

@@ -81,7 +81,9 @@ commands! {
     Down(down) = "down";
     Status(status) = "status";
     Doctor(doctor) = "doctor";
+    Dashboard(dashboard) = "dashboard";
     Top(top) = "top";
+    Events(events) = "events";
     Bench(bench) = "bench";
     Login(login) = "login";
     Logout(logout) = "logout";
@@ -94,6 +96,7 @@ commands! {
     Recover(recover) = "recover";
     Df(df) = "df";
     Du(du) = "du";
+    Quota(quota) = "quota";
     Disk(disk) = "disk";
     Repairs(repairs) = "repairs";
     Scrub(scrub) = "scrub";
@@ -109,6 +112,7 @@ commands! {
     Find(find) = "find";
     Stat(stat) = "stat";
     Log(log) = "log";
+    Diff(diff) = "diff";
     Cat(cat) = "cat";
     Put(put) = "put";
     Get(get) = "get";

@@ -2,8 +2,10 @@
 
 pub(crate) mod activity;
 pub(crate) mod cluster;
+pub(crate) mod events;
 pub(crate) mod exports;
 pub(crate) mod fsck;
+pub(crate) mod history;
 pub(crate) mod invitation;
 pub(crate) mod members;
 pub(crate) mod mounts;

@@ -56,6 +56,9 @@ requests! {
     ListGarbage(ListGarbage) => ListGarbage(ListGarbageReply), "garbage";
     GetPlaces(GetPlaces) => GetPlaces(GetPlacesReply), "places";
     ListPolicies(ListPolicies) => ListPolicies(ListPoliciesReply), "directories";
+    GetTotals(GetTotals) => GetTotals(GetTotalsReply), "totals";
+    ListChildren(ListChildren) => ListChildren(ListChildrenReply), "totals";
+    ListUntold(ListUntold) => ListUntold(ListUntoldReply), "totals";
     ListDue(ListDue) => ListDue(ListDueReply), "directories that are due";
 }
 
@@ -81,6 +84,11 @@ requests! {
     ListUsers(ListUsers) => ListUsers(ListUsersReply), "users";
     Whoami(Whoami) => Identity(Identity), "the caller";
     ListActivity(ListActivity) => Activities(Activities), "activity";
+    ReadSamples(ReadSamples) => Samples(Samples), "the history";
+    ListEvents(ListEvents) => Events(ClusterEvents), "events";
+    ListProblems(ListProblems) => Events(ClusterEvents), "problems";
+    ListAudit(ListAudit) => AuditEntries(AuditEntries), "the audit log";
+    NoteChange(NoteChange) => Registered(Registered), "the audit log";
     SetRole(SetRole) => Registered(Registered), "a role";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";
