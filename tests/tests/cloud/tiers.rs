@@ -54,7 +54,12 @@ fn files_live_in_the_bucket(software: Software) {
     let (mut up, ctl) = cloud.up();
     assert_reads(&cloud, &ctl, "/c");
     cloud.behave();
-    ctl.ok("verify -r /c");
+    until("the bucket's traffic and contents are in the history", TOO_LONG, || {
+        ctl.ok("verify -r /c");
+        let month = eggs_tests::json(up.address(), "/api/v1/activity?range=month");
+        let stored = month["series"]["cloud_stored_bytes"].as_array()?.last()?;
+        (month["total"]["cloud_read_bytes"].as_u64()? > 0 && stored.as_u64()? > 0).then_some(())
+    });
     let shown = ["status --json", "df --json", "disk ls --json", "doctor --json"]
         .map(|words| ctl.run(words.split(' ')).text());
     assert_no_secret(
