@@ -10,6 +10,7 @@ use axum::extract::{Request, State as With};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::IntoResponse;
 use eggs_client::{AtPeer, FileReader, Refusal, Replace};
+use eggs_daemon::server::range_of;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
@@ -62,23 +63,6 @@ async fn memory(state: &State, bytes: u64) -> Result<OwnedSemaphorePermit, Failu
         .ok()
         .and_then(Result::ok)
         .ok_or_else(|| Failure(StatusCode::SERVICE_UNAVAILABLE, "too many transfers at a time".to_owned()))
-}
-
-/// The range of a header `Range`. `None`: the header is ignored, as RFC 9110 allows for what is not one range of bytes.
-fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
-    let number = |text: &str| {
-        (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
-            .then(|| text.parse().unwrap_or(u64::MAX))
-    };
-    match header.strip_prefix("bytes=")?.split_once('-')? {
-        ("", last) => Some(size.saturating_sub(number(last)?)..size),
-        (first, "") => Some(number(first)?..size),
-        (first, last) => {
-            let (first, last): (u64, u64) =
-                number(first).zip(number(last)).filter(|(first, last)| first <= last)?;
-            Some(first..size.min(last.saturating_add(1)))
-        }
-    }
 }
 
 async fn send(state: &State, file: FileReader, asked: HeaderMap, has_body: bool) -> Answer {
@@ -167,32 +151,4 @@ async fn locate(state: &State, path: &[u8], warm: bool) -> Answer {
     let at_peer = |found: &AtPeer| json!({ "peer": json_peer(&found.peer), "home_bytes": found.bytes, "cached_bytes": found.cached });
     let peers = Value::from_iter(file.at_peers(warm).await?.iter().map(at_peer));
     Ok(Json(json!({ "size": file.size(), "local_bytes": file.cached(0..file.size()).await?.cached, "peers": peers })).into_response())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_are_those_of_rfc_9110() {
-        for (header, range) in [
-            ("bytes=0-0", 0..1),
-            ("bytes=2-", 2..10),
-            ("bytes=-3", 7..10),
-            ("bytes=-30", 0..10),
-            ("bytes=5-99999999999999999999", 5..10),
-        ] {
-            assert_eq!(range_of(header, 10), Some(range), "{header}");
-        }
-        assert!(
-            ["bytes=10-", "bytes=11-12", "bytes=-0"]
-                .iter()
-                .all(|header| range_of(header, 10).unwrap().is_empty())
-        );
-        assert!(
-            ["bytes=3-2", "bytes=0-1,3-4", "bytes=-", "lines=0-1", "bytes=+1-2"]
-                .iter()
-                .all(|header| range_of(header, 10).is_none())
-        );
-    }
 }

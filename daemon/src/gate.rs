@@ -131,6 +131,13 @@ impl Gate {
     pub fn is_good(&self, pass: &Pass) -> bool {
         pass.is_good(&self.known.read().access)
     }
+
+    /// A good pass with the epoch of the list of removed users, which does not have its user. The registry lists a user who is removed
+    /// later for as long as the new pass lasts, so a pass that is renewed in every epoch still ends with its user.
+    pub fn renewed(&self, pass: &Pass) -> Option<Pass> {
+        let known = self.known.read();
+        pass.is_good(&known.access).then(|| Pass { epoch: pass.epoch.max(known.listed), ..pass.clone() })
+    }
 }
 
 /// Without the key (DA-5).

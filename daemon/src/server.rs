@@ -11,7 +11,9 @@ mod caller;
 mod calls;
 mod connections;
 mod grpc;
+mod pages;
 mod port;
+mod range;
 
 use std::fmt;
 use std::io;
@@ -37,13 +39,15 @@ use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 
 use self::caller::Connection;
-pub use self::caller::{caller_of, is_private};
+pub use self::caller::{address_of, caller_of, is_asked_here, is_of_other_site, is_private, shown_pass};
 pub use self::calls::{Replies, calls};
 pub use self::connections::Guest;
 use self::connections::{Connections, Limits};
 pub use self::grpc::grpc;
 use self::grpc::is_grpc;
+pub use self::pages::Pages;
 use self::port::{Member, Port};
+pub use self::range::range_of;
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
 
@@ -126,11 +130,12 @@ pub struct Routes {
     router: Router,
     streams: Option<Arc<dyn Streams>>,
     member: Option<Member>,
+    pages: Option<Arc<dyn Pages>>,
 }
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Self {
-        Routes { router, streams: None, member: None }
+        Routes { router, streams: None, member: None, pages: None }
     }
 }
 
@@ -138,6 +143,12 @@ impl Routes {
     #[must_use]
     pub fn with(self, streams: Arc<dyn Streams>) -> Self {
         Routes { streams: Some(streams), ..self }
+    }
+
+    /// Lets browsers log in to these pages, whose routes the router must have.
+    #[must_use]
+    pub fn with_pages(self, pages: Arc<dyn Pages>) -> Self {
+        Routes { pages: Some(pages), ..self }
     }
 
     /// Lets the port speak TLS as a member of the cluster that has this `secret`. Others reach it at the `advertised` address.

@@ -26,6 +26,8 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring as with_ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use crate::browser::{BrowserCertificate, ByProtocol};
+
 /// The ciphers of TLS.
 #[expect(
     deprecated,
@@ -116,6 +118,14 @@ impl Identity {
         Ok(Identity { tls: Arc::new(tls) })
     }
 
+    /// Shows `browser` to browsers, and its own certificate to all others.
+    #[must_use]
+    pub fn for_browsers(self, browser: Arc<BrowserCertificate>) -> Identity {
+        let mut tls = Arc::unwrap_or_clone(self.tls);
+        tls.cert_resolver = Arc::new(ByProtocol { cluster: tls.cert_resolver, browser });
+        Identity { tls: Arc::new(tls) }
+    }
+
     /// Finishes the handshake that a client begins on `stream`.
     ///
     /// # Errors
@@ -176,7 +186,7 @@ pub(crate) fn signed(
     Ok((vec![certificate.into(), root_certificate.into()], key.into()))
 }
 
-fn params(subject: &str, names: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
+pub(crate) fn params(subject: &str, names: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, subject);

@@ -32,6 +32,7 @@
 //!   is of an earlier version (`a_request_that_is_passed_on_has_the_role_of_its_caller`).
 
 mod asker;
+mod browser;
 pub mod bulk;
 mod calls;
 mod channel;
@@ -41,6 +42,7 @@ mod owner;
 mod trust;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};
+pub use browser::BrowserCertificate;
 pub use calls::Calls;
 pub use channel::Channel;
 pub use connection::{AddressError, Purpose, connect};

@@ -102,6 +102,13 @@ impl Trust {
         Trust { is_for_blocks: true, ..self.clone() }
     }
 
+    /// A copy that shows its pass to an open cluster, too, and so never speaks plain text. It shares nothing with this one.
+    #[must_use]
+    pub fn as_if_closed(&self) -> Trust {
+        let known = Known { is_closed: true, is_upgraded: true, pass: self.known.borrow().pass.clone() };
+        Trust { known: watch::Sender::new(known), ..self.clone() }
+    }
+
     /// Takes in the level that the cluster has switched to. After the first switch all stores speak TLS for good, so a port that does
     /// not is none of them.
     /// Returns whether this is how the process learns that.

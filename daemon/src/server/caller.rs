@@ -7,6 +7,8 @@
 //! A request with an invalid pass comes from a stranger, whoever runs the program that sent it (WI-13). Otherwise a reader on this host
 //! would become an admin when the reader is removed, or when the pass ends.
 //!
+//! A browser shows a cookie instead, which counts for pages only (`server/pages.rs`). An invalid one makes it a stranger, too.
+//!
 //! Of strangers, a port reads a few short requests at a time (`server/bodies.rs`).
 //!
 //! A browser of that user also sends what the pages of other sites ask for. They can even give a name of their own this host's address.
@@ -14,7 +16,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
@@ -38,8 +40,8 @@ use tower::Service;
 use super::bodies::{Answer, of_stranger};
 use super::calls::{CALL_STREAMS_MAX, Terms};
 use super::connections::Guest;
-use super::is_grpc;
 use super::port::Member;
+use super::{Pages, is_grpc};
 use crate::BoxFuture;
 use crate::audit;
 use crate::gate::Gate;
@@ -55,8 +57,8 @@ const OPENS_CALLS: &str = "Calls/Open";
 /// Requests of a stranger that one connection can have under way.
 const STRANGER_REQUESTS_MAX: usize = 8;
 const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
-const NO_PAGES: &str = "this cluster is closed, and shows its pages on its own hosts only: open this one on the host itself, or from \
-                        here through `ssh -N -L 5000:127.0.0.1:5000 HOST` at http://127.0.0.1:5000/";
+const NO_PAGES: &str =
+    "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in over https";
 const NO_PASS: &str =
     "this cluster is closed, and the request has no valid pass: log in, or ask whoever runs the cluster";
 const TOO_MANY: &str = "too many requests at a time without a valid pass";
@@ -67,6 +69,14 @@ const OTHER_NAME: &str = "this cluster is closed, and the request has no valid p
 pub fn caller_of(extensions: &Extensions) -> Caller {
     extensions.get().cloned().unwrap_or(Caller::Anybody)
 }
+
+/// The address that a request to the registry has come from.
+pub fn address_of(extensions: &Extensions) -> Option<IpAddr> {
+    extensions.get().map(|Sender(address)| *address)
+}
+
+#[derive(Clone)]
+struct Sender(IpAddr);
 
 /// Whether no other host can read the answer to a request: it came from this host, or is encrypted.
 pub fn is_private(extensions: &Extensions) -> bool {
@@ -99,6 +109,8 @@ pub(super) struct Connection {
     router: Router,
     /// `None`: the port belongs to no cluster, and answers everybody.
     member: Option<Member>,
+    pages: Option<Arc<dyn Pages>>,
+    is_encrypted: bool,
     origin: Origin,
     guest: Arc<Guest>,
     /// For requests of a stranger.
@@ -146,6 +158,9 @@ impl hyper::service::Service<Request<Incoming>> for Connection {
             let terms = self.terms(&request);
             request.extensions_mut().insert(terms);
         }
+        if let Some((_, other)) = self.origin.ends.filter(|_| service_of(&request) == REGISTRY) {
+            request.extensions_mut().insert(Sender(other.ip().to_canonical()));
+        }
         let is_stranger = request.extensions().get::<StrangerPermit>().is_some();
         // Block services bound what they hold themselves (BL-9).
         let guest = (service_of(&request) != BLOCKS).then(|| Arc::clone(&self.guest));
@@ -166,7 +181,24 @@ impl Connection {
         let permits = Arc::new(Semaphore::new(STRANGER_REQUESTS_MAX));
         let (plain, peer, shown) = (OnceLock::new(), OnceLock::new(), Mutex::default());
         let (places, stop) = (Arc::new(Semaphore::new(CALL_STREAMS_MAX)), CancellationToken::new());
-        Connection { router, member, origin, guest, permits, plain, peer, shown, places, stop }
+        Connection {
+            router,
+            member,
+            pages: None,
+            is_encrypted: false,
+            origin,
+            guest,
+            permits,
+            plain,
+            peer,
+            shown,
+            places,
+            stop,
+        }
+    }
+
+    pub(super) fn with_pages(self, pages: Option<Arc<dyn Pages>>, is_encrypted: bool) -> Connection {
+        Connection { pages, is_encrypted, ..self }
     }
 
     /// Its streams of calls end at `stop`.
@@ -214,7 +246,11 @@ impl Connection {
             return Some(refusal(request, status, StatusCode::FORBIDDEN));
         }
         let shown = shown_pass(request.headers());
-        let passed = shown.and_then(|pass| self.by_pass(gate, pass));
+        let pages = self.pages_for(request);
+        let passed = match shown {
+            Some(pass) => self.by_pass(gate, pass),
+            None => pages.and_then(|pages| pages.visitor(request.headers())),
+        };
         let is_misnamed = passed.is_none()
             && self.origin.is_local
             && (is_of_other_site(request) || !is_asked_here(request, advertised));
@@ -229,7 +265,11 @@ impl Connection {
         let is_stranger = matches!(caller, Caller::Known { role: Role::Stranger, .. });
         if is_stranger && !self.is_for_strangers(request, is_misnamed) {
             audit::refused(&caller, request.uri().path(), "");
-            let why = if is_misnamed { OTHER_NAME } else { NO_PASS };
+            let why = match (pages, is_misnamed) {
+                (Some(_), false) => NO_PAGES,
+                (_, true) => OTHER_NAME,
+                (None, false) => NO_PASS,
+            };
             return Some(refusal(request, Status::unauthenticated(why), StatusCode::UNAUTHORIZED));
         }
         if is_stranger {
@@ -252,7 +292,18 @@ impl Connection {
         if service.starts_with(PACKAGE) {
             return service == REGISTRY && !is_of_other_site(request);
         }
-        request.method() == Method::GET && !is_misnamed && self.peer().may_be_ours
+        let is_public = self.pages_for(request).is_some_and(|pages| pages.is_public(request.uri().path()));
+        let has_shown =
+            self.pages_for(request).is_some_and(|pages| pages.visitor(request.headers()).is_some());
+        self.is_encrypted && is_public
+            || request.method() == Method::GET && !is_misnamed && !has_shown && self.peer().may_be_ours
+    }
+
+    /// The pages of the port, unless the request is for a gRPC service or comes from another site.
+    fn pages_for<B>(&self, request: &Request<B>) -> Option<&dyn Pages> {
+        let is_for_pages =
+            |_: &&dyn Pages| !service_of(request).starts_with(PACKAGE) && !is_of_other_site(request);
+        self.pages.as_deref().filter(is_for_pages)
     }
 
     /// The user of a pass. `None`: it is invalid.
@@ -294,7 +345,7 @@ impl Connection {
 }
 
 /// The pass that a request shows, which may be invalid.
-fn shown_pass(headers: &HeaderMap) -> Option<&[u8]> {
+pub fn shown_pass(headers: &HeaderMap) -> Option<&[u8]> {
     headers.get(AUTHORIZATION)?.as_bytes().strip_prefix(b"Bearer ")
 }
 
@@ -310,7 +361,7 @@ fn asked<B>(request: &Request<B>) -> Option<&str> {
 }
 
 /// Whether a browser says that a page of another site has sent the request. Programs send no such header.
-fn is_of_other_site<B>(request: &Request<B>) -> bool {
+pub fn is_of_other_site<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(ORIGIN) else { return false };
     let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
     match (site, asked(request)) {
@@ -320,7 +371,7 @@ fn is_of_other_site<B>(request: &Request<B>) -> bool {
 }
 
 /// Whether a request names this host in a way that no other site can take for itself. Every browser names the host.
-fn is_asked_here<B>(request: &Request<B>, advertised: &str) -> bool {
+pub fn is_asked_here<B>(request: &Request<B>, advertised: &str) -> bool {
     let Some(asked) = asked(request) else { return true };
     let Ok(asked) = asked.parse::<Authority>() else { return false };
     let host = asked.host();
@@ -332,7 +383,12 @@ fn refusal<B>(request: &Request<B>, status: Status, code: StatusCode) -> Respons
     if is_grpc(request) {
         return status.into_http();
     }
-    (code, axum::Json(serde_json::json!({ "error": status.message() }))).into_response()
+    let kind = match code {
+        StatusCode::UNAUTHORIZED => "login",
+        StatusCode::TOO_MANY_REQUESTS => "busy",
+        _ => "forbidden",
+    };
+    (code, axum::Json(serde_json::json!({ "error": status.message(), "code": kind }))).into_response()
 }
 
 #[cfg(test)]

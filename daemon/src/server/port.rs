@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::caller::{Connection, Origin};
 use super::connections::{Connections, Guest};
-use super::{MAGIC_BYTES, PREFACE_TIMEOUT, Routes, Streams, serve_http, unknown};
+use super::{MAGIC_BYTES, PREFACE_TIMEOUT, Pages, Routes, Streams, serve_http, unknown};
 use crate::secret::Secret;
 
 /// The first byte of a TLS hello, with which no HTTP request begins.
@@ -49,14 +49,22 @@ pub(super) struct Port {
     router: Router,
     streams: Option<Arc<dyn Streams>>,
     member: Option<Member>,
+    pages: Option<Arc<dyn Pages>>,
     identity: OnceLock<Identity>,
     connections: Arc<Connections>,
 }
 
 impl Port {
     pub(super) fn new(routes: Routes, connections: Arc<Connections>) -> Port {
-        let Routes { router, streams, member } = routes;
-        Port { router: router.fallback(unknown), streams, member, identity: OnceLock::new(), connections }
+        let Routes { router, streams, member, pages } = routes;
+        Port {
+            router: router.fallback(unknown),
+            streams,
+            member,
+            pages,
+            identity: OnceLock::new(),
+            connections,
+        }
     }
 
     /// `None`: the port belongs to no cluster.
@@ -130,6 +138,8 @@ impl Port {
             (Protocol::Streams, Some(streams)) => streams.serve(socket, guest, stop).await,
             _ => {
                 let connection = Connection::new(self.router.clone(), self.member.clone(), origin, guest);
+                let connection =
+                    connection.with_pages(self.pages.clone(), matches!(socket, Either::Right(_)));
                 serve_http(socket, connection, preface, stop).await;
             }
         }
@@ -158,7 +168,10 @@ impl Port {
         let mut protocols: Vec<&[u8]> = vec![&b"h2"[..], &b"http/1.1"[..]];
         protocols.extend(magic.as_ref().map(|magic| &magic[..]));
         let (secret, cluster) = (member.secret.to_array(), member.cluster.get().copied());
-        let identity = Identity::new(&secret, cluster, &member.advertised, &protocols)?;
+        let mut identity = Identity::new(&secret, cluster, &member.advertised, &protocols)?;
+        if let Some(pages) = &self.pages {
+            identity = identity.for_browsers(pages.certificate());
+        }
         if cluster.is_some() {
             // If another connection was faster, both certificates are good.
             let _ = self.identity.set(identity.clone());
