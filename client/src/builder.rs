@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use eggs_wire::Trust;
 use futures_util::future::BoxFuture;
 
 use crate::Client;
@@ -15,6 +16,12 @@ impl Client {
     /// Begins a connection. Without any setting, it goes to the cluster of `eggsctl up` on this host.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
+    }
+
+    /// By what this client recognises its cluster, and the pass that it shows. `eggsctl dashboard` makes a request of its own with it.
+    #[doc(hidden)]
+    pub fn trust(&self) -> Option<&Trust> {
+        self.shared.trust.as_ref()
     }
 }
 
@@ -88,6 +95,18 @@ impl ClientBuilder {
     pub fn read_ahead(mut self, bytes: u64) -> Self {
         self.options.read_ahead = bytes;
         self
+    }
+
+    /// For the dashboard, which signs passes for its visitors and renews them in `trust`. No stored login is used.
+    #[doc(hidden)]
+    pub fn connect_showing(self, trust: Option<Trust>) -> BoxFuture<'static, Result<Client>> {
+        let options = Options { shuckle: self.addresses, ..self.options };
+        Box::pin(async move {
+            let timeout = options.timeout;
+            let shared = call::find(options, trust, None).await?;
+            shared.renew_routes(&mut *shared.routes.lock().await, timeout).await?;
+            Ok(Client::new(shared))
+        })
     }
 
     /// Finds the cluster at whichever address answers. Tries until the timeout.

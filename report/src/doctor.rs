@@ -12,10 +12,12 @@ mod write;
 
 use std::time::Duration;
 
-pub use advice::{CLOSERS_ADVICE, CLOSERS_UNKNOWN, OPEN, advice_without_answer, close_command};
+pub use advice::{
+    CLOSERS_ADVICE, CLOSERS_UNKNOWN, OPEN, QUORUM_ADVICE, advice_without_answer, close_command,
+};
 use eggs_client::Client;
 use eggs_proto::InodeId;
-use eggs_proto::pb::Policies;
+use eggs_proto::pb::{ClusterMapReply, Policies};
 use eggs_proto::policy::defaults;
 use eggs_trees::path::escape;
 use eggs_trees::{Trees, times};
@@ -112,6 +114,12 @@ impl<'a> Doctor<'a> {
         let (problems, notes): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| !finding.is_note);
         Ok(Diagnosis { closed: is_closed(&map), problems, notes, answered: probed.versions.len(), written })
     }
+}
+
+/// What a [`Doctor`] finds in the map and the `policies` of `/` alone. It asks no service, so it can be called often. `shuckle` has the
+/// addresses that commands name.
+pub fn findings(map: &ClusterMapReply, policies: &Policies, shuckle: &[String]) -> Vec<Finding> {
+    rules::find(map, policies, &probe::Probed::default(), shuckle)
 }
 
 /// Notes on mounts. A registry that does not list them is named by other findings.

@@ -3,7 +3,8 @@
 //!
 //! `eggs-shuckle-core` makes all decisions. Here [`service`] opens, runs and stops the registry, `joining` finds out
 //! whether it founds a cluster or joins one, [`registry`] answers requests, [`state`] makes metrics from the
-//! cluster map, and [`web`] serves the page and the API. `last_known` reads the data of a registry that does not run.
+//! cluster map, and [`web`] serves that map as JSON. The page and the rest of the API are in `eggs-dashboard`.
+//! `last_known` reads the data of a registry that does not run.
 //!
 //! Invariants:
 //!
@@ -21,6 +22,7 @@
 
 pub mod args;
 mod changes;
+mod dashboard;
 mod joining;
 mod last_known;
 pub mod registry;

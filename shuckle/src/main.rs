@@ -35,6 +35,8 @@ struct Args {
     secret_file: Option<PathBuf>,
     #[command(flatten)]
     founding: FoundingArgs,
+    #[command(flatten)]
+    certificate: eggs_dashboard::CertificateArgs,
     /// Found a closed cluster: it answers only people and programs with a login, hosts that were invited, and the local
     /// user who runs it. Without this, it answers everybody who reaches its ports, until `eggsctl close`
     #[arg(long)]
@@ -74,6 +76,7 @@ async fn serve(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         patience: Config::PATIENCE,
     };
     let service = Service::open(args.founding.apply(config)).await?;
+    service.dashboard().use_certificate(&args.certificate).map_err(anyhow::Error::msg)?;
     let router = service.router().merge(metrics::router(service.health()));
     match service.cluster() {
         Some(cluster) => tracing::info!(%address, %cluster, version = eggs_daemon::VERSION, "ready"),

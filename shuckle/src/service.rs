@@ -15,6 +15,7 @@ use eggs_daemon::registry::{JoinError, RegistryCallError};
 use eggs_daemon::secret::SecretError;
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, DataDirectory, Secret};
+use eggs_dashboard::Dashboard;
 use eggs_proto::limits::{GRACE, KEPT_AT_FIRST, LEVEL, MESSAGE_BYTES_MAX, REPLICAS, STALE_AFTER};
 use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_reply::Result as Answer;
@@ -154,6 +155,7 @@ fn about_secret(error: StartError) -> OpenError {
 #[derive(Debug)]
 pub struct Service {
     registry: Registry,
+    dashboard: Dashboard,
     store: Arc<Store>,
     peers: Peers,
     advertised: String,
@@ -203,8 +205,10 @@ impl Service {
             let opened = tokio::task::spawn_blocking(open).await;
             let store = Arc::new(opened.map_err(|error| OpenError::Founding(error.to_string()))??);
             store.reachable_at(&config.advertised);
+            let registry = Registry::new(&store, secret.clone(), patience, stopwatch, health);
             let service = Service {
-                registry: Registry::new(&store, secret, patience, stopwatch, health),
+                dashboard: Dashboard::new(registry.clone(), &secret, &config.directory, &config.advertised),
+                registry,
                 store,
                 peers,
                 advertised: config.advertised,
@@ -306,7 +310,7 @@ impl Service {
             closed: self.closed || self.registry.is_closed(),
         };
         let command = Some(Command::Found(found));
-        let command = Bytes::from(pb::RegistryCommand { command }.encode_to_vec());
+        let command = Bytes::from(pb::RegistryCommand { command, audit: None }.encode_to_vec());
         loop {
             let command = command.clone();
             match handle.write(GROUP, SessionId(0), 0, move |_, _| Ok(command)).await {
@@ -344,7 +348,7 @@ impl Service {
         let service = RegistryServiceServer::new(Rpc(self.registry.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        server::grpc(service).merge(web::router(self.registry.clone()))
+        server::grpc(service).merge(web::router(self.registry.clone())).merge(self.dashboard.router())
     }
 
     /// The handler for the other replicas of the registry.
@@ -352,9 +356,13 @@ impl Service {
         self.store.peers()
     }
 
-    /// Lets the port speak TLS with other hosts.
+    /// Lets the port speak TLS with other hosts and with browsers.
     pub fn encrypted(&self, routes: Routes) -> Routes {
-        self.store.encrypted(routes, &self.advertised)
+        self.store.encrypted(routes, &self.advertised).with_pages(Arc::new(self.dashboard.clone()))
+    }
+
+    pub fn dashboard(&self) -> &Dashboard {
+        &self.dashboard
     }
 
     /// Whether this daemon works. This is not about the cluster, because a failing /healthz restarts the daemon.

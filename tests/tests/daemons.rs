@@ -164,8 +164,9 @@ fn help_names_every_key() {
     let replica = ["data", "host", "read-lease", "snapshot-rate"];
     let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed", "founded"];
     let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
+    let dashboard = ["dashboard-certificate", "dashboard-key"];
     let keys: [(&str, Vec<&str>); 4] = [
-        ("eggs-shuckle", [&common[..], &replica, &founding].concat()),
+        ("eggs-shuckle", [&common[..], &replica, &founding, &dashboard].concat()),
         ("eggs-shard", [&common[..], &member, &replica].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),
         (

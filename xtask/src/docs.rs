@@ -39,6 +39,7 @@ const CRATES: &[&str] = &[
     "mount",
     "chaos/core",
     "daemon",
+    "dashboard",
     "deploy/embedded",
     "simulation",
 ];

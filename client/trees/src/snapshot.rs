@@ -24,6 +24,8 @@ options! {
         at: Time,
         /// The cluster removes the snapshot after this time.
         lifetime: Option<Duration>,
+        /// The name that the snapshot shows as its maker, instead of the login or user id of this process.
+        made_by: Option<String>,
     }
 }
 
@@ -72,9 +74,10 @@ impl Trees {
                 // The answer of a shard has just brought the cluster's time up to date, so all earlier changes are in it.
                 instant: if options.at.is_unset() { client.now() } else { options.at },
                 until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
-                made_by: match client.login() {
-                    Some(login) => login.name.clone(),
-                    None => format!("uid {}", rustix::process::geteuid().as_raw()),
+                made_by: match (&options.made_by, client.login()) {
+                    (Some(name), _) => name.clone(),
+                    (None, Some(login)) => login.name.clone(),
+                    (None, None) => format!("uid {}", rustix::process::geteuid().as_raw()),
                 },
                 path: escape(path.as_bytes()),
             };

@@ -56,6 +56,8 @@ pub struct More {
     pub closed: bool,
     /// The name or address at which clients and the hosts themselves reach it, and the first host's port if it is another one there.
     pub advertise: Option<(String, Option<u16>)>,
+    /// The certificate that the dashboards show to browsers.
+    pub certificate: eggs_dashboard::CertificateArgs,
 }
 
 /// A running cluster. Stop it with [`Cluster::stop`]; dropped, it ends as in a crash (nothing

@@ -75,6 +75,9 @@ impl Hosts {
             closed: founds && (self.more.closed || self.founds_closed()),
             ..self.parts(host).shuckle()
         };
-        Ok(eggs_shuckle::Service::open(config).await?)
+        let service = eggs_shuckle::Service::open(config).await?;
+        let unusable = |why| StartError::Io { path: "dashboard".into(), error: std::io::Error::other(why) };
+        service.dashboard().use_certificate(&self.more.certificate).map_err(unusable)?;
+        Ok(service)
     }
 }

@@ -41,6 +41,8 @@ pub struct HostSettings {
     secret_file: Option<PathBuf>,
     #[command(flatten)]
     founding: FoundingArgs,
+    #[command(flatten)]
+    certificate: eggs_dashboard::CertificateArgs,
     /// A disk: its folder and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
     /// An empty or missing folder becomes a new disk, unless the cluster remembers a disk there
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
@@ -79,6 +81,7 @@ impl HostSettings {
                 cluster
             }
         };
+        shuckle.dashboard().use_certificate(&self.certificate).map_err(anyhow::Error::msg)?;
         let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
         tracing::info!(address = parts.advertised, %cluster, version = eggs_daemon::VERSION, "ready");
         systemd::ready();

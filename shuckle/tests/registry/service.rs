@@ -208,7 +208,7 @@ async fn the_page_and_the_api_say_what_is() {
             && page.contains("content-security-policy")
             && page.contains("EggsFS")
     );
-    for path in ["/assets/app.js", "/assets/style.css", "/assets/egg.svg"] {
+    for path in ["/assets/app.js", "/assets/app.css", "/assets/egg.svg"] {
         assert!(shuckle.page(path).await.starts_with("HTTP/1.1 200"), "{path}");
     }
     for prefix in ["/api/v1", "/api"] {

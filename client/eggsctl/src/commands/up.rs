@@ -71,6 +71,9 @@ pub struct Up {
     #[arg(long)]
     no_janitor: bool,
 
+    #[command(flatten)]
+    certificate: eggs_dashboard::CertificateArgs,
+
     #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
     janitor: JanitorSettings,
 
@@ -156,6 +159,7 @@ impl Up {
         };
         let mut more = eggs_embedded::More::default();
         (more.closed, more.advertise) = (self.closed, self.advertise.clone());
+        more.certificate = self.certificate.clone();
         more.buckets = eggs_embedded::open_buckets(&self.buckets, &self.janitor.cloud)
             .map_err(|why| Failure::refused("", why))?;
         let cluster = Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;

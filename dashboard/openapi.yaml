@@ -1,0 +1,1406 @@
+openapi: 3.1.0
+info:
+  title: EggsFS dashboard
+  version: '1'
+  description: 'Served on the port of the registry. Requests other than GET need the header `X-Eggs-Request: 1`. `x-role` is the least role that a route
+    needs in a closed cluster. Later versions may add fields.'
+servers:
+- url: /api/v1
+paths:
+  /session:
+    get:
+      summary: Who the caller is. 401 if a login is needed.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Session'}}}
+        default: {$ref: '#/components/responses/Error'}
+    post:
+      summary: Exchanges the token of a link for a cookie, once.
+      x-role: anybody
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [token]
+              properties:
+                token: {type: string}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Session'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Logs out.
+      x-role: anybody
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /links:
+    post:
+      summary: Makes the token of a link, as `eggsctl dashboard` does. A session cannot.
+      x-role: reader
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                role: {type: [string, 'null'], enum: [reader, writer, admin, null], description: 'Default: that of the caller, which is the highest.'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [token, user, role, seconds, fingerprint, self_signed]
+                properties:
+                  token: {type: [string, 'null'], description: Null if an open cluster needs none.}
+                  user: {type: [string, 'null']}
+                  role: {$ref: '#/components/schemas/Role'}
+                  seconds: {type: integer, description: The token must be used within this time.}
+                  fingerprint: {type: string, description: SHA-256 of the certificate for browsers.}
+                  self_signed: {type: boolean}
+        default: {$ref: '#/components/responses/Error'}
+  /answer:
+    get:
+      summary: Whether the files are safe, and every problem.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Answer'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files:
+    get:
+      summary: A page of a directory.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: deleted, in: query, description: 'Also names that were deleted before `at`, with the last death of each.', schema: {type: boolean}}
+      - {name: prefix, in: query, description: Only names that begin so. Written like a path., schema: {type: string}}
+      - {name: after, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Listing'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Deletes a name, or a directory with all in it.
+      x-role: writer
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: recursive, in: query, schema: {type: boolean}}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [files, directories]
+                properties:
+                  files: {type: integer}
+                  directories: {type: integer}
+        default: {$ref: '#/components/responses/Error'}
+  /files/timeline:
+    get:
+      summary: When a directory has changed, and its snapshots.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Timeline'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/versions:
+    get:
+      summary: The versions of a name.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: limit, in: query, description: 'Default 100, at most 1000.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Versions'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/content:
+    get:
+      summary: The bytes of a file. Honours one `Range`.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: inline, in: query, description: 'Sends PNG, JPEG, GIF, WebP and AVIF as images, and all else as plain text. Default: an attachment.', schema: {
+          type: boolean}}
+      responses:
+        '200':
+          description: OK
+          content:
+            '*/*': {}
+        default: {$ref: '#/components/responses/Error'}
+        '206':
+          description: The range
+          content:
+            '*/*': {}
+    put:
+      summary: Stores the body as a file, whole or not at all.
+      x-role: writer
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: replace, in: query, description: Otherwise 409 if the name exists., schema: {type: boolean}}
+      requestBody:
+        required: true
+        content:
+          '*/*': {}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [path, size, created_at]
+                properties:
+                  path: {$ref: '#/components/schemas/Path'}
+                  size: {type: integer}
+                  created_at: {$ref: '#/components/schemas/Instant'}
+        default: {$ref: '#/components/responses/Error'}
+  /files/directory:
+    post:
+      summary: Makes a directory.
+      x-role: writer
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/restore:
+    post:
+      summary: Brings back a deleted name, a tree or an old version. What it replaces stays in the past.
+      x-role: writer
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Restores what had the path then. Default: what was deleted
+                    last.'}
+                to: {oneOf: [{$ref: '#/components/schemas/Path'}, {type: 'null'}], description: Restores it under this path.}
+                replace: {type: boolean, description: Otherwise 409 if the name is taken.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Restored'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/diff:
+    get:
+      summary: What has changed below a directory between two instants.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: from, in: query, required: true, schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: to, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: limit, in: query, description: 'Default 500, at most 5000.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Diff'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /snapshots:
+    post:
+      summary: Makes a snapshot of a directory.
+      x-role: writer
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path, name]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                name: {type: string}
+                at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'At most 45 minutes ago. Default: now.'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Snapshot'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /space:
+    get:
+      summary: The totals of a directory and of its subdirectories.
+      x-role: reader
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: limit, in: query, description: 'Default 100, at most 1000.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/DirectorySpace'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /quota:
+    put:
+      summary: Sets the quota of a directory. Null is no limit.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path, bytes, files]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                bytes: {type: [integer, 'null']}
+                files: {type: [integer, 'null']}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /actions/effect:
+    get:
+      summary: What an action on a host or disk would do. Changes nothing.
+      x-role: reader
+      parameters:
+      - {name: action, in: query, required: true, schema: {type: string, enum: [drain_host, undrain_host, drain_disk, undrain_disk, remove_disk, forget_disk]}}
+      - {name: target, in: query, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Effect'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /actions:
+    post:
+      summary: Begins an action on a host or disk.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [action, target]
+              properties:
+                action: {type: string, enum: [drain_host, undrain_host, drain_disk, undrain_disk, remove_disk, forget_disk]}
+                target: {type: string}
+                force: {type: boolean, description: Needed if the effect has a warning.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /users:
+    get:
+      summary: All users.
+      x-role: admin
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [users]
+                properties:
+                  users: {type: array, items: {$ref: '#/components/schemas/User'}}
+        default: {$ref: '#/components/responses/Error'}
+    post:
+      summary: Adds a user. Its login is shown only here.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name, role]
+              properties:
+                name: {type: string}
+                role: {$ref: '#/components/schemas/Role'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [name, login]
+                properties:
+                  name: {type: string}
+                  login: {type: string, description: For `eggsctl login`.}
+        default: {$ref: '#/components/responses/Error'}
+    put:
+      summary: Gives a user another role.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name, role]
+              properties:
+                name: {type: string}
+                role: {$ref: '#/components/schemas/Role'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Removes a user.
+      x-role: admin
+      parameters:
+      - {name: name, in: query, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /activity:
+    get:
+      summary: Traffic, operations and latency, step by step until now.
+      x-role: reader
+      parameters:
+      - {name: range, in: query, description: 'Default: hour.', schema: {type: string, enum: [hour, month]}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Activity'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /busiest:
+    get:
+      summary: The busiest clients and users of about the last hour.
+      x-role: admin
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Busiest'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /growth:
+    get:
+      summary: The space of the disks over a month, and when they will be full.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Growth'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /events:
+    get:
+      summary: What has happened to the cluster, the newest first.
+      x-role: reader
+      parameters:
+      - {name: before, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: limit, in: query, description: 'Default 50, at most 500.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Events'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /problems/since:
+    get:
+      summary: Since when each present problem has lasted, the oldest first.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/ProblemsSince'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /audit:
+    get:
+      summary: Who has changed the cluster, the newest first.
+      x-role: admin
+      parameters:
+      - {name: before, in: query, description: '`next` of the page before.', schema: {type: string}}
+      - {name: limit, in: query, description: 'Default 50, at most 500.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/AuditLog'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /cluster:
+    get:
+      summary: The summary with all groups, stores, disks, tasks and mounts.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Cluster'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /summary:
+    get:
+      summary: Health, hosts and space.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Summary'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /status:
+    get:
+      summary: The same as /summary.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Summary'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /stats:
+    get:
+      summary: The same as /summary.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Summary'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /stores:
+    get:
+      summary: The stores of metadata.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [stores]
+                properties:
+                  stores: {type: array, items: {$ref: '#/components/schemas/Store'}}
+        default: {$ref: '#/components/responses/Error'}
+  /hosts:
+    get:
+      summary: The hosts with stores.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [hosts]
+                properties:
+                  hosts: {type: array, items: {$ref: '#/components/schemas/Host'}}
+        default: {$ref: '#/components/responses/Error'}
+  /shards:
+    get:
+      summary: All shards with their replicas.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [shards]
+                properties:
+                  shards: {type: array, items: {$ref: '#/components/schemas/Group'}}
+        default: {$ref: '#/components/responses/Error'}
+  /block-services:
+    get:
+      summary: All disks and buckets.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [block_services]
+                properties:
+                  block_services: {type: array, items: {$ref: '#/components/schemas/Disk'}}
+        default: {$ref: '#/components/responses/Error'}
+  /transactions:
+    get:
+      summary: Transactions of the coordinator.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [transactions, slow]
+                properties:
+                  transactions: {type: integer}
+                  slow: {type: array, items: {$ref: '#/components/schemas/Transaction'}}
+        default: {$ref: '#/components/responses/Error'}
+  /janitor:
+    get:
+      summary: Repairs, collection and other maintenance.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Maintenance'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /mounts:
+    get:
+      summary: The mounts that report to the registry.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [mounts]
+                properties:
+                  mounts: {type: array, items: {$ref: '#/components/schemas/Mount'}}
+        default: {$ref: '#/components/responses/Error'}
+  /peers:
+    get:
+      summary: The caches that serve other hosts.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [peers]
+                properties:
+                  peers: {type: array, items: {$ref: '#/components/schemas/Peer'}}
+        default: {$ref: '#/components/responses/Error'}
+  /health:
+    get:
+      summary: For load balancers.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [state]
+                properties:
+                  state: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+        '503':
+          description: The cluster is unavailable
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [state]
+                properties:
+                  state: {type: string}
+  /version:
+    get:
+      summary: The versions of the program and of this API.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [version, api]
+                properties:
+                  version: {type: string}
+                  api: {type: integer}
+        default: {$ref: '#/components/responses/Error'}
+  /openapi.yaml:
+    get:
+      summary: This description.
+      x-role: reader
+      responses:
+        '200':
+          description: OK
+          content:
+            application/yaml: {}
+        default: {$ref: '#/components/responses/Error'}
+components:
+  responses:
+    Error:
+      description: A refusal or failure
+      content: {application/json: {schema: {$ref: '#/components/schemas/Error'}}}
+  schemas:
+    Instant: {type: string, pattern: '^[0-9]+$', description: 'Nanoseconds since 1970, as text.'}
+    Path: {type: string, description: An absolute path. `%` and bytes that are not UTF-8 are written as `%XX`.}
+    Role: {type: string, enum: [reader, writer, admin]}
+    Kind: {type: string, enum: [file, directory, symlink, special]}
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error: {type: string, description: For people.}
+        code: {type: string, enum: [invalid, login, forbidden, not_found, not_kept, exists, refused, quota, busy, unavailable]}
+    Done:
+      type: object
+      required: [done]
+      properties:
+        done: {type: boolean}
+    Session:
+      type: object
+      required: [closed, user, role, login, can, cluster_id, version]
+      properties:
+        closed: {type: boolean}
+        user: {type: [string, 'null'], description: Null without a login in an open cluster.}
+        role: {$ref: '#/components/schemas/Role'}
+        login: {type: string, enum: [link, local, pass, none], description: How the caller is known. Only a session of a link can log out.}
+        can: {$ref: '#/components/schemas/Abilities'}
+        cluster_id: {type: string}
+        version: {type: string}
+    Abilities:
+      type: object
+      required: [write, set_quota, administer]
+      properties:
+        write: {type: boolean, description: 'Upload, mkdir, delete, restore and snapshots.'}
+        set_quota: {type: boolean}
+        administer: {type: boolean, description: 'Hosts, disks, users and the audit log.'}
+    CanLose:
+      type: object
+      required: [text, hosts, disks, exposed]
+      properties:
+        text: {type: string}
+        hosts: {type: [integer, 'null']}
+        disks: {type: [integer, 'null']}
+        exposed: {type: array, items: {$ref: '#/components/schemas/Exposed'}}
+    Exposed:
+      type: object
+      required: [failure_domain, files]
+      properties:
+        failure_domain: {type: string}
+        files: {type: integer}
+    Answer:
+      type: object
+      required: [state, headline, detail, can_lose, problems, is_empty, now]
+      properties:
+        state: {type: string, enum: [safe, attention, at_risk, lost, unavailable, unknown]}
+        headline: {type: string, description: As in "All files are safe."}
+        detail: {type: string, description: As in "You can lose any 1 host or 2 disks."}
+        can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
+        problems: {type: array, items: {$ref: '#/components/schemas/Problem'}, description: The worst first.}
+        is_empty: {type: boolean, description: No name was ever stored.}
+        now: {$ref: '#/components/schemas/Instant'}
+    Problem:
+      type: object
+      required: [id, kind, severity, what, where, since, next, advice, command, action, progress]
+      properties:
+        id: {type: string, description: Stays the same while the problem lasts.}
+        kind: {type: string, description: As in `eggsctl doctor --json`.}
+        severity: {type: string, enum: [critical, warning, note]}
+        what: {type: string}
+        where: {type: array, items: {$ref: '#/components/schemas/Place'}}
+        since: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        next: {type: [string, 'null'], description: What the cluster does by itself.}
+        advice: {type: string, description: What people can do. Commands are in backticks or on indented lines.}
+        command: {type: [string, 'null'], description: The first command of the advice.}
+        action: {oneOf: [{$ref: '#/components/schemas/Action'}, {type: 'null'}]}
+        progress: {oneOf: [{$ref: '#/components/schemas/Progress'}, {type: 'null'}]}
+    Place:
+      type: object
+      required: [host, disk, path]
+      properties:
+        host: {type: string}
+        disk: {type: [string, 'null'], description: Its id.}
+        path: {type: [string, 'null'], description: Its folder.}
+    Progress:
+      type: object
+      required: [bytes_done, bytes_total, seconds_left]
+      properties:
+        bytes_done: {type: integer}
+        bytes_total: {type: integer}
+        seconds_left: {type: [integer, 'null']}
+    Action:
+      type: object
+      required: [action, target]
+      properties:
+        action: {type: string, enum: [drain_host, undrain_host, drain_disk, undrain_disk, remove_disk, forget_disk]}
+        target: {type: string, description: 'The name of a host, or the id of a disk.'}
+    Effect:
+      type: object
+      required: [title, effects, warning, refusal, bytes_to_move, command]
+      properties:
+        title: {type: string}
+        effects: {type: array, items: {type: string}, description: One sentence each.}
+        warning: {type: [string, 'null'], description: 'If set, the action needs `force`.'}
+        refusal: {type: [string, 'null'], description: 'If set, the action is not possible now.'}
+        bytes_to_move: {type: integer}
+        command: {type: string, description: Does the same in a terminal.}
+    Entry:
+      type: object
+      required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, replaced, by, at, preview]
+      properties:
+        name: {type: string, description: To show.}
+        path: {$ref: '#/components/schemas/Path', description: To send back.}
+        kind: {$ref: '#/components/schemas/Kind'}
+        size: {type: [integer, 'null'], description: Null for directories.}
+        modified_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        created_at: {$ref: '#/components/schemas/Instant', description: When it got the name.}
+        died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'When it lost the name. Unless it is `deleted`, that was after the instant of the listing.'}
+        deleted: {type: boolean, description: The name was deleted or moved away before the instant of the listing.}
+        moved: {type: boolean, description: 'It lost the name, but lives on under another one.'}
+        replaced: {type: boolean, description: 'It lost the name, and something has that name now.'}
+        by: {type: [string, 'null'], description: The login that deleted or replaced it.}
+        at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Pass it as `at` to read, list or restore this entry. Null: now.'}
+        preview: {type: [string, 'null'], enum: [image, text, null], description: Guessed from the name.}
+    Listing:
+      type: object
+      required: [path, at, entries, next]
+      properties:
+        path: {$ref: '#/components/schemas/Path'}
+        at: {$ref: '#/components/schemas/Instant', description: The instant that was listed.}
+        entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: By the bytes of their names.}
+        next: {type: [string, 'null'], description: Pass it as `after`. A page before the last may be short or empty.}
+    Snapshot:
+      type: object
+      required: [name, path, instant, until, made_by]
+      properties:
+        name: {type: string}
+        path: {type: string, description: 'Of its directory, to show.'}
+        instant: {$ref: '#/components/schemas/Instant'}
+        until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        made_by: {type: string}
+    Timeline:
+      type: object
+      required: [now, oldest, changes, complete, snapshots]
+      properties:
+        now: {$ref: '#/components/schemas/Instant'}
+        oldest: {$ref: '#/components/schemas/Instant', description: 'The left end of a slider. The directory is not older, or its past is not kept longer.'}
+        changes: {type: array, items: {$ref: '#/components/schemas/Moment'}, description: 'Of the names directly in the directory, oldest first.'}
+        complete: {type: boolean, description: 'False: the directory has too many names, and `changes` covers only the first ones.'}
+        snapshots: {type: array, items: {$ref: '#/components/schemas/Snapshot'}, description: 'Of this directory and of those above it, oldest first. Some
+            may be before `oldest`.'}
+    Moment:
+      type: object
+      required: [at, before, added, removed]
+      properties:
+        at: {$ref: '#/components/schemas/Instant', description: The last of these changes. A listing at this instant shows all of them.}
+        before: {$ref: '#/components/schemas/Instant', description: A listing at this instant shows none of them.}
+        added: {type: integer}
+        removed: {type: integer}
+    Version:
+      type: object
+      required: [kind, size, created_at, died_at, at, came, went, by]
+      properties:
+        kind: {$ref: '#/components/schemas/Kind'}
+        size: {type: [integer, 'null']}
+        created_at: {$ref: '#/components/schemas/Instant'}
+        died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: Null for the present version.}
+        at: {$ref: '#/components/schemas/Instant', description: Pass it as `at` to read or restore this version.}
+        came: {type: string, enum: [created, replaced, moved, undeleted]}
+        went: {type: [string, 'null'], enum: [deleted, replaced, moved, null]}
+        by: {type: [string, 'null'], description: The login that deleted or replaced it.}
+    Versions:
+      type: object
+      required: [versions, more]
+      properties:
+        versions: {type: array, items: {$ref: '#/components/schemas/Version'}, description: Newest first.}
+        more: {type: boolean, description: There are older ones than `limit` allows.}
+    Change:
+      type: object
+      required: [change, name, path, from, kind, size, by]
+      properties:
+        change: {type: string, enum: [added, removed, changed, moved]}
+        name: {type: string, description: 'The path, to show.'}
+        path: {$ref: '#/components/schemas/Path'}
+        from: {type: [string, 'null'], description: 'Where it was moved from, to show.'}
+        kind: {$ref: '#/components/schemas/Kind'}
+        size: {type: [integer, 'null']}
+        by: {type: [string, 'null']}
+    Diff:
+      type: object
+      required: [from, to, changes, more]
+      properties:
+        from: {$ref: '#/components/schemas/Instant'}
+        to: {$ref: '#/components/schemas/Instant'}
+        changes: {type: array, items: {$ref: '#/components/schemas/Change'}}
+        more: {type: boolean, description: There are more than `limit`.}
+    Restored:
+      type: object
+      required: [path, files, directories, refused]
+      properties:
+        path: {$ref: '#/components/schemas/Path'}
+        files: {type: integer}
+        directories: {type: integer}
+        refused: {type: array, items: {type: string}, description: 'What could not be restored, and why. At most 20.'}
+    Quota:
+      type: object
+      required: [bytes, files]
+      properties:
+        bytes: {type: [integer, 'null']}
+        files: {type: [integer, 'null']}
+    Usage:
+      type: object
+      required: [name, path, deleted, files, directories, entries, bytes, past_files, past_bytes, snapshot_bytes, next_freed_at, quota]
+      properties:
+        name: {type: string}
+        path: {$ref: '#/components/schemas/Path'}
+        files: {type: integer}
+        directories: {type: integer}
+        deleted: {type: boolean, description: 'The directory was deleted, so it has only past and cannot be opened here.'}
+        entries: {type: integer, description: 'Files, links and directories: what a quota of files counts.'}
+        bytes: {type: integer, description: Living.}
+        past_files: {type: integer}
+        past_bytes: {type: integer, description: Includes `snapshot_bytes`.}
+        snapshot_bytes: {type: integer, description: What only snapshots keep.}
+        next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When its policy frees the past. Null for children.}
+        quota: {oneOf: [{$ref: '#/components/schemas/Quota'}, {type: 'null'}]}
+    DirectorySpace:
+      type: object
+      required: [directory, children, more, current_to]
+      properties:
+        directory: {$ref: '#/components/schemas/Usage'}
+        children: {type: array, items: {$ref: '#/components/schemas/Usage'}, description: The largest subdirectories first.}
+        more: {type: integer, description: Subdirectories that are left out.}
+        current_to: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: The totals include all changes up to this instant.}
+    User:
+      type: object
+      required: [name, role, added_at]
+      properties:
+        name: {type: string}
+        role: {type: string}
+        added_at: {$ref: '#/components/schemas/Instant'}
+    Series: {type: array, items: {type: [number, 'null']}, description: 'Point i begins at `start` + i * `step_seconds`. Null: nothing was recorded.'}
+    Activity:
+      type: object
+      required: [range, start, step_seconds, series, total]
+      properties:
+        range: {type: string, enum: [hour, month]}
+        start: {$ref: '#/components/schemas/Instant'}
+        step_seconds: {type: integer}
+        series: {$ref: '#/components/schemas/ActivitySeries'}
+        total: {$ref: '#/components/schemas/ActivityTotal'}
+    ActivitySeries:
+      type: object
+      required: [read_bytes_per_second, written_bytes_per_second, operations_per_second, metadata_operations_per_second, block_operations_per_second, metadata_p99_ms, block_p99_ms, cache_hit_ratio, cache_bytes_per_second, peer_bytes_per_second, cloud_read_bytes_per_second, cloud_written_bytes_per_second, cloud_stored_bytes]
+      properties:
+        read_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        written_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        operations_per_second: {$ref: '#/components/schemas/Series'}
+        metadata_operations_per_second: {$ref: '#/components/schemas/Series'}
+        block_operations_per_second: {$ref: '#/components/schemas/Series'}
+        metadata_p99_ms: {$ref: '#/components/schemas/Series'}
+        block_p99_ms: {$ref: '#/components/schemas/Series'}
+        cache_hit_ratio: {$ref: '#/components/schemas/Series'}
+        cache_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        peer_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        cloud_read_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        cloud_written_bytes_per_second: {$ref: '#/components/schemas/Series'}
+        cloud_stored_bytes: {$ref: '#/components/schemas/Series'}
+    ActivityTotal:
+      type: object
+      required: [seconds, operations, read_bytes, written_bytes, cache_hit_ratio, metadata_p99_ms, block_p99_ms, cache_bytes, peer_bytes, cloud_read_bytes, cloud_written_bytes]
+      properties:
+        seconds: {type: integer, description: How much of the range was recorded.}
+        operations: {type: integer}
+        read_bytes: {type: integer}
+        written_bytes: {type: integer}
+        cache_hit_ratio: {type: [number, 'null']}
+        metadata_p99_ms: {type: [number, 'null']}
+        block_p99_ms: {type: [number, 'null']}
+        cache_bytes: {type: integer}
+        peer_bytes: {type: integer}
+        cloud_read_bytes: {type: integer}
+        cloud_written_bytes: {type: integer}
+    Busiest:
+      type: object
+      required: [clients, users]
+      properties:
+        clients: {type: array, items: {$ref: '#/components/schemas/BusyClient'}}
+        users: {type: array, items: {$ref: '#/components/schemas/BusyUser'}}
+    BusyClient:
+      type: object
+      required: [host, name, is_mount, user, operations, read_bytes, written_bytes, cache_hit_ratio]
+      properties:
+        host: {type: string}
+        name: {type: string}
+        is_mount: {type: boolean}
+        user: {type: [string, 'null']}
+        operations: {type: integer}
+        read_bytes: {type: integer}
+        written_bytes: {type: integer}
+        cache_hit_ratio: {type: [number, 'null']}
+    BusyUser:
+      type: object
+      required: [user, operations, read_bytes, written_bytes, cache_hit_ratio]
+      properties:
+        user: {type: string}
+        operations: {type: integer}
+        read_bytes: {type: integer}
+        written_bytes: {type: integer}
+        cache_hit_ratio: {type: [number, 'null']}
+    Growth:
+      type: object
+      required: [start, step_seconds, series, used_bytes, capacity_bytes, available_bytes, forecast]
+      properties:
+        start: {$ref: '#/components/schemas/Instant'}
+        step_seconds: {type: integer}
+        series: {$ref: '#/components/schemas/GrowthSeries'}
+        used_bytes: {type: [integer, 'null']}
+        capacity_bytes: {type: [integer, 'null']}
+        available_bytes: {type: [integer, 'null']}
+        forecast: {$ref: '#/components/schemas/Forecast'}
+    GrowthSeries:
+      type: object
+      required: [used_bytes, capacity_bytes, cloud_stored_bytes]
+      properties:
+        used_bytes: {$ref: '#/components/schemas/Series'}
+        capacity_bytes: {$ref: '#/components/schemas/Series'}
+        cloud_stored_bytes: {$ref: '#/components/schemas/Series'}
+    Forecast:
+      type: object
+      required: [outlook, bytes_per_day, full_in_days, based_on_days]
+      properties:
+        outlook: {type: string, enum: [too_early, steady, filling]}
+        bytes_per_day: {type: [integer, 'null']}
+        full_in_days: {type: [number, 'null']}
+        based_on_days: {type: number}
+    Events:
+      type: object
+      required: [events, next]
+      properties:
+        events: {type: array, items: {$ref: '#/components/schemas/Event'}}
+        next: {type: [string, 'null']}
+    Event:
+      type: object
+      required: [id, at, kind, severity, ended, host, disk, text]
+      properties:
+        id: {type: string}
+        at: {$ref: '#/components/schemas/Instant'}
+        kind: {type: string}
+        severity: {type: string, enum: [info, warning, critical]}
+        ended: {type: boolean, description: 'The problem of this kind, host and disk is over.'}
+        host: {type: [string, 'null']}
+        disk: {type: [string, 'null']}
+        text: {type: string}
+    ProblemsSince:
+      type: object
+      required: [problems]
+      properties:
+        problems: {type: array, items: {$ref: '#/components/schemas/ProblemSince'}}
+    ProblemSince:
+      type: object
+      required: [kind, host, disk, since]
+      properties:
+        kind: {type: string}
+        host: {type: [string, 'null']}
+        disk: {type: [string, 'null']}
+        since: {$ref: '#/components/schemas/Instant'}
+    AuditLog:
+      type: object
+      required: [entries, next]
+      properties:
+        entries: {type: array, items: {$ref: '#/components/schemas/AuditEntry'}}
+        next: {type: [string, 'null']}
+    AuditEntry:
+      type: object
+      required: [id, at, user, address, operation, object, reported]
+      properties:
+        id: {type: string}
+        at: {$ref: '#/components/schemas/Instant'}
+        user: {type: string}
+        address: {type: [string, 'null']}
+        operation: {type: string}
+        object: {type: string}
+        reported: {type: boolean, description: Operation and object are the words of the user's program.}
+    Summary:
+      type: object
+      required: [version, cluster_id, created_at_ns, created_at_ms, uptime_ms, replicas, health, can_lose, access, registry, hosts, shard_counts, block_service_counts,
+        total, classes, failure_domains, crossdir]
+      properties:
+        version: {type: string}
+        cluster_id: {type: string}
+        created_at_ns: {type: integer}
+        created_at_ms: {type: integer}
+        uptime_ms: {type: integer}
+        replicas: {type: integer}
+        health: {$ref: '#/components/schemas/Health'}
+        can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
+        access: {$ref: '#/components/schemas/Access'}
+        registry: {$ref: '#/components/schemas/Leader'}
+        hosts: {type: array, items: {$ref: '#/components/schemas/Host'}}
+        shard_counts: {$ref: '#/components/schemas/ShardCounts'}
+        block_service_counts: {$ref: '#/components/schemas/BlockServiceCounts'}
+        total: {$ref: '#/components/schemas/Space'}
+        classes: {type: array, items: {$ref: '#/components/schemas/Class'}}
+        failure_domains: {type: array, items: {$ref: '#/components/schemas/FailureDomain'}}
+        crossdir: {$ref: '#/components/schemas/Crossdir'}
+    Health:
+      type: object
+      required: [state, level, reasons]
+      properties:
+        state: {type: string}
+        level: {type: integer}
+        reasons: {type: array, items: {$ref: '#/components/schemas/Reason'}}
+    Reason:
+      type: object
+      required: [kind, state, text, lost]
+      properties:
+        kind: {type: string}
+        state: {type: string}
+        text: {type: string}
+        lost: {type: boolean}
+    Access:
+      type: object
+      required: [closed, users, invitations, plain_connections]
+      properties:
+        closed: {type: [boolean, 'null']}
+        users: {type: integer}
+        invitations: {type: integer}
+        plain_connections: {type: integer}
+    Leader:
+      type: object
+      required: [here, leader, trouble]
+      properties:
+        here: {type: boolean}
+        leader: {type: string}
+        trouble: {type: string}
+    Host:
+      type: object
+      required: [name, host, alive, stores, stores_alive, replicas, leaders, draining, drain, to_move, stuck, clock_offset_ns, clock_offset_ms]
+      properties:
+        name: {type: string}
+        host: {type: string}
+        alive: {type: boolean}
+        stores: {type: integer}
+        stores_alive: {type: integer}
+        replicas: {type: integer}
+        leaders: {type: integer}
+        draining: {type: boolean}
+        drain: {type: string}
+        to_move: {type: integer}
+        stuck: {type: integer}
+        clock_offset_ns: {type: integer}
+        clock_offset_ms: {type: integer}
+    ShardCounts:
+      type: object
+      required: [alive, degraded, stale, missing]
+      properties:
+        alive: {type: integer}
+        degraded: {type: integer}
+        stale: {type: integer}
+        missing: {type: integer}
+    BlockServiceCounts:
+      type: object
+      required: [total, ok, failing, restricted, stale, lost]
+      properties:
+        total: {type: integer}
+        ok: {type: integer}
+        failing: {type: integer}
+        restricted: {type: integer}
+        stale: {type: integer}
+        lost: {type: integer}
+    Space:
+      type: object
+      required: [block_services, alive, writable, capacity_bytes, available_bytes, used_bytes, blocks]
+      properties:
+        block_services: {type: integer}
+        alive: {type: integer}
+        writable: {type: integer}
+        capacity_bytes: {type: integer}
+        available_bytes: {type: integer}
+        used_bytes: {type: integer}
+        blocks: {type: integer}
+    Class:
+      type: object
+      required: [storage_class, name, block_services, alive, writable, capacity_bytes, available_bytes, used_bytes, blocks]
+      properties:
+        storage_class: {type: integer}
+        name: {type: string}
+        block_services: {type: integer}
+        alive: {type: integer}
+        writable: {type: integer}
+        capacity_bytes: {type: integer}
+        available_bytes: {type: integer}
+        used_bytes: {type: integer}
+        blocks: {type: integer}
+    FailureDomain:
+      type: object
+      required: [name, block_services, alive, writable, capacity_bytes, available_bytes, used_bytes, blocks]
+      properties:
+        name: {type: string}
+        block_services: {type: integer}
+        alive: {type: integer}
+        writable: {type: integer}
+        capacity_bytes: {type: integer}
+        available_bytes: {type: integer}
+        used_bytes: {type: integer}
+        blocks: {type: integer}
+    Crossdir:
+      type: object
+      required: [address, alive, transactions, slow_transactions]
+      properties:
+        address: {type: string}
+        alive: {type: boolean}
+        transactions: {type: integer}
+        slow_transactions: {type: array, items: {$ref: '#/components/schemas/Transaction'}}
+    Transaction:
+      type: object
+      required: [transaction, kind, started_at_ns, started_at_ms, age_ms, step]
+      properties:
+        transaction: {type: string}
+        kind: {type: string}
+        started_at_ns: {type: integer}
+        started_at_ms: {type: integer}
+        age_ms: {type: integer}
+        step: {type: string}
+    Maintenance:
+      type: object
+      required: [host, address, alive, last_seen_ns, last_seen_ms, last_seen, last_seen_ms_ago, janitors, tasks, jobs, under_spread, collection]
+      properties:
+        host: {type: string}
+        address: {type: string}
+        alive: {type: boolean}
+        last_seen_ns: {type: integer}
+        last_seen_ms: {type: integer}
+        last_seen: {type: [string, 'null']}
+        last_seen_ms_ago: {type: [integer, 'null']}
+        janitors: {type: array, items: {$ref: '#/components/schemas/Janitor'}}
+        tasks: {type: array, items: {$ref: '#/components/schemas/Task'}}
+        jobs: {type: array, items: {$ref: '#/components/schemas/Job'}}
+        under_spread: {oneOf: [{$ref: '#/components/schemas/UnderSpread'}, {type: 'null'}]}
+        collection: {oneOf: [{$ref: '#/components/schemas/Collection'}, {type: 'null'}]}
+    Janitor:
+      type: object
+      required: [host, address, shares, stuck, bytes_moved]
+      properties:
+        host: {type: string}
+        address: {type: string}
+        shares: {type: boolean}
+        stuck: {type: boolean}
+        bytes_moved: {type: integer}
+    Task:
+      type: object
+      required: [kind, about, block_service, inode, path, name, state, started_at_ns, started_at_ms, started_at, started_ms_ago, spans_done, spans_total,
+        bytes_done, bytes_total, bytes_per_second, seconds_left, spans_lost, least_redundancy]
+      properties:
+        kind: {type: string}
+        about: {type: string}
+        block_service: {type: [string, 'null']}
+        inode: {type: [string, 'null']}
+        path: {type: [string, 'null']}
+        name: {type: string}
+        state: {type: string}
+        started_at_ns: {type: integer}
+        started_at_ms: {type: integer}
+        started_at: {type: [string, 'null']}
+        started_ms_ago: {type: [integer, 'null']}
+        spans_done: {type: integer}
+        spans_total: {type: integer}
+        bytes_done: {type: integer}
+        bytes_total: {type: integer}
+        bytes_per_second: {type: integer}
+        seconds_left: {type: [integer, 'null']}
+        spans_lost: {type: integer}
+        least_redundancy: {type: [integer, 'null']}
+    Job:
+      type: object
+      required: [id, kind, directory, inode, path, asked_at_ns, asked_at_ms, asked_at, files_done, files_failed, bytes_done, done]
+      properties:
+        id: {type: integer}
+        kind: {type: string}
+        directory: {type: string}
+        inode: {type: string}
+        path: {type: string}
+        asked_at_ns: {type: integer}
+        asked_at_ms: {type: integer}
+        asked_at: {type: [string, 'null']}
+        files_done: {type: integer}
+        files_failed: {type: integer}
+        bytes_done: {type: integer}
+        done: {type: boolean}
+    UnderSpread:
+      type: object
+      required: [spans, of, crowded, exposed]
+      properties:
+        spans: {type: integer}
+        of: {type: integer}
+        crowded: {type: [integer, 'null']}
+        exposed: {type: [integer, 'null']}
+    Collection:
+      type: object
+      required: [paused, state, freed_names, freed_bytes, due_names, due_bytes, pinned_names, pinned_bytes, seconds_left, seconds_late, falls_behind, old_policies,
+        old_policies_total]
+      properties:
+        paused: {type: boolean}
+        state: {type: string}
+        freed_names: {type: integer}
+        freed_bytes: {type: integer}
+        due_names: {type: integer}
+        due_bytes: {type: integer}
+        pinned_names: {type: integer}
+        pinned_bytes: {type: integer}
+        seconds_left: {type: [integer, 'null']}
+        seconds_late: {type: integer}
+        falls_behind: {type: boolean}
+        old_policies: {type: array, items: {type: string}}
+        old_policies_total: {type: integer}
+    Group:
+      type: object
+      required: [shard, state, address, leader, preferred, replicas, coming, last_seen_ms_ago, term, applied_index, log_bytes, weight]
+      properties:
+        shard: {type: integer}
+        state: {type: string, enum: [alive, degraded, stale, missing]}
+        address: {type: string}
+        leader: {type: [string, 'null']}
+        preferred: {type: [string, 'null']}
+        replicas: {type: array, items: {$ref: '#/components/schemas/Member'}}
+        coming: {type: array, items: {type: string}}
+        last_seen_ms_ago: {type: [integer, 'null']}
+        term: {type: integer}
+        applied_index: {type: integer}
+        log_bytes: {type: integer}
+        weight: {type: integer}
+    Member:
+      type: object
+      required: [store, role, alive]
+      properties:
+        store: {type: string}
+        role: {type: string}
+        alive: {type: boolean}
+        leaving: {type: boolean}
+        lag: {type: integer}
+        snapshot: {type: [integer, 'null']}
+    Store:
+      type: object
+      required: [id, store, kind, host, address, alive, draining, last_seen_ns, last_seen_ms, last_seen, last_seen_ms_ago, registered_at_ns, registered_at_ms,
+        registered_at, clock_offset_ns, clock_offset_ms, problem, replicas, leaders]
+      properties:
+        id: {type: string}
+        store: {type: string}
+        kind: {type: string}
+        host: {type: string}
+        address: {type: string}
+        alive: {type: boolean}
+        draining: {type: boolean}
+        last_seen_ns: {type: integer}
+        last_seen_ms: {type: integer}
+        last_seen: {type: [string, 'null']}
+        last_seen_ms_ago: {type: [integer, 'null']}
+        registered_at_ns: {type: integer}
+        registered_at_ms: {type: integer}
+        registered_at: {type: [string, 'null']}
+        clock_offset_ns: {type: integer}
+        clock_offset_ms: {type: integer}
+        problem: {type: string}
+        replicas: {type: integer}
+        leaders: {type: integer}
+    Disk:
+      type: object
+      required: [id, block_service, state, storage_class, class, class_name, failure_domain, host, address, path, flags, capacity_bytes, available_bytes,
+        used_bytes, blocks, last_seen_ns, last_seen_ms, last_seen, last_seen_ms_ago, registered_at_ns, registered_at_ms, registered_at, io_errors, reported_blocks,
+        read_only, dead_bytes, problem, repair, repair_in_seconds]
+      properties:
+        id: {type: string}
+        block_service: {type: string}
+        state: {type: string, enum: [ok, restricted, failing, stale, lost]}
+        storage_class: {type: integer}
+        class: {type: string}
+        class_name: {type: string}
+        failure_domain: {type: string}
+        host: {type: string}
+        address: {type: string}
+        path: {type: string}
+        flags: {type: array, items: {type: string}}
+        capacity_bytes: {type: integer}
+        available_bytes: {type: integer}
+        used_bytes: {type: integer}
+        blocks: {type: integer}
+        last_seen_ns: {type: integer}
+        last_seen_ms: {type: integer}
+        last_seen: {type: [string, 'null']}
+        last_seen_ms_ago: {type: [integer, 'null']}
+        registered_at_ns: {type: integer}
+        registered_at_ms: {type: integer}
+        registered_at: {type: [string, 'null']}
+        io_errors: {type: integer}
+        reported_blocks: {type: integer}
+        read_only: {type: boolean}
+        dead_bytes: {type: integer}
+        problem: {type: string}
+        repair: {type: [string, 'null']}
+        repair_in_seconds: {type: [integer, 'null']}
+        emptying: {type: [string, 'null']}
+        progress: {type: [string, 'null']}
+    Mount:
+      type: object
+      required: [host, mountpoint, source, read_only, alive, last_seen_ms_ago, process, version, waiting, errors, last_error]
+      properties:
+        host: {type: string}
+        mountpoint: {type: string}
+        source: {type: string}
+        read_only: {type: boolean}
+        alive: {type: boolean}
+        last_seen_ms_ago: {type: [integer, 'null']}
+        process: {type: integer}
+        version: {type: string}
+        waiting: {type: integer}
+        errors: {type: integer}
+        last_error: {type: string}
+    Cluster:
+      type: object
+      required: [version, cluster_id, created_at_ns, created_at_ms, uptime_ms, replicas, health, can_lose, access, registry, hosts, shard_counts, block_service_counts,
+        total, classes, failure_domains, crossdir, shards, groups, stores, block_services, janitor, mounts]
+      properties:
+        version: {type: string}
+        cluster_id: {type: string}
+        created_at_ns: {type: integer}
+        created_at_ms: {type: integer}
+        uptime_ms: {type: integer}
+        replicas: {type: integer}
+        health: {$ref: '#/components/schemas/Health'}
+        can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
+        access: {$ref: '#/components/schemas/Access'}
+        registry: {$ref: '#/components/schemas/Leader'}
+        hosts: {type: array, items: {$ref: '#/components/schemas/Host'}}
+        shard_counts: {$ref: '#/components/schemas/ShardCounts'}
+        block_service_counts: {$ref: '#/components/schemas/BlockServiceCounts'}
+        total: {$ref: '#/components/schemas/Space'}
+        classes: {type: array, items: {$ref: '#/components/schemas/Class'}}
+        failure_domains: {type: array, items: {$ref: '#/components/schemas/FailureDomain'}}
+        crossdir: {$ref: '#/components/schemas/Crossdir'}
+        shards: {type: array, items: {$ref: '#/components/schemas/Group'}}
+        groups: {type: array, items: {$ref: '#/components/schemas/Group'}}
+        stores: {type: array, items: {$ref: '#/components/schemas/Store'}}
+        block_services: {type: array, items: {$ref: '#/components/schemas/Disk'}}
+        janitor: {$ref: '#/components/schemas/Maintenance'}
+        mounts: {type: array, items: {$ref: '#/components/schemas/Mount'}}
+    Peer:
+      type: object
+      required: [id, host, capacity_bytes, used_bytes]
+      properties:
+        id: {type: string}
+        host: {type: string}
+        capacity_bytes: {type: integer}
+        used_bytes: {type: integer}

@@ -1,0 +1,106 @@
+//! The routes under `/api/v1`, one module for each part of the page. `openapi.yaml` describes them.
+
+mod actions;
+mod answer;
+mod changes;
+mod content;
+mod diff;
+mod history;
+mod listing;
+mod past;
+mod session;
+mod space;
+mod users;
+
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Query, Request};
+use axum::http::header;
+use axum::http::request::Parts;
+use axum::middleware::from_fn_with_state;
+use axum::routing::get;
+use axum::{Json, Router};
+use eggs_proto::InodeId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::State;
+use crate::error::{Code, Error, Result};
+use crate::visitor::{Who, guard};
+
+const DESCRIPTION: &str = include_str!("../openapi.yaml");
+/// The longest JSON of a request. It has two paths at most.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+type Routes = Router<Arc<State>>;
+
+/// What the requests of all visitors share.
+#[derive(Debug, Default)]
+pub(crate) struct Resources {
+    answer: answer::Recent,
+    transfers: content::Transfers,
+    trees: changes::Running,
+}
+
+pub(crate) fn router(state: &Arc<State>) -> Router {
+    let description = async |_: Who| ([(header::CONTENT_TYPE, "application/yaml")], DESCRIPTION);
+    Router::new()
+        .route("/openapi.yaml", get(description))
+        .merge(session::routes())
+        .merge(answer::routes())
+        .merge(listing::routes())
+        .merge(past::routes())
+        .merge(content::routes())
+        .merge(changes::routes())
+        .merge(diff::routes())
+        .merge(space::routes())
+        .merge(actions::routes())
+        .merge(users::routes())
+        .merge(history::routes())
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .route_layer(from_fn_with_state(Arc::clone(state), guard))
+        .with_state(Arc::clone(state))
+}
+
+/// The query of a request. Unlike axum's, its refusal is JSON.
+struct Params<T>(T);
+
+/// The JSON body of a request, likewise.
+struct Input<T>(T);
+
+impl<T: DeserializeOwned, S: Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Params<T>> {
+        let Query(params) =
+            Query::try_from_uri(&parts.uri).map_err(|why| Code::Invalid.with(why.body_text()))?;
+        Ok(Params(params))
+    }
+}
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Input<T> {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, state: &S) -> Result<Input<T>> {
+        let Json(input) =
+            Json::from_request(request, state).await.map_err(|why| Code::Invalid.with(why.body_text()))?;
+        Ok(Input(input))
+    }
+}
+
+/// The answer of a change that has nothing to report.
+#[derive(Serialize)]
+struct Done {
+    done: bool,
+}
+
+const DONE: Json<Done> = Json(Done { done: true });
+
+fn kind_of(inode: InodeId) -> &'static str {
+    match inode {
+        _ if inode.is_directory() => "directory",
+        _ if inode.special_file().is_some() => "special",
+        _ if inode.is_file() || inode.is_link() => "file",
+        _ => "symlink",
+    }
+}

@@ -1,0 +1,274 @@
+//! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a copy of the map.
+
+use axum::Json;
+use axum::routing::{get, post};
+use eggs_proto::access::Role;
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
+use eggs_proto::{BlockServiceId, flags};
+use eggs_report::{LeftOnHost, disks, drain_host};
+use eggs_shuckle_core::away::place;
+use eggs_shuckle_core::repairs::{Emptying, bytes, count, emptying};
+use eggs_shuckle_core::safety::Safety;
+use eggs_trees::policy::shortages;
+use serde::{Deserialize, Serialize};
+
+use super::{DONE, Done, Input, Params, Routes};
+use crate::error::{Code, Result};
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/actions", post(act)).route("/actions/effect", get(preview))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Verb {
+    DrainHost,
+    UndrainHost,
+    DrainDisk,
+    UndrainDisk,
+    RemoveDisk,
+    ForgetDisk,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Action {
+    pub action: Verb,
+    /// The name of a host, or the id of a disk.
+    pub target: String,
+}
+
+#[derive(Deserialize)]
+struct Order {
+    #[serde(flatten)]
+    action: Action,
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct Effect {
+    title: String,
+    effects: Vec<String>,
+    warning: Option<String>,
+    refusal: Option<String>,
+    bytes_to_move: u64,
+    command: String,
+}
+
+impl Verb {
+    /// The flags that it sets and clears on a disk.
+    fn flags(self) -> (u32, u32) {
+        match self {
+            Verb::DrainHost => (flags::NO_WRITE, 0),
+            Verb::UndrainHost => (0, flags::NO_WRITE),
+            Verb::DrainDisk => (flags::DECOMMISSIONED, 0),
+            Verb::UndrainDisk => (0, flags::DECOMMISSIONED | flags::NO_READ),
+            Verb::RemoveDisk => (flags::DECOMMISSIONED | flags::NO_READ, 0),
+            Verb::ForgetDisk => (0, 0),
+        }
+    }
+}
+
+async fn preview(visitor: Visitor, Params(action): Params<Action>) -> Result<Json<Effect>> {
+    Ok(Json(look(&visitor, &action).await?.0))
+}
+
+async fn act(visitor: Visitor, Input(Order { action, force }): Input<Order>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "changing the cluster")?;
+    let ((effect, map), client) = (look(&visitor, &action).await?, &visitor.client);
+    if let Some(why) = effect.refusal.or(effect.warning.filter(|_| !force)) {
+        return Err(Code::Refused.with(why));
+    }
+    let (set, clear) = action.action.flags();
+    match action.action {
+        Verb::DrainHost | Verb::UndrainHost => drop(drain_host(client, &action.target, set == 0).await?),
+        Verb::ForgetDisk => client.forget_block_services(&[disk(&map, &action.target)?.id]).await?,
+        _ => client.set_flags(&[disk(&map, &action.target)?.id], set, clear).await?,
+    }
+    Ok(DONE)
+}
+
+async fn look(visitor: &Visitor, action: &Action) -> Result<(Effect, ClusterMapReply)> {
+    let map = eggs_report::heard_map(&visitor.client).await.map_err(|error| Code::Unavailable.with(error))?;
+    // Disks must be removable while the shard of the root is down.
+    let policies = match super::answer::is_root_served(&map) {
+        true => visitor.client.policies("/").await?.effective,
+        false => eggs_proto::policy::defaults(),
+    };
+    Ok((effect(&map, &policies, action)?, map))
+}
+
+fn disk<'a>(map: &'a ClusterMapReply, typed: &str) -> Result<&'a BlockServiceInfo> {
+    let id = disks::find(map, typed).map_err(|error| Code::NotFound.with(error))?;
+    map.block_services.iter().find(|info| info.id == id).ok_or_else(|| Code::NotFound.with(typed))
+}
+
+fn effect(
+    map: &ClusterMapReply,
+    policies: &Policies,
+    Action { action: verb, target }: &Action,
+) -> Result<Effect> {
+    let (mut after, (set, clear)) = (map.clone(), verb.flags());
+    let is_of_host = matches!(verb, Verb::DrainHost | Verb::UndrainHost);
+    let id = if is_of_host { None } else { Some(disk(map, target)?.id) };
+    for info in &mut after.block_services {
+        if id.map_or_else(|| disks::is_on(info, target), |id| info.id == id) {
+            info.flags = info.flags & !clear | set;
+        }
+    }
+    let mut effect = match is_of_host {
+        true => of_host(&mut after, target, *verb == Verb::DrainHost)?,
+        false => of_disk(map, &after, disk(map, target)?, *verb),
+    };
+    let known = Vec::from_iter(shortages(policies, &map.block_services).iter().map(ToString::to_string));
+    for shortage in shortages(policies, &after.block_services) {
+        if set == 0 || known.contains(&shortage.to_string()) {
+            continue;
+        }
+        match shortage.prevents_writes {
+            true => effect.warn(&format!("Too few disks would be left: {shortage}.")),
+            false => effect.effects.push(format!("Afterwards: {shortage}.")),
+        }
+    }
+    Ok(effect)
+}
+
+impl Effect {
+    fn warn(&mut self, words: &str) {
+        self.warning =
+            Some(self.warning.take().map_or_else(|| words.to_owned(), |first| format!("{first} {words}")));
+    }
+}
+
+fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effect> {
+    let mut stores = after.stores.iter_mut().filter(|store| store.host == host).peekable();
+    if stores.peek().is_none() {
+        return Err(Code::NotFound.with(format_args!("there is no host {host} with metadata")));
+    }
+    stores.for_each(|store| store.draining = drains);
+    let command = format!("eggsctl drain {}", eggs_trees::path::quoted(host));
+    if !drains {
+        let effects = vec![format!("{host} gets replicas of metadata again, and its disks take new blocks.")];
+        let title = format!("Put {host} back into use");
+        return Ok(Effect { title, effects, command: command + " --undo", ..Effect::default() });
+    }
+    let (left, own) =
+        (LeftOnHost::of(after, host), after.block_services.iter().filter(|info| disks::is_on(info, host)));
+    let used = own.fold(0, |sum: u64, info| sum.saturating_add(info.used_bytes));
+    let replicas = |number: u32| count(number.into(), "replica", "replicas");
+    let effects = vec![
+        format!(
+            "Other hosts take over its {} of metadata. Files stay available meanwhile.",
+            replicas(left.replicas)
+        ),
+        format!("Its disks take no new blocks. They keep their {} until you drain them, too.", bytes(used)),
+    ];
+    let mut effect = Effect { title: format!("Drain {host}"), effects, command, ..Effect::default() };
+    if left.stuck > 0 {
+        effect.warn(&format!(
+            "No other host can take {}, so the drain waits until you add one.",
+            replicas(left.stuck)
+        ));
+    }
+    Ok(effect)
+}
+
+fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Effect {
+    let (id, name, used) = (BlockServiceId(disk.id), place(disk), bytes(disk.used_bytes));
+    let mut effect = Effect::default();
+    (effect.title, effect.command, effect.effects) = match verb {
+        Verb::DrainDisk => (
+            format!("Drain {name}"),
+            format!("eggsctl disk drain {id}"),
+            vec![
+                format!("The disk takes no new blocks, and janitors move its {used} to other disks."),
+                "Files stay as safe as they are. The disk can be taken out once it is empty.".to_owned(),
+            ],
+        ),
+        Verb::RemoveDisk => (
+            format!("Remove {name}"),
+            format!("eggsctl disk remove {id}"),
+            vec![
+                format!("The cluster stops reading the disk, and rebuilds its {used} from other disks."),
+                format!("Until that is done, you can lose: {}.", Safety::of(after)),
+                "Afterwards, `eggsctl disk replace` on its host puts a new disk in its place.".to_owned(),
+            ],
+        ),
+        Verb::ForgetDisk => (
+            format!("Forget {name}"),
+            format!("eggsctl disk forget {id}"),
+            vec!["The disk disappears from all lists. No file needs it.".to_owned()],
+        ),
+        _ => (
+            format!("Put {name} back into use"),
+            format!("eggsctl disk drain --undo {id}"),
+            vec!["The disk takes new blocks again. Blocks that were moved stay where they are.".to_owned()],
+        ),
+    };
+    if matches!(verb, Verb::DrainDisk | Verb::RemoveDisk) {
+        effect.bytes_to_move = disk.used_bytes;
+        let others = after.block_services.iter().filter(|other| {
+            other.storage_class == disk.storage_class && flags::writable(other.flags) && !other.read_only
+        });
+        let room = others.fold(0, |sum: u64, other| sum.saturating_add(other.available_bytes));
+        if room < disk.used_bytes {
+            effect.warn(&format!("The other disks have room for only {}.", bytes(room)));
+        }
+    }
+    if verb == Verb::RemoveDisk && disks::check_removal(map, &[disk.id]).is_err() {
+        effect.command = format!("eggsctl disk remove --yes {id}");
+        effect.warn(match flags::readable(disk.flags) {
+            true => {
+                "The disk still works. Draining it is safer, because files keep their redundancy meanwhile."
+            }
+            false => "Other disks are missing, too. Files with too many blocks on these disks would be lost.",
+        });
+    }
+    effect.refusal = refusal(map, disk, verb).map(str::to_owned);
+    effect
+}
+
+fn refusal(map: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Option<&'static str> {
+    let is_empty =
+        || emptying(map).iter().any(|(info, state)| info.id == disk.id && *state == Emptying::Empty);
+    match verb {
+        Verb::RemoveDisk if flags::is_bucket(disk.flags) => {
+            Some("Files may be only in this bucket. Drain it instead.")
+        }
+        Verb::ForgetDisk if !is_empty() => Some("The disk is not empty. Drain or remove it first."),
+        Verb::ForgetDisk if disk.flags & (flags::STALE | flags::LOST) == 0 => {
+            Some("The disk is still up. It can be forgotten once it was taken out.")
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::policy::defaults;
+    use eggs_report_fixture::map;
+
+    use super::*;
+
+    fn of(map: &ClusterMapReply, action: Verb, target: &str) -> Effect {
+        effect(map, &defaults(), &Action { action, target: target.to_owned() }).unwrap()
+    }
+
+    #[test]
+    fn what_is_risky_has_a_warning_and_what_is_impossible_a_refusal() {
+        let mut map = map();
+        map.block_services[1].id = 1;
+        let id = BlockServiceId(map.block_services[0].id).to_string();
+        assert!(of(&map, Verb::RemoveDisk, &id).warning.unwrap().contains("still works"));
+        assert!(of(&map, Verb::ForgetDisk, &id).refusal.unwrap().contains("not empty"));
+        assert_eq!(of(&map, Verb::UndrainDisk, &id).warning, None);
+        assert!(
+            of(&map, Verb::DrainHost, "b").warning.unwrap().contains("No other host can take 258 replicas")
+        );
+        for action in [Verb::DrainHost, Verb::DrainDisk] {
+            let refused = effect(&map, &defaults(), &Action { action, target: "nowhere".to_owned() });
+            assert_eq!(refused.unwrap_err().code, Code::NotFound);
+        }
+    }
+}

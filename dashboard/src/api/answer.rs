@@ -1,0 +1,211 @@
+//! The answer at the top of the page: whether the files are safe, and what the cluster can lose.
+//!
+//! It comes from the map of the registry in this process, so there is an answer also while no client can connect.
+
+mod problems;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Json;
+use axum::extract::State as With;
+use axum::routing::get;
+use eggs_client::ListOptions;
+use eggs_proto::pb::{ClusterMapReply, Policies};
+use eggs_proto::{InodeId, Time, flags, policy};
+use eggs_report::CanLose;
+use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
+use eggs_shuckle_core::safety::{self, Safety};
+use eggs_shuckle_core::{State as Health, summarize};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use self::problems::{Problem, Severity};
+use super::Routes;
+use crate::error::{Code, Result};
+use crate::visitor::{Visitor, Who};
+use crate::{State, text};
+
+/// All visitors get the same answer for this long, so many open pages cost no more than one.
+const FRESH_FOR: Duration = Duration::from_millis(500);
+/// The answer waits this long for the shard of the root, and then uses what that has said before.
+const ROOT_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Recent(Mutex<Last>);
+
+#[derive(Debug, Default)]
+struct Last {
+    answer: Option<(Instant, Value)>,
+    root: Option<Root>,
+}
+
+/// What a client has found out.
+#[derive(Debug)]
+struct Root {
+    policies: Policies,
+    is_empty: bool,
+    /// When the registry first saw each problem. Empty until all hosts are upgraded.
+    began: Vec<eggs_client::Problem>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    Safe,
+    Attention,
+    AtRisk,
+    Lost,
+    Unavailable,
+    Unknown,
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/answer", get(answer))
+}
+
+pub(super) fn is_root_served(map: &ClusterMapReply) -> bool {
+    map.groups.iter().any(|place| place.group == u32::from(InodeId::ROOT.shard().0) && place.alive)
+}
+
+async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> {
+    let mut last = state.api.answer.0.lock().await;
+    if let Some((_, answer)) = last.answer.as_ref().filter(|(made, _)| made.elapsed() < FRESH_FOR) {
+        return Ok(Json(answer.clone()));
+    }
+    let (map, trouble) = state.registry.map().await.map_err(|why| Code::Unavailable.with(why))?;
+    if trouble.is_none()
+        && is_root_served(&map)
+        && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who)).await
+    {
+        last.root = Some(root);
+    }
+    let policies = last.root.as_ref().map_or_else(policy::defaults, |root| root.policies.clone());
+    let mut problems = match &trouble {
+        // The rest of the map is out of date.
+        Some(why) => vec![Problem::without_registry(why)],
+        None => problems::of(&map, &policies, &state.advertised),
+    };
+    for problem in &mut problems {
+        problem.add_beginning(last.root.as_ref().map_or(&[], |root| &root.began));
+    }
+    let (verdict, headline, detail) = judge(&map, trouble.as_deref(), &problems);
+    let answer = json!({
+        "state": verdict,
+        "headline": headline,
+        "detail": detail,
+        "can_lose": trouble.is_none().then(|| CanLose::from(Safety::of(&map))),
+        "problems": problems,
+        "is_empty": last.root.as_ref().is_some_and(|root| root.is_empty),
+        "now": text::Instant(Time(map.now)),
+    });
+    last.answer = Some((Instant::now(), answer.clone()));
+    Ok(Json(answer))
+}
+
+async fn root(state: &State, who: Who) -> Result<Root> {
+    let visitor = Visitor::connect(state, who).await?;
+    let first = async |dead| {
+        let options = ListOptions { dead, page: 1, ..ListOptions::default() };
+        visitor.client.list_inode(InodeId::ROOT, options).without_asking_about_moves().next().await
+    };
+    let is_empty = first(false).await?.is_none() && first(true).await?.is_none();
+    let began = visitor.client.problems().await.unwrap_or_default();
+    Ok(Root { policies: visitor.client.policies("/").await?.effective, is_empty, began })
+}
+
+/// The verdict, and its two sentences. Files are called safe only if the safety model has a disk to spare for each of them.
+fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> (Verdict, String, String) {
+    let (summary, safety) = (summarize(map), Safety::of(map));
+    let at_risk = repairs::files_at_risk(map).unwrap_or_default();
+    let files = |number| count(number, "file", "files");
+    let (verdict, headline, detail) = if let Some(why) = trouble {
+        (Verdict::Unavailable, "the cluster does not answer".to_owned(), why.to_owned())
+    } else if let Some(lost) = repairs::lost(map) {
+        (Verdict::Lost, "some files are damaged".to_owned(), lost)
+    } else if let Some(worst) = summary.reasons.first().filter(|worst| worst.state == Health::Unavailable) {
+        (Verdict::Unavailable, "some files cannot be reached".to_owned(), worst.text.clone())
+    } else if at_risk.unreadable > 0 {
+        let headline = format!("{} cannot be read", files(at_risk.unreadable));
+        (Verdict::Unavailable, headline, "bring back the disks that are down".to_owned())
+    } else if at_risk.files > 0 {
+        let headline = format!("no redundancy is left in {}", files(at_risk.files));
+        (Verdict::AtRisk, headline, "do not take any more disks offline".to_owned())
+    } else if let Some(exposed) = safety::exposed(map) {
+        (Verdict::AtRisk, "some files depend on one host".to_owned(), exposed)
+    } else {
+        let can_lose = format!("you can lose {safety}");
+        let has_problems = problems.iter().any(|problem| problem.severity != Severity::Note);
+        match safety.spare.map(|spare| spare.disks) {
+            Err(_) => {
+                (Verdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
+            }
+            Ok(Some(0)) if lacks_blocks(map) => {
+                (Verdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
+            }
+            Ok(Some(0)) => (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose),
+            Ok(_) if has_problems => (Verdict::Attention, "all files are safe".to_owned(), can_lose),
+            Ok(_) => (Verdict::Safe, "all files are safe".to_owned(), can_lose),
+        }
+    };
+    (verdict, sentence(&headline), sentence(&detail))
+}
+
+/// Whether blocks that files need cannot be read now.
+fn lacks_blocks(map: &ClusterMapReply) -> bool {
+    let emptying = emptying(map);
+    let is_empty = |id| emptying.iter().any(|(info, state)| info.id == id && *state == Emptying::Empty);
+    map.block_services
+        .iter()
+        .any(|info| (!flags::readable(info.flags) || info.reported_blocks > 0) && !is_empty(info.id))
+}
+
+fn sentence(words: &str) -> String {
+    let mut letters = words.chars();
+    let first = letters.next().map(|first| first.to_ascii_uppercase());
+    first.into_iter().chain(letters).chain(['.']).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::pb;
+
+    use super::*;
+
+    /// Twelve disks on three hosts, and files of 4 + 2 blocks.
+    fn map() -> ClusterMapReply {
+        let disk = |id: u64| pb::BlockServiceInfo {
+            id,
+            failure_domain: format!("host{}", id % 3),
+            host: format!("host{}", id % 3),
+            capacity_bytes: 1 << 40,
+            available_bytes: 1 << 40,
+            ..pb::BlockServiceInfo::default()
+        };
+        let shape = pb::Shape { data: 4, parity: 2, in_domains: vec![2, 2, 2], ..pb::Shape::default() };
+        let shapes = vec![pb::ShapeCount { shape: Some(shape), spans: 5, files: 5 }];
+        let counts = Some(pb::SpanCounts { shapes, ..Default::default() });
+        let spans = Some(pb::ClusterSpans { counts, ..Default::default() });
+        ClusterMapReply { block_services: (1..=12).map(disk).collect(), spans, ..eggs_report_fixture::map() }
+    }
+
+    #[test]
+    fn files_are_safe_only_with_a_disk_to_spare() {
+        let mut map = map();
+        let (verdict, headline, detail) = judge(&map, None, &[]);
+        assert_eq!(
+            (verdict, &*headline, &*detail),
+            (Verdict::Safe, "All files are safe.", "You can lose any 1 host or 2 disks.")
+        );
+        assert_eq!(judge(&map, Some("no quorum"), &[]).0, Verdict::Unavailable);
+        map.block_services[0].flags = flags::LOST;
+        let problems = problems::of(&map, &policy::defaults(), "");
+        assert_eq!(judge(&map, None, &problems).0, Verdict::Attention);
+        map.block_services[1].flags = flags::STALE;
+        assert_eq!(judge(&map, None, &problems).0, Verdict::AtRisk);
+        map.spans = None;
+        assert_eq!(judge(&map, None, &problems).0, Verdict::Unknown);
+    }
+}

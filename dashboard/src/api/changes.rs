@@ -1,0 +1,192 @@
+//! Changes of names: new directories, deleting, and restoring. What they remove or replace stays in the past.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State as With;
+use axum::routing::{delete, post};
+use eggs_client::Client;
+use eggs_proto::Time;
+use eggs_proto::access::Role;
+use eggs_trees::{ClusterPath, Event, RemoveOptions, Trees, UndeleteOptions};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+
+use super::content::new_entry;
+use super::{DONE, Done, Input, Params, Routes};
+use crate::State;
+use crate::error::{Code, Error, Result};
+use crate::text::{Instant, Path};
+use crate::visitor::Visitor;
+
+/// Operations on trees that run at a time. Others wait.
+const RUNNING_MAX: usize = 4;
+/// The refusals that an answer names.
+const REFUSALS_MAX: usize = 20;
+
+#[derive(Debug)]
+pub(super) struct Running(Arc<Semaphore>);
+
+impl Default for Running {
+    fn default() -> Running {
+        Running(Arc::new(Semaphore::new(RUNNING_MAX)))
+    }
+}
+
+impl Running {
+    /// Runs `work` in a task of its own, so that a browser that closes its tab leaves no tree half done.
+    async fn finish<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let permit = Arc::clone(&self.0).acquire_owned().await;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            work.await
+        });
+        task.await.map_err(|error| Code::Unavailable.with(error))?
+    }
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/files", delete(remove))
+        .route("/files/directory", post(make_directory))
+        .route("/files/restore", post(restore))
+}
+
+#[derive(Deserialize)]
+struct NewDirectory {
+    path: Path,
+}
+
+#[derive(Deserialize)]
+struct Removal {
+    path: Path,
+    #[serde(default)]
+    recursive: bool,
+}
+
+#[derive(Deserialize)]
+struct Restore {
+    path: Path,
+    at: Option<Instant>,
+    to: Option<Path>,
+    #[serde(default)]
+    replace: bool,
+}
+
+/// The first refusals of an operation on a tree.
+#[derive(Clone, Default)]
+struct Refusals(Arc<Mutex<Vec<eggs_trees::Error>>>);
+
+impl Refusals {
+    fn trees(&self, client: &Client) -> Trees {
+        let noted = self.clone();
+        Trees::new(client).observer(move |event: Event<'_>| {
+            let Event::Refused(error) = event else { return };
+            let mut noted = noted.0.lock();
+            if noted.len() < REFUSALS_MAX {
+                noted.push(error.clone());
+            }
+        })
+    }
+
+    /// The first refusal says more than the error at the end.
+    fn or(&self, error: impl Into<eggs_trees::Error>) -> Error {
+        self.0.lock().first().cloned().unwrap_or_else(|| error.into()).into()
+    }
+}
+
+async fn make_directory(visitor: Visitor, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Writer, "making a directory")?;
+    new_entry(&visitor, &new.path).await?.directory().await?;
+    Ok(DONE)
+}
+
+async fn remove(
+    With(state): With<Arc<State>>,
+    visitor: Visitor,
+    Params(asked): Params<Removal>,
+) -> Result<Json<Value>> {
+    visitor.who.need(Role::Writer, "deleting")?;
+    let work = async move {
+        let (visitor, refusals) = (visitor, Refusals::default());
+        let (trees, options) =
+            (refusals.trees(&visitor.client), RemoveOptions::new().recursive(asked.recursive));
+        let removed = trees.remove(&asked.path.0, &options).await.map_err(|failed| refusals.or(failed))?;
+        Ok(Json(json!({ "files": removed.files, "directories": removed.directories })))
+    };
+    state.api.trees.finish(work).await
+}
+
+async fn restore(
+    With(state): With<Arc<State>>,
+    visitor: Visitor,
+    Input(asked): Input<Restore>,
+) -> Result<Json<Value>> {
+    visitor.who.need(Role::Writer, "restoring")?;
+    let work = async move {
+        let (visitor, refusals) = (visitor, Refusals::default());
+        let (client, Path(path), at) = (&visitor.client, &asked.path, Instant::or_now(asked.at));
+        let parents = if asked.to.is_none() { restore_parents(client, path, at).await? } else { 0 };
+        let at = whole_at(client, path, at).await?;
+        let to = asked.to.clone().map(|to| to.0);
+        let options = UndeleteOptions::new()
+            .at(at)
+            .to(to)
+            .recursive(true)
+            .replace(asked.replace)
+            .copy_moved(!at.is_unset());
+        let restored = match refusals.trees(client).undelete(path, &options).await {
+            Ok(restored) => restored,
+            Err(failed) if !failed.error().is_final() && failed.summary().contents.is_some() => {
+                *failed.summary()
+            }
+            Err(failed) => return Err(refusals.or(failed)),
+        };
+        Ok(Json(json!({
+            "path": asked.to.as_ref().unwrap_or(&asked.path),
+            "files": restored.files + restored.copied,
+            "directories": restored.directories + parents,
+            "refused": Value::from_iter(refusals.0.lock().iter().map(ToString::to_string)),
+        })))
+    };
+    state.api.trees.finish(work).await
+}
+
+/// Brings back the deleted directories above a path, without their other contents, and counts them.
+async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Result<u64> {
+    if at.is_unset() || path.is_root() {
+        return Ok(0);
+    }
+    // Nothing is changed for a path that did not exist.
+    client.at(at).resolve(path).await?;
+    let (mut above, mut restored) = (ClusterPath::root(), 0);
+    for name in path.parent().components() {
+        above = above.join(name);
+        if client.resolve(&above).await.is_err_and(|error| error.is_not_found()) {
+            let undeleted = Trees::new(client).undelete(&above, &UndeleteOptions::new().at(at)).await;
+            restored += undeleted.map_err(eggs_trees::Error::from)?.directories;
+        }
+    }
+    Ok(restored)
+}
+
+/// The instant to restore; unset is the last removal. A listing gives a deleted directory the instant just before its death. It was empty
+/// then, so the caller means the directory as it was before its removal began.
+async fn whole_at(client: &Client, path: &ClusterPath, at: Time) -> Result<Time> {
+    if at.is_unset() || path.is_root() || !client.at(at).resolve(path).await?.is_directory() {
+        return Ok(at);
+    }
+    let Some(death) = client.death_of(path, at).await.ok().filter(|death| death.died_at == at.next()) else {
+        return Ok(at);
+    };
+    let is_free = client.resolve(path).await.is_err();
+    if is_free && client.death_of(path, Time::ZERO).await.is_ok_and(|last| last == death) {
+        return Ok(Time::ZERO);
+    }
+    Ok(Instant::before(client.removal_began(&death).await?).0.max(death.created_at))
+}

@@ -1,0 +1,232 @@
+//! A page of a directory at an instant: its living names, merged with the names that were deleted before then.
+//!
+//! A page costs a bounded number of requests, however many names and deaths the directory has.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::routing::get;
+use bytes::Bytes;
+use eggs_client::{Client, Directory, Entry, ListOptions, View};
+use eggs_proto::{InodeId, Time};
+use eggs_trees::ClusterPath;
+use eggs_trees::path::escape;
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+
+use super::content::preview;
+use super::{Params, Routes, kind_of};
+use crate::error::Result;
+use crate::text::{Instant, Name, Path};
+use crate::visitor::Visitor;
+
+const LIMIT: usize = 200;
+const LIMIT_MAX: usize = 1000;
+/// The pages of the dead map that one request reads.
+const DEAD_PAGES_MAX: usize = 8;
+/// How far back the versions of a name are searched if its deaths fill a whole page.
+const VERSIONS_MAX: usize = 512;
+const STATS_AT_ONCE: usize = 16;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/files", get(list))
+}
+
+#[derive(Deserialize)]
+struct Asked {
+    path: Path,
+    at: Option<Instant>,
+    #[serde(default)]
+    deleted: bool,
+    #[serde(default)]
+    prefix: Name,
+    #[serde(default)]
+    after: Name,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct Listing {
+    path: Path,
+    at: Instant,
+    entries: Vec<Row>,
+    next: Option<Name>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    name: String,
+    path: Path,
+    kind: &'static str,
+    size: Option<u64>,
+    modified_at: Option<Instant>,
+    created_at: Instant,
+    died_at: Option<Instant>,
+    deleted: bool,
+    moved: bool,
+    replaced: bool,
+    by: Option<String>,
+    at: Option<Instant>,
+    preview: Option<&'static str>,
+}
+
+/// An entry, and the login that has ended it.
+type Found = (Entry, Option<String>);
+
+/// Entries by name, one for each.
+#[derive(Default)]
+struct Page {
+    entries: BTreeMap<Bytes, Found>,
+    /// The page covers the names up to this one. `None`: it covers all.
+    end: Option<Bytes>,
+}
+
+async fn list(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json<Listing>> {
+    let (client, Path(path)) = (&visitor.client, &asked.path);
+    let (view, limit) =
+        (client.at(Instant::or_now(asked.at)), asked.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX));
+    let directory = view.directory(path).await?.inode();
+    let options = ListOptions {
+        prefix: asked.prefix.0,
+        after: asked.after.0,
+        attributes: true,
+        ..ListOptions::default()
+    };
+    let mut page =
+        living(&view, directory, ListOptions { page: limit as u32, ..options.clone() }, limit).await?;
+    let at = asked.at.map_or_else(|| client.now(), |at| at.0);
+    if asked.deleted || asked.at.is_some() {
+        let deaths = deaths(client, directory, options, at, page.end.as_ref()).await?;
+        page.merge(deaths, at, asked.deleted);
+    }
+    page.truncate(limit);
+    let directory = client.names_in(directory, path.to_string())?;
+    let rows = page.entries.into_values().map(|found| row(client, &directory, path, found, at, asked.at));
+    let entries = stream::iter(Vec::from_iter(rows)).buffered(STATS_AT_ONCE).collect().await;
+    Ok(Json(Listing { path: asked.path.clone(), at: Instant(at), entries, next: page.end.map(Name) }))
+}
+
+async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<Page> {
+    let (mut listing, mut page) = (view.list_inode(directory, options), Page::default());
+    while page.entries.len() < limit
+        && let Some(entries) = listing.next_page().await?
+    {
+        page.entries.extend(
+            entries.into_iter().map(|entry| (entry.name.clone(), (Entry { died_at: None, ..entry }, None))),
+        );
+    }
+    listing.check_whole()?;
+    page.end = page.entries.keys().next_back().filter(|_| !listing.has_ended()).cloned();
+    Ok(page)
+}
+
+/// For each name up to `until`, the last dead entry that was created by the instant `at`.
+async fn deaths(
+    client: &Client,
+    directory: InodeId,
+    options: ListOptions,
+    at: Time,
+    until: Option<&Bytes>,
+) -> Result<Page> {
+    let options = ListOptions { dead: true, ..options };
+    let list = |after| {
+        client.list_inode(directory, ListOptions { after, ..options.clone() }).without_asking_others()
+    };
+    let (mut after, mut page) = (options.after.clone(), Page::default());
+    for _ in 0..DEAD_PAGES_MAX {
+        let mut listing = list(after.clone());
+        let mut entries = listing.next_page_with_logins().await?.unwrap_or_default();
+        if !listing.has_ended()
+            && let Some(last) = entries.last().map(|(entry, _)| entry.name.clone())
+        {
+            // The deaths of the last name may go on in the next page.
+            entries.retain(|(entry, _)| entry.name != last);
+            after = entries.last().map_or_else(|| last.clone(), |(entry, _)| entry.name.clone());
+            if entries.is_empty() {
+                entries.extend(recent_death(client, directory, last, at).await?);
+            }
+        }
+        let earlier = entries.into_iter().filter(|(entry, _)| entry.created_at <= at);
+        page.entries.extend(earlier.map(|found| (found.0.name.clone(), found)));
+        if listing.has_ended() || until.is_some_and(|until| after >= until) {
+            return Ok(page);
+        }
+    }
+    Ok(Page { end: Some(after), ..page })
+}
+
+/// What [`deaths`] finds for a name that may have died millions of times.
+async fn recent_death(client: &Client, directory: InodeId, name: Bytes, at: Time) -> Result<Option<Found>> {
+    let mut versions = client.names_in(directory, String::new())?.versions(&name).await?;
+    for _ in 0..VERSIONS_MAX {
+        let Some(version) = versions.next().await? else { break };
+        if version.created_at <= at {
+            let eggs_client::Version { target, created_at, died_at, owned, metadata, ended_by, .. } = version;
+            return Ok(died_at
+                .is_some()
+                .then_some((Entry { name, target, created_at, died_at, owned, metadata }, ended_by)));
+        }
+    }
+    Ok(None)
+}
+
+impl Page {
+    /// Notes which living entries have died after `at`, and adds the names that were gone by then.
+    fn merge(&mut self, deaths: Page, at: Time, with_deleted: bool) {
+        self.end = [self.end.take(), deaths.end].into_iter().flatten().min();
+        for (name, (death, by)) in deaths.entries {
+            let was_gone = death.died_at.is_some_and(|died_at| died_at <= at);
+            match self.entries.get_mut(&name) {
+                Some((living, ended_by)) if !was_gone => {
+                    (living.died_at, living.owned, *ended_by) = (death.died_at, death.owned, by)
+                }
+                None if was_gone && with_deleted => drop(self.entries.insert(name, (death, by))),
+                _ => {}
+            }
+        }
+    }
+
+    fn truncate(&mut self, limit: usize) {
+        let end = self.end.clone();
+        self.entries.retain(|name, _| end.as_ref().is_none_or(|end| name <= end));
+        if let Some(first_beyond) = self.entries.keys().nth(limit).cloned() {
+            self.entries.split_off(&first_beyond);
+            self.end = self.entries.keys().next_back().cloned();
+        }
+    }
+}
+
+async fn row(
+    client: &Client,
+    directory: &Directory,
+    path: &ClusterPath,
+    (entry, by): Found,
+    at: Time,
+    asked: Option<Instant>,
+) -> Row {
+    let (kind, gone_at) = (kind_of(entry.target), entry.died_at.filter(|died_at| *died_at <= at));
+    let is_replaced =
+        entry.died_at.is_some() && asked.is_some() && directory.lookup(&entry.name).await.is_ok();
+    let metadata = match entry.metadata {
+        None if kind != "directory" => client.stat_inode(entry.target).await.ok(),
+        metadata => metadata,
+    };
+    Row {
+        name: escape(&entry.name),
+        path: Path(path.join(&entry.name)),
+        kind,
+        size: metadata.as_ref().filter(|_| kind != "directory").map(|metadata| metadata.size),
+        // Times before 1970 are left out.
+        modified_at: metadata
+            .and_then(|metadata| Instant::of(metadata.mtime))
+            .filter(|time| i64::try_from(time.0.0).is_ok()),
+        created_at: Instant(entry.created_at),
+        died_at: entry.died_at.map(Instant),
+        deleted: gone_at.is_some(),
+        moved: entry.died_at.is_some() && !entry.owned,
+        replaced: is_replaced,
+        by,
+        at: gone_at.map(Instant::before).or(asked),
+        preview: preview(&entry.name).filter(|_| kind == "file"),
+    }
+}

@@ -1,0 +1,206 @@
+//! The past of a path: when a directory has changed, its snapshots, and the versions of a name.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::routing::{get, post};
+use eggs_client::{Came, Client, ListOptions, Snapshot, Went};
+use eggs_proto::access::Role;
+use eggs_proto::{InodeId, Time};
+use eggs_trees::ClusterPath;
+use eggs_trees::path::escape;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Input, Params, Routes, kind_of};
+use crate::error::Result;
+use crate::text::{Instant, Path};
+use crate::visitor::Visitor;
+
+/// The entries of each map that a timeline reads. The shards have no index by time.
+const ENTRIES_MAX: usize = 20_000;
+/// A slider has no room for more marks.
+const MOMENTS_MAX: usize = 200;
+const VERSIONS: usize = 100;
+const VERSIONS_MAX: usize = 1000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/files/timeline", get(timeline))
+        .route("/files/versions", get(versions))
+        .route("/snapshots", post(snapshot))
+}
+
+#[derive(Deserialize)]
+struct Asked {
+    path: Path,
+    at: Option<Instant>,
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize)]
+struct NewSnapshot {
+    path: Path,
+    name: String,
+    at: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Change {
+    Added,
+    Removed,
+}
+
+/// Changes that are close in time.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Moment {
+    at: Instant,
+    before: Instant,
+    added: usize,
+    removed: usize,
+}
+
+async fn timeline(
+    visitor: Visitor,
+    Params(Asked { path: Path(path), at, .. }): Params<Asked>,
+) -> Result<Json<Value>> {
+    let (client, at) = (&visitor.client, Instant::or_now(at));
+    let directory = client.at(at).directory(&path).await?.inode();
+    let (living, dead, snapshots, found) = tokio::try_join!(
+        changes(client, directory, false),
+        changes(client, directory, true),
+        snapshots_over(client, &path, at),
+        async { Ok(client.at(at).lookup(&path).await?) },
+    )?;
+    let (now, complete, mut changes) = (client.now(), living.1 && dead.1, [living.0, dead.0].concat());
+    changes.sort_unstable();
+    let kept = found.policies.retention.and_then(|retention| retention.kept?.keep_ns).unwrap_or(u64::MAX);
+    // The root has no time of creation.
+    let created = Instant::of(found.created_at).or(changes.first().map(|(first, _)| Instant::before(*first)));
+    let oldest = created.map_or(now, |created| created.0).max(Time(now.0.saturating_sub(kept)));
+    changes.retain(|(time, _)| *time > oldest);
+    Ok(Json(json!({
+        "now": Instant(now),
+        "oldest": Instant(oldest),
+        "changes": moments(&changes),
+        "complete": complete,
+        "snapshots": Value::from_iter(snapshots.iter().map(json_snapshot)),
+    })))
+}
+
+/// When the entries of one map came and went, and whether these are all.
+async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, Change)>, bool)> {
+    let listing = client.list_inode(directory, ListOptions { dead, ..ListOptions::default() });
+    let (mut listing, mut changes, mut count) = (listing.without_asking_about_moves(), Vec::new(), 0);
+    while count < ENTRIES_MAX {
+        let page = match listing.next_page().await {
+            // A deleted directory has no living map.
+            Err(error) if error.is_not_found() => None,
+            page => page?,
+        };
+        let Some(page) = page else { return Ok((changes, true)) };
+        count += page.len();
+        changes.extend(page.iter().map(|entry| (entry.created_at, Change::Added)));
+        changes.extend(page.iter().filter_map(|entry| Some((entry.died_at?, Change::Removed))));
+    }
+    Ok((changes, listing.has_ended()))
+}
+
+/// Cuts sorted changes at their longest pauses, so that a burst becomes one mark.
+fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
+    let pause = |next: usize| changes[next].0.since(changes[next - 1].0);
+    let mut cuts = Vec::from_iter((1..changes.len()).filter(|&next| !pause(next).is_zero()));
+    cuts.sort_by_key(|&next| Reverse(pause(next)));
+    let cuts = cuts.into_iter().take(MOMENTS_MAX - 1).chain([0, changes.len()]);
+    let cuts = Vec::from_iter(BTreeSet::from_iter(cuts));
+    let moment = |part: &[(Time, Change)]| {
+        let added = part.iter().filter(|(_, change)| *change == Change::Added).count();
+        let (at, before) = (Instant(part.last()?.0), Instant::before(part.first()?.0));
+        Some(Moment { at, before, added, removed: part.len() - added })
+    };
+    cuts.windows(2).filter_map(|cut| moment(&changes[cut[0]..cut[1]])).collect()
+}
+
+/// The snapshots of a directory and of those above it, oldest first.
+async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<Snapshot>> {
+    let (mut all, mut over, mut path) = (client.snapshots().await?, Vec::new(), path.clone());
+    while !all.is_empty() {
+        let directory = client.at(at).directory(&path).await?.inode();
+        let own = all.extract_if(.., |snapshot| snapshot.directory == directory);
+        over.extend(own.map(|snapshot| Snapshot { path: escape(path.as_bytes()), ..snapshot }));
+        if path.is_root() {
+            break;
+        }
+        path = path.parent();
+    }
+    over.sort_by_key(|snapshot| snapshot.instant);
+    Ok(over)
+}
+
+fn json_snapshot(snapshot: &Snapshot) -> Value {
+    json!({
+        "name": snapshot.name,
+        "path": snapshot.path,
+        "instant": Instant(snapshot.instant),
+        "until": snapshot.until.map(Instant),
+        "made_by": snapshot.made_by,
+    })
+}
+
+async fn snapshot(visitor: Visitor, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
+    visitor.who.need(Role::Writer, "making a snapshot")?;
+    let made_by = visitor.who.name().unwrap_or("dashboard").to_owned();
+    let options = eggs_trees::SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by));
+    let trees = eggs_trees::Trees::new(&visitor.client);
+    Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?)))
+}
+
+async fn versions(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json<Value>> {
+    let mut all = visitor.client.at(Instant::or_now(asked.at)).versions(&asked.path.0).await?;
+    let (limit, mut versions) = (asked.limit.unwrap_or(VERSIONS).clamp(1, VERSIONS_MAX), Vec::new());
+    while versions.len() < limit
+        && let Some(version) = all.next().await?
+    {
+        let came = match version.came {
+            Came::Replaced => "replaced",
+            Came::From(_) => "moved",
+            Came::Undeleted => "undeleted",
+            _ => "created",
+        };
+        let went = version.went.as_ref().map(|went| match went {
+            Went::Deleted => "deleted",
+            Went::Replaced => "replaced",
+            _ => "moved",
+        });
+        versions.push(json!({
+            "kind": kind_of(version.target),
+            "size": version.metadata.as_ref().filter(|found| !found.is_directory()).map(|found| found.size),
+            "created_at": Instant(version.created_at),
+            "died_at": version.died_at.map(Instant),
+            "at": version.died_at.map_or(Instant(version.created_at), Instant::before),
+            "came": came,
+            "went": went,
+            "by": version.ended_by,
+        }));
+    }
+    Ok(Json(json!({ "versions": versions, "more": all.next().await?.is_some() })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bursts_become_one_moment_and_lone_changes_stay_apart() {
+        assert_eq!(moments(&[]), []);
+        let replaced = [(Time(5), Change::Added), (Time(5), Change::Removed)];
+        let moment = Moment { at: Instant(Time(5)), before: Instant(Time(4)), added: 1, removed: 1 };
+        assert_eq!(moments(&replaced), [moment]);
+        let burst = (1..=5000).map(|n| (Time(n), Change::Added));
+        let found = moments(&Vec::from_iter(burst.chain([(Time(9000), Change::Removed)])));
+        assert_eq!(found.len(), MOMENTS_MAX);
+        assert_eq!(found.iter().map(|moment| moment.added).sum::<usize>(), 5000);
+        assert_eq!(found.last().map(|last| (last.added, last.removed)), Some((0, 1)));
+    }
+}

@@ -1,0 +1,97 @@
+//! Making a link, logging in with it, and logging out.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Json;
+use axum::extract::State as With;
+use axum::http::{Extensions, HeaderMap, header};
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use eggs_daemon::audit;
+use eggs_daemon::server::is_private;
+use eggs_proto::access::Role;
+use eggs_proto::pass::Pass;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::users::TypedRole;
+use super::{DONE, Input, Routes};
+use crate::State;
+use crate::error::{Code, Result};
+use crate::link::Link;
+use crate::sessions::LINK_LIFETIME;
+use crate::visitor::{Login, Who};
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/session", get(show).post(log_in).delete(log_out)).route("/links", post(link))
+}
+
+#[derive(Deserialize)]
+struct NewLink {
+    role: Option<TypedRole>,
+}
+
+#[derive(Deserialize)]
+struct Token {
+    token: String,
+}
+
+async fn show(With(state): With<Arc<State>>, who: Who) -> Json<Value> {
+    let (role, closed) = (who.role(), state.secret.gate().is_closed());
+    Json(json!({
+        "closed": closed,
+        "user": who.name(),
+        "role": role.name(),
+        "login": who.login,
+        "can": {
+            "write": role >= Role::Writer,
+            "set_quota": role >= Role::Admin || who.login == Login::None,
+            "administer": role >= Role::Admin,
+        },
+        "cluster_id": state.registry.cluster().map(|cluster| cluster.to_string()).unwrap_or_default(),
+        "version": eggs_daemon::VERSION,
+    }))
+}
+
+async fn link(With(state): With<Arc<State>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
+    // Otherwise a session could outlive its end and its logout.
+    if who.login == Login::Link {
+        return Err(Code::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
+    }
+    let role = new.role.map_or(who.role(), TypedRole::role);
+    who.need(role, "such a link")?;
+    if role < who.role() && !state.secret.gate().is_closed() {
+        return Err(Code::Refused.with("this cluster is open, so no link can limit what a browser may do"));
+    }
+    let token = who.pass.clone().map(|pass| state.sessions.link(Pass { role, ..pass }, Instant::now()));
+    Ok(Json(Link {
+        token: token.transpose()?,
+        user: who.name().map(str::to_owned),
+        role: role.name().to_owned(),
+        seconds: LINK_LIFETIME.as_secs(),
+        fingerprint: state.certificate.fingerprint().map_err(|why| Code::Unavailable.with(why))?,
+        self_signed: state.certificate.is_own(),
+    }))
+}
+
+async fn log_in(
+    With(state): With<Arc<State>>,
+    extensions: Extensions,
+    headers: HeaderMap,
+    Input(Token { token }): Input<Token>,
+) -> Result<impl IntoResponse> {
+    if !is_private(&extensions) {
+        return Err(Code::Forbidden.with("a browser can log in only over https"));
+    }
+    let (pass, cookie) = state.sessions.log_in(&token, state.secret.gate(), Instant::now())?;
+    // The new cookie replaces that of an earlier session, which could not be ended later.
+    state.sessions.log_out(&headers);
+    let who = Who { login: Login::Link, pass: Some(pass) };
+    audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
+    Ok(([(header::SET_COOKIE, cookie)], show(With(state), who).await))
+}
+
+async fn log_out(With(state): With<Arc<State>>, headers: HeaderMap) -> impl IntoResponse {
+    ([(header::SET_COOKIE, state.sessions.log_out(&headers))], DONE)
+}

@@ -1,0 +1,101 @@
+//! Where the space is: the totals of a directory and of those in it, and quotas.
+
+use std::cmp::Reverse;
+
+use axum::Json;
+use axum::routing::{get, put};
+use eggs_client::{ChildUsage, Quota, Usage};
+use eggs_proto::Time;
+use eggs_proto::access::Role;
+use eggs_trees::path::escape;
+use eggs_trees::{ClusterPath, Trees};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{DONE, Done, Input, Params, Routes};
+use crate::error::Result;
+use crate::text::{Instant, Path};
+use crate::visitor::{Login, Visitor};
+
+const CHILDREN: usize = 100;
+const CHILDREN_MAX: usize = 1000;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/space", get(space)).route("/quota", put(set_quota))
+}
+
+#[derive(Deserialize)]
+struct Asked {
+    path: Path,
+    limit: Option<usize>,
+}
+
+#[derive(Deserialize)]
+struct NewQuota {
+    path: Path,
+    bytes: Option<u64>,
+    files: Option<u64>,
+}
+
+async fn space(
+    visitor: Visitor,
+    Params(Asked { path: Path(path), limit }): Params<Asked>,
+) -> Result<Json<Value>> {
+    let (client, began) = (&visitor.client, visitor.client.now());
+    let own = Trees::new(client).usage(&path).await?;
+    let mut children = client.census().await?.children(own.inode).await?;
+    children.retain(|child| !child.is_deleted || child.usage.past_files > 0);
+    // Deleted directories with one name become one row. Those are next to each other.
+    children.dedup_by(|later, first| {
+        let is_same = later.is_deleted && first.is_deleted && later.name == first.name;
+        if is_same {
+            let (sum, more) = (&mut first.usage, later.usage);
+            sum.past_files = sum.past_files.saturating_add(more.past_files);
+            sum.past_bytes = sum.past_bytes.saturating_add(more.past_bytes);
+            sum.snapshot_bytes = sum.snapshot_bytes.saturating_add(more.snapshot_bytes);
+        }
+        is_same
+    });
+    children.sort_by_key(|child| Reverse(child.usage.bytes.saturating_add(child.usage.past_bytes)));
+    let limit = limit.unwrap_or(CHILDREN).clamp(1, CHILDREN_MAX);
+    let row = |child: &ChildUsage| json_usage(path.join(&child.name), child.usage, child.is_deleted, None);
+    Ok(Json(json!({
+        "directory": json_usage(path.clone(), own.usage, false, own.freed_by),
+        "children": Value::from_iter(children.iter().take(limit).map(row)),
+        "more": children.len().saturating_sub(limit),
+        "current_to": Instant(began),
+    })))
+}
+
+fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Option<Time>) -> Value {
+    let Quota { bytes, files } = usage.quota;
+    json!({
+        "name": escape(path.name().unwrap_or(b"/")),
+        "path": Path(path),
+        "deleted": is_deleted,
+        "files": usage.files,
+        "directories": usage.directories,
+        "entries": usage.entries(),
+        "bytes": usage.bytes,
+        "past_files": usage.past_files,
+        "past_bytes": usage.past_bytes,
+        "snapshot_bytes": usage.snapshot_bytes,
+        "next_freed_at": freed_by.map(Instant),
+        "quota": (usage.quota != Quota::default()).then(|| json!({ "bytes": bytes, "files": files })),
+    })
+}
+
+async fn set_quota(
+    visitor: Visitor,
+    Input(NewQuota { path: Path(path), bytes, files }): Input<NewQuota>,
+) -> Result<Json<Done>> {
+    // An open cluster lets anybody set quotas.
+    if visitor.who.login != Login::None {
+        visitor.who.need(Role::Admin, "setting a quota")?;
+    }
+    let client = &visitor.client;
+    client.set_quota(client.directory(&path).await?.inode(), Quota { bytes, files }).await?;
+    // The quota is set, whether or not the registry records that.
+    let _ = client.note_in_audit_log("set_quota", &path.to_string()).await;
+    Ok(DONE)
+}

@@ -1,0 +1,82 @@
+//! The users of the cluster.
+
+use axum::Json;
+use axum::routing::get;
+use eggs_client::UserRole;
+use eggs_proto::access::Role;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{DONE, Done, Input, Params, Routes};
+use crate::error::Result;
+use crate::text::Instant;
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/users", get(list).post(add).put(set_role).delete(remove))
+}
+
+/// A role that a user can have.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum TypedRole {
+    Reader,
+    Writer,
+    Admin,
+}
+
+#[derive(Deserialize)]
+struct User {
+    name: String,
+    role: TypedRole,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+}
+
+impl TypedRole {
+    pub fn role(self) -> Role {
+        match self {
+            TypedRole::Reader => Role::Reader,
+            TypedRole::Writer => Role::Writer,
+            TypedRole::Admin => Role::Admin,
+        }
+    }
+
+    fn of_user(self) -> UserRole {
+        match self {
+            TypedRole::Reader => UserRole::Reader,
+            TypedRole::Writer => UserRole::Writer,
+            TypedRole::Admin => UserRole::Admin,
+        }
+    }
+}
+
+async fn list(visitor: Visitor) -> Result<Json<Value>> {
+    visitor.who.need(Role::Admin, "seeing who has a login")?;
+    let users = visitor.client.users().await?.into_iter();
+    let users = users.map(
+        |user| json!({ "name": user.name, "role": user.role.name(), "added_at": Instant(user.added_at) }),
+    );
+    Ok(Json(json!({ "users": Value::from_iter(users) })))
+}
+
+async fn add(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Value>> {
+    visitor.who.need(Role::Admin, "adding a user")?;
+    let login = visitor.client.add_user(&user.name, user.role.of_user()).await?;
+    Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
+}
+
+async fn set_role(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "changing a role")?;
+    visitor.client.set_role(&user.name, user.role.of_user()).await?;
+    Ok(DONE)
+}
+
+async fn remove(visitor: Visitor, Params(user): Params<Named>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "removing a user")?;
+    visitor.client.remove_user(&user.name).await?;
+    Ok(DONE)
+}

@@ -1,0 +1,129 @@
+//! The dashboard on the port of the registry: its page, its logins and its HTTP API (`openapi.yaml`).
+//!
+//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link for a cookie, `visitor` finds out who sends a request,
+//! `clients` connects to the cluster as that user, and `api` has the routes. The routes of earlier versions, which only show the cluster
+//! map, are in `eggs-shuckle`.
+//!
+//! Invariants, each with a test that shows it.
+//!
+//! - **DB-1** A link logs in one browser, once (`a_link_logs_in_once`).
+//! - **DB-2** The dashboard asks the cluster with the name and role of its visitor, and a session ends when that user is removed or gets
+//!   another role (`each_route_needs_its_role`, `a_session_ends_with_the_role_of_its_user`).
+//! - **DB-3** A page of another site can neither read files nor change anything (`other_sites_trigger_nothing`).
+//! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
+
+mod api;
+mod args;
+mod clients;
+mod error;
+pub mod link;
+mod page;
+mod sessions;
+mod text;
+mod visitor;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::http::HeaderMap;
+use eggs_daemon::server::Pages;
+use eggs_daemon::{BoxFuture, Secret};
+use eggs_proto::access::{Caller, Role};
+use eggs_proto::{ClusterId, pb};
+use eggs_wire::BrowserCertificate;
+use tokio_util::task::AbortOnDropHandle;
+
+pub use crate::args::CertificateArgs;
+use crate::clients::Clients;
+use crate::sessions::Sessions;
+
+/// The file of the certificate that the dashboard makes for itself, in the directory of the registry.
+const CERTIFICATE_FILE: &str = "dashboard.pem";
+/// How often passes are renewed, and unused sessions and clients are dropped. It is much less than an epoch.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The replica of the registry in this process. It also answers while the registry has no leader, which a client does not.
+pub trait Registry: fmt::Debug + Send + Sync + 'static {
+    fn cluster(&self) -> Option<ClusterId>;
+
+    /// The cluster map, and why it is out of date if it is. The error is for people.
+    fn map(&self) -> BoxFuture<'_, Result<(pb::ClusterMapReply, Option<String>), String>>;
+}
+
+/// The dashboard of one replica of the registry. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Dashboard {
+    state: Arc<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    registry: Box<dyn Registry>,
+    secret: Secret,
+    advertised: String,
+    certificate: Arc<BrowserCertificate>,
+    sessions: Sessions,
+    clients: Clients,
+    api: api::Resources,
+    _sweeping: AbortOnDropHandle<()>,
+}
+
+impl Dashboard {
+    /// Must be called within a tokio runtime. `directory` and `advertised` are those of the registry.
+    pub fn new(registry: impl Registry, secret: &Secret, directory: &Path, advertised: &str) -> Dashboard {
+        let state = Arc::new_cyclic(|state| State {
+            registry: Box::new(registry),
+            secret: secret.clone(),
+            advertised: advertised.to_owned(),
+            certificate: Arc::new(BrowserCertificate::own(directory.join(CERTIFICATE_FILE), advertised)),
+            sessions: Sessions::new(),
+            clients: Clients::new(secret, advertised),
+            api: api::Resources::default(),
+            _sweeping: AbortOnDropHandle::new(tokio::spawn(sweep(Weak::clone(state)))),
+        });
+        Dashboard { state }
+    }
+
+    /// Shows browsers the operator's certificate, if `args` name one.
+    ///
+    /// # Errors
+    /// For people: its files cannot be used.
+    pub fn use_certificate(&self, args: &CertificateArgs) -> Result<(), String> {
+        args.files().map_or(Ok(()), |(chain, key)| self.state.certificate.use_files(chain, key))
+    }
+
+    /// The page and the API, to be merged with the other routes of the port. The port also needs the dashboard as its [`Pages`].
+    pub fn router(&self) -> Router {
+        page::router().nest("/api/v1", api::router(&self.state))
+    }
+}
+
+impl Pages for Dashboard {
+    fn certificate(&self) -> Arc<BrowserCertificate> {
+        Arc::clone(&self.state.certificate)
+    }
+
+    fn is_public(&self, path: &str) -> bool {
+        page::is_file(path) || path == "/api/v1/session"
+    }
+
+    fn visitor(&self, headers: &HeaderMap) -> Option<Caller> {
+        let State { sessions, secret, .. } = &*self.state;
+        Some(match sessions.find(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
+            Some(pass) => Caller::Known { name: pass.name.into(), role: pass.role },
+            None => Caller::Known { name: "browser whose session has ended".into(), role: Role::Stranger },
+        })
+    }
+}
+
+async fn sweep(state: Weak<State>) {
+    loop {
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let Some(state) = state.upgrade() else { return };
+        state.sessions.sweep(state.secret.gate(), Instant::now());
+        state.clients.sweep();
+    }
+}

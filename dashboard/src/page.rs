@@ -1,0 +1,37 @@
+//! The files of the page. They are built from `web/src` and checked in, so a checkout with only Rust builds.
+
+use axum::Router;
+use axum::http::header;
+use axum::routing::get;
+
+const ICON: &str = include_str!("../web/dist/egg.svg");
+/// Path, content type and text. They are the same for every cluster, so strangers may have them.
+const FILES: [(&str, &str, &str); 5] = [
+    ("/", "text/html; charset=utf-8", include_str!("../web/dist/index.html")),
+    ("/assets/app.js", "text/javascript; charset=utf-8", include_str!("../web/dist/app.js")),
+    ("/assets/app.css", "text/css; charset=utf-8", include_str!("../web/dist/app.css")),
+    ("/assets/egg.svg", "image/svg+xml", ICON),
+    ("/favicon.ico", "image/svg+xml", ICON),
+];
+
+/// Only our own files may run or load, whatever text gets into the page.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+
+pub(crate) fn is_file(path: &str) -> bool {
+    FILES.iter().any(|(served, ..)| *served == path)
+}
+
+pub(crate) fn router() -> Router {
+    FILES.into_iter().fold(Router::new(), |router, (path, kind, text)| {
+        let headers = [
+            (header::CONTENT_TYPE, kind),
+            // A page of the last version must not use the API of the next one.
+            (header::CACHE_CONTROL, "no-cache"),
+            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::REFERRER_POLICY, "no-referrer"),
+        ];
+        router.route(path, get(move || async move { (headers, text) }))
+    })
+}

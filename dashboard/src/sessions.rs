@@ -1,0 +1,165 @@
+//! Links, and the sessions that browsers get for them (DB-1).
+//!
+//! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica only, so they need no quorum and
+//! end with the process (ADR 0054).
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use axum::http::{HeaderMap, header};
+use data_encoding::HEXLOWER;
+use eggs_daemon::gate::Gate;
+use eggs_proto::pass::Pass;
+use parking_lot::Mutex;
+
+use crate::error::{Code, Result};
+
+pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
+const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those of another.
+const PER_USER_MAX: usize = 32;
+/// No script can read the cookie, no other site can make a browser send it, and it never travels in plain text.
+const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
+
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    /// Browsers do not keep the cookies of different ports apart, so each process has a name of its own.
+    cookie: String,
+    links: Mutex<Tokens>,
+    sessions: Mutex<Tokens>,
+}
+
+/// Passes and their ends, by the hashes of their tokens. The time of a look-up says nothing about a token.
+#[derive(Debug, Default)]
+struct Tokens(BTreeMap<[u8; 32], (Pass, Instant)>);
+
+impl Sessions {
+    pub fn new() -> Sessions {
+        let cookie = format!("__Host-eggs-{:016x}", eggs_wire::entropy());
+        Sessions { cookie, links: Mutex::default(), sessions: Mutex::default() }
+    }
+
+    /// The token of a new link.
+    pub fn link(&self, pass: Pass, now: Instant) -> Result<String> {
+        self.links.lock().add(pass, now + LINK_LIFETIME)
+    }
+
+    /// Uses a link up. Returns its pass, and the value of `Set-Cookie`.
+    pub fn log_in(&self, link: &str, gate: &Gate, now: Instant) -> Result<(Pass, String)> {
+        let found = self.links.lock().0.remove(&hash(link));
+        let pass = found.and_then(|(pass, end)| gate.renewed(&pass).filter(|_| now < end));
+        let pass = pass.ok_or_else(|| {
+            Code::Login.with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
+        })?;
+        let token = self.sessions.lock().add(pass.clone(), now + SESSION_LIFETIME)?;
+        Ok((pass, format!("{}={token}; Max-Age={}; {ATTRIBUTES}", self.cookie, SESSION_LIFETIME.as_secs())))
+    }
+
+    /// Ends the session of a request, if it has one. Returns the value of `Set-Cookie`.
+    pub fn log_out(&self, headers: &HeaderMap) -> String {
+        if let Some(token) = self.cookie_in(headers) {
+            self.sessions.lock().0.remove(&hash(token));
+        }
+        format!("{}=; Max-Age=0; {ATTRIBUTES}", self.cookie)
+    }
+
+    /// The token in the cookie of a request. It may be invalid.
+    pub fn cookie_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let lines = headers.get_all(header::COOKIE).iter();
+        let pairs = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b';'));
+        let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
+        pairs.find_map(|(name, token)| (name == self.cookie).then_some(token))
+    }
+
+    /// The pass of a session that has not ended.
+    pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
+        let sessions = self.sessions.lock();
+        sessions.0.get(&hash(token)).and_then(|(pass, end)| gate.renewed(pass).filter(|_| now < *end))
+    }
+
+    /// Renews the passes of idle sessions, and drops what has ended.
+    pub fn sweep(&self, gate: &Gate, now: Instant) {
+        for tokens in [&self.links, &self.sessions] {
+            tokens.lock().0.retain(|_, (pass, end)| {
+                gate.renewed(pass).map(|renewed| *pass = renewed).is_some() && now < *end
+            });
+        }
+    }
+}
+
+impl Tokens {
+    fn add(&mut self, pass: Pass, end: Instant) -> Result<String> {
+        let mut random = [0; 32];
+        getrandom::fill(&mut random).map_err(|error| Code::Unavailable.with(error))?;
+        let own = || self.0.iter().filter(|(_, (other, _))| other.name == pass.name);
+        let oldest = own().min_by_key(|(_, (_, end))| *end).map(|(hash, _)| *hash);
+        if let Some(oldest) = oldest.filter(|_| own().count() >= PER_USER_MAX) {
+            self.0.remove(&oldest);
+        }
+        let token = HEXLOWER.encode(&random);
+        self.0.insert(hash(&token), (pass, end));
+        Ok(token)
+    }
+}
+
+fn hash(token: &str) -> [u8; 32] {
+    blake3::hash(token.as_bytes()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_daemon::Secret;
+    use eggs_proto::access::Role;
+    use eggs_proto::pb;
+
+    use super::*;
+
+    fn pass(name: &str, number: u64) -> Pass {
+        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0 }
+    }
+
+    fn session(sessions: &Sessions, pass: Pass, gate: &Gate, now: Instant) -> String {
+        let (_, cookie) = sessions.log_in(&sessions.link(pass, now).unwrap(), gate, now).unwrap();
+        let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
+        let headers = HeaderMap::from_iter([(header::COOKIE, sent.parse().unwrap())]);
+        sessions.cookie_in(&headers).unwrap().to_owned()
+    }
+
+    #[test]
+    fn links_and_sessions_end_in_time() {
+        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let link = sessions.link(pass("ann", 1), now).unwrap();
+        assert!(sessions.find(&link, secret.gate(), now).is_none(), "a link is no session");
+        assert!(sessions.log_in(&link, secret.gate(), now + LINK_LIFETIME).is_err());
+        let token = session(&sessions, pass("ann", 1), secret.gate(), now);
+        assert!(sessions.log_in(&token, secret.gate(), now).is_err(), "a session is no link");
+        assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME / 2).is_some());
+        assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME).is_none());
+    }
+
+    #[test]
+    fn an_idle_session_outlives_its_pass_but_not_its_user() {
+        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let gate = secret.gate();
+        let [ann, bob] = [pass("ann", 1), pass("bob", 2)].map(|pass| session(&sessions, pass, gate, now));
+        for epoch in 1..20 {
+            // The registry lists a removed user for four epochs only.
+            let removed = if (5..9).contains(&epoch) { vec![2] } else { Vec::new() };
+            gate.learn(&pb::Access { closed: true, epoch, removed });
+            sessions.sweep(gate, now);
+            assert_eq!(sessions.find(&ann, gate, now).map(|pass| pass.epoch), Some(epoch));
+            assert_eq!(sessions.find(&bob, gate, now).is_some(), epoch < 5);
+        }
+    }
+
+    #[test]
+    fn many_sessions_end_only_those_of_their_user() {
+        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let ann = session(&sessions, pass("ann", 1), secret.gate(), now);
+        for _ in 0..2 * PER_USER_MAX {
+            session(&sessions, pass("bob", 2), secret.gate(), now + LINK_LIFETIME);
+        }
+        assert!(sessions.find(&ann, secret.gate(), now).is_some());
+        assert_eq!(sessions.sessions.lock().0.len(), PER_USER_MAX + 1);
+    }
+}

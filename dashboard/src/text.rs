@@ -1,0 +1,115 @@
+//! Paths and instants as the API writes them. JSON has neither bytes nor numbers of 64 bits.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use eggs_proto::Time;
+use eggs_trees::ClusterPath;
+use percent_encoding::percent_decode_str;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Nanoseconds since 1970, in decimal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Instant(pub Time);
+
+/// A name, or a part of one. `%` and bytes that are not UTF-8 are written as `%XX`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Name(pub Bytes);
+
+/// An absolute path, written like a [`Name`].
+#[derive(Debug, Clone)]
+pub(crate) struct Path(pub ClusterPath);
+
+impl Instant {
+    /// `None` if the time is unset.
+    pub fn of(time: Time) -> Option<Instant> {
+        (!time.is_unset()).then_some(Instant(time))
+    }
+
+    /// The time for the client library, where an unset one means now.
+    pub fn or_now(instant: Option<Instant>) -> Time {
+        instant.map_or(Time::ZERO, |instant| instant.0)
+    }
+
+    /// The last instant before `time`.
+    pub fn before(time: Time) -> Instant {
+        Instant(Time(time.0.saturating_sub(1)))
+    }
+}
+
+fn encode(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(&chunk.valid().replace('%', "%25"));
+        for byte in chunk.invalid() {
+            let _ = write!(text, "%{byte:02X}");
+        }
+    }
+    text
+}
+
+impl Serialize for Instant {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Instant {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Instant, D::Error> {
+        let nanoseconds = String::deserialize(deserializer)?.parse::<i64>().ok();
+        let time = nanoseconds.and_then(|number| u64::try_from(number).ok()).map(Time);
+        time.and_then(Instant::of).ok_or_else(|| D::Error::custom("nanoseconds since 1970 are expected"))
+    }
+}
+
+impl Serialize for Name {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Name {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
+        Ok(Name(percent_decode_str(&String::deserialize(deserializer)?).collect()))
+    }
+}
+
+impl Serialize for Path {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&encode(self.0.as_bytes()))
+    }
+}
+
+impl<'de> Deserialize<'de> for Path {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Path, D::Error> {
+        ClusterPath::parse(&Name::deserialize(deserializer)?.0).map(Path).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json, to_value};
+
+    use super::*;
+
+    #[test]
+    fn every_name_comes_back() {
+        for (bytes, text) in [(&b"a b+\n"[..], "a b+\n"), (b"%41", "%2541"), (b"\xff\xc3\xa9\xc3", "%FFé%C3")]
+        {
+            let name = Name(Bytes::from_static(bytes));
+            assert_eq!(to_value(&name).unwrap(), text);
+            assert_eq!(from_value::<Name>(json!(text)).unwrap(), name);
+        }
+    }
+
+    #[test]
+    fn wrong_paths_and_instants_are_refused() {
+        for path in ["", "a", "/a/../b", "/a/%2E%2E", "/%00"] {
+            assert!(from_value::<Path>(json!(path)).is_err(), "{path}");
+        }
+        for instant in ["", "0", "-1", "1.5", "18446744073709551615"] {
+            assert!(from_value::<Instant>(json!(instant)).is_err(), "{instant}");
+        }
+    }
+}

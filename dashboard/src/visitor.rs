@@ -1,0 +1,176 @@
+//! Who sends a request to the API, and whether a page of another site has made the browser send it (DB-3).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::extract::{FromRequestParts, Request, State as With};
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, Method};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use eggs_client::Client;
+use eggs_daemon::audit;
+use eggs_daemon::server::{caller_of, is_asked_here, is_of_other_site, is_private, shown_pass};
+use eggs_proto::access::{Caller, Role};
+use eggs_proto::pass::Pass;
+use serde::Serialize;
+
+use crate::State;
+use crate::clients::Connection;
+use crate::error::{Code, Error, Result};
+
+/// A browser sends this header for another site only if the port agrees, which it never does.
+pub(crate) const REQUEST_HEADER: &str = "x-eggs-request";
+const NO_LOGIN: &str = "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in";
+/// No browser keeps an answer of the API, runs it, or embeds it in another site (DB-4).
+const HEADERS: [(&str, &str); 5] = [
+    ("cache-control", "no-store"),
+    ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+];
+
+/// How a visitor is known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Login {
+    Link,
+    /// The user who runs this daemon, on its host.
+    Local,
+    Pass,
+    /// The cluster is open.
+    None,
+}
+
+/// The sender of a request. Unlike a [`Visitor`], it needs no answer of the cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Who {
+    pub login: Login,
+    /// `None`: anybody in an open cluster.
+    pub pass: Option<Pass>,
+}
+
+/// The sender of a request, with a client that acts as that user.
+#[derive(Debug)]
+pub(crate) struct Visitor {
+    pub who: Who,
+    pub client: Client,
+    _connection: Arc<Connection>,
+}
+
+/// Refuses the requests of other sites, and notes who has sent the rest.
+pub(crate) async fn guard(With(state): With<Arc<State>>, mut request: Request, next: Next) -> Response {
+    let mut response = match check_site(&request) {
+        Ok(()) => {
+            // A stranger is refused by the routes that ask who it is. Logging in and out do not.
+            let who = Who::of(&state, &request);
+            request.extensions_mut().insert(who);
+            next.run(request).await
+        }
+        Err(error) => error.into_response(),
+    };
+    let headers =
+        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+    response.headers_mut().extend(headers);
+    response
+}
+
+fn check_site(request: &Request) -> Result<()> {
+    // Another port of this host is `same-site`. `none` is an address that the user has typed.
+    let site = request.headers().get("sec-fetch-site");
+    if is_of_other_site(request) || site.is_some_and(|site| site != "same-origin" && site != "none") {
+        return Err(Code::Forbidden.with("pages of other sites cannot use this API"));
+    }
+    if ![Method::GET, Method::HEAD].contains(request.method())
+        && !request.headers().contains_key(REQUEST_HEADER)
+    {
+        return Err(
+            Code::Forbidden.with("a request that changes something needs the header X-Eggs-Request: 1")
+        );
+    }
+    Ok(())
+}
+
+impl Who {
+    /// As at the port, a pass counts first, then a cookie, then the local user, and an invalid one ends the search
+    /// (WI-13).
+    fn of(state: &State, request: &Request) -> Result<Who> {
+        let (gate, headers, is_private) =
+            (state.secret.gate(), request.headers(), is_private(request.extensions()));
+        let admin = |name: &str| Pass {
+            name: name.to_owned(),
+            role: Role::Admin,
+            number: 0,
+            epoch: gate.access().epoch,
+        };
+        let shown = shown_pass(headers).filter(|_| is_private);
+        let cookie = state.sessions.cookie_in(headers).filter(|_| is_private);
+        let (login, pass) = match (shown, cookie, caller_of(request.extensions())) {
+            (Some(text), ..) => match std::str::from_utf8(text).ok().and_then(|text| gate.open(text)) {
+                Some(pass) if pass.role == Role::Daemon => (Login::Pass, Some(admin(&pass.name))),
+                // In an open cluster, an admin's login gives no more than no login.
+                pass => (Login::Pass, pass.filter(|_| gate.is_closed())),
+            },
+            (None, Some(token), _) => (Login::Link, state.sessions.find(token, gate, Instant::now())),
+            (None, None, Caller::Known { name, role: Role::Admin }) => (Login::Local, Some(admin(&name))),
+            (None, None, _) => (Login::None, None),
+        };
+        match pass {
+            Some(pass) => Ok(Who { login, pass: Some(pass) }),
+            None if gate.is_closed() => Err(Code::Login.with(NO_LOGIN)),
+            // Another site can give a name of its own the address of this host.
+            None if !is_asked_here(request, &state.advertised) => Err(Code::Forbidden
+                .with(format!("without a login, ask for localhost, an IP address or {}", state.advertised))),
+            None => Ok(Who { login: Login::None, pass: None }),
+        }
+    }
+
+    pub fn role(&self) -> Role {
+        self.pass.as_ref().map_or(Role::Writer, |pass| pass.role)
+    }
+
+    pub fn name(&self) -> Option<&str> {
+        self.pass.as_ref().map(|pass| pass.name.as_str())
+    }
+
+    pub fn caller(&self) -> Caller {
+        self.name().map_or(Caller::Anybody, |name| Caller::Known { name: name.into(), role: self.role() })
+    }
+
+    /// Refuses early and in plain words what the cluster would refuse later. `purpose` is as in "uploading".
+    pub fn need(&self, role: Role, purpose: &str) -> Result<()> {
+        if self.role() >= role {
+            return Ok(());
+        }
+        audit::refused(&self.caller(), "dashboard", purpose);
+        let needed = match self.name() {
+            Some(_) => format!("the role {}", role.name()),
+            None => "a link from `eggsctl dashboard --secret-file FILE`".to_owned(),
+        };
+        Err(Code::Forbidden.with(format!("permission denied: {purpose} needs {needed}")))
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Who {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Who> {
+        parts.extensions.get().cloned().unwrap_or_else(|| Err(Code::Login.with(NO_LOGIN)))
+    }
+}
+
+impl Visitor {
+    pub async fn connect(state: &State, who: Who) -> Result<Visitor> {
+        let (client, connection) = state.clients.of(who.pass.as_ref()).await?;
+        Ok(Visitor { who, client, _connection: connection })
+    }
+}
+
+impl FromRequestParts<Arc<State>> for Visitor {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Visitor> {
+        Visitor::connect(state, Who::from_request_parts(parts, state).await?).await
+    }
+}
