@@ -47,7 +47,6 @@ const CAPACITY_PARTS: u64 = 16;
 
 /// What to do about a request.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "there is one at a time, and it is not kept")]
 pub enum Step {
     /// Answer with this.
     Answer(Reply),
