@@ -47,6 +47,7 @@
 //! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
 //! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
 //! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata.
+//! - **CL-40** While all shards answer, a quota refuses only what grows, and only by a count that began after it was asked for.
 //! - **CA-1** Bytes of the host's cache or of a peer are used only if they pass the same CRCs as those of a disk.
 //! - **CA-2** A slow, full or broken cache or peer costs a read one hedge, never an error.
 //! - **CA-3** The cache exceeds its size by at most 4 MiB for each program that fills it.
@@ -72,6 +73,7 @@ pub mod lease;
 pub mod offline;
 pub mod peers;
 pub mod pieces;
+pub mod quota;
 pub mod read;
 pub mod retention;
 pub mod silence;
