@@ -18,6 +18,9 @@ const SHUT_OUT: &str =
 /// Ends every reason which says that a part of the past was purged or collected.
 pub(crate) const NOT_KEPT: &str = "not kept any more";
 
+/// Begins the reason of every refusal by a quota.
+pub(crate) const OVER_QUOTA: &str = "disk quota exceeded";
+
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
@@ -92,7 +95,7 @@ pub enum Refusal {
     Other,
 }
 
-// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full`, `is_lease_lost` and `is_shut_out` compare the reason with the constant
+// `Refusal` is released and cannot get variants. So `is_not_kept`, `is_full` and the like compare the reason with the constant
 // from which this file has made it. No other code looks at the words of an error.
 impl ClientError {
     /// Why the cluster refused. `None` for all other errors.
@@ -120,6 +123,11 @@ impl ClientError {
     pub fn is_full(&self) -> bool {
         let full = ShardError::NoSpace.to_string();
         matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(&full))
+    }
+
+    /// Whether a [`Quota`](crate::Quota) has no room for the change. The refusal is [`Refusal::NoSpace`].
+    pub fn is_over_quota(&self) -> bool {
+        matches!(self, ClientError::Refused { kind: Refusal::NoSpace, reason, .. } if reason.starts_with(OVER_QUOTA))
     }
 
     /// Whether a lock or key was no longer held.

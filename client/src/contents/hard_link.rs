@@ -58,6 +58,7 @@ impl Directory {
                     &directory.text,
                 ));
             }
+            let _claim = to.admit_link(self, &name, &new_name).await?;
             let (directory, new_directory, replace) = (self.inode.0, to.inode.0, replace.to_wire());
             let op = pb::HardLink { file: 0, directory, name, new_directory, new_name, replace };
             let mut version =

@@ -10,7 +10,7 @@
 //! Memory: [`BATCHES_IN_FLIGHT`] batches of [`BATCH_BYTES_MAX`], each with its copies coded and on the wire.
 
 use futures_util::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,6 +39,7 @@ use crate::link::call::NO_SPACE_PATIENCE;
 use crate::link::lease::PAUSE;
 use crate::names::by_path::{check_name, file_attributes};
 use crate::names::more_attributes::More;
+use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace, SmallFile};
 use crate::{Client, Directory};
 use eggs_client_core::holds::Unstored;
@@ -91,10 +92,24 @@ impl Directory {
             let inline = self.rules.inline_bytes_max().min(INLINE_BYTES_MAX) as usize;
             let small = self.rules.span_bytes_max().min(SMALL_FILE_BYTES_MAX as u32) as usize;
             let mut answers: Vec<Option<Result<Published>>> = files.iter().map(|_| None).collect();
-            let (short, others): (Vec<_>, Vec<_>) =
-                files.into_iter().enumerate().partition(|(_, file)| file.contents.len() <= inline);
-            let (middle, long): (Vec<_>, Vec<_>) =
-                others.into_iter().partition(|(_, file)| file.contents.len() <= small);
+            let (mut batched, long): (Vec<_>, Vec<_>) =
+                files.into_iter().enumerate().partition(|(_, file)| file.contents.len() <= small.max(inline));
+            let mut claims = BTreeMap::new();
+            if self.claim().is_limited() {
+                let admit =
+                    batched.iter().map(|(_, file)| self.admit(&file.name, file.contents.len() as u64));
+                let admitted: Vec<_> =
+                    stream::iter(Vec::from_iter(admit)).buffered(CLAIMS_AT_ONCE).collect().await;
+                for (&(n, _), admitted) in batched.iter().zip(admitted) {
+                    match admitted {
+                        Ok(claim) => drop(claims.insert(n, claim)),
+                        Err(error) => answers[n] = Some(Err(error)),
+                    }
+                }
+                batched.retain(|(n, _)| claims.contains_key(n));
+            }
+            let (short, middle): (Vec<_>, Vec<_>) =
+                batched.into_iter().partition(|(_, file)| file.contents.len() <= inline);
             let avoid = Mutex::default();
             let short = batches(short, &more).into_iter().map(|batch| (batch, true));
             let middle = batches(middle, &more).into_iter().map(|batch| (batch, false));
@@ -111,6 +126,7 @@ impl Directory {
             let mut batches = batches.buffer_unordered(BATCHES_IN_FLIGHT);
             while let Some(batch) = batches.next().await {
                 for (n, answer) in batch {
+                    claims.remove(&n);
                     answers[n] = Some(answer);
                 }
             }

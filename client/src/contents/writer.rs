@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
 use eggs_client_core::pieces::INLINE_CHANGE_BYTES_MAX;
+use eggs_client_core::quota::Amount;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -23,6 +24,7 @@ use crate::error::{ClientError, Result};
 use crate::link::lease::Fence;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
 use crate::names::more_attributes::More;
+use crate::totals::quota::Claim;
 use crate::types::{CreateOptions, MoreAttributes, Published, Replace};
 use crate::{Client, Directory};
 
@@ -52,6 +54,7 @@ pub struct FileWriter {
     spare: Spare,
     eden: EdenFile,
     composer: Composer,
+    claim: Claim,
     failed: bool,
     /// A request to make the file at once was not answered.
     may_be_put: bool,
@@ -61,6 +64,7 @@ impl FileWriter {
     pub(crate) fn new(directory: &Directory, name: &[u8], options: &CreateOptions) -> Result<FileWriter> {
         let (name, what) = directory.checked(name)?;
         Ok(FileWriter {
+            claim: directory.claim().for_name(directory.inode, &name),
             name,
             composer: Composer::new(directory),
             ..FileWriter::nameless(directory, what, options)
@@ -80,6 +84,7 @@ impl FileWriter {
             spare: Spare::default(),
             eden,
             composer: Composer::default(),
+            claim: Claim::none(&directory.client),
             failed: false,
             may_be_put: false,
         }
@@ -200,6 +205,16 @@ impl FileWriter {
         }
     }
 
+    /// Claims room under the quotas for a file of this size.
+    async fn admit(&mut self, size: u64) -> Result<()> {
+        // Bytes that are copied instead of borrowed were admitted before, and `written` has them twice meanwhile.
+        if self.composer.is_copying() {
+            Ok(())
+        } else {
+            self.claim.grow(Amount::entry(size), &self.what).await
+        }
+    }
+
     async fn flush_if_full(&mut self) -> Result<()> {
         self.check_room(0)?;
         if self.room() > 0 { Ok(()) } else { self.flush().await }
@@ -207,6 +222,7 @@ impl FileWriter {
 
     async fn flush(&mut self) -> Result<()> {
         self.failed = true;
+        self.admit(self.written()).await?;
         self.composer.hold_sources();
         let span = std::mem::take(&mut self.buffer);
         let prepared = self.prepare(span).await?;
@@ -252,6 +268,10 @@ impl FileWriter {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.check_room(0)?;
+            if self.claim.is_limited() {
+                let size = source.metadata().map_or(0, |source| source.len());
+                self.admit(size).await.inspect_err(|_| self.failed = true)?;
+            }
             // What is read from its beginning may be a pipe.
             if self.written() > 0 {
                 let sought = source.seek(SeekFrom::Start(self.written()));
@@ -263,6 +283,7 @@ impl FileWriter {
                 (coded, source) = self.read_and_code(source).await?;
                 let is_last = match coded {
                     Coded::Span(span) => {
+                        self.admit(self.written() + span.sum().length).await?;
                         self.eden.push(span, &mut self.spare).await?;
                         false
                     }
@@ -360,6 +381,7 @@ impl Directory {
         fence: Option<&Fence>,
     ) -> Result<Published> {
         let (what, sum) = (self.what(&name), Crc::of(&contents));
+        let _claim = self.admit(&name, sum.length).await?;
         let op = pb::PutSmall { more: more.with_name, ..self.put_small(name, contents, options) };
         let result = self.client.shared.write_fenced(self.inode, write_op::Op::PutSmall(op), fence).await?;
         let published = published(result, sum, &what)?;

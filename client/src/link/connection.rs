@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use eggs_client_core::keepalive::Keeper;
 use eggs_client_core::latency::Latencies;
+use eggs_client_core::quota::Budgets;
 use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
@@ -82,6 +83,9 @@ pub(crate) struct Shared {
     pub tasks: TaskTracker,
     pub counters: Counters,
     pub placings: Mutex<Placings>,
+    pub budgets: Mutex<Budgets>,
+    /// Held while the usage of a quota is counted, so that callers share a count.
+    pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
@@ -124,6 +128,8 @@ impl Shared {
             tasks: TaskTracker::new(),
             counters: Counters::default(),
             placings: Mutex::default(),
+            budgets: Mutex::default(),
+            counting: tokio::sync::Mutex::default(),
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),
             shelf: OnceLock::new(),

@@ -199,6 +199,7 @@ impl Client {
                     );
                     return Err(ClientError::refused(Refusal::TooDeep, why, what));
                 }
+                let _claim = self.admit_directories(&walked.policies, missing, &what).await?;
                 let op = pb::MkdirPath {
                     parent: walked.inode.0,
                     names: walked.rest,

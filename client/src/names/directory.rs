@@ -134,6 +134,7 @@ impl Directory {
     ) -> BoxFuture<'a, Result<Made>> {
         Box::pin(async move {
             let (name, what) = self.checked(name)?;
+            let _claim = self.admit(&name, 0).await?;
             let attributes = Some(attributes_or(attributes.as_ref(), DIRECTORY_MODE));
             let More { mut with_name, mut afterwards } = self.client.more(more, false);
             let placing = self.client.placing(self.inode).await?;
@@ -180,6 +181,7 @@ impl Directory {
         options: &CreateOptions,
     ) -> Result<Made> {
         let (name, what) = self.checked(name.as_ref())?;
+        let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::copy_from_slice(target.as_ref()), options);
         let attributes = Some(attributes_or(options.attributes.as_ref(), LINK_MODE));
         let op = pb::PutSmall { symlink: true, attributes, ..file };
@@ -197,6 +199,7 @@ impl Directory {
         options: &CreateOptions,
     ) -> Result<Made> {
         let (name, what) = self.checked(name.as_ref())?;
+        let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::new(), options);
         let op = pb::PutSmall { special_file: special as u32, device: device.0, ..file };
         if !self.client.shared.map().has_level_past {
@@ -237,7 +240,7 @@ impl Directory {
         // The coordinator may refuse a directory because of where it has moved since.
         let known = known.filter(|known| !known.is_directory());
         let path = Path::default().join(&old);
-        let new = (NewParent::Is(directory.inode), new);
+        let new = (NewParent::Is(directory.clone()), new);
         self.client.rename_from(&self.start(), (path, old, known), new, replace, words).await
     }
 

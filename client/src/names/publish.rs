@@ -28,6 +28,7 @@ use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::levels::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
+use crate::totals::usage::Quota;
 use crate::types::{
     AttributeChanges, Entry, KeptPast, ListOptions, Metadata, Policies, PolicyKind, Replace, Resolved,
 };
@@ -119,7 +120,8 @@ impl Client {
     /// `destination`, this is a move. The old one dies under the name of `staging` with `.replaced-by-publish` after it.
     ///
     /// Policies stay with their paths: each directory of the new tree gets those that were set on the one it replaces, unless it has
-    /// its own. Files stay stored as they were written.
+    /// its own. Files stay stored as they were written. So it is with quotas, but nothing is published if the new directory exceeds
+    /// one, or if the caller may not set it.
     pub async fn publish(
         &self,
         staging: impl AsRef<[u8]>,
@@ -216,30 +218,41 @@ impl Client {
         let mut dropped = Vec::new();
         for old in levels.iter().flatten() {
             for (policy, value) in words(&old.policies) {
-                let reason = match self.carry(new, &old.path, policy, value).await {
+                let path = bytes(destination, &old.path);
+                let is_quota = matches!(value, Value::Quota(_));
+                let reason = match self.carry(new, (old, &path), policy, value).await {
                     Ok(None) => continue,
                     Ok(Some(reason)) => reason.to_owned(),
+                    Err(ClientError::Refused { kind: kind @ Refusal::PermissionDenied, reason, .. })
+                        if is_quota =>
+                    {
+                        let path = String::from_utf8_lossy(&path);
+                        let reason = format!(
+                            "{reason}; the quota of {path} would be lost; an admin can set it on a directory above instead"
+                        );
+                        return Err(ClientError::refused(kind, reason, path));
+                    }
                     Err(ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. }) => reason,
                     Err(error) => return Err(error),
                 };
-                dropped.push(DroppedPolicy { path: bytes(destination, &old.path), policy, reason });
+                dropped.push(DroppedPolicy { path, policy, reason });
             }
         }
         Ok(dropped)
     }
 
-    /// Sets one policy on the directory at `path` below `new`, or says why not.
+    /// Sets one policy on the directory below `new` that replaces `old`, or says why not. `whole` is the path of `old`.
     async fn carry(
         &self,
         new: InodeId,
-        path: &[u8],
+        (old, whole): (&Old, &[u8]),
         policy: &str,
         value: Value,
     ) -> Result<Option<&'static str>> {
-        if path.len() >= PATH_BYTES_MAX {
+        if old.path.len() >= PATH_BYTES_MAX {
             return Ok(Some("its path is too long"));
         }
-        let found = match self.stat_below(new, path).await {
+        let found = match self.stat_below(new, &old.path).await {
             Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => None,
             found => Some(found?),
         };
@@ -250,6 +263,10 @@ impl Client {
             return Ok((own != value).then_some("the new directory has its own"));
         }
         match value {
+            Value::Quota(quota) => {
+                self.check_successor(inode, old.inode, &String::from_utf8_lossy(whole)).await?;
+                self.set_quota(inode, quota).await?;
+            }
             Value::Share(share) => self.set_sharing_inode(inode, Some(share)).await?,
             Value::Stored(kind, value) => self.set_policy_inode(inode, kind, Some(value)).await?,
             Value::Kept(kept) => self.set_retention_inode(inode, kept, &[], false).await?,
@@ -385,6 +402,7 @@ enum Value {
     Stored(PolicyKind, Policies),
     Kept(KeptPast),
     Share(bool),
+    Quota(Quota),
 }
 
 /// The policies that are set on a directory, by their names.
@@ -406,5 +424,7 @@ fn words(own: &Policies) -> Vec<(&'static str, Value)> {
     let kept = kept.into_iter().filter(|(_, value)| *value != none);
     let stored = stored.map(|(name, kind, value)| (name, Value::Stored(kind, value)));
     let share = eggs_proto::policy::share(own).map(|share| ("share", Value::Share(share)));
-    stored.chain(kept.map(|(name, value)| (name, Value::Kept(value)))).chain(share).collect()
+    let quota = eggs_proto::totals::quotas(own).first();
+    let quota = quota.map(|quota| ("quota", Value::Quota(Quota { bytes: quota.bytes, files: quota.files })));
+    stored.chain(kept.map(|(name, value)| (name, Value::Kept(value)))).chain(share).chain(quota).collect()
 }

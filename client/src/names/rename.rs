@@ -5,13 +5,13 @@ use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::future::BoxFuture;
 
-use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 use crate::link::marks::mark;
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
 use crate::names::path::Path;
-use crate::names::walk::{Start, Want};
+use crate::names::walk::{Start, Walked, Want};
 use crate::types::{Moved, Replace};
+use crate::{Client, Directory};
 
 /// # Moving
 impl Client {
@@ -49,23 +49,30 @@ impl Client {
             let mut more_tries = 1 + u8::from(known.is_some());
             loop {
                 let (from, want) = (from.clone(), Want::default());
-                let ((old_directory, target), new_directory) = match (&parent, known.take()) {
-                    (NewParent::Is(directory), Some(known)) => ((start.inode, known), *directory),
-                    (NewParent::Is(directory), None) => {
-                        let old = self.walk(start, from, want, words.from).await?;
-                        ((old.directory, old.target()), *directory)
+                let (old, new) = match (&parent, known.take()) {
+                    (NewParent::Is(new), Some(inode)) => {
+                        let (directory, policies) = (start.inode, start.policies.clone());
+                        (Walked { inode, directory, policies, ..Walked::default() }, new.start())
+                    }
+                    (NewParent::Is(new), None) => {
+                        (self.walk(start, from, want, words.from).await?, new.start())
                     }
                     (NewParent::At(path), _) => {
+                        // Without its attributes, a walk may end before it has seen the directory's own quota.
+                        let attributes = from.names.split_last().is_none_or(|(_, above)| above != path.names);
                         let root = Start::root();
-                        let new = (&root, path.clone(), Want { follow: true, ..want }, words.to);
+                        let new = (&root, path.clone(), Want { follow: true, attributes, ..want }, words.to);
                         let (old, new) = self.walk_both((start, from, want, words.from), new).await?;
-                        ((old.directory, old.target()), new.inode)
+                        (old, Start { inode: new.inode, policies: new.policies })
                     }
                 };
+                let (old_directory, target, new_directory) = (old.directory, old.target(), new.inode);
                 check_directory(new_directory, &words.to)?;
                 if old_directory == new_directory {
                     return self.rename_within(new_directory, old_name, new_name, replace, words).await;
                 }
+                let to = (new_directory, &new_name[..], &new.policies);
+                let _claim = self.admit_move((old.inode, &old.policies), to, words.to).await?;
                 let op = pb::Move {
                     old_directory: old_directory.0,
                     old_name: old_name.clone(),
@@ -161,6 +168,9 @@ impl Client {
                     let result = self.shared.write_one(first.directory, write_op::Op::Exchange(op)).await?;
                     return link_reply(result, &what).map(drop);
                 }
+                let (here, there) = ((first.inode, &first.policies), (second.inode, &second.policies));
+                let _claim_there = self.admit_exchange(here, there, other_text).await?;
+                let _claim_here = self.admit_exchange(there, here, one_text).await?;
                 let op = pb::ExchangeAcross {
                     directory: first.directory.0,
                     name: name.clone(),
@@ -227,7 +237,7 @@ fn local_exchange(op: &pb::ExchangeAcross) -> write_op::Op {
 
 /// The directory something is moved to.
 pub(crate) enum NewParent {
-    Is(InodeId),
+    Is(Directory),
     At(Path),
 }
 

@@ -56,6 +56,8 @@ impl Directory {
             if !self.client.has_leases().await {
                 return refused(ShardError::Exists);
             }
+            let to = (directory.inode, to, directory.policies());
+            let _claim = self.client.admit_move((target, &self.policies), to, &what).await?;
             let op = pb::Move {
                 old_directory: self.inode.0,
                 old_name,

@@ -16,6 +16,7 @@ use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::removals::{REMOVAL_BEGAN, said_to_begin};
 use crate::names::walk::{Start, Want};
+use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
 use crate::upkeep::{Keepers, Upkeep};
 
@@ -156,6 +157,8 @@ impl Client {
     pub async fn undelete(&self, death: &Death, directory: InodeId, name: impl AsRef<[u8]>) -> Result<Time> {
         let what = String::from_utf8_lossy(name.as_ref()).into_owned();
         let new_name = Bytes::copy_from_slice(check_name(name.as_ref(), &what)?);
+        let quotas = self.quotas_above(directory).await?;
+        let _claim = self.admit_undelete(&quotas, death.target, (directory, &new_name)).await?;
         let undeleted = if death.directory == directory && !death.target.is_directory() {
             let result = self.shared.write_one(directory, death.undelete(&new_name)).await?;
             link_reply(result, &what).map(|(reply, _)| Time(reply.created_at))
@@ -183,7 +186,22 @@ impl Client {
         directory: InodeId,
         deaths: &'a [Death],
     ) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(self.batch(directory, deaths, |death| death.undelete(&death.name)))
+        Box::pin(async move {
+            let quotas = match self.quotas_above(directory).await {
+                Ok(quotas) => quotas,
+                Err(error) => return deaths.iter().map(|_| Err(error.clone())).collect(),
+            };
+            let admit = deaths
+                .iter()
+                .map(|death| self.admit_undelete(&quotas, death.target, (directory, &death.name)));
+            let claims: Vec<_> = stream::iter(Vec::from_iter(admit)).buffered(CLAIMS_AT_ONCE).collect().await;
+            let admitted = deaths.iter().zip(&claims).filter(|(_, claim)| claim.is_ok());
+            let admitted = Vec::from_iter(admitted.map(|(death, _)| death.clone()));
+            let mut undeleted =
+                self.batch(directory, &admitted, |death| death.undelete(&death.name)).await.into_iter();
+            let mut next = |_| undeleted.next().unwrap_or_else(|| Err(ClientError::other_reply("write")));
+            claims.into_iter().map(|claim| claim.and_then(&mut next)).collect()
+        })
     }
 
     /// Removes a dead entry for good. If it owns what died, that is removed too: a file, whose blocks may be

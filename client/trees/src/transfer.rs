@@ -109,7 +109,9 @@ pub(crate) fn can_continue(error: &ClientError) -> bool {
         ClientError::Unreachable { .. } | ClientError::WriteFailed { .. } | ClientError::DataLost { .. } => {
             true
         }
-        ClientError::Refused { kind, .. } => matches!(kind, Refusal::Busy | Refusal::NoSpace),
+        ClientError::Refused { kind, .. } => {
+            matches!(kind, Refusal::Busy | Refusal::NoSpace) && !error.is_over_quota()
+        }
         ClientError::Local { error, .. } => error.kind() != ErrorKind::FileTooLarge,
         ClientError::Corrupt { .. } | ClientError::Invalid(_) | ClientError::Protocol(_) => false,
     }

@@ -75,6 +75,10 @@ impl Composer {
         matches!(self.stage, Stage::Lending(_))
     }
 
+    pub fn is_copying(&self) -> bool {
+        matches!(self.stage, Stage::Copying)
+    }
+
     /// A range of at most [`WINDOW_BYTES`].
     async fn read_short(&mut self, source: &FileReader, range: Range<u64>) -> Result<Bytes> {
         let (file, start, bytes) = &mut self.window;
@@ -134,6 +138,7 @@ impl FileWriter {
                 self.flush().await?;
             }
             self.failed = true;
+            self.admit(self.written() + length).await?;
             for offset in (0..length).step_by(self.span_max()) {
                 let span = Prepared::zeros((length - offset).min(self.span_max() as u64) as usize)?;
                 self.eden.push(span, &mut self.spare).await?;
@@ -179,6 +184,7 @@ impl FileWriter {
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
         let (file, length) = (source.inode(), range.end - range.start);
+        self.admit(self.written() + length).await?;
         let resolver = source.resolver();
         // Inodes of another cluster may have the same ids.
         let is_here = self.directory.is_in_cluster_of(source);
@@ -309,6 +315,7 @@ impl FileWriter {
             if self.composer.noted == 0 {
                 return Ok(());
             }
+            self.admit(self.written()).await?;
             let planned = self.plan(progress).await;
             self.failed |= matches!(self.composer.stage, Stage::Copying);
             planned.and(self.check())?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::crc::Crc;
+use eggs_client_core::quota::Amount;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
@@ -73,6 +74,7 @@ impl FileWriter {
     /// Gives the file its name. `expected`: what the name must lead to; null: whatever.
     pub(super) async fn link(&mut self, replace: Replace, expected: InodeId) -> Result<Published> {
         self.check()?;
+        self.admit(self.written()).await?;
         loop {
             self.send_pieces(&mut || ()).await?;
             let linked = if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
@@ -85,7 +87,10 @@ impl FileWriter {
             };
             match linked {
                 Err(error) => self.fall_back(error)?,
-                published => return published,
+                Ok(published) => {
+                    self.claim.shrink(Amount::default());
+                    return Ok(published);
+                }
             }
         }
     }
@@ -217,6 +222,7 @@ impl Directory {
         is_deferred: bool,
     ) -> Result<Published> {
         let ((name, what), shared) = (self.checked(name)?, &self.client.shared);
+        let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::new(), options);
         let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, ..file });
         let queued = match is_deferred {

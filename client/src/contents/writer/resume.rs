@@ -31,6 +31,7 @@ impl FileWriter {
         source: &FileReader,
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
+        self.admit(self.written() + source.size()).await.inspect_err(|_| self.failed = true)?;
         self.append(source.stream(0), progress).await
     }
 
@@ -44,6 +45,7 @@ impl FileWriter {
         progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
         self.stay_plain()?;
+        self.admit(source.size()).await.inspect_err(|_| self.failed = true)?;
         let before = self.written();
         self.append(source.stream(before), progress).await?;
         // A stream from the beginning has compared the CRC itself.

@@ -1,0 +1,349 @@
+//! Enforces quotas: every call that adds to a directory first takes a [`Claim`]. [`eggs_client_core::quota`] decides.
+//!
+//! The quotas of a directory come with its policies, so nothing is asked where none applies.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use bytesize::ByteSize;
+use eggs_client_core::quota::{Admission, Amount, FRESH, Headroom, Limit};
+use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::pb::{Policies, Totals};
+use eggs_proto::policy::Inherited;
+use eggs_proto::{InodeId, pb, totals};
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::stale;
+use super::usage::Quota;
+use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
+use crate::{Client, Directory};
+
+/// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
+const COUNT_PATIENCE: Duration = Duration::from_secs(10);
+/// After this time without the stored totals, the estimate is used.
+const STORED_PATIENCE: Duration = Duration::from_secs(1);
+/// Counts for one refusal, while changes of this client make them doubtful.
+const COUNTS_MAX: usize = 3;
+/// A longer file always looks up what it replaces, so that it does not keep room from others that it does not need.
+const LONG_BYTES: u64 = 1 << 20;
+/// Of a batch. Those that are refused share a count.
+pub(crate) const CLAIMS_AT_ONCE: usize = 64;
+
+/// Room under the quotas of a directory, for a change that is not stored yet. Drop it when the change is stored or given up.
+#[derive(Debug)]
+#[must_use]
+pub struct Claim {
+    client: Client,
+    quotas: Vec<InodeId>,
+    /// The name that the change gets. What has that name now is replaced, or makes the change fail.
+    name: Option<(InodeId, Bytes)>,
+    /// What had the name when it was last looked up.
+    replaced: Option<Amount>,
+    held: Amount,
+}
+
+/// The directories whose quotas are among these policies.
+fn quotas_of(policies: &Policies) -> impl Iterator<Item = InodeId> + '_ {
+    totals::quotas(policies).iter().map(|quota| InodeId(quota.directory))
+}
+
+/// The quotas that `inode` comes under when it moves. The policies of a walk may include the quota of the inode at which it ends.
+fn entered(from: &Policies, to: &Policies, replaced: InodeId) -> Vec<InodeId> {
+    quotas_of(to).filter(|&quota| quota != replaced && quotas_of(from).all(|left| left != quota)).collect()
+}
+
+fn amount(inode: InodeId, size: u64) -> Amount {
+    Amount::entry(Totals::of(inode, size).bytes)
+}
+
+fn refusal(path: &str, limit: Limit, used: Amount, more: Amount, what: &str) -> ClientError {
+    let size = |bytes| ByteSize(bytes).display().iec();
+    let numbers = match limit {
+        Limit::Bytes(limit) => {
+            format!("{} of {}; this needs {}", size(used.bytes), size(limit), size(more.bytes))
+        }
+        Limit::Entries(limit) => format!("{} of {limit} files; this needs {}", used.entries, more.entries),
+    };
+    ClientError::refused(Refusal::NoSpace, format_args!("{OVER_QUOTA} ({path} has {numbers} more)"), what)
+}
+
+impl Claim {
+    fn new(client: &Client, quotas: Vec<InodeId>) -> Claim {
+        Claim { client: client.clone(), quotas, name: None, replaced: None, held: Amount::default() }
+    }
+
+    /// Of a change to which no quota applies.
+    pub fn none(client: &Client) -> Claim {
+        Claim::new(client, Vec::new())
+    }
+
+    /// Only what the change adds to what has this name counts.
+    pub(crate) fn for_name(mut self, directory: InodeId, name: &[u8]) -> Claim {
+        self.name = self.is_limited().then(|| (directory, Bytes::copy_from_slice(name)));
+        self
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        !self.quotas.is_empty()
+    }
+
+    /// Becomes a claim in another directory. It holds nothing then, unless the quotas are the same.
+    pub fn move_to(&mut self, directory: &Directory) {
+        if !quotas_of(&directory.policies).eq(self.quotas.iter().copied()) {
+            *self = directory.claim();
+        }
+    }
+
+    /// Makes it hold at least `all`. `what` is the path for people.
+    ///
+    /// # Errors
+    /// [`ClientError::is_over_quota`]. It holds as much as before then.
+    pub async fn grow(&mut self, all: Amount, what: &str) -> Result<()> {
+        if self.is_limited() { self.take(all, what).await } else { Ok(()) }
+    }
+
+    /// All but `rest` is stored or given up.
+    pub fn shrink(&mut self, rest: Amount) {
+        let ended = self.held.minus(rest);
+        if ended != Amount::default() {
+            self.held = self.held.minus(ended);
+            self.client.shared.budgets.lock().release(&self.quotas, ended);
+        }
+    }
+
+    async fn with(mut self, all: Amount, what: &str) -> Result<Claim> {
+        self.grow(all, what).await.map(|()| self)
+    }
+
+    fn take<'a>(&'a mut self, all: Amount, what: &'a str) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (mut asked, mut counts) = (self.client.shared.elapsed(), 1);
+            let mut is_looked_up = all.bytes > LONG_BYTES && self.replaced.is_none();
+            if is_looked_up {
+                self.look_up().await?;
+            }
+            loop {
+                let more = all.minus(self.replaced.unwrap_or_default()).minus(self.held);
+                let admission = self.client.shared.budgets.lock().take(&self.quotas, more, asked);
+                match admission {
+                    Admission::Taken => {
+                        self.held = self.held.plus(more);
+                        return Ok(());
+                    }
+                    Admission::Refresh(directory) => {
+                        if let Some((quota, stored)) = self.client.stored_usage(directory).await {
+                            self.client.shared.budgets.lock().refreshed(directory, quota, stored);
+                        }
+                    }
+                    _ if !is_looked_up => {
+                        is_looked_up = true;
+                        self.look_up().await?;
+                    }
+                    Admission::Count(directory) => self.client.count_usage(directory, asked).await,
+                    Admission::Over { is_sure: false, .. } if counts < COUNTS_MAX => {
+                        (asked, counts) = (self.client.shared.elapsed(), counts + 1);
+                    }
+                    Admission::Over { directory, limit, used, .. } => {
+                        let path = self.client.quota_path(directory).await;
+                        return Err(refusal(&path, limit, used.minus(self.held), more.plus(self.held), what));
+                    }
+                }
+            }
+        })
+    }
+
+    async fn look_up(&mut self) -> Result<()> {
+        let Some((directory, name)) = &self.name else { return Ok(()) };
+        let found = if_found(self.client.names_in(*directory, "")?.lookup(name).await)?;
+        self.replaced = Some(found.map(|found| amount(found.inode, found.metadata.size)).unwrap_or_default());
+        Ok(())
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.shrink(Amount::default());
+    }
+}
+
+impl Directory {
+    /// An empty claim, for a program that accepts data before it stores it.
+    #[doc(hidden)]
+    pub fn claim(&self) -> Claim {
+        Claim::new(&self.client, quotas_of(&self.policies).collect())
+    }
+
+    /// What the quotas here have left. It includes all changes of more than two seconds ago.
+    #[doc(hidden)]
+    pub fn headroom(&self) -> BoxFuture<'_, Headroom> {
+        Box::pin(async move {
+            let quotas = Vec::from_iter(quotas_of(&self.policies));
+            let since = self.client.shared.elapsed().saturating_sub(FRESH);
+            for &directory in &quotas {
+                self.client.count_usage(directory, since).await;
+            }
+            self.client.shared.budgets.lock().headroom(&quotas)
+        })
+    }
+
+    /// Claims room for a name with so many bytes.
+    pub(crate) async fn admit(&self, name: &[u8], bytes: u64) -> Result<Claim> {
+        let claim = self.claim().for_name(self.inode, name);
+        if claim.is_limited() { claim.with(Amount::entry(bytes), &self.what(name)).await } else { Ok(claim) }
+    }
+
+    /// Claims room for a hard link to what has `name` in `from`. Each name counts the bytes.
+    pub(crate) async fn admit_link(&self, from: &Directory, name: &[u8], new_name: &[u8]) -> Result<Claim> {
+        if !self.claim().is_limited() {
+            return Ok(self.claim());
+        }
+        let found = from.lookup(name).await?;
+        self.admit(new_name, amount(found.inode, found.metadata.size).bytes).await
+    }
+}
+
+impl Client {
+    /// Claims room for so many directories, the first of them in one with these policies.
+    pub(crate) async fn admit_directories(
+        &self,
+        policies: &Policies,
+        count: usize,
+        what: &str,
+    ) -> Result<Claim> {
+        Claim::new(self, quotas_of(policies).collect())
+            .with(Amount { bytes: 0, entries: count as u64 }, what)
+            .await
+    }
+
+    /// Claims room for an inode, with all below it, under the quotas that it enters.
+    pub(crate) fn admit_move<'a>(
+        &'a self,
+        (inode, from): (InodeId, &'a Policies),
+        (directory, name, to): (InodeId, &'a [u8], &'a Policies),
+        what: &'a str,
+    ) -> BoxFuture<'a, Result<Claim>> {
+        Box::pin(async move {
+            let claim = Claim::new(self, entered(from, to, InodeId::NULL)).for_name(directory, name);
+            if claim.is_limited() { claim.with(self.amount_of(inode).await?, what).await } else { Ok(claim) }
+        })
+    }
+
+    /// Claims room for what one inode has more than the other one, whose place it takes. Each comes with the policies of its walk.
+    pub(crate) fn admit_exchange<'a>(
+        &'a self,
+        (inode, from): (InodeId, &'a Policies),
+        (other, to): (InodeId, &'a Policies),
+        what: &'a str,
+    ) -> BoxFuture<'a, Result<Claim>> {
+        Box::pin(async move {
+            let claim = Claim::new(self, entered(from, to, other));
+            if !claim.is_limited() {
+                return Ok(claim);
+            }
+            claim.with(self.amount_of(inode).await?.minus(self.amount_of(other).await?), what).await
+        })
+    }
+
+    /// Claims room for an inode that is undeleted. `quotas` are from [`Client::quotas_above`].
+    pub(crate) async fn admit_undelete(
+        &self,
+        quotas: &[InodeId],
+        inode: InodeId,
+        (directory, name): (InodeId, &[u8]),
+    ) -> Result<Claim> {
+        let claim = Claim::new(self, quotas.to_vec()).for_name(directory, name);
+        if !claim.is_limited() {
+            return Ok(claim);
+        }
+        // A directory comes back empty.
+        let all = if inode.is_directory() { Amount::entry(0) } else { self.amount_of(inode).await? };
+        claim.with(all, &String::from_utf8_lossy(name)).await
+    }
+
+    /// Refuses a directory that would take the place of `old`, and exceed its quota by more than that does.
+    pub(crate) async fn check_successor(&self, new: InodeId, old: InodeId, path: &str) -> Result<()> {
+        let ((_, wanted), (quota, used)) = (self.exact_usage(new).await?, self.exact_usage(old).await?);
+        let more = wanted.minus(used);
+        Limit::exceeded(&quota, used, more)
+            .map_or(Ok(()), |limit| Err(refusal(path, limit, used, more, path)))
+    }
+
+    /// The quotas at and above a directory to which no walk has led. In a tree that is entered from the top, this costs one request.
+    pub(crate) fn quotas_above(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<InodeId>>> {
+        Box::pin(async move {
+            let (mut inherited, mut known) = (Inherited::by(directory), Vec::new());
+            while let Some(here) = inherited.missing() {
+                if let Some(quotas) = self.shared.budgets.lock().above(here, self.shared.elapsed()) {
+                    if here == directory {
+                        return Ok(quotas);
+                    }
+                    known = quotas;
+                    break;
+                }
+                let Some(metadata) = if_found(self.stat_inode(here).await)? else { break };
+                inherited.add(&metadata.policies.unwrap_or_default(), metadata.parent.unwrap_or_default());
+            }
+            known.extend(quotas_of(&inherited.policies));
+            self.shared.budgets.lock().learn_above(directory, known.clone(), self.shared.elapsed());
+            Ok(known)
+        })
+    }
+
+    /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.
+    async fn amount_of(&self, inode: InodeId) -> Result<Amount> {
+        let found = match inode.is_directory() {
+            true => self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
+            false => self.stat_inode(inode).await.map(|file| amount(inode, file.size)),
+        };
+        Ok(if_found(found)?.unwrap_or_default())
+    }
+
+    async fn exact_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
+        // Changes in the queues of held directories were answered, so they count.
+        self.sync().await?;
+        let usage = self.census().await?.usage(directory).await?;
+        let Quota { bytes, files } = usage.quota;
+        let used = Amount { bytes: usage.bytes, entries: usage.entries() };
+        Ok((pb::Quota { directory: directory.0, bytes, files }, used))
+    }
+
+    /// `None`: the shard does not answer.
+    async fn stored_usage(&self, directory: InodeId) -> Option<(pb::Quota, Amount)> {
+        let reports = timeout(STORED_PATIENCE, stale::reports(self, vec![directory])).await.ok()?.ok()?;
+        let report = reports.first().copied().unwrap_or_default();
+        let totals = report.totals.unwrap_or_default();
+        Some((report.quota.unwrap_or_default(), Amount { bytes: totals.bytes, entries: totals.entries() }))
+    }
+
+    /// Makes sure that the budgets have a count that began at `since` or later.
+    async fn count_usage(&self, directory: InodeId, since: Duration) {
+        let _alone = self.shared.counting.lock().await;
+        let began = self.shared.elapsed();
+        if !self.shared.budgets.lock().begin_count(directory, since) {
+            return;
+        }
+        let found = match timeout(COUNT_PATIENCE, self.exact_usage(directory)).await {
+            Ok(Ok(found)) => Some(found),
+            _ => self.stored_usage(directory).await,
+        };
+        self.shared.budgets.lock().counted(directory, began, found);
+    }
+
+    /// The path of a directory for people, or else its inode.
+    async fn quota_path(&self, directory: InodeId) -> String {
+        let climb = async {
+            let (mut here, mut path) = (directory, String::new());
+            while here != InodeId::ROOT && path.len() < PATH_BYTES_MAX {
+                let parent = self.stat_inode(here).await.ok()?.parent?;
+                let after_inode = here.0.saturating_sub(1);
+                let op = pb::ListChildren { directory: parent.0, after_inode, directories_only: true };
+                let children = self.shared.ask_about(parent, op).await.ok()?.children;
+                let child = children.into_iter().find(|child| child.inode == here.0)?;
+                (here, path) = (parent, format!("/{}{path}", String::from_utf8_lossy(&child.name)));
+            }
+            (here == InodeId::ROOT).then(|| if path.is_empty() { "/".to_owned() } else { path })
+        };
+        timeout(COUNT_PATIENCE, climb).await.ok().flatten().unwrap_or_else(|| format!("inode {directory}"))
+    }
+}
