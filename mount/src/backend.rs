@@ -89,22 +89,14 @@ impl Cluster {
         self.client.names_in(directory, "")
     }
 
-    async fn lookup(&self, view: View, place: &NameInDir) -> Result<InodeInfo, Failure> {
-        if view == View::Dead {
-            return dead::lookup(&self.client, place).await;
-        }
-        let directory = self.directory(place.directory)?.at(instant(view));
-        Ok(found(directory.lookup(&place.name).await?.metadata))
-    }
-
     /// The directory that has the mounted path now.
-    async fn mounted(&self) -> Result<InodeInfo, ClientError> {
+    async fn mounted(&self) -> Result<Metadata, ClientError> {
         let there = self.client.stat(&self.root).await?;
         if there.is_directory() {
-            return Ok(found(there));
+            return Ok(there);
         }
         let behind_link = self.client.directory(&self.root).await?.inode();
-        Ok(found(self.client.stat_inode(behind_link).await?))
+        self.client.stat_inode(behind_link).await
     }
 
     /// Whether a directory was removed or is being removed, and `names` do not lead to it any more.
@@ -166,6 +158,27 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
+    /// Returns the instant at which the directory changed, if that is known.
+    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
+        let directory = self.directory(place.directory)?;
+        Ok(match is_directory {
+            // The coordinator may have changed the directory again since.
+            true => directory.rmdir(&place.name).await.map(|_| None)?,
+            false => Some(directory.remove_file(&place.name).await?),
+        })
+    }
+}
+
+impl Mount {
+    /// A directory that something is added to, with its quotas if they can be found out.
+    async fn limited(&self, directory: InodeId) -> Result<Directory, ClientError> {
+        self.writable
+            .shared
+            .with_quotas(directory)
+            .await
+            .map_or_else(|| self.cluster.directory(directory), Ok)
+    }
+
     /// `opening`: how a file is opened, if an open makes it. After one for writing, a version will follow.
     async fn make(
         &self,
@@ -174,7 +187,7 @@ impl Cluster {
         (mode, owner): (u32, Owner),
         opening: Option<Opening>,
     ) -> Result<Made, Failure> {
-        let directory = self.directory(place.directory)?;
+        let directory = self.limited(place.directory).await?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
         let options = CreateOptions { attributes, replace: Replace::Refuse, size_hint: None };
         let new = || directory.make(&place.name).options(&options);
@@ -197,24 +210,21 @@ impl Cluster {
         })
     }
 
-    /// Returns the instant at which the directory changed, if that is known.
-    pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
-        let directory = self.directory(place.directory)?;
-        Ok(match is_directory {
-            // The coordinator may have changed the directory again since.
-            true => directory.rmdir(&place.name).await.map(|_| None)?,
-            false => Some(directory.remove_file(&place.name).await?),
-        })
-    }
-
     /// Returns the instant at which the directories changed, if that is known. `known`: what has the old name, as far as the mount knows.
-    pub async fn rename(
+    pub async fn rename_in_cluster(
         &self,
         (from, known): (&NameInDir, Option<InodeId>),
         to: &NameInDir,
         how: Renaming,
     ) -> Result<Option<Time>, Failure> {
-        let (old, new) = (self.directory(from.directory)?, self.directory(to.directory)?);
+        let (mut old, mut new) =
+            (self.cluster.directory(from.directory)?, self.cluster.directory(to.directory)?);
+        // Only both together tell which quotas are entered.
+        if from.directory != to.directory
+            && let Some(left) = self.writable.shared.with_quotas(from.directory).await
+        {
+            (old, new) = (left, self.limited(to.directory).await?);
+        }
         let replace = match how {
             Renaming::Exchange => {
                 old.exchange(&from.name, &new, &to.name).await?;
@@ -260,7 +270,7 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 impl Mount {
     /// The directory that has the mounted path now. If no directory has it, programs get ESTALE, and the log says why.
     async fn mounted(&self) -> Result<InodeInfo, Failure> {
-        self.cluster.mounted().await.map_err(|error| {
+        self.cluster.mounted().await.map(|there| self.seen(View::Now, there)).map_err(|error| {
             if !leads_nowhere(&error) {
                 return error.into();
             }
@@ -269,15 +279,31 @@ impl Mount {
         })
     }
 
+    /// What the cluster has said of an inode, for the names core.
+    fn seen(&self, view: View, metadata: Metadata) -> InodeInfo {
+        if view == View::Now {
+            self.writable.shared.learn_of(&metadata);
+        }
+        found(metadata)
+    }
+
+    async fn find(&self, view: View, place: &NameInDir) -> Result<InodeInfo, Failure> {
+        if view == View::Dead {
+            return dead::lookup(&self.cluster.client, place).await;
+        }
+        let directory = self.cluster.directory(place.directory)?.at(instant(view));
+        Ok(self.seen(view, directory.lookup(&place.name).await?.metadata))
+    }
+
     /// `open`: the handle under which a file is opened with the same request.
     async fn lookup(&self, view: View, place: &NameInDir, open: Option<HandleId>) -> Result<Answer, Failure> {
         let (there, reader) = match open {
             Some(_) => {
                 let (metadata, reader) =
                     self.cluster.directory(place.directory)?.lookup_and_open(&place.name).await?;
-                (found(metadata), reader)
+                (self.seen(View::Now, metadata), reader)
             }
-            None => (self.cluster.lookup(view, place).await?, None),
+            None => (self.find(view, place).await?, None),
         };
         if view == View::Now
             && let Some(grown) = self.follow_growth_at(place, &there).await?
@@ -302,7 +328,7 @@ impl Mount {
                 self.cluster.client.list_inode(inode, ListOptions { page: 1, ..ListOptions::default() });
             first.without_asking_others().without_asking_about_moves().next_page().await?;
         }
-        Ok(found(self.cluster.client.at(instant(view)).stat_inode(inode).await?))
+        Ok(self.seen(view, self.cluster.client.at(instant(view)).stat_inode(inode).await?))
     }
 
     /// Makes a call. A file that was opened is kept under its handle.
@@ -347,10 +373,10 @@ impl Mount {
             }
             Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
-            Call::Named { place } => Answer::Found(cluster.lookup(View::Now, place).await?),
+            Call::Named { place } => Answer::Found(self.find(View::Now, place).await?),
             Call::Make { place, what, mode, owner } => {
                 let opening = if let Request::Create { how, .. } = request { Some(*how) } else { None };
-                let Made { inode, at } = cluster.make(place, what, (*mode, *owner), opening).await?;
+                let Made { inode, at } = self.make(place, what, (*mode, *owner), opening).await?;
                 if *what == New::Directory {
                     // It has no policies of its own.
                     self.writable.shared.learn(inode, Policies::default(), place.directory);
@@ -358,7 +384,7 @@ impl Mount {
                 Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }
             }
             Call::MakeEggs { place, mode, owner } => {
-                let inode = cluster.make(place, &New::Directory, (*mode, *owner), None).await?.inode;
+                let inode = self.make(place, &New::Directory, (*mode, *owner), None).await?.inode;
                 Answer::Made { inode, at: cluster.client.now(), is_exact: false }
             }
             Call::Write { file, handle, how, is_new } => {

@@ -491,9 +491,9 @@ impl Filesystem for Kernel {
         eager::scope(|| self.mount.ask_sync(node(ino), Slot::Done(reply).of("fsyncdir", header)));
     }
 
-    fn statfs(&self, header: &fuser::Request, _: INodeNo, reply: ReplyStatfs) {
+    fn statfs(&self, header: &fuser::Request, ino: INodeNo, reply: ReplyStatfs) {
         let responder = Slot::Space(reply).of("statfs", header);
-        responder.span.clone().in_scope(|| self.mount.ask_space(responder));
+        responder.span.clone().in_scope(|| self.mount.ask_space(node(ino), responder));
     }
 
     fn setxattr(

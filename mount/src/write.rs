@@ -239,7 +239,7 @@ impl Mount {
         }
         let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
         self.locks().covers(to).await?;
-        let changed_at = self.cluster.rename((from, known.filter(|_| moved.is_none())), to, how).await?;
+        let changed_at = self.rename_in_cluster((from, known.filter(|_| moved.is_none())), to, how).await?;
         match moved {
             Some(pause) => pause.renamed(to.clone()),
             // A program may have begun to write it meanwhile.

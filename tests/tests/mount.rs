@@ -16,6 +16,7 @@ mod naming;
 mod others;
 mod outages;
 mod past;
+mod quotas;
 mod replaced;
 mod restarts;
 mod stopped;

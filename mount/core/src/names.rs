@@ -41,6 +41,8 @@ mod xattrs;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use eggs_proto::InodeId;
+
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::{Incarnation, NodeId};
@@ -350,6 +352,14 @@ impl Names {
         let directory = self.nodes.of_inode(View::Now, place.directory).map(|node| self.path(node));
         let name = String::from_utf8_lossy(&place.name);
         format!("{}/{name}", directory.unwrap_or_default().trim_end_matches('/'))
+    }
+
+    /// The directory whose quotas `df` shows for a node. In the past and in `.eggs`, that is the mounted one.
+    pub fn directory_for_space(&self, node: NodeId) -> InodeId {
+        let directory = self.nodes.get(node).filter(|node| node.view == View::Now).and_then(|node| {
+            if node.inode().is_directory() { Some(node.inode()) } else { Some(node.name()?.directory) }
+        });
+        directory.unwrap_or(self.nodes.root_inode())
     }
 
     /// The size of a file that is open for writing.

@@ -436,6 +436,8 @@ pub enum Reply {
         capacity: u64,
         free: u64,
         available: u64,
+        /// The limit of a quota on files, and what is left of it.
+        entries: Option<(u64, u64)>,
     },
 }
 

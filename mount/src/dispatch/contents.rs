@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use eggs_client::ClientError;
+use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
 use crate::backend::errors::needs_logging;
@@ -147,16 +147,21 @@ impl Mount {
         });
     }
 
-    /// How much room there is.
-    pub fn ask_space(self: &Arc<Self>, responder: Responder) {
+    /// How much room there is: in the cluster, or under the tightest quota above a node.
+    pub fn ask_space(self: &Arc<Self>, node: NodeId, responder: Responder) {
         let id = self.wait(responder, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
             let space = mount.space.get(&mount.cluster.client).await;
-            let reply = space.map(|space| Reply::Space {
-                capacity: space.capacity,
-                free: space.capacity.saturating_sub(space.used),
-                available: space.available,
+            let directory = mount.names().directory_for_space(node);
+            let Headroom { bytes, entries } = match mount.writable.shared.with_quotas(directory).await {
+                Some(directory) => directory.headroom().await,
+                None => Headroom::default(),
+            };
+            let reply = space.map(|space| {
+                let (capacity, free) =
+                    bytes.unwrap_or((space.capacity, space.capacity.saturating_sub(space.used)));
+                Reply::Space { capacity, free, available: space.available.min(free), entries }
             });
             mount.respond(id, reply.map_err(|error| mount.read_failed(NodeId::ROOT, &error)));
         });

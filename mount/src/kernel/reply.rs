@@ -138,11 +138,20 @@ impl Slot {
             }
             (Slot::Names(to), Ok(Reply::Names(names))) => send_names(to, &names),
             (Slot::NamesPlus(to), Ok(Reply::Names(names))) => send_names_plus(to, &names),
-            (Slot::Space(to), Ok(Reply::Space { capacity, free, available })) => {
+            (Slot::Space(to), Ok(Reply::Space { capacity, free, available, entries })) => {
                 let blocks = |bytes: u64| bytes / u64::from(BLOCK);
-                // Files take no place of their own, so their number has no limit to tell.
-                let names = NAME_BYTES_MAX as u32;
-                to.statfs(blocks(capacity), blocks(free), blocks(available), 0, 0, BLOCK, names, BLOCK);
+                // Files take no place of their own, so only a quota limits their number.
+                let ((files, files_free), names) = (entries.unwrap_or_default(), NAME_BYTES_MAX as u32);
+                to.statfs(
+                    blocks(capacity),
+                    blocks(free),
+                    blocks(available),
+                    files,
+                    files_free,
+                    BLOCK,
+                    names,
+                    BLOCK,
+                );
             }
             (Slot::Xattr(to), Ok(Reply::Length(length))) => to.size(length),
             (Slot::Xattr(to), Ok(Reply::Data(data))) => to.data(&data),

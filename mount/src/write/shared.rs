@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, ClientError, Directory, Durable, MountWarnings, Policies, UserRole};
+use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountWarnings, Policies, UserRole};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
@@ -36,6 +36,8 @@ const UPLOADS_MIB: u32 = 128;
 /// A new cluster takes a few seconds until it can say what a file may replace.
 const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// A change waits this long to learn of quotas, at most. It does not need the directories above it otherwise.
+const QUOTAS_PATIENCE: Duration = Duration::from_secs(2);
 const MIB: u64 = 1 << 20;
 
 /// The files of a mount that are open for writing.
@@ -231,6 +233,25 @@ impl Shared {
 
     /// A directory with the policies that hold there.
     pub async fn directory(&self, inode: InodeId) -> Result<Directory, ClientError> {
+        self.client.directory_with(inode, self.policies(inode).await?, format!("inode {inode}"))
+    }
+
+    /// The same, for changes that need the policies only for their quotas. `None`: the cluster does not answer, or it is gone.
+    pub async fn with_quotas(&self, inode: InodeId) -> Option<Directory> {
+        let policies = timeout(QUOTAS_PATIENCE.min(self.grace / 4), self.policies(inode)).await.ok()?.ok()?;
+        self.client.directory_with(inode, policies, "").ok()
+    }
+
+    /// The same, for publications. Their writes were admitted, so no quota may refuse them.
+    pub async fn without_quotas(&self, inode: InodeId) -> Result<Directory, ClientError> {
+        let mut policies = self.policies(inode).await?;
+        if let Some(retention) = &mut policies.retention {
+            retention.quotas.clear();
+        }
+        self.client.directory_with(inode, policies, format!("inode {inode}"))
+    }
+
+    async fn policies(&self, inode: InodeId) -> Result<Policies, ClientError> {
         let (mut inherited, mut again) = (Inherited::by(inode), true);
         loop {
             let missing = self.policies.lock().add_to(&mut inherited, self.started.elapsed());
@@ -249,7 +270,14 @@ impl Shared {
             inherited.add(&own, parent);
             self.learn(missing, own, parent);
         }
-        self.client.directory_with(inode, inherited.policies, format!("inode {inode}"))
+        Ok(inherited.policies)
+    }
+
+    /// Notes the policies of a directory that was looked up anyway. That saves requests, and new quotas are known sooner.
+    pub fn learn_of(&self, metadata: &Metadata) {
+        if let (Some(own), Some(parent)) = (&metadata.policies, metadata.parent) {
+            self.learn(metadata.inode, own.clone(), parent);
+        }
     }
 
     /// Notes which policies are set on a directory.

@@ -3,6 +3,7 @@
 mod attributes;
 mod commands;
 mod contents;
+mod quota;
 mod unasked;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,6 +32,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tracing::Instrument as _;
 
 use self::contents::Blocked;
+use self::quota::Growth;
 use self::unasked::Timer;
 use super::file::{Command, Hidden, NameChange, ReplyTo};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
@@ -99,6 +101,7 @@ pub(super) struct Task {
     sources: Sources,
     stream: Option<Stream>,
     blocked: Blocked,
+    growth: Growth,
     /// The answer to the latest page of a mapping, and the time after which it counts as the last.
     last_page: Option<ReplyTo<()>>,
     pages_pause: Option<Timer>,
@@ -150,6 +153,7 @@ impl Task {
             sources: Sources::of(StoredVersion::new(&shared.client, version.inode, reader)),
             stream: None,
             blocked: Blocked::default(),
+            growth: Growth::new(&shared.client),
             last_page: None,
             pages_pause: None,
             publication: None,
@@ -234,6 +238,7 @@ impl Task {
             // The name is removed first, and a mount that ends does not wait for that if the cluster is away.
             self.shared.lose(&self.place);
         }
+        self.shrink_claim();
         self.show();
         outputs
     }

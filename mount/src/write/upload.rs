@@ -121,10 +121,10 @@ impl Upload {
 
     /// Where the version is published, with the policies of the name by which the file was opened.
     async fn destination(&self) -> Result<(Directory, &Bytes), ClientError> {
-        let named = self.shared.directory(self.place.directory).await;
+        let named = self.shared.without_quotas(self.place.directory).await;
         let Some(anchored) = &self.anchored else { return Ok((named?, &self.place.name)) };
         let named = match named {
-            Err(error) if error.is_not_found() => self.shared.directory(InodeId::ROOT).await?,
+            Err(error) if error.is_not_found() => self.shared.without_quotas(InodeId::ROOT).await?,
             named => named?,
         };
         Ok((

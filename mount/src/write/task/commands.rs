@@ -65,6 +65,9 @@ impl Task {
             // An earlier try has timed out, and goes on.
             Command::GiveName { answer, .. } if self.core.is_named() => reply(answer, Err(Errno::BUSY)),
             Command::GiveName { place, answer } => {
+                if let Err(errno) = self.admit_name(place.directory).await {
+                    return reply(answer, Err(errno));
+                }
                 self.place = place;
                 let request = self.expect(answer);
                 self.step(Event::Named { request }).await;

@@ -125,6 +125,7 @@ impl Task {
             return Ok(());
         }
         let Placed { to, room, lacks_stream } = self.place(write, streams, room).await?;
+        self.admit(to.range.end).await?;
         match to.target {
             Target::Stage(_) if lacks_stream && self.shared.staging.is_half_full() => {
                 return Err(Unwritten::Blocked);
@@ -213,6 +214,7 @@ impl Task {
         Borrow { handle, range, version, at }: Borrow,
     ) -> Result<(), Errno> {
         let unused = self.ask(|core| core.prepare_borrow(&range)).await?;
+        self.admit(range.end).await?;
         let versions = &mut self.sources.versions;
         let stage = match versions.iter().find(|(_, known)| known.inode == version.inode) {
             Some((&stage, _)) => stage,
@@ -228,6 +230,7 @@ impl Task {
 
     pub(super) async fn resize(&mut self, handle: HandleId, size: u64) -> Result<(), Errno> {
         self.ask(|core| core.prepare_resize(size)).await?;
+        self.admit(size).await?;
         self.touch();
         self.step(Event::Resized { handle: Some(handle), size }).await;
         Ok(())
@@ -242,6 +245,7 @@ impl Task {
         let end = if keeps_size { range.end.min(self.core.size()) } else { range.end };
         let range = range.start.min(end)..end;
         self.ask(|core| core.prepare_hole(&range)).await?;
+        self.admit(range.end).await?;
         self.touch();
         self.step(Event::Zeroed { handle, range }).await;
         Ok(())

@@ -1,0 +1,69 @@
+//! Refuses a write that would exceed a quota before it is accepted. A publication is never refused for that: its program was told that
+//! the data is written.
+
+use std::time::Duration;
+
+use eggs_client::{Amount, Claim, Client};
+use eggs_mount_core::Errno;
+use eggs_proto::InodeId;
+use tokio::time::Instant;
+
+use super::Task;
+use crate::backend::errors::errno;
+
+/// A file that grows looks for new quotas this often. That is mostly answered from memory.
+const LOOK_AFTER: Duration = Duration::from_secs(1);
+/// The same while the cluster does not answer, since each look makes a write wait.
+const LOOK_AFTER_FAILURE: Duration = Duration::from_secs(10);
+
+/// The room for what is written and not published.
+pub(super) struct Growth {
+    claim: Claim,
+    /// The directory whose quotas were looked for, and until when they are believed.
+    looked: Option<(InodeId, Instant)>,
+}
+
+impl Growth {
+    pub fn new(client: &Client) -> Growth {
+        Growth { claim: Claim::none(client), looked: None }
+    }
+}
+
+impl Task {
+    /// What a file of this size has more than its published version.
+    fn unpublished(&self, size: u64) -> u64 {
+        size.saturating_sub(self.core.version().map_or(0, |version| version.size))
+    }
+
+    /// Claims the room for a file that reaches at least to `end`.
+    pub(super) async fn admit(&mut self, end: u64) -> Result<(), Errno> {
+        if end <= self.core.size() {
+            return Ok(());
+        }
+        self.claim(self.place.directory, Amount { bytes: self.unpublished(end), entries: 0 }).await
+    }
+
+    /// Claims the room for a file that was made without a name, and gets one in this directory.
+    pub(super) async fn admit_name(&mut self, directory: InodeId) -> Result<(), Errno> {
+        self.claim(directory, Amount::entry(self.core.size())).await
+    }
+
+    /// Gives back the room of what is published or cut off.
+    pub(super) fn shrink_claim(&mut self) {
+        let rest = Amount { bytes: self.unpublished(self.core.size()), entries: 0 };
+        self.growth.claim.shrink(rest);
+    }
+
+    async fn claim(&mut self, directory: InodeId, all: Amount) -> Result<(), Errno> {
+        let Growth { claim, looked } = &mut self.growth;
+        if looked.is_none_or(|(there, until)| there != directory || until <= Instant::now()) {
+            let found = self.shared.with_quotas(directory).await;
+            let believed_for = if found.is_some() { LOOK_AFTER } else { LOOK_AFTER_FAILURE };
+            *looked = Some((directory, Instant::now() + believed_for));
+            if let Some(found) = found {
+                claim.move_to(&found);
+            }
+        }
+        claim.grow(all, "").await.map_err(|error| errno(&error))
+    }
+}
