@@ -20,7 +20,6 @@ const { outputFiles } = await build({
   outdir: "dist",
   bundle: true,
   minify: true,
-  lineLimit: 200,
   format: "esm",
   target: ["chrome123", "firefox128", "safari18"],
   banner: { js: await notices(), css: "/*! Contains the styles of uPlot. Its licence is at the top of app.js. */" },
