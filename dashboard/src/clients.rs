@@ -27,11 +27,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Clients {
     secret: Secret,
     advertised: String,
-    /// By name, role and number of the pass. `None` is anybody in an open cluster. With each is the time of its last use.
-    all: Mutex<BTreeMap<Option<User>, (Arc<Connection>, Instant)>>,
+    /// With each is the time of its last use.
+    all: Mutex<BTreeMap<User, (Arc<Connection>, Instant)>>,
 }
 
-type User = (String, Role, u64);
+/// Name, role and number of a pass. `None` is anybody in an open cluster.
+type User = Option<(String, Role, u64)>;
 
 /// The client of one visitor. Its pass is renewed while a request holds this.
 #[derive(Debug)]

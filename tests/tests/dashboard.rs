@@ -1,9 +1,15 @@
 //! The pages on shuckle's port.
 
+mod access;
+mod answer;
+mod browser;
+mod description;
+mod files;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_tests::{TOO_LONG, Up, bytes, get, json, remove_folder, scratch, until};
+use eggs_tests::{TOO_LONG, Up, bytes, get, json, scratch, until};
 
 #[test]
 fn the_page_needs_nothing_from_elsewhere() {
@@ -23,14 +29,11 @@ fn the_page_needs_nothing_from_elsewhere() {
         if let Entry::Vacant(file) = files.entry(reference) {
             let found = get(up.address(), file.key());
             assert_eq!(found.status, 200, "{}", file.key());
-            // Scripts import others that are beside them.
-            let imported = named(&found.body, " from \"./");
-            references.extend(imported.into_iter().map(|name| format!("/assets/{name}")));
             file.insert(found.body);
         }
     }
-    assert!(files.len() > 10, "a style and a script for each part of the page: {:?}", files.keys());
-    for (name, text) in files.iter().filter(|(name, _)| *name != "/metrics") {
+    assert_eq!(Vec::from_iter(files.keys()), ["/", "/assets/app.css", "/assets/app.js", "/assets/egg.svg"]);
+    for (name, text) in &files {
         // The name of a language is no address.
         let text = text.replace("http://www.w3.org/", "");
         for elsewhere in ["http://", "https://", "@import", "ws://"] {
@@ -107,65 +110,6 @@ fn the_json_behind_it_counts_right() {
     assert!((4_500_000..6_000_000).contains(&used), "{total}");
     let df = up.ctl().ok("df --json").json();
     assert_eq!(df["classes"][0]["blocks"], 18, "{df}");
-    up.stop();
-}
-
-/// The page as a browser has it after some seconds; `None` where there is no browser: says so.
-fn rendered(address: std::net::SocketAddr) -> Option<String> {
-    let mut browser = std::process::Command::new("chromium");
-    let profile = scratch();
-    browser.args(["--headless", "--disable-gpu", "--virtual-time-budget=5000", "--dump-dom"]);
-    // It talks to the dashboard alone.
-    browser.args(["--no-first-run", "--disable-background-networking", "--disable-component-update"]);
-    browser.args([
-        "--disable-quic",
-        "--disable-sync",
-        "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    ]);
-    browser.arg(format!("--user-data-dir={}", profile.path().display()));
-    // Its sandbox does not start as root.
-    browser.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
-    match browser.arg(format!("http://{address}/")).output() {
-        Ok(output) => Some(String::from_utf8_lossy(&output.stdout).into_owned()),
-        Err(error) => {
-            eggs_testkit::skip(format_args!("chromium: {error}"));
-            None
-        }
-    }
-}
-
-#[test]
-fn a_repair_that_is_done_is_no_alarm() {
-    let folder = scratch();
-    let up = Up::start_with(&folder.path().join("data"), &["--disks", "7", "--lost-after", "1s"]);
-    up.ctl().ok("mkdir /d");
-    for n in 0..3 {
-        up.ctl().run_with(["put", "-", &format!("/{n}")], &bytes(1_000_000, n)).ok();
-    }
-    remove_folder(up.data().join("disks/02"));
-    let is_empty = |disk: &serde_json::Value| disk["emptying"] == "empty";
-    until("the disk is empty", 2 * TOO_LONG, || {
-        up.ctl().ok("disk ls --json").json().as_array().unwrap().iter().any(is_empty).then_some(())
-    });
-    let Some(page) = rendered(up.address()) else { return };
-    let part = |from: &str, to: &str| {
-        let part = page.split_once(from).unwrap_or_else(|| panic!("no {from} in {page}")).1;
-        part.split_once(to).unwrap().0.to_owned()
-    };
-    let tasks = part("id=\"tasks\"", "</table>");
-    assert!(tasks.contains("the disk is empty") && tasks.contains("data-level=\"good\""), "{tasks}");
-    assert!(!tasks.contains("data-level=\"bad\""), "{tasks}");
-    let note = part("id=\"tile-disks\"", "</div>");
-    assert!(note.contains("1 removed") && !note.contains("LOST") && !note.contains("note bad"), "{note}");
-    let disks = part("id=\"disks\"", "</table>");
-    assert!(disks.contains("removed") && !disks.contains("tag bad"), "{disks}");
-    let reasons = part("id=\"reasons\"", "</ul>");
-    assert!(!reasons.contains("no redundancy left"), "{reasons}");
-    let balance = part("id=\"balance\"", "</p>");
-    assert!(balance.contains("The fullest is shard"), "{balance}");
-    // At least the reserve of each disk.
-    let capacity = part("id=\"capacity\"", "id=\"coordinator\"");
-    assert!(capacity.contains(" not available"), "{capacity}");
     up.stop();
 }
 

@@ -178,7 +178,7 @@ impl Page {
             let was_gone = death.died_at.is_some_and(|died_at| died_at <= at);
             match self.entries.get_mut(&name) {
                 Some((living, ended_by)) if !was_gone => {
-                    (living.died_at, living.owned, *ended_by) = (death.died_at, death.owned, by)
+                    (living.died_at, living.owned, *ended_by) = (death.died_at, death.owned, by);
                 }
                 None if was_gone && with_deleted => drop(self.entries.insert(name, (death, by))),
                 _ => {}

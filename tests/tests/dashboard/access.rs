@@ -1,0 +1,181 @@
+//! Who gets into the dashboard, and who does not.
+
+use std::path::Path;
+use std::process::Command;
+
+use eggs_tests::{Ctl, Daemons, OtherUser, TOO_LONG, Up, run, scratch, until, write_private};
+use serde_json::json;
+
+use super::browser::{Browser, link};
+
+/// `eggsctl` as a new user.
+pub fn user(ctl: &Ctl, folder: &Path, name: &str, role: &str) -> Ctl {
+    write_private(&folder.join(name), &ctl.add_user(name, role));
+    ctl.with_login(folder.join(name))
+}
+
+/// DB-1. The cluster is another user's, so the browser is a stranger to it, as on another machine.
+#[test]
+fn a_link_logs_in_once() {
+    let Some(owner) = OtherUser::new() else { return };
+    let (up, folder) = (Up::start_by(&owner), scratch());
+    write_private(&folder.path().join("ann"), &up.ctl().run_by(&owner).add_user("ann", "writer"));
+    up.ctl().refused("dashboard", &["closed"]);
+    let (origin, token) = link(&up.ctl().with_login(folder.path().join("ann")), "");
+    assert_eq!(origin, format!("https://{}", up.address()));
+    let stranger = Browser::at(origin);
+    assert_eq!(stranger.open("GET", "/", None).status, 200);
+    for route in ["/session", "/answer", "/files?path=/", "/cluster"] {
+        assert_eq!(stranger.get(route).json(401)["code"], "login", "{route}");
+    }
+    stranger.post("/session", json!({ "token": "0".repeat(64) })).json(401);
+
+    let answer = stranger.post("/session", json!({ "token": token }));
+    let (session, cookie) = (answer.ok(), answer.header("set-cookie"));
+    assert_eq!([&session["user"], &session["role"], &session["login"]], ["ann", "writer", "link"]);
+    assert!(["Secure", "HttpOnly", "SameSite=Strict"].iter().all(|word| cookie.contains(word)), "{cookie}");
+    stranger.post("/session", json!({ "token": token })).json(401);
+
+    let ann = stranger.with(&answer.cookie());
+    ann.get("/cluster").ok();
+    // More than a stranger may send.
+    ann.send("PUT", "/files/content?path=/f", Some(&[7; 100_000])).ok();
+    ann.post("/links", json!({})).json(403);
+    let call =
+        ann.with("content-type: application/grpc").open("POST", "/eggs.v1.ShardService/Call", Some(b""));
+    assert_eq!(call.header("grpc-status"), "16", "a cookie is no pass");
+    assert!(ann.send("DELETE", "/session", None).header("set-cookie").contains("Max-Age=0"));
+    for route in ["/session", "/files?path=/", "/cluster"] {
+        ann.get(route).json(401);
+    }
+    up.stop();
+}
+
+/// DB-2. The browser belongs to the user who runs the cluster, and its ended session must not make it an admin (WI-13).
+#[test]
+fn a_session_ends_with_the_role_of_its_user() {
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--replicas", "3"]);
+    let (ann, bob) =
+        (user(&up.ctl(), folder.path(), "ann", "admin"), user(&up.ctl(), folder.path(), "bob", "reader"));
+    bob.refused("dashboard --role writer", &["needs the role writer"]);
+    let on_each = |ctl: &Ctl| {
+        let addresses = (0..3).map(|host| format!("--address 127.0.0.1:{}", up.address().port() + host));
+        Vec::from_iter(addresses.map(|address| Browser::logged_in(ctl, &address)))
+    };
+    let browsers = [on_each(&ann), on_each(&bob)].concat();
+    for browser in &browsers {
+        browser.get("/files?path=/").ok();
+    }
+    browsers[2].post("/files/directory", json!({ "path": "/d" })).ok();
+    up.ctl().ok("user role ann reader");
+    up.ctl().ok("user rm bob");
+    for browser in &browsers {
+        until("the session ends", TOO_LONG, || (browser.get("/files?path=/").status == 401).then_some(()));
+        browser.get("/cluster").json(401);
+    }
+    assert_eq!(Browser::logged_in(&ann, "").get("/session").ok()["role"], "reader");
+    up.stop();
+}
+
+/// DB-3.
+#[test]
+fn other_sites_trigger_nothing() {
+    let (folder, other) = (scratch(), scratch());
+    let (open, closed) = (Daemons::start(folder.path()), Up::start(&other.path().join("data")));
+    for (ctl, address, browser) in [
+        (open.ctl(), open.shuckle(), None),
+        (closed.ctl(), closed.address(), None),
+        (closed.ctl(), closed.address(), Some(Browser::logged_in(&closed.ctl(), ""))),
+    ] {
+        let (has_cookie, origin) = (browser.is_some(), format!("http://{address}"));
+        let browser = browser.unwrap_or_else(|| Browser::at(&origin));
+        let mut foreign = vec![
+            browser.with("origin: https://other.example"),
+            browser.with("origin: null"),
+            browser.with("origin: http://127.0.0.1:1"),
+            browser.with("sec-fetch-site: cross-site"),
+            browser.with("sec-fetch-site: same-site"),
+        ];
+        // A site that has given its name this address gets no cookie.
+        foreign.extend(
+            (!has_cookie).then(|| browser.with("host: other.example").with("origin: http://other.example")),
+        );
+        foreign.extend((!has_cookie).then(|| browser.with("host: other.example")));
+        let make = |browser: &Browser| browser.post("/files/directory", json!({ "path": "/d" }));
+        for browser in &foreign {
+            for answer in
+                [make(browser), browser.get("/files?path=/"), browser.send("OPTIONS", "/files", None)]
+            {
+                assert!([401, 403, 405].contains(&answer.status), "{browser:?}: {answer:?}");
+                assert_eq!(answer.header("access-control-allow-origin"), "");
+            }
+        }
+        // A form cannot send the header.
+        make(&Browser::bare(&origin)).json(403);
+        assert_eq!(ctl.names("/"), [""; 0]);
+        make(&browser.with(&format!("origin: {}", browser.origin)).with("sec-fetch-site: same-origin")).ok();
+        ctl.ok("rmdir /d");
+    }
+    closed.stop();
+}
+
+#[test]
+fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let anybody = Browser::at(format!("http://{}", daemons.shuckle()));
+    assert_eq!(
+        anybody.get("/session").ok()["can"],
+        json!({ "write": true, "set_quota": true, "administer": false })
+    );
+    let ann = json!({ "name": "ann", "role": "admin" });
+    anybody.post("/users", ann.clone()).json(403);
+    assert_eq!(
+        Ctl::new(daemons.shuckle()).run(["dashboard"]).code(0).text(),
+        format!("https://{}/\n", daemons.shuckle())
+    );
+    let operator = Browser::logged_in(&daemons.ctl().with_secret(daemons.secret()), "");
+    write_private(&folder.path().join("ann"), operator.post("/users", ann).ok()["login"].as_str().unwrap());
+    let ann = Ctl::new(daemons.shuckle()).with_login(folder.path().join("ann"));
+    assert!(
+        !ann.run(["dashboard"]).code(0).text().contains("#login"),
+        "logins count once the cluster is closed"
+    );
+    let _ = daemons.ctl().with_secret(daemons.secret()).run(["close", "--yes"]).code(0);
+    operator.get("/users").ok();
+    Browser::logged_in(&ann, "").get("/users").ok();
+}
+
+#[test]
+fn browsers_get_a_certificate_that_stays_or_the_operators() {
+    let folder = scratch();
+    let (data, other) = (folder.path().join("data"), folder.path().join("other.pem"));
+    let shown = |up: &Up| {
+        let script =
+            "openssl s_client -alpn h2,http/1.1 -connect $0 | openssl x509 -noout -fingerprint -sha256";
+        let seen =
+            run(Command::new("sh").args(["-c", script, &up.address().to_string()]), b"", TOO_LONG).text();
+        let link = up.ctl().ok("dashboard --json").json();
+        assert_eq!(link["fingerprint"], seen.trim().split_once('=').unwrap().1);
+        (link["fingerprint"].clone(), link["self_signed"].clone())
+    };
+    let up = Up::start(&data);
+    let first = shown(&up);
+    up.stop();
+    let up = Up::start(&data);
+    assert_eq!((shown(&up).0, true.into()), first);
+    up.stop();
+
+    let file = other.to_str().unwrap();
+    let options = ["--dashboard-certificate", file, "--dashboard-key", file];
+    run(&mut Up::command(&data, &options), b"", TOO_LONG).refused(&["cannot read", file]);
+    let script = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=eggs -keyout - -out - > $0";
+    let _ = run(Command::new("sh").args(["-c", script, file]), b"", TOO_LONG).code(0);
+    let up = Up::start_with(&data, &options);
+    let (fingerprint, is_self_signed) = shown(&up);
+    assert!(fingerprint != first.0 && is_self_signed == false);
+    // Programs still recognise their cluster.
+    user(&up.ctl(), folder.path(), "ann", "reader").ok("ls /");
+    up.stop();
+}

@@ -1,0 +1,208 @@
+//! Holds `dashboard/openapi.yaml` against the server: its routes, their roles, and their answers.
+
+use std::collections::BTreeSet;
+
+use eggs_tests::{Up, bytes, checkout, files_below, scratch};
+use serde_json::{Value, json};
+
+use super::access::user;
+use super::browser::Browser;
+use super::files::text;
+
+const METHODS: [&str; 5] = ["GET", "POST", "PUT", "DELETE", "PATCH"];
+const ROLES: [&str; 3] = ["reader", "writer", "admin"];
+
+struct Description(Value);
+
+impl Description {
+    fn of(browser: &Browser) -> Description {
+        Description(serde_norway::from_slice(&browser.get("/openapi.yaml").body).unwrap())
+    }
+
+    /// Method, path and description of each operation.
+    fn operations(&self) -> impl Iterator<Item = (String, &str, &Value)> {
+        self.0["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
+            let methods = methods.as_object().unwrap().iter();
+            methods.map(move |(method, operation)| (method.to_uppercase(), path.as_str(), operation))
+        })
+    }
+
+    fn follow<'a>(&'a self, schema: &'a Value) -> &'a Value {
+        schema["$ref"].as_str().map_or(schema, |target| self.0.pointer(&target[1..]).expect(target))
+    }
+
+    /// Checks a value against the part of JSON Schema that the description uses. Unlike in JSON Schema, a field that is not described
+    /// is wrong.
+    fn check(&self, schema: &Value, value: &Value, place: &str) -> Result<(), String> {
+        let schema = self.follow(schema);
+        let wrong = |what: &str| Err(format!("{place}: {what}: {value}"));
+        if let Some(choices) = schema["oneOf"].as_array() {
+            let errors =
+                Vec::from_iter(choices.iter().filter_map(|choice| self.check(choice, value, place).err()));
+            return if errors.len() + 1 == choices.len() { Ok(()) } else { Err(errors.join("; ")) };
+        }
+        let is_of = |kind: &Value| match text(kind) {
+            "null" => value.is_null(),
+            "boolean" => value.is_boolean(),
+            "integer" => value.is_i64() || value.is_u64(),
+            "number" => value.is_number(),
+            "string" => value.is_string(),
+            "array" => value.is_array(),
+            "object" => value.is_object(),
+            other => panic!("{place}: type {other}"),
+        };
+        if !schema["type"].as_array().map_or_else(|| is_of(&schema["type"]), |kinds| kinds.iter().any(is_of))
+        {
+            return wrong("another type");
+        }
+        if schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
+            return wrong("not in the enum");
+        }
+        if schema["pattern"] == "^[0-9]+$"
+            && value.as_str().is_some_and(|digits| digits.parse::<u64>().is_err())
+        {
+            return wrong("no number");
+        }
+        for item in value.as_array().into_iter().flatten() {
+            self.check(&schema["items"], item, &format!("{place}[]"))?;
+        }
+        let Some(fields) = value.as_object() else { return Ok(()) };
+        if let Some(missing) =
+            schema["required"].as_array().into_iter().flatten().find(|name| !fields.contains_key(text(name)))
+        {
+            return wrong(&format!("{missing} is missing"));
+        }
+        fields.iter().try_for_each(|(name, field)| match schema["properties"].get(name) {
+            Some(schema) => self.check(schema, field, &format!("{place}.{name}")),
+            None => wrong(&format!("{name} is not described")),
+        })
+    }
+}
+
+/// A cluster with something for every route to show, and a request for each operation that needs parameters, in an order that works.
+fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
+    let began = browser.get("/files?path=/").ok()["at"].clone();
+    up.ctl().ok("mkdir -p /d/below");
+    for (path, seed) in [("/d/f", 1), ("/d/f", 2), ("/d/gone.txt", 3)] {
+        up.ctl().run_with(["put", "-", path], &bytes(100_000, seed)).ok();
+    }
+    up.ctl().ok("rm /d/gone.txt");
+    let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
+    let (none, route) = (Value::Null, str::to_owned);
+    vec![
+        ("GET", route("/files?path=/d&deleted=true&limit=2"), none.clone()),
+        ("POST", route("/snapshots"), json!({ "path": "/d", "name": "s" })),
+        ("GET", route("/files/timeline?path=/d"), none.clone()),
+        ("GET", route("/files/versions?path=/d/f"), none.clone()),
+        ("GET", route("/files/content?path=/d/f"), none.clone()),
+        ("PUT", route("/files/content?path=/d/new"), json!("any bytes")),
+        ("POST", route("/files/directory"), json!({ "path": "/e" })),
+        ("DELETE", route("/files?path=/e&recursive=true"), none.clone()),
+        ("POST", route("/files/restore"), json!({ "path": "/e" })),
+        ("GET", format!("/files/diff?path=/&from={}", text(&began)), none.clone()),
+        ("PUT", route("/quota"), json!({ "path": "/d", "bytes": 1 << 30, "files": null })),
+        ("GET", route("/space?path=/"), none.clone()),
+        ("GET", format!("/actions/effect?action=remove_disk&target={}", text(&disk)), none.clone()),
+        ("POST", route("/actions"), json!({ "action": "drain_disk", "target": disk })),
+        ("POST", route("/users"), json!({ "name": "new", "role": "reader" })),
+        ("PUT", route("/users"), json!({ "name": "new", "role": "writer" })),
+        ("GET", route("/users"), none.clone()),
+        ("DELETE", route("/users?name=new"), none),
+    ]
+}
+
+/// DB-2: each operation is refused to the roles below its own, and answers its own as described.
+#[test]
+fn each_route_needs_its_role() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let local = Browser::at(format!("https://{}", up.address()));
+    let browsers = ROLES.map(|role| Browser::logged_in(&user(&up.ctl(), folder.path(), role, role), ""));
+    let (description, mut requests) = (Description::of(&local), examples(&up, &local));
+    let path_of = |route: &str| route.split('?').next().unwrap().to_owned();
+    let without_example = |(method, path, _): &(String, &str, _)| {
+        method == "GET" && !requests.iter().any(|(own, route, _)| own == method && path_of(route) == *path)
+    };
+    let simple = Vec::from_iter(description.operations().filter(without_example));
+    requests.extend(simple.into_iter().map(|(_, path, _)| ("GET", path.to_owned(), Value::Null)));
+    requests.push(("POST", "/links".to_owned(), json!({ "role": "reader" })));
+    requests.push((
+        "POST",
+        "/session".to_owned(),
+        json!({ "token": local.post("/links", json!({})).ok()["token"] }),
+    ));
+    requests.push(("DELETE", "/session".to_owned(), Value::Null));
+    assert_eq!(requests.len(), description.operations().count(), "each operation needs an example");
+
+    for (method, route, body) in requests {
+        let (path, place) = (path_of(&route), format!("{method} {route}"));
+        let operation = &description.0["paths"][&path][method.to_lowercase()];
+        let send = |browser: &Browser| match body.is_null() {
+            true => browser.send(method, &route, None),
+            false => browser.send_json(method, &route, &body),
+        };
+        let check = |described: &Value, value: &Value| {
+            let schema = &description.follow(described)["content"]["application/json"]["schema"];
+            description.check(schema, value, &place).unwrap();
+        };
+        let role = ROLES.iter().position(|role| operation["x-role"] == *role);
+        assert!(role.is_some() || path == "/session", "{place} has no role");
+        for browser in &browsers[..role.unwrap_or(0)] {
+            check(&operation["responses"]["default"], &send(browser).json(403));
+        }
+        if role.is_some() {
+            check(
+                &operation["responses"]["default"],
+                &send(&local.with("authorization: Bearer none")).json(401),
+            );
+        }
+        for name in route.split(['?', '&']).skip(1).map(|pair| pair.split('=').next().unwrap()) {
+            let parameters = operation["parameters"].as_array().unwrap();
+            assert!(parameters.iter().any(|parameter| parameter["name"] == name), "{place}: {name}");
+        }
+        if body.is_object() {
+            check(&operation["requestBody"], &body);
+        }
+        let answer = send(role.filter(|_| path != "/links").map_or(&local, |role| &browsers[role]));
+        assert_eq!(answer.status, 200, "{place}: {}", String::from_utf8_lossy(&answer.body));
+        if operation["responses"]["200"]["content"]["application/json"].is_object() {
+            check(&operation["responses"]["200"], &answer.ok());
+        }
+    }
+    up.stop();
+}
+
+#[test]
+fn every_route_is_described() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let browser = Browser::at(format!("http://{}", up.address()));
+    let description = Description::of(&browser);
+    // A router cannot list its paths, so they are read from its source.
+    let mut sources = files_below(&checkout().join("dashboard/src/api"));
+    sources.extend(["dashboard/src/api.rs", "shuckle/src/web.rs"].map(|file| checkout().join(file)));
+    let sources = Vec::from_iter(sources.iter().map(|file| std::fs::read_to_string(file).unwrap()));
+    let calls = sources.iter().flat_map(|source| source.split(".route(").skip(1));
+    let paths = BTreeSet::from_iter(calls.map(|call| call.split('"').nth(1).unwrap()));
+    let all = paths.into_iter().flat_map(|path| METHODS.map(|method| (method.to_owned(), path)));
+    let served =
+        BTreeSet::from_iter(all.filter(|(method, path)| browser.send(method, path, None).status != 405));
+    assert_eq!(served, description.operations().map(|(method, path, _)| (method, path)).collect());
+    up.stop();
+}
+
+#[test]
+fn the_check_finds_wrong_answers() {
+    let schema = json!({
+        "type": "object",
+        "required": ["a"],
+        "properties": { "a": { "type": "array", "items": { "oneOf": [{ "$ref": "#/word" }, { "type": "null" }] } } },
+    });
+    let description = Description(json!({ "word": { "type": "string", "enum": ["x"] } }));
+    description.check(&schema, &json!({ "a": ["x", null] }), "").unwrap();
+    for wrong in
+        [json!({}), json!([]), json!({ "a": [], "b": 1 }), json!({ "a": ["y"] }), json!({ "a": [1] })]
+    {
+        assert!(description.check(&schema, &wrong, "").is_err(), "{wrong}");
+    }
+}
