@@ -22,7 +22,7 @@ const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
 /// A round that has found nothing to do is followed by a pause of this many times its length.
 const IDLE_TIMES: u32 = 10;
-/// A tree is walked whole after this many intervals, a day by default. That finds spans which were rewritten where they are.
+/// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
 const WHOLE_INTERVALS: u32 = 1440;
 /// A file with pieces is looked at again after this many intervals, because its lenders may lose their names.
 const PIECES_INTERVALS: u32 = 10;
@@ -34,7 +34,7 @@ struct Walked {
     /// Changes after this instant may not have been seen.
     at: Time,
     whole_at: Instant,
-    /// All but the tree that has decided what was due.
+    /// The settings under which `due` was computed.
     grounds: Grounds,
     due: BTreeMap<InodeId, Time>,
 }
@@ -44,10 +44,8 @@ struct Grounds {
     tiers: pb::Tiers,
     tops: BTreeSet<InodeId>,
     full: BTreeSet<u32>,
-    /// Id, flags and damaged objects of each bucket.
-    buckets: Vec<(u64, u32, bool)>,
-    /// Jobs such as restripe give files new spans. These are their ids, and whether they are done.
-    jobs: Vec<(u64, bool)>,
+    /// The id and flags of each bucket.
+    buckets: Vec<(u64, u32)>,
 }
 
 /// How much of a directory a round looks at.
@@ -56,6 +54,8 @@ enum Extent {
     Whole,
     ChangedSince(Time),
     OwnFiles,
+    /// The same, unless it has been moved to other policies since.
+    Due,
 }
 
 struct Round<'a> {
@@ -147,13 +147,12 @@ impl Round<'_> {
     fn grounds(&self, tiers: pb::Tiers, tops: &BTreeSet<InodeId>) -> Grounds {
         let map = self.context.map.get();
         let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
-        let is_done = |job: &pb::Job| job.progress.as_ref().is_some_and(|progress| progress.done);
+
         Grounds {
             tiers,
             tops: tops.clone(),
             full: full_classes(&self.context.disks()),
-            buckets: buckets.map(|info| (info.id, info.flags, info.reported_blocks > 0)).collect(),
-            jobs: map.jobs.iter().map(|job| (job.id, is_done(job))).collect(),
+            buckets: buckets.map(|info| (info.id, info.flags)).collect(),
         }
     }
 
@@ -165,7 +164,7 @@ impl Round<'_> {
         (census, at): (&Census, Time),
         before: Option<Walked>,
     ) -> Result<Option<Walked>, ClientError> {
-        let (client, policies) = (&self.context.client, self.context.client.directory_inode(top).await?);
+        let policies = self.context.client.directory_inode(top).await?;
         let tiers = pb::Tiers::of(policies.policies());
         if tiers.copies_at().or(tiers.drops_at()).is_none() {
             return Ok(None);
@@ -177,9 +176,8 @@ impl Round<'_> {
             vec![(top, before.as_ref().map_or(Extent::Whole, |before| Extent::ChangedSince(before.at)))];
         let (whole_at, mut due) =
             before.map_or((Instant::now(), BTreeMap::new()), |before| (before.whole_at, before.due));
-        waiting.extend(
-            due.extract_if(.., |_, due| *due <= at).map(|(directory, _)| (directory, Extent::OwnFiles)),
-        );
+        waiting
+            .extend(due.extract_if(.., |_, due| *due <= at).map(|(directory, _)| (directory, Extent::Due)));
         let mut is_complete = true;
         while let Some((directory, mut extent)) = waiting.pop() {
             if let Extent::ChangedSince(since) = extent {
@@ -196,10 +194,10 @@ impl Round<'_> {
                 }
                 extent = Extent::OwnFiles;
             }
-            // A directory that was due may have been moved out of the tree.
-            let own =
-                if extent == Extent::OwnFiles { client.directory_inode(directory).await.ok() } else { None };
-            let below = self.directory(directory, own.as_ref().unwrap_or(&policies)).await?;
+            if extent == Extent::Due && !self.has_tiers(directory, tiers).await? {
+                continue;
+            }
+            let below = self.directory(directory, &policies).await?;
             let below = below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor());
             waiting.extend(below.filter(|below| !tops.contains(below)).map(|below| (below, Extent::Whole)));
             let next = self.next.lock().take();
@@ -208,6 +206,14 @@ impl Round<'_> {
             due.extend(next.filter(|_| is_complete).map(|next| (directory, next)));
         }
         Ok(is_complete.then_some(Walked { at, whole_at, grounds, due }))
+    }
+
+    /// A deleted directory has no policies, and stays where it was.
+    async fn has_tiers(&self, directory: InodeId, tiers: pb::Tiers) -> Result<bool, ClientError> {
+        match self.context.client.directory_inode(directory).await {
+            Err(error) if is_gone(&error) => Ok(true),
+            found => Ok(pb::Tiers::of(found?.policies()) == tiers),
+        }
     }
 
     fn goes_on(&self) -> bool {

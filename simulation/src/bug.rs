@@ -66,7 +66,7 @@ bugs! {
     /// Shards do not remember the last reply of a session (C rows).
     NoSessionCheck = "no-session-check", seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads", seed 8;
+    StaleReads = "stale-reads", seed 5;
     /// Stores do not write down whom they voted for.
     ForgetVote = "forget-vote", seed 1;
     /// Stores that start again apply their last entries once more.
@@ -74,7 +74,7 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", seed 1;
+    DamagedLogKept = "damaged-log-kept", seed 10;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
@@ -82,7 +82,7 @@ bugs! {
     /// A log is refused because files are missing that an earlier version had purged.
     GapIsLoss = "gap-is-loss", seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.
-    LossIsGap = "loss-is-gap", seed 1;
+    LossIsGap = "loss-is-gap", seed 2;
     /// A directory that was moved still says it belongs to its old parent.
     NoSetOwner = "no-set-owner", seed 1;
     /// Of an exchange only the one name changes: the other is unlocked as it was.
@@ -112,9 +112,9 @@ bugs! {
     /// A client forgets after each span which hosts are silent.
     ForgetSilence = "forget-silence", seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 12;
+    IgnoreCellCrc = "ignore-cell-crc", seed 2;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly", seed 12;
+    SwapBlindly = "swap-blindly", seed 17;
     /// Copies are swapped in that nobody has written.
     SwapUnproven = "swap-unproven", seed 1;
     /// What copies took the place of is not listed to be erased.
@@ -142,7 +142,7 @@ bugs! {
     /// The collector takes the names through which the directory of a snapshot was reached.
     ForgetWay = "forget-way", seed 3;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 6;
+    OwnerFirst = "owner-first", seed 3;
     /// Of the places where a directory was, only today's says how long its past is kept.
     OnlyTodaysPlace = "only-todays-place", seed 58;
     /// A name that has lost old versions says that it was not there.
@@ -172,7 +172,7 @@ bugs! {
     /// Services do not look at the role of a user.
     IgnoreRoles = "ignore-roles", seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", seed 6;
+    FullRefusesAll = "full-refuses-all", seed 4;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
     CountsStay = "counts-stay", seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.

@@ -88,7 +88,9 @@ async fn change(client: &Client, ctl: &Ctl, rng: &mut impl rand::Rng, count: usi
         match rng.random_range(0..12) {
             0..=2 => drop(client.mkdir_all(format!("{new}/below")).await),
             3..=6 => {
-                drop(client.make(&new).replace(Replace::File).file(bytes(rng.random_range(0..9000), 1)).await)
+                drop(
+                    client.make(&new).replace(Replace::File).file(bytes(rng.random_range(0..9000), 1)).await,
+                );
             }
             7 | 8 => drop(ctl.run(["mv", old, &new])),
             9 => drop(ctl.run(["rm", "-r", old])),

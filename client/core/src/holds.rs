@@ -103,6 +103,10 @@ pub struct Pass {
 }
 
 /// When a change may be answered.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is passed once for each change, and a box would cost an allocation"
+)]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Urgency {
     /// As the client's mode says.

@@ -53,6 +53,8 @@ pub(crate) struct Listed {
     pub ended_by: Option<String>,
 }
 
+type WithLogins = Vec<(Entry, Option<String>)>;
+
 /// Attributes asked for at once that the directory's own shard does not have.
 const STATS_IN_FLIGHT: usize = 32;
 
@@ -160,7 +162,7 @@ impl Listing {
 
     /// As [`Listing::next_page`], with the login that has ended each dead entry, as in [`Version::ended_by`](crate::Version::ended_by).
     /// Do not mix it with [`Listing::next`].
-    pub fn next_page_with_logins(&mut self) -> BoxFuture<'_, Result<Option<Vec<(Entry, Option<String>)>>>> {
+    pub fn next_page_with_logins(&mut self) -> BoxFuture<'_, Result<Option<WithLogins>>> {
         Box::pin(async move {
             Ok(self
                 .next_listed()

@@ -120,7 +120,7 @@ impl Client {
     /// `destination`, this is a move. The old one dies under the name of `staging` with `.replaced-by-publish` after it.
     ///
     /// Policies stay with their paths: each directory of the new tree gets those that were set on the one it replaces, unless it has
-    /// its own. Files stay stored as they were written. So it is with quotas, but nothing is published if the new directory exceeds
+    /// its own. Files stay stored as they were written. Quotas are carried over too, but nothing is published if the new directory exceeds
     /// one, or if the caller may not set it.
     pub async fn publish(
         &self,

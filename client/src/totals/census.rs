@@ -73,6 +73,12 @@ impl Census {
     /// What is in a directory, living or deleted, and below it.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
+            if let Trust::AllBut(stale) = &self.trust
+                && let [report] = stale::reports(&self.client, vec![directory]).await?[..]
+                && stale.believes(&report)
+            {
+                return Ok(Usage::of(report.totals.unwrap_or_default(), report.quota));
+            }
             let Level { mut rest, directories, quota, .. } = self.complete_level(directory).await?;
             for child in directories {
                 rest.add(&child.totals.unwrap_or_default().as_entry(child.inode, child.is_dead));
@@ -101,6 +107,9 @@ impl Census {
     /// What has changed in a directory after `since`. `None`: only its listings can tell.
     pub fn changes(&self, directory: InodeId, since: Time) -> BoxFuture<'_, Result<Option<Changes>>> {
         Box::pin(async move {
+            if !matches!(self.trust, Trust::AllBut(_)) {
+                return Ok(None);
+            }
             let level = if_found(level::counted(&self.client, &self.trust, directory).await)?.flatten();
             let Some(level) = level else { return Ok(None) };
             let of = |child: Child| ChildChanges {

@@ -38,7 +38,8 @@ pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) 
         Trust::Own => None,
         Trust::Nothing => return Ok(None),
     };
-    let directories_only = stale.is_some_and(|stale| stale.parents.get(&directory) != Some(&true));
+    let mut unseen = stale.and_then(|stale| stale.parents.get(&directory)).cloned().unwrap_or_default();
+    let directories_only = stale.is_some() && unseen.iter().all(|child| child.is_directory());
     let mut op = pb::ListChildren { directory: directory.0, after_inode: 0, directories_only };
     let mut page = client.shared.ask_about(directory, op).await?;
     let Some(report) = page.report.filter(|report| !report.is_counting) else { return Ok(None) };
@@ -58,11 +59,10 @@ pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) 
             let (inode, is_dead) = (InodeId(child.inode), child.dead);
             let totals = stale.and_then(|stale| match stale.reports.get(&inode) {
                 None => child.totals.filter(|_| !child.is_awaited),
-                Some(fresh) => {
-                    fresh.totals.filter(|_| !fresh.is_counting && !stale.parents.contains_key(&inode))
-                }
+                Some(fresh) => fresh.totals.filter(|_| stale.believes(fresh)),
             });
             op.after_inode = inode.0;
+            unseen.remove(&inode);
             if inode.is_directory() {
                 level.directories.push(Child {
                     name: child.name,
@@ -86,6 +86,8 @@ pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) 
                 .add(&report.totals.unwrap_or_default().as_entry(inode, files.get(&inode) == Some(&true)));
         }
         if !page.more {
+            // An entry that a transaction has locked has no row. Only a listing finds it.
+            level.changed_at = if unseen.is_empty() { level.changed_at } else { Time::MAX };
             return Ok(Some(level));
         }
         page = client.shared.ask_about(directory, pb::ListChildren { directories_only: false, ..op }).await?;

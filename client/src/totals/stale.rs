@@ -1,6 +1,7 @@
 //! Finds the stored totals that cannot be believed: those of untold inodes, and of all directories above them (TO-2).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::time::Duration;
 
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::{InodeId, ShardId, Time, pb};
@@ -8,13 +9,15 @@ use futures_util::stream::{self, StreamExt};
 
 use super::untold::Untold;
 use crate::Client;
-use crate::error::Result;
+use crate::error::{ClientError, Result, if_found};
 
 /// With more stale inodes than this, as when no janitor runs, every directory is read.
 const STALE_MAX: usize = 1 << 17;
 /// A directory that is moved during a search may have been below another one when its contents changed. That one is untold then, so the
 /// search is repeated, at most this often.
 const SEARCHES_MAX: usize = 4;
+/// Longer than an election takes.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub(super) const REQUESTS_IN_FLIGHT: usize = 16;
 
 /// What a reader can rely on.
@@ -24,21 +27,26 @@ pub(super) enum Trust {
     AllBut(Stale),
     /// What each directory has counted itself.
     Own,
-    /// Only listings.
+    /// Only listings: the cluster has no totals yet.
     Nothing,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Stale {
     pub reports: HashMap<InodeId, pb::TotalsReport>,
-    /// Directories that have a stale or awaited child, and whether a file or link is among those.
-    pub parents: HashMap<InodeId, bool>,
+    /// The stale or awaited children of each directory that has some.
+    pub parents: HashMap<InodeId, HashSet<InodeId>>,
 }
 
 impl Stale {
+    /// Whether a report that is read now has the totals of all below its inode.
+    pub fn believes(&self, report: &pb::TotalsReport) -> bool {
+        !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
+    }
+
     fn add_child(&mut self, directory: u64, child: u64) {
         if directory != 0 {
-            *self.parents.entry(InodeId(directory)).or_default() |= !InodeId(child).is_directory();
+            self.parents.entry(InodeId(directory)).or_default().insert(InodeId(child));
         }
     }
 
@@ -47,16 +55,34 @@ impl Stale {
         self.reports.insert(InodeId(report.inode), report);
     }
 
-    /// Adds the directories above. Returns whether one of them was moved after `began`.
-    async fn climb(&mut self, client: &Client, began: Time) -> Result<bool> {
+    /// A file with very many hard links has changed, and some of them are not marked yet.
+    async fn add_links(&mut self, client: &Client, anchor: pb::TotalsReport) -> Result<()> {
+        let mut op = pb::ListChildren { directory: anchor.inode, ..Default::default() };
+        while let Some(page) = if_found(client.shared.ask_about(InodeId(anchor.inode), op).await)? {
+            op.after_inode = page.children.last().map_or(u64::MAX, |link| link.inode);
+            for mut link in
+                reports(client, page.children.iter().map(|link| InodeId(link.inode)).collect()).await?
+            {
+                link.totals.get_or_insert_default().changed_at = anchor.version;
+                self.add(link);
+            }
+            if !page.more || self.reports.len() > STALE_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads these directories and all above a stale child. Returns whether one of them was moved after `began`.
+    async fn climb(&mut self, client: &Client, mut next: Vec<InodeId>, began: Time) -> Result<bool> {
         let (mut asked, mut was_moved) = (HashSet::new(), false);
-        let mut next = Vec::from_iter(self.parents.keys().copied());
+        next.extend(self.parents.keys());
         loop {
             next.retain(|inode| !self.reports.contains_key(inode) && asked.insert(*inode));
             if next.is_empty() {
                 return Ok(was_moved);
             }
-            for report in reports(client, std::mem::take(&mut next)).await? {
+            for report in in_time(reports(client, std::mem::take(&mut next))).await? {
                 was_moved |= report.counted_since > began.0;
                 next.extend(Some(InodeId(report.counted_in)).filter(|above| !above.is_null()));
                 self.add(report);
@@ -65,22 +91,38 @@ impl Stale {
     }
 }
 
+/// A shard that is down must not stop readers of trees that have nothing on it.
 pub(super) async fn find(client: &Client, at: Time) -> Result<Trust> {
+    search(client, at).await.or_else(|error| if error.is_unreachable() { Ok(Trust::Own) } else { Err(error) })
+}
+
+async fn in_time<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Err(ClientError::Unreachable { tried: "the totals".to_owned(), after: ANSWER_MAX });
+    tokio::time::timeout(ANSWER_MAX, answer).await.unwrap_or_else(late)
+}
+
+async fn search(client: &Client, at: Time) -> Result<Trust> {
     let mut stale = Stale::default();
     for _ in 0..SEARCHES_MAX {
-        let (began, mut pages) = (client.now(), Untold::new(client, at, false));
-        while let Some(page) = pages.next().await? {
-            // A file with very many hard links has changed, and some of them do not know it yet.
-            if page.untold.iter().any(|report| InodeId(report.inode).is_anchor()) {
-                return Ok(Trust::Nothing);
+        let (began, mut pages, mut directories) = (client.now(), Untold::new(client, at, false), Vec::new());
+        while let Some(page) = in_time(pages.next()).await? {
+            for report in page.untold {
+                match InodeId(report.inode) {
+                    inode if inode.is_anchor() => stale.add_links(client, report).await?,
+                    // It is read again after the last page, since the janitor may tell it of a child before that is listed.
+                    inode if inode.is_directory() => {
+                        stale.add_child(report.counted_in, report.inode);
+                        directories.push(inode);
+                    }
+                    _ => stale.add(report),
+                }
             }
-            page.untold.into_iter().for_each(|report| stale.add(report));
             page.awaited.iter().for_each(|child| stale.add_child(child.directory, child.inode));
-            if stale.reports.len().max(stale.parents.len()) > STALE_MAX {
+            if (stale.reports.len() + directories.len()).max(stale.parents.len()) > STALE_MAX {
                 return Ok(Trust::Own);
             }
         }
-        if !stale.climb(client, began).await? {
+        if !stale.climb(client, directories, began).await? {
             return Ok(Trust::AllBut(stale));
         }
     }

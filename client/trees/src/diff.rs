@@ -13,35 +13,7 @@ use crate::error::unless_missing;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{About, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
-
-/// One path that differs.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Difference {
-    pub change: Change,
-    /// At the later instant, unless it was removed.
-    pub path: TreePath,
-    /// At the earlier instant, if it was moved.
-    pub moved_from: Option<TreePath>,
-    pub inode: InodeId,
-    /// Its size at the earlier and at the later instant; 0 for a directory, and where it was missing.
-    pub size_before: u64,
-    pub size: u64,
-}
-
-/// How a path differs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
-    Added,
-    Removed,
-    /// Another version or file has the name.
-    Modified,
-    /// The same version has another mode, owner or modification time, or other extended attributes.
-    Attributes,
-    /// A moved directory is one difference. Changes in it follow under its new path.
-    Moved,
-}
+use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
 /// How many paths differ in each way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Entries of a tree as events carry them: one by one, and added up.
+//! Entries of a tree as events carry them: one by one, added up, and compared.
 
 use bytes::Bytes;
 use eggs_client::{Entry, Metadata, Usage};
@@ -56,4 +56,32 @@ impl Totals {
         self.links += below.links;
         self.directories += below.directories + 1;
     }
+}
+
+/// One path that differs.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Difference {
+    pub change: Change,
+    /// At the later instant, unless it was removed.
+    pub path: TreePath,
+    /// At the earlier instant, if it was moved.
+    pub moved_from: Option<TreePath>,
+    pub inode: InodeId,
+    /// Its size at the earlier and at the later instant; 0 for a directory, and where it was missing.
+    pub size_before: u64,
+    pub size: u64,
+}
+
+/// How a path differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Added,
+    Removed,
+    /// Another version or file has the name.
+    Modified,
+    /// The same version has another mode, owner or modification time, or other extended attributes.
+    Attributes,
+    /// A moved directory is one difference. Changes in it follow under its new path.
+    Moved,
 }

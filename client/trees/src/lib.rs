@@ -93,10 +93,10 @@ pub use bench::{BENCH_JOBS, BENCH_SMALL_BYTES, Bench, BenchOptions, BenchStep, M
 pub use cache::{CacheAction, CacheTotals};
 pub use checksum::{Algorithm, Checksum, ChecksumOptions};
 pub use copy_options::{Copied, CopyOptions, NotKept};
-pub use diff::{Change, Difference, Differences};
+pub use diff::Differences;
 pub use directory_paths::DirectoryPaths;
 pub use eggs_glob::Pattern;
-pub use entries::{ListedEntry, Totals};
+pub use entries::{Change, Difference, ListedEntry, Totals};
 pub use error::{About, Error, ErrorKind, Failed, Hint, Result, posix_words};
 pub use find::FindOptions;
 pub use history::{Earlier, History, Revision};

@@ -179,6 +179,8 @@ impl Trees {
                 let Kept { keep_ns, versions, daily, weekly } = *kept;
                 let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
                 client.set_retention(path, past, unset_words, *at_once).await.about(path)?;
+                // The policy is set even if this is lost.
+                let _ = client.note_in_audit_log("set_retention", &path.to_string()).await;
             }
             for (kind, value) in stored {
                 client.set_policy(path, *kind, value.clone()).await.about(path)?;

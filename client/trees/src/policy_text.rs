@@ -329,6 +329,7 @@ mod tests {
                 before: Vec::new(),
                 share: None,
                 tiers: None,
+                quotas: Vec::new(),
             });
             Policies { retention, ..Policies::default() }
         };

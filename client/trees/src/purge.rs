@@ -74,6 +74,13 @@ impl Trees {
         Box::pin(async move {
             let (run, mut purged) = (Run::new(self), Purged::default());
             let result = purge(&run, path, options, &mut purged).await;
+            if !options.dry_run && purged.files + purged.directories + purged.names > 0 {
+                // Shards log each name. This is the summary, and the purge has happened even if it is lost.
+                let _ = self
+                    .client
+                    .note_in_audit_log("purge", &format!("{} files in {path}", purged.files))
+                    .await;
+            }
             run.finish(result, purged)
         })
     }

@@ -142,8 +142,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         self.give(directory, name, row)
     }
 
-    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is still locked, so that counts
-    /// no longer.
+    /// Locks a living edge for `transaction`, or unlocks it for 0. A move is answered while its old name is still locked, so a locked
+    /// entry is not counted.
     pub fn lock_edge(
         &mut self,
         directory: InodeId,

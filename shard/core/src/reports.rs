@@ -86,7 +86,7 @@ pub(crate) fn list_children<T: Table + ?Sized>(
     op: &pb::ListChildren,
 ) -> Result<pb::ListChildrenReply, Stop> {
     let directory = local_directory(shard, op.directory)?;
-    let report = report(view, directory)?.filter(|_| !directory.is_anchor());
+    let report = report(view, directory)?;
     let report = report.ok_or_else(|| ShardError::NotFound.with(format_args!("directory {directory}")))?;
     let mut reply = pb::ListChildrenReply { report: Some(report), ..Default::default() };
     let from = after(&schema::child_key(directory, InodeId(op.after_inode)));

@@ -126,8 +126,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         Ok(())
     }
 
-    /// The attributes of a file have changed.
-    pub fn note_attributes(&mut self, file: InodeId, row: &pb::FileRow) -> Result<(), TableError> {
+    /// A file has other attributes now, or spans that tiering must look at again.
+    pub fn note_file(&mut self, file: InodeId) -> Result<(), TableError> {
+        let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(file))?.unwrap_or_default();
         match InodeId(row.counted_in) {
             directory if directory.is_null() => Ok(()),
             directory if directory.shard() == self.shard => self.note_change(directory, false),
@@ -263,7 +264,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         Ok(())
     }
 
-    /// Puts the tallies into their rows. Afterwards the rows say all.
+    /// Puts the tallies into their rows.
     pub fn store_tallies(&mut self) -> Result<(), TableError> {
         let has_changed = |tally: &Tally| tally.counting.as_ref().is_some_and(Bytes::is_empty);
         let anchors = self.tallies.iter().filter(|(id, tally)| id.is_anchor() && has_changed(tally));

@@ -12,9 +12,10 @@ use eggs_proto::{InodeId, ShardId, pb};
 use super::calls::{Calls, GaveUp};
 use crate::bug::Bug;
 
-/// In percent: waves after which a climb is dropped, and reports that come again a round later.
+/// In percent: waves after which a climb is dropped, and requests that are kept, and sent again in a later round.
 const DROPS: u32 = 5;
-const REPEATS: u32 = 10;
+const REPEATS: u32 = 20;
+const LATE_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Teller {
@@ -25,7 +26,7 @@ impl Teller {
     /// Returns how much was untold.
     pub async fn round(&mut self, calls: &Calls, until: u64) -> Result<usize, GaveUp> {
         let (mut left, mut found) = (BTreeSet::from_iter(calls.port.cluster.shards()), 0);
-        let late = std::mem::take(&mut self.late);
+
         while let Some(first) = left.first().copied() {
             let shards = left.iter().map(|shard| shard.0.into()).collect();
             let op = Read::ListUntold(pb::ListUntold { shards, may_be_old: true, ..Default::default() });
@@ -53,8 +54,8 @@ impl Teller {
                     .for_each(|answer| climb.answered(answer));
             }
         }
-        found += late.len();
-        send(calls, late, until).await;
+        self.late.truncate(LATE_MAX);
+        send(calls, self.late.iter().filter(|_| calls.port.chance(REPEATS)).cloned().collect(), until).await;
         Ok(found)
     }
 }

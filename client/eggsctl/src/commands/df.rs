@@ -120,9 +120,11 @@ fn past_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
         Some(at) if at > now => {
             format!("the policy of / frees it by {}", times::local(at, &TimeZone::system()))
         }
-        Some(_) => "the policy of / does not keep it any more".to_owned(),
+        Some(_) => "it is freed soon".to_owned(),
     };
-    format!("{} in {files}{snapshots}; {when}", size(usage.past_bytes))
+    let unless =
+        if freed_by.is_some() { ", unless a snapshot or a policy below keeps it longer" } else { "" };
+    format!("{} in {files}{snapshots}; {when}{unless}", size(usage.past_bytes))
 }
 
 fn class_table(classes: &[ClassSpace]) -> String {

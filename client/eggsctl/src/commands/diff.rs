@@ -3,7 +3,7 @@
 use clap::Args;
 use eggs_proto::Time;
 use eggs_trees::path::escape;
-use eggs_trees::{Change, ClusterPath, Difference, Event, Moment, times};
+use eggs_trees::{Change, ClusterPath, Difference, Event, Moment, TreePath, times};
 use serde::Serialize;
 
 use crate::cli::JsonFlag;
@@ -68,7 +68,7 @@ impl Diff {
                 return Ok(());
             };
             let (change, path, from) =
-                (word(change), path.to_bytes(), moved_from.as_ref().map(|from| from.to_bytes()));
+                (word(change), path.to_bytes(), moved_from.as_ref().map(TreePath::to_bytes));
             if json {
                 let (path, from) = (JsonPath::of(&path), from.map(|from| JsonPath::of(&from)));
                 let (kind, inode) = (inode.type_name(), inode.to_string());

@@ -155,6 +155,8 @@ async fn set(
         files: files.map_or(own.files, |limit| limit.0),
     };
     client.set_quota(directory.inode(), limits).await.about(path)?;
+    // The quota is set even if this is lost.
+    let _ = client.note_in_audit_log("set_quota", &path.to_string()).await;
     get(context, path, json).await
 }
 

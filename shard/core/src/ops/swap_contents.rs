@@ -45,6 +45,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let new = spans(context, eden, 0)?;
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, -1))?;
     exchange(context, file, &old, eden, &new)?;
+    context.note_file(file)?;
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, 1))?;
     (row.size, row.crc) = pieces::own_sums(&published);
     context.drop_pieces(file, &mut published.composition, pieces::ROWS_MAX)?;

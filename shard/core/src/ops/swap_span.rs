@@ -37,6 +37,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         (&Some(Change::DropCopy(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
             discard(context, counts::blocks(&copy))?;
             replace(context, file, &old, &with_copy(None))?;
+            context.note_file(file)?;
         }
         (None, _) => return Err(ShardError::Malformed.with("no change of the span").into()),
         _ => return Err(changed().into()),

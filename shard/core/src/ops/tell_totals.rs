@@ -43,8 +43,10 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     if context.tx.get(&schema::directory_key(directory))?.is_none() {
         return done();
     }
-    // A locked entry has no row. Still the directory learns that something has changed below it.
+
     let row = context.child(directory, child)?.filter(|_| !directory.is_anchor());
+    // A locked entry has no row. So that readers find it, its change counts as one of the directory's own names.
+    let is_own = !child.is_directory() || row.is_none();
     let (now, totals) = (context.time.0, report.totals.unwrap_or_default());
     let is_new = |row: &pb::ChildRow| row.since <= report.counted_since && row.version < report.version;
     if let Some(row) = row.filter(is_new) {
@@ -52,7 +54,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         context.put_child(directory, child, Some(row))?;
     }
     let tally = context.tally(directory)?;
-    let sum = if child.is_directory() { &mut tally.children } else { &mut tally.own };
+    let sum = if is_own { &mut tally.own } else { &mut tally.children };
     sum.get_or_insert_default().add(&pb::Totals { changed_at: totals.changed_at, ..Default::default() });
     tally.version = now.max(tally.version.saturating_add(1));
     answer(context, directory)
