@@ -157,7 +157,7 @@ paths:
           content:
             '*/*': {}
     put:
-      summary: Stores the body as a file, whole or not at all.
+      summary: Stores the body as a file, whole or not at all. Over HTTP/2, 411 without `Content-Length`.
       x-role: writer
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
@@ -311,7 +311,7 @@ paths:
               properties:
                 action: {type: string, enum: [drain_host, undrain_host, drain_disk, undrain_disk, remove_disk, forget_disk]}
                 target: {type: string}
-                force: {type: boolean, description: Needed if the effect has a warning.}
+                accepted_warning: {type: [string, 'null'], description: 'The warning of the effect, word for word. 409 if the effect has another one now.'}
       responses:
         '200':
           description: OK
@@ -663,7 +663,7 @@ components:
       required: [error]
       properties:
         error: {type: string, description: For people.}
-        code: {type: string, enum: [invalid, login, forbidden, not_found, not_kept, exists, refused, quota, busy, unavailable]}
+        code: {type: string, enum: [invalid, length_required, login, forbidden, not_found, not_kept, exists, refused, quota, busy, unavailable]}
     Done:
       type: object
       required: [done]
@@ -671,13 +671,15 @@ components:
         done: {type: boolean}
     Session:
       type: object
-      required: [closed, user, role, login, can, cluster_id, version]
+      required: [closed, user, role, login, can, why_no_files, cluster_id, version]
       properties:
         closed: {type: boolean}
         user: {type: [string, 'null'], description: Null without a login in an open cluster.}
         role: {$ref: '#/components/schemas/Role'}
         login: {type: string, enum: [link, local, pass, none], description: How the caller is known. Only a session of a link can log out.}
         can: {$ref: '#/components/schemas/Abilities'}
+        why_no_files: {type: [string, 'null'], description: 'Set if an open cluster is asked without a login, under a name that it does not know. Then only
+            the answer and what the cluster map has are shown.'}
         cluster_id: {type: string}
         version: {type: string}
     Abilities:
@@ -714,12 +716,13 @@ components:
         now: {$ref: '#/components/schemas/Instant'}
     Problem:
       type: object
-      required: [id, kind, severity, what, where, since, next, advice, command, action, progress]
+      required: [id, kind, severity, title, what, where, since, next, advice, command, action, progress]
       properties:
         id: {type: string, description: Stays the same while the problem lasts.}
         kind: {type: string, description: As in `eggsctl doctor --json`.}
         severity: {type: string, enum: [critical, warning, note]}
-        what: {type: string}
+        title: {type: string, description: Short. It leaves the ids and folders of disks to `where`.}
+        what: {type: string, description: As `eggsctl doctor` says it.}
         where: {type: array, items: {$ref: '#/components/schemas/Place'}}
         since: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
         next: {type: [string, 'null'], description: What the cluster does by itself.}
@@ -753,7 +756,7 @@ components:
       properties:
         title: {type: string}
         effects: {type: array, items: {type: string}, description: One sentence each.}
-        warning: {type: [string, 'null'], description: 'If set, the action needs `force`.'}
+        warning: {type: [string, 'null'], description: 'If set, the action needs it as `accepted_warning`.'}
         refusal: {type: [string, 'null'], description: 'If set, the action is not possible now.'}
         bytes_to_move: {type: integer}
         command: {type: string, description: Does the same in a terminal.}
@@ -823,10 +826,12 @@ components:
         by: {type: [string, 'null'], description: The login that deleted or replaced it.}
     Versions:
       type: object
-      required: [versions, more]
+      required: [versions, more, former_directory]
       properties:
         versions: {type: array, items: {$ref: '#/components/schemas/Version'}, description: Newest first.}
         more: {type: boolean, description: There are older ones than `limit` allows.}
+        former_directory: {type: boolean, description: 'The directory was moved or deleted after `at`. These are the versions in that directory, so at
+            other instants the path may lead to another file.'}
     Change:
       type: object
       required: [change, name, path, from, kind, size, by]

@@ -10,6 +10,7 @@ mod listing;
 mod past;
 mod session;
 mod space;
+mod surveys;
 mod users;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ type Routes = Router<Arc<State>>;
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     answer: answer::Recent,
+    surveys: surveys::Surveys,
     transfers: content::Transfers,
     trees: changes::Running,
 }

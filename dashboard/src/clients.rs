@@ -46,7 +46,8 @@ impl Clients {
         Clients { secret: secret.clone(), advertised: advertised.to_owned(), all: Mutex::default() }
     }
 
-    /// Connects if this visitor has no client yet. Without a pass, the client shows nothing.
+    /// Connects if this visitor has no client yet. Without a pass, the client shows nothing, so its work must end when the
+    /// cluster closes (`Who::while_let_in`).
     pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<Connection>)> {
         let connection = self.connection(pass)?;
         if let Some(((trust, shown), pass)) = connection.shown.as_ref().zip(pass) {

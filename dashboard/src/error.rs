@@ -15,6 +15,7 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Code {
     Invalid,
+    LengthRequired,
     Login,
     Forbidden,
     NotFound,
@@ -56,6 +57,7 @@ impl Code {
     fn status(self) -> StatusCode {
         match self {
             Code::Invalid => StatusCode::BAD_REQUEST,
+            Code::LengthRequired => StatusCode::LENGTH_REQUIRED,
             Code::Login => StatusCode::UNAUTHORIZED,
             Code::Forbidden => StatusCode::FORBIDDEN,
             Code::NotFound => StatusCode::NOT_FOUND,

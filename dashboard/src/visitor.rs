@@ -9,8 +9,8 @@ use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use eggs_client::Client;
-use eggs_daemon::audit;
 use eggs_daemon::server::{caller_of, is_asked_here, is_of_other_site, is_private, shown_pass};
+use eggs_daemon::{Secret, audit};
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::pass::Pass;
 use serde::Serialize;
@@ -49,6 +49,8 @@ pub(crate) struct Who {
     pub login: Login,
     /// `None`: anybody in an open cluster.
     pub pass: Option<Pass>,
+    /// Why this sender gets no client and no link: it has no login, and has named this host as another site could.
+    pub misnamed: Option<String>,
 }
 
 /// The sender of a request, with a client that acts as that user.
@@ -65,8 +67,12 @@ pub(crate) async fn guard(With(state): With<Arc<State>>, mut request: Request, n
         Ok(()) => {
             // A stranger is refused by the routes that ask who it is. Logging in and out do not.
             let who = Who::of(&state, &request);
-            request.extensions_mut().insert(who);
-            next.run(request).await
+            request.extensions_mut().insert(who.clone());
+            let answer = next.run(request);
+            match who {
+                Ok(who) => who.while_let_in(&state.secret, answer).await.into_response(),
+                Err(_) => answer.await,
+            }
         }
         Err(error) => error.into_response(),
     };
@@ -117,12 +123,34 @@ impl Who {
             (None, None, _) => (Login::None, None),
         };
         match pass {
-            Some(pass) => Ok(Who { login, pass: Some(pass) }),
+            Some(pass) => Ok(Who { login, pass: Some(pass), misnamed: None }),
             None if gate.is_closed() => Err(Code::Login.with(NO_LOGIN)),
-            // Another site can give a name of its own the address of this host.
-            None if !is_asked_here(request, &state.advertised) => Err(Code::Forbidden
-                .with(format!("without a login, ask for localhost, an IP address or {}", state.advertised))),
-            None => Ok(Who { login: Login::None, pass: None }),
+            None => {
+                // Another site can give a name of its own the address of this host.
+                let misnamed = (!is_asked_here(request, &state.advertised)).then(|| {
+                    format!(
+                        "without a login, files and history are shown only at localhost, an IP address or {}, so that no other site \
+                         can read them. For this name, get a link from `eggsctl dashboard --secret-file FILE --address NAME:PORT`",
+                        state.advertised
+                    )
+                });
+                Ok(Who { login: Login::None, pass: None, misnamed })
+            }
+        }
+    }
+
+    /// Refuses a sender that may be a page of another site.
+    pub fn check_name(&self) -> Result<()> {
+        self.misnamed.as_ref().map_or(Ok(()), |why| Err(Code::Forbidden.with(why)))
+    }
+
+    /// Runs `work`, but drops it when the cluster closes and the sender has no login. The sender's client shows no pass, so the
+    /// closed cluster would take it for the local user, who is an admin.
+    pub async fn while_let_in<T>(&self, secret: &Secret, work: impl Future<Output = T>) -> Result<T> {
+        tokio::select! {
+            biased;
+            () = secret.trust().closed(), if self.pass.is_none() => Err(Code::Login.with(NO_LOGIN)),
+            done = work => Ok(done),
         }
     }
 
@@ -171,6 +199,8 @@ impl FromRequestParts<Arc<State>> for Visitor {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Visitor> {
-        Visitor::connect(state, Who::from_request_parts(parts, state).await?).await
+        let who = Who::from_request_parts(parts, state).await?;
+        who.check_name()?;
+        Visitor::connect(state, who).await
     }
 }

@@ -6,12 +6,13 @@ use eggs_proto::access::Role;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{BlockServiceId, flags};
 use eggs_report::{LeftOnHost, disks, drain_host};
-use eggs_shuckle_core::away::place;
+use eggs_shuckle_core::away::{host, place};
 use eggs_shuckle_core::repairs::{Emptying, bytes, count, emptying};
 use eggs_shuckle_core::safety::Safety;
 use eggs_trees::policy::shortages;
 use serde::{Deserialize, Serialize};
 
+use super::answer::{is_root_served, unreadable};
 use super::{DONE, Done, Input, Params, Routes};
 use crate::error::{Code, Result};
 use crate::visitor::Visitor;
@@ -42,8 +43,8 @@ pub(super) struct Action {
 struct Order {
     #[serde(flatten)]
     action: Action,
-    #[serde(default)]
-    force: bool,
+    /// The warning that the caller has seen. It does not cover one that has arisen since.
+    accepted_warning: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -74,10 +75,15 @@ async fn preview(visitor: Visitor, Params(action): Params<Action>) -> Result<Jso
     Ok(Json(look(&visitor, &action).await?.0))
 }
 
-async fn act(visitor: Visitor, Input(Order { action, force }): Input<Order>) -> Result<Json<Done>> {
+async fn act(
+    visitor: Visitor,
+    Input(Order { action, accepted_warning }): Input<Order>,
+) -> Result<Json<Done>> {
     visitor.who.need(Role::Admin, "changing the cluster")?;
     let ((effect, map), client) = (look(&visitor, &action).await?, &visitor.client);
-    if let Some(why) = effect.refusal.or(effect.warning.filter(|_| !force)) {
+    if let Some(why) =
+        effect.refusal.or(effect.warning.filter(|warning| Some(warning) != accepted_warning.as_ref()))
+    {
         return Err(Code::Refused.with(why));
     }
     let (set, clear) = action.action.flags();
@@ -92,7 +98,7 @@ async fn act(visitor: Visitor, Input(Order { action, force }): Input<Order>) -> 
 async fn look(visitor: &Visitor, action: &Action) -> Result<(Effect, ClusterMapReply)> {
     let map = eggs_report::heard_map(&visitor.client).await.map_err(|error| Code::Unavailable.with(error))?;
     // Disks must be removable while the shard of the root is down.
-    let policies = match super::answer::is_root_served(&map) {
+    let policies = match is_root_served(&map) {
         true => visitor.client.policies("/").await?.effective,
         false => eggs_proto::policy::defaults(),
     };
@@ -187,12 +193,15 @@ fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceIn
             ],
         ),
         Verb::RemoveDisk => (
-            format!("Remove {name}"),
+            format!("Replace {name}"),
             format!("eggsctl disk remove {id}"),
             vec![
-                format!("The cluster stops reading the disk, and rebuilds its {used} from other disks."),
+                format!("The cluster gives this disk up, and rebuilds its {used} from other disks."),
                 format!("Until that is done, you can lose: {}.", Safety::of(after)),
-                "Afterwards, `eggsctl disk replace` on its host puts a new disk in its place.".to_owned(),
+                format!(
+                    "Then put a new disk into {}, and run `eggsctl disk replace {id}` there. For another folder, use `eggsctl disk add`.",
+                    host(disk)
+                ),
             ],
         ),
         Verb::ForgetDisk => (
@@ -213,17 +222,25 @@ fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceIn
         });
         let room = others.fold(0, |sum: u64, other| sum.saturating_add(other.available_bytes));
         if room < disk.used_bytes {
-            effect.warn(&format!("The other disks have room for only {}.", bytes(room)));
+            // The words have no size, because they must stay the same until the caller has accepted them.
+            effect.warn("The other disks have too little room for its blocks.");
         }
     }
-    if verb == Verb::RemoveDisk && disks::check_removal(map, &[disk.id]).is_err() {
-        effect.command = format!("eggsctl disk remove --yes {id}");
-        effect.warn(match flags::readable(disk.flags) {
-            true => {
-                "The disk still works. Draining it is safer, because files keep their redundancy meanwhile."
-            }
-            false => "Other disks are missing, too. Files with too many blocks on these disks would be lost.",
-        });
+    if verb == Verb::RemoveDisk {
+        if disks::check_removal(map, &[disk.id]).is_err() {
+            effect.command = format!("eggsctl disk remove --yes {id}");
+        }
+        let missing = unreadable(map).filter(|other| other.id != disk.id && !flags::is_bucket(other.flags));
+        if let missing @ 1.. = missing.count() as u64 {
+            let others = count(missing, "other disk is", "other disks are");
+            effect
+                .warn(&format!("{others} missing. Files with too many blocks on these disks would be lost."));
+        }
+        if flags::readable(disk.flags) {
+            effect.warn(
+                "The disk still works. Draining it is safer, because files keep their redundancy meanwhile.",
+            );
+        }
     }
     effect.refusal = refusal(map, disk, verb).map(str::to_owned);
     effect
@@ -269,6 +286,17 @@ mod tests {
         for action in [Verb::DrainHost, Verb::DrainDisk] {
             let refused = effect(&map, &defaults(), &Action { action, target: "nowhere".to_owned() });
             assert_eq!(refused.unwrap_err().code, Code::NotFound);
+        }
+    }
+
+    #[test]
+    fn giving_up_a_working_disk_while_another_is_missing_has_both_warnings() {
+        let mut map = map();
+        let id = BlockServiceId(map.block_services[0].id).to_string();
+        for flags in [flags::STALE, flags::LOST | flags::DECOMMISSIONED] {
+            (map.block_services[1].id, map.block_services[1].flags) = (1, flags);
+            let warning = of(&map, Verb::RemoveDisk, &id).warning.unwrap();
+            assert!(warning.contains("would be lost") && warning.contains("still works"), "{warning}");
         }
     }
 }

@@ -4,6 +4,7 @@
 
 mod problems;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,12 +12,12 @@ use axum::Json;
 use axum::extract::State as With;
 use axum::routing::get;
 use eggs_client::ListOptions;
-use eggs_proto::pb::{ClusterMapReply, Policies};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
 use eggs_report::CanLose;
 use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
-use eggs_shuckle_core::safety::{self, Safety};
-use eggs_shuckle_core::{State as Health, summarize};
+use eggs_shuckle_core::safety::{self, Safety, Spare};
+use eggs_shuckle_core::{State as Health, away, summarize};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -116,7 +117,7 @@ async fn root(state: &State, who: Who) -> Result<Root> {
     Ok(Root { policies: visitor.client.policies("/").await?.effective, is_empty, began })
 }
 
-/// The verdict, and its two sentences. Files are called safe only if the safety model has a disk to spare for each of them.
+/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a disk to spare for each of them.
 fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> (Verdict, String, String) {
     let (summary, safety) = (summarize(map), Safety::of(map));
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
@@ -130,6 +131,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> 
     } else if at_risk.unreadable > 0 {
         let headline = format!("{} cannot be read", files(at_risk.unreadable));
         (Verdict::Unavailable, headline, "bring back the disks that are down".to_owned())
+    } else if let Some(bucket) = unreadable(map).find(|info| flags::is_bucket(info.flags) && info.blocks > 0)
+    {
+        // The safety model counts only disks.
+        let headline = format!("files that are only in {} cannot be read", bucket.path);
+        (Verdict::Unavailable, headline, "they can be read again once the bucket is reached".to_owned())
     } else if at_risk.files > 0 {
         let headline = format!("no redundancy is left in {}", files(at_risk.files));
         (Verdict::AtRisk, headline, "do not take any more disks offline".to_owned())
@@ -138,28 +144,57 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> 
     } else {
         let can_lose = format!("you can lose {safety}");
         let has_problems = problems.iter().any(|problem| problem.severity != Severity::Note);
-        match safety.spare.map(|spare| spare.disks) {
+        match safety.spare {
             Err(_) => {
                 (Verdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
             }
-            Ok(Some(0)) if lacks_blocks(map) => {
+            Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {
                 (Verdict::AtRisk, "some files may be at risk".to_owned(), can_lose)
             }
-            Ok(Some(0)) => (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose),
-            Ok(_) if has_problems => (Verdict::Attention, "all files are safe".to_owned(), can_lose),
-            Ok(_) => (Verdict::Safe, "all files are safe".to_owned(), can_lose),
+            Ok(Spare { disks: Some(0), .. }) => {
+                (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose)
+            }
+            Ok(spare) => {
+                let (headline, detail) = all_readable(map, spare, can_lose);
+                (if has_problems { Verdict::Attention } else { Verdict::Safe }, headline.to_owned(), detail)
+            }
         }
     };
     (verdict, sentence(&headline), sentence(&detail))
 }
 
+/// The two sentences for a cluster that has a disk to spare, or no blocks.
+fn all_readable(map: &ClusterMapReply, spare: Spare, can_lose: String) -> (&'static str, String) {
+    if spare.hosts > 0 {
+        return ("all files are safe", can_lose);
+    }
+    let with_metadata = BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
+    let with_blocks = BTreeSet::from_iter(map.block_services.iter().map(away::host));
+    if map.replicas > 1 || with_metadata.len() > 1 || with_blocks.len() > 1 {
+        return ("all files are readable", can_lose);
+    }
+    let detail = match spare.disks.map(|disks| count(disks.into(), "disk", "disks")) {
+        Some(disks) => format!("you can lose any {disks}, but no host, and not the disk with the metadata"),
+        None => "they depend on that host and its disk with the metadata, so keep a backup".to_owned(),
+    };
+    ("all files are readable, on one host", detail)
+}
+
+/// The disks and buckets that were not emptied, so files may need them.
+fn needed(map: &ClusterMapReply) -> impl Iterator<Item = &BlockServiceInfo> {
+    let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
+    let empty = BTreeSet::from_iter(empty.map(|(info, _)| info.id));
+    map.block_services.iter().filter(move |info| !empty.contains(&info.id))
+}
+
+/// The disks and buckets that files may need, and that cannot be read now.
+pub(super) fn unreadable(map: &ClusterMapReply) -> impl Iterator<Item = &BlockServiceInfo> {
+    needed(map).filter(|info| !flags::readable(info.flags))
+}
+
 /// Whether blocks that files need cannot be read now.
 fn lacks_blocks(map: &ClusterMapReply) -> bool {
-    let emptying = emptying(map);
-    let is_empty = |id| emptying.iter().any(|(info, state)| info.id == id && *state == Emptying::Empty);
-    map.block_services
-        .iter()
-        .any(|info| (!flags::readable(info.flags) || info.reported_blocks > 0) && !is_empty(info.id))
+    needed(map).any(|info| !flags::readable(info.flags) || info.reported_blocks > 0)
 }
 
 fn sentence(words: &str) -> String {
@@ -207,5 +242,26 @@ mod tests {
         assert_eq!(judge(&map, None, &problems).0, Verdict::AtRisk);
         map.spans = None;
         assert_eq!(judge(&map, None, &problems).0, Verdict::Unknown);
+    }
+
+    #[test]
+    fn files_are_not_safe_while_their_bucket_is_away() {
+        let mut map = map();
+        let (flags, path) = (flags::BUCKET | flags::LOST, "s3://cold".to_owned());
+        map.block_services.push(BlockServiceInfo { id: 13, flags, path, ..BlockServiceInfo::default() });
+        assert_eq!(judge(&map, None, &[]).1, "All files are safe.", "the bucket has no blocks");
+        map.block_services[12].blocks = 1;
+        let (verdict, headline, _) = judge(&map, None, &[]);
+        assert_eq!(
+            (verdict, &*headline),
+            (Verdict::Unavailable, "Files that are only in s3://cold cannot be read.")
+        );
+    }
+
+    #[test]
+    fn files_are_only_readable_without_a_host_to_spare() {
+        let mut map = map();
+        map.stores[0].alive = false;
+        assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
     }
 }

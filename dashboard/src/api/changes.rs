@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State as With;
 use axum::routing::{delete, post};
 use eggs_client::Client;
+use eggs_daemon::Secret;
 use eggs_proto::Time;
 use eggs_proto::access::Role;
 use eggs_trees::{ClusterPath, Event, RemoveOptions, Trees, UndeleteOptions};
@@ -19,7 +20,7 @@ use super::{DONE, Done, Input, Params, Routes};
 use crate::State;
 use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Path};
-use crate::visitor::Visitor;
+use crate::visitor::{Visitor, Who};
 
 /// Operations on trees that run at a time. Others wait.
 const RUNNING_MAX: usize = 4;
@@ -39,12 +40,13 @@ impl Running {
     /// Runs `work` in a task of its own, so that a browser that closes its tab leaves no tree half done.
     async fn finish<T: Send + 'static>(
         &self,
+        (who, secret): (Who, Secret),
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let permit = Arc::clone(&self.0).acquire_owned().await;
         let task = tokio::spawn(async move {
             let _permit = permit;
-            work.await
+            who.while_let_in(&secret, work).await?
         });
         task.await.map_err(|error| Code::Unavailable.with(error))?
     }
@@ -112,6 +114,7 @@ async fn remove(
     Params(asked): Params<Removal>,
 ) -> Result<Json<Value>> {
     visitor.who.need(Role::Writer, "deleting")?;
+    let sender = (visitor.who.clone(), state.secret.clone());
     let work = async move {
         let (visitor, refusals) = (visitor, Refusals::default());
         let (trees, options) =
@@ -119,7 +122,7 @@ async fn remove(
         let removed = trees.remove(&asked.path.0, &options).await.map_err(|failed| refusals.or(failed))?;
         Ok(Json(json!({ "files": removed.files, "directories": removed.directories })))
     };
-    state.api.trees.finish(work).await
+    state.api.trees.finish(sender, work).await
 }
 
 async fn restore(
@@ -128,12 +131,16 @@ async fn restore(
     Input(asked): Input<Restore>,
 ) -> Result<Json<Value>> {
     visitor.who.need(Role::Writer, "restoring")?;
+    let sender = (visitor.who.clone(), state.secret.clone());
     let work = async move {
         let (visitor, refusals) = (visitor, Refusals::default());
         let (client, Path(path), at) = (&visitor.client, &asked.path, Instant::or_now(asked.at));
         let parents = if asked.to.is_none() { restore_parents(client, path, at).await? } else { 0 };
         let at = whole_at(client, path, at).await?;
-        let to = asked.to.clone().map(|to| to.0);
+        let to = match &asked.to {
+            Some(Path(to)) => Some(to.clone()),
+            None => target(client, path, at).await?,
+        };
         let options = UndeleteOptions::new()
             .at(at)
             .to(to)
@@ -154,7 +161,20 @@ async fn restore(
             "refused": Value::from_iter(refusals.0.lock().iter().map(ToString::to_string)),
         })))
     };
-    state.api.trees.finish(work).await
+    state.api.trees.finish(sender, work).await
+}
+
+/// The path itself, if its directory is another one than at `at`. Without a target, the name would return to the earlier directory,
+/// wherever that is now.
+async fn target(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<ClusterPath>> {
+    if at.is_unset() || path.is_root() {
+        return Ok(None);
+    }
+    let then = client.resolve_at(path, at).await?;
+    // What was moved into the new directory has its path already.
+    let is_there = client.resolve(path).await.is_ok_and(|now| now == then.inode);
+    let is_same = is_there || client.directory(path.parent()).await?.inode() == then.directory;
+    Ok((!is_same).then(|| path.clone()))
 }
 
 /// Brings back the deleted directories above a path, without their other contents, and counts them.
@@ -168,7 +188,8 @@ async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Resul
     for name in path.parent().components() {
         above = above.join(name);
         if client.resolve(&above).await.is_err_and(|error| error.is_not_found()) {
-            let undeleted = Trees::new(client).undelete(&above, &UndeleteOptions::new().at(at)).await;
+            let options = UndeleteOptions::new().at(at).to(target(client, &above, at).await?);
+            let undeleted = Trees::new(client).undelete(&above, &options).await;
             restored += undeleted.map_err(eggs_trees::Error::from)?.directories;
         }
     }

@@ -10,22 +10,22 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State as With;
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use eggs_client::{ClientError, NewEntry, Replace};
+use eggs_client::{NewEntry, Replace};
 use eggs_daemon::server::range_of;
 use eggs_proto::access::Role;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use super::{Params, Routes};
 use crate::State;
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Path};
 use crate::visitor::Visitor;
 
@@ -35,8 +35,11 @@ const PART_BYTES: u64 = 4 << 20;
 const PARTS_MAX: usize = 16;
 /// What one upload holds at most: two spans with their parity.
 const WRITER_BYTES: u32 = 256 << 20;
-/// What all uploads hold together. Others wait.
-const WRITERS_BYTES_MAX: usize = 2 * WRITER_BYTES as usize + (64 << 20);
+/// An upload that holds at most this much is small.
+const SMALL_WRITER_BYTES: u32 = 24 << 20;
+/// What all large uploads hold together, and all small ones. Others wait.
+const LARGE_BYTES_MAX: usize = 2 * WRITER_BYTES as usize;
+const SMALL_BYTES_MAX: usize = 64 << 20;
 /// How long an upload waits for memory, and for its next bytes.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -54,12 +57,29 @@ const TEXTS: &str = "c cc cfg conf cpp css csv diff go h htm html ini ipynb java
 #[derive(Debug)]
 pub(super) struct Transfers {
     parts: Semaphore,
-    writer_bytes: Semaphore,
+    /// A semaphore serves its callers in order. With only one, a large upload that waits would hold up all small ones.
+    large_bytes: Semaphore,
+    small_bytes: Semaphore,
 }
 
 impl Default for Transfers {
     fn default() -> Transfers {
-        Transfers { parts: Semaphore::new(PARTS_MAX), writer_bytes: Semaphore::new(WRITERS_BYTES_MAX) }
+        Transfers {
+            parts: Semaphore::new(PARTS_MAX),
+            large_bytes: Semaphore::new(LARGE_BYTES_MAX),
+            small_bytes: Semaphore::new(SMALL_BYTES_MAX),
+        }
+    }
+}
+
+impl Transfers {
+    /// Waits for the memory of an upload.
+    async fn reserve(&self, length: Option<u64>) -> Result<SemaphorePermit<'_>> {
+        let bytes = length.and_then(|length| u32::try_from(length.saturating_mul(3)).ok());
+        let bytes = bytes.unwrap_or(u32::MAX).min(WRITER_BYTES);
+        let memory = if bytes <= SMALL_WRITER_BYTES { &self.small_bytes } else { &self.large_bytes };
+        let permit = timeout(WAIT_MAX, memory.acquire_many(bytes)).await.ok().and_then(Result::ok);
+        permit.ok_or_else(|| Code::Busy.with("too many uploads at a time"))
     }
 }
 
@@ -138,18 +158,19 @@ async fn download(
     let parts =
         stream::try_unfold((start, file, state, visitor), move |(offset, file, state, visitor)| async move {
             if offset >= end {
-                return Ok::<_, ClientError>(None);
+                return Ok::<_, Error>(None);
             }
             let length = PART_BYTES.min(end - offset);
             let permit = state.api.transfers.parts.acquire().await;
-            let part = file.read_part(offset, length as usize).await?;
+            let part =
+                visitor.who.while_let_in(&state.secret, file.read_part(offset, length as usize)).await??;
             drop(permit);
             Ok(Some((part, (offset + length, file, state, visitor))))
         });
     let mut parts = parts.fuse().boxed();
     // A file that cannot be read gets a status. A later failure can only cut the answer off.
     let first = parts.try_next().await?;
-    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(parts));
+    let body = Body::from_stream(stream::iter(first.map(Ok)).chain(parts).map_err(|error| error.words));
     Ok((status, partial, headers, body).into_response())
 }
 
@@ -165,6 +186,7 @@ async fn upload(
     With(state): With<Arc<State>>,
     visitor: Visitor,
     Params(Upload { path, replace }): Params<Upload>,
+    version: Version,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<Value>> {
@@ -178,10 +200,11 @@ async fn upload(
     }
     let length: Option<u64> =
         headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    let bytes = length.and_then(|length| u32::try_from(length.saturating_mul(3)).ok());
-    let memory = state.api.transfers.writer_bytes.acquire_many(bytes.unwrap_or(u32::MAX).min(WRITER_BYTES));
-    let _memory =
-        timeout(WAIT_MAX, memory).await.map_err(|_| Code::Busy.with("too many uploads at a time"))?;
+    // HTTP/2 may end a body without an error when its sender cancels it. Only the length shows that it was cut off.
+    if length.is_none() && version >= Version::HTTP_2 {
+        return Err(Code::LengthRequired.with("over HTTP/2, an upload needs the header Content-Length"));
+    }
+    let _memory = state.api.transfers.reserve(length).await?;
     let entry =
         new_entry(&visitor, &path).await?.replace(if replace { Replace::File } else { Replace::Refuse });
     let mut writer = length.into_iter().fold(entry, NewEntry::size_hint).writer().await?;
@@ -192,11 +215,27 @@ async fn upload(
                 received += bytes.len() as u64;
                 writer.write(&bytes).await?;
             }
-            // HTTP/2 ends a body without an error when its sender cancels it.
             Ok(Ok(None)) if length.is_none_or(|length| length == received) => break,
             _ => return Err(Code::Invalid.with("the upload broke off, and nothing was stored")),
         }
     }
     let published = writer.finish().await?;
     Ok(Json(json!({ "path": path, "size": published.size, "created_at": Instant(published.created_at) })))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::poll;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_upload_that_waits_holds_up_no_small_one() {
+        let transfers = Transfers::default();
+        let _running =
+            (transfers.reserve(None).await.unwrap(), transfers.reserve(Some(1 << 30)).await.unwrap());
+        let mut third = Box::pin(transfers.reserve(Some(1 << 30)));
+        assert!(poll!(&mut third).is_pending());
+        assert!(poll!(Box::pin(transfers.reserve(Some(1 << 20)))).is_ready());
+    }
 }

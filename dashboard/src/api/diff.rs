@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::surveys::Survey;
 use super::{Params, Routes, kind_of};
 use crate::error::{Code, Result};
 use crate::text::{Instant, Name, Path};
@@ -62,6 +63,7 @@ impl Observer for Gathered {
 
 async fn diff(
     visitor: Visitor,
+    _survey: Survey,
     Params(Asked { path: Path(path), from, to, limit }): Params<Asked>,
 ) -> Result<Json<Value>> {
     let (client, limit) = (&visitor.client, limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::routing::{get, post};
-use eggs_client::{Came, Client, ListOptions, Snapshot, Went};
+use eggs_client::{Came, Client, ListOptions, Refusal, Snapshot, Went};
 use eggs_proto::access::Role;
 use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
@@ -13,6 +13,7 @@ use eggs_trees::path::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::surveys::Survey;
 use super::{Input, Params, Routes, kind_of};
 use crate::error::Result;
 use crate::text::{Instant, Path};
@@ -63,6 +64,7 @@ struct Moment {
 
 async fn timeline(
     visitor: Visitor,
+    _survey: Survey,
     Params(Asked { path: Path(path), at, .. }): Params<Asked>,
 ) -> Result<Json<Value>> {
     let (client, at) = (&visitor.client, Instant::or_now(at));
@@ -157,7 +159,13 @@ async fn snapshot(visitor: Visitor, Input(new): Input<NewSnapshot>) -> Result<Js
 }
 
 async fn versions(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json<Value>> {
-    let mut all = visitor.client.at(Instant::or_now(asked.at)).versions(&asked.path.0).await?;
+    let (client, at, above) = (&visitor.client, Instant::or_now(asked.at), asked.path.0.parent());
+    let mut all = client.at(at).versions(&asked.path.0).await?;
+    let is_former = !at.is_unset()
+        && match client.directory(&above).await {
+            Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => true,
+            now => now?.inode() != client.at(at).directory(&above).await?.inode(),
+        };
     let (limit, mut versions) = (asked.limit.unwrap_or(VERSIONS).clamp(1, VERSIONS_MAX), Vec::new());
     while versions.len() < limit
         && let Some(version) = all.next().await?
@@ -184,7 +192,9 @@ async fn versions(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json
             "by": version.ended_by,
         }));
     }
-    Ok(Json(json!({ "versions": versions, "more": all.next().await?.is_some() })))
+    Ok(Json(
+        json!({ "versions": versions, "more": all.next().await?.is_some(), "former_directory": is_former }),
+    ))
 }
 
 #[cfg(test)]

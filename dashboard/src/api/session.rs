@@ -45,16 +45,18 @@ async fn show(With(state): With<Arc<State>>, who: Who) -> Json<Value> {
         "role": role.name(),
         "login": who.login,
         "can": {
-            "write": role >= Role::Writer,
-            "set_quota": role >= Role::Admin || who.login == Login::None,
+            "write": role >= Role::Writer && who.misnamed.is_none(),
+            "set_quota": role >= Role::Admin || who.login == Login::None && who.misnamed.is_none(),
             "administer": role >= Role::Admin,
         },
+        "why_no_files": who.misnamed,
         "cluster_id": state.registry.cluster().map(|cluster| cluster.to_string()).unwrap_or_default(),
         "version": eggs_daemon::VERSION,
     }))
 }
 
 async fn link(With(state): With<Arc<State>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
+    who.check_name()?;
     // Otherwise a session could outlive its end and its logout.
     if who.login == Login::Link {
         return Err(Code::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
@@ -87,7 +89,7 @@ async fn log_in(
     let (pass, cookie) = state.sessions.log_in(&token, state.secret.gate(), Instant::now())?;
     // The new cookie replaces that of an earlier session, which could not be ended later.
     state.sessions.log_out(&headers);
-    let who = Who { login: Login::Link, pass: Some(pass) };
+    let who = Who { login: Login::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
     Ok(([(header::SET_COOKIE, cookie)], show(With(state), who).await))
 }

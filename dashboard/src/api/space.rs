@@ -12,6 +12,7 @@ use eggs_trees::{ClusterPath, Trees};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::surveys::Survey;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::error::Result;
 use crate::text::{Instant, Path};
@@ -39,6 +40,7 @@ struct NewQuota {
 
 async fn space(
     visitor: Visitor,
+    _survey: Survey,
     Params(Asked { path: Path(path), limit }): Params<Asked>,
 ) -> Result<Json<Value>> {
     let (client, began) = (&visitor.client, visitor.client.now());

@@ -1,5 +1,7 @@
 //! Who gets into the dashboard, and who does not.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -145,6 +147,51 @@ fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
     let _ = daemons.ctl().with_secret(daemons.secret()).run(["close", "--yes"]).code(0);
     operator.get("/users").ok();
     Browser::logged_in(&ann, "").get("/users").ok();
+}
+
+/// DB-3. The name may be that of a proxy, or one that another site has given this address.
+#[test]
+fn under_another_name_an_open_cluster_shows_its_health_but_no_files() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let other = Browser::at(format!("https://{}", daemons.shuckle())).with("host: eggs.example");
+    let session = other.get("/session").ok();
+    assert_eq!(session["can"], json!({ "write": false, "set_quota": false, "administer": false }));
+    other.get("/answer").ok();
+    other.get("/cluster").ok();
+    for route in ["/files?path=/", "/files/content?path=/f", "/space?path=/", "/events"] {
+        assert_eq!(other.get(route).json(403)["error"], session["why_no_files"], "{route}");
+    }
+    other.post("/links", json!({})).json(403);
+    other.post("/session", json!({ "token": "0".repeat(64) })).json(401);
+
+    let (_, token) = link(&daemons.ctl().with_secret(daemons.secret()), "");
+    let operator = other.with(&other.post("/session", json!({ "token": token })).cookie());
+    assert!(operator.get("/session").ok()["why_no_files"].is_null());
+    operator.get("/files?path=/").ok();
+}
+
+/// DB-2.
+#[test]
+fn an_upload_without_a_login_ends_when_the_cluster_closes() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let ctl = daemons.ctl().with_secret(daemons.secret());
+    let operator = Browser::logged_in(&ctl, "");
+    operator.post("/users", json!({ "name": "ann", "role": "admin" })).ok();
+    let mut upload = TcpStream::connect(daemons.shuckle()).unwrap();
+    upload.set_read_timeout(Some(TOO_LONG)).unwrap();
+    let headers = "host: localhost\r\nx-eggs-request: 1\r\nexpect: 100-continue\r\ncontent-length: 4";
+    write!(upload, "PUT /api/v1/files/content?path=/late HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+    let lines = BufReader::new(upload.try_clone().unwrap()).lines().map_while(Result::ok);
+    let mut statuses = lines.filter(|line| line.starts_with("HTTP/"));
+    assert_eq!(statuses.next().unwrap(), "HTTP/1.1 100 Continue");
+
+    let _ = ctl.run(["close", "--yes"]).code(0);
+    assert_eq!(statuses.next().unwrap(), "HTTP/1.1 401 Unauthorized");
+    // The server may have closed the connection.
+    let _ = upload.write_all(b"late");
+    operator.get("/files/content?path=/late").json(404);
 }
 
 #[test]

@@ -25,8 +25,11 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     }
     let is_well = |answer: &Value| answer["state"] == "safe" && answer["can_lose"]["disks"] == 2;
     let well = answer_with(&browser, "the files are counted", is_well);
-    assert_eq!((&well["headline"], &well["is_empty"]), (&json!("All files are safe."), &json!(false)));
-    assert!(text(&well["detail"]).starts_with("You can lose any 2 disks, but no host"), "{well}");
+    assert_eq!(
+        (&well["headline"], &well["is_empty"]),
+        (&json!("All files are readable, on one host."), &json!(false))
+    );
+    assert_eq!(well["detail"], "You can lose any 2 disks, but no host, and not the disk with the metadata.");
 
     remove_folder(up.data().join("disks/02"));
     let is_known = |card: &Value| card["next"].is_string() && card["since"].is_string();
@@ -36,10 +39,12 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     assert_eq!((&lost["state"], &lost["can_lose"]["disks"]), (&json!("attention"), &json!(1)), "{lost}");
     let card = problem(&lost, "disks_lost").unwrap();
     assert!(text(&card["where"][0]["path"]).ends_with("disks/02"), "{card}");
+    let host = text(&card["where"][0]["host"]);
+    assert_eq!(card["title"], format!("a disk of {host} is lost: there is no such folder"));
     let disk = text(&card["action"]["target"]);
     let effect = browser.get(&format!("/actions/effect?action=remove_disk&target={disk}")).ok();
     assert!(effect["warning"].is_null() && effect["refusal"].is_null(), "{effect}");
-    let forget = json!({ "action": "forget_disk", "target": disk, "force": true });
+    let forget = json!({ "action": "forget_disk", "target": disk });
     browser.post("/actions", forget.clone()).json(409);
     browser.post("/actions", card["action"].clone()).ok();
     answer_with(&browser, "the disk is repaired", is_well);
@@ -47,10 +52,13 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
 
     // Files need all six disks that are left.
     let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
-    let drain =
-        |force| browser.post("/actions", json!({ "action": "drain_disk", "target": disk, "force": force }));
-    assert!(text(&drain(false).json(409)["error"]).contains("Too few disks"));
-    drain(true).ok();
+    let drain = |seen: Value| {
+        browser.post("/actions", json!({ "action": "drain_disk", "target": disk, "accepted_warning": seen }))
+    };
+    let warning = drain(Value::Null).json(409)["error"].clone();
+    assert!(text(&warning).contains("Too few disks"));
+    assert_eq!(drain(json!("An earlier warning.")).json(409)["error"], warning);
+    drain(warning).ok();
     browser.post("/actions", json!({ "action": "undrain_disk", "target": disk })).ok();
     answer_with(&browser, "the disk is in use", is_well);
     up.stop();

@@ -67,6 +67,8 @@ fn files_go_up_and_come_down_whole_or_in_ranges() {
         up.address()
     );
     eggs_tests::send_raw(up.address(), cut.as_bytes(), eggs_tests::TOO_LONG);
+    // Without a body, curl speaks HTTP/2 and sends no length.
+    browser.send("PUT", "/files/content?path=/cut", None).json(411);
     browser.get("/files/content?path=/cut").json(404);
     up.stop();
 }
@@ -153,6 +155,35 @@ fn names_trees_and_versions_are_restored() {
     let restored = browser.post("/files/restore", json!({ "path": "/p/tree/below/b", "at": now })).ok();
     assert_eq!((&restored["files"], &restored["directories"]), (&1.into(), &3.into()));
     assert_eq!(names(&browser, "path=/p/tree&deleted=true"), ["-a", "below"]);
+    up.ctl().assert_clean();
+    up.stop();
+}
+
+#[test]
+fn a_name_is_restored_to_its_path_after_its_directory_was_moved() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let browser = Browser::logged_in(&up.ctl(), "--role writer");
+    up.ctl().ok("mkdir -p /run/logs");
+    for path in ["/run/model", "/run/logs/first"] {
+        put(&browser, path, b"old");
+    }
+    let then = browser.get("/files?path=/").ok()["at"].clone();
+    let is_former = || {
+        browser.get(&format!("/files/versions?path=/run/model&at={}", text(&then))).ok()["former_directory"]
+            == true
+    };
+    up.ctl().ok("rm -r /run/model /run/logs");
+    assert!(!is_former());
+    up.ctl().ok("mv /run /run-old");
+    assert!(is_former());
+    up.ctl().ok("mkdir /run");
+    assert!(is_former());
+    for path in ["/run/model", "/run/logs/first"] {
+        assert_eq!(browser.post("/files/restore", json!({ "path": path, "at": then })).ok()["path"], path);
+        assert_eq!(content(&browser, path, ""), b"old");
+    }
+    assert_eq!(names(&browser, "path=/run-old"), [""; 0]);
     up.ctl().assert_clean();
     up.stop();
 }

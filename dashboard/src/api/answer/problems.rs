@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, JanitorTask, Policies, StoreInfo};
 use eggs_proto::{BlockServiceId, Time, flags};
 use eggs_report::{Kind, doctor};
-use eggs_shuckle_core::repairs::{self, Emptying, emptying};
+use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
 use eggs_shuckle_core::{away, summarize};
 use serde::Serialize;
 
@@ -31,6 +31,8 @@ pub(super) struct Problem {
     id: String,
     kind: Kind,
     pub severity: Severity,
+    /// `what` without the ids and folders that `places` has.
+    title: String,
     what: String,
     #[serde(rename = "where")]
     places: Vec<Place>,
@@ -90,12 +92,14 @@ impl Problem {
             kind,
             DataLost | NoRedundancy | NoLeader | QuorumLost | NotCreated | MetadataFull | TooFewDisks
         );
+        // The doctor prints this one after the word "janitor".
+        let what = if kind == NoJanitor { format!("janitor: {what}") } else { what };
         Problem {
             id: format!("{kind:?}"),
             kind,
             severity: if is_critical { Severity::Critical } else { Severity::Warning },
-            // The doctor prints this one after the word "janitor".
-            what: if kind == NoJanitor { format!("janitor: {what}") } else { what },
+            title: what.clone(),
+            what,
             places: Vec::new(),
             since: None,
             next: next(kind).map(str::to_owned),
@@ -134,6 +138,11 @@ impl Problem {
         let hosts = BTreeSet::from_iter(stores.iter().map(|store| &store.host));
         let place = |host: &&String| Place { host: (*host).clone(), disk: None, path: None };
         self.places.extend(hosts.iter().take(PLACES_MAX).map(place));
+        match (self.kind, &Vec::from_iter(&hosts)[..]) {
+            (Kind::HostDown, [host]) => self.title = format!("host {host} is down"),
+            (Kind::HostDown, all @ [_, ..]) => self.title = format!("{} hosts are down", all.len()),
+            _ => {}
+        }
         self.since = stores
             .iter()
             .filter(|store| !store.alive)
@@ -161,13 +170,21 @@ impl Problem {
                 Kind::DiskErrors => is_in_use && disk.io_errors > 0,
                 Kind::DisksReadOnly => is_in_use && disk.read_only,
                 Kind::BadBlocks => disk.reported_blocks > 0,
-                Kind::RepairingDisk => !flags::readable(disk.flags) && is_going(),
+                // Each of these disks has a card of its own.
+                Kind::RepairingDisk => {
+                    !flags::readable(disk.flags)
+                        && is_going()
+                        && self.what.contains(&format!(" {}: ", away::place(disk)))
+                }
                 Kind::DrainingDisk => flags::readable(disk.flags) && is_going(),
                 Kind::DrainedDisk => flags::readable(disk.flags) && state(disk) == Some(Emptying::Empty),
                 _ => false,
             }
         };
         let disks = Vec::from_iter(map.block_services.iter().filter(is_meant));
+        if let Some(title) = title(self.kind, &disks) {
+            self.title = title;
+        }
         let id = |disk: &BlockServiceInfo| BlockServiceId(disk.id).to_string();
         self.places.extend(disks.iter().take(PLACES_MAX).map(|disk| Place {
             host: away::host(disk).to_owned(),
@@ -218,6 +235,37 @@ impl Progress {
     }
 }
 
+/// The title of a card about these disks. `None`: the doctor's words are short enough.
+fn title(kind: Kind, disks: &[&BlockServiceInfo]) -> Option<String> {
+    let (first, lost) = (disks.first()?, disks.iter().filter(|disk| disk.flags & flags::LOST != 0).count());
+    let (is, has) = if disks.len() == 1 { ("is", "has") } else { ("are", "have") };
+    let is_bucket = disks.iter().all(|disk| flags::is_bucket(disk.flags));
+    let (verb, state) = match kind {
+        Kind::DisksLost | Kind::DisksDown if is_bucket => (is, "not reached"),
+        Kind::DisksLost | Kind::DisksDown if lost == 0 => (is, "down"),
+        Kind::DisksLost | Kind::DisksDown if lost == disks.len() => (is, "lost"),
+        Kind::DisksLost | Kind::DisksDown => (is, "down or lost"),
+        Kind::DiskErrors => (has, "input/output errors"),
+        Kind::DisksReadOnly => (is, "read-only"),
+        Kind::RepairingDisk => (is, "being rebuilt on other disks"),
+        Kind::DrainingDisk => (is, "being drained"),
+        Kind::DrainedDisk => (is, "drained"),
+        _ => return None,
+    };
+    let subject = match (disks.len() as u64, is_bucket) {
+        (1, false) => format!("a disk of {}", away::host(first)),
+        (number, false) => count(number, "disk", "disks"),
+        (1, true) => "a bucket".to_owned(),
+        (number, true) => count(number, "bucket", "buckets"),
+    };
+    Some(match disks {
+        [disk] if away::is_away(disk) && !disk.problem.is_empty() => {
+            format!("{subject} {verb} {state}: {}", disk.problem)
+        }
+        _ => format!("{subject} {verb} {state}"),
+    })
+}
+
 /// What the cluster does by itself.
 fn next(kind: Kind) -> Option<&'static str> {
     Some(match kind {
@@ -255,15 +303,18 @@ mod tests {
         let mut map = map();
         map.block_services[1].id = 1;
         (map.block_services[0].flags, map.block_services[0].last_seen) = (flags::STALE, 7);
+        map.block_services[0].host = "a".to_owned();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         let card = |map: &ClusterMapReply| {
             of(map, &defaults(), "").into_iter().find(|card| card.kind == Kind::DisksDown).unwrap()
         };
         let one = card(&map);
+        assert_eq!(one.title, "a disk of a is down");
         assert_eq!((one.places[0].disk.as_ref(), one.since), (Some(&id), Some(Instant(Time(7)))));
         assert_eq!(one.command, Some(format!("eggsctl disk remove --wait {id}")));
         assert_eq!(one.action, Some(Action { action: Verb::RemoveDisk, target: id }));
         map.block_services[1].flags = flags::STALE;
         assert_eq!((card(&map).places.len(), card(&map).action), (2, None));
+        assert_eq!(card(&map).title, "2 disks are down");
     }
 }

@@ -1,0 +1,65 @@
+//! Limits the requests that read much of the namespace: space, timelines and comparisons. They run in the process of the registry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use crate::State;
+use crate::error::{Code, Error, Result};
+
+/// Each may hold tens of thousands of entries.
+const RUNNING_MAX: usize = 4;
+/// It is less than the page waits for an answer.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct Surveys(Arc<Semaphore>);
+
+/// A route holds this while it reads. It follows the `Visitor` in the arguments, so that a refused sender takes no turn.
+#[derive(Debug)]
+pub(super) struct Survey {
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Default for Surveys {
+    fn default() -> Surveys {
+        Surveys(Arc::new(Semaphore::new(RUNNING_MAX)))
+    }
+}
+
+impl Surveys {
+    async fn begin(&self, wait_max: Duration) -> Result<Survey> {
+        match timeout(wait_max, Arc::clone(&self.0).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(Survey { _permit: permit }),
+            _ => Err(Code::Busy.with("too many totals, timelines and comparisons at a time")),
+        }
+    }
+}
+
+impl FromRequestParts<Arc<State>> for Survey {
+    type Rejection = Error;
+
+    async fn from_request_parts(_: &mut Parts, state: &Arc<State>) -> Result<Survey> {
+        state.api.surveys.begin(WAIT_MAX).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_too_many_is_busy_until_another_ends() {
+        let (surveys, mut running) = (Surveys::default(), Vec::new());
+        for _ in 0..RUNNING_MAX {
+            running.push(surveys.begin(WAIT_MAX).await.unwrap());
+        }
+        assert_eq!(surveys.begin(Duration::ZERO).await.unwrap_err().code, Code::Busy);
+        running.pop();
+        surveys.begin(WAIT_MAX).await.unwrap();
+    }
+}
