@@ -27,16 +27,18 @@ const answered = (state) =>
   });
 
 await run(browser, faults, {
-  async "all files are safe, and each disk has a bay"() {
+  async "all files are readable, and each disk has a bay"() {
     await open(page, "#/hosts");
     await until(async () => assert.equal((await api(page, "/cluster")).total.blocks, 18));
-    assert.equal((await answered(/^safe$/)).headline, "All files are safe.");
+    assert.equal((await answered(/^safe$/)).headline, "All files are readable, on one host.");
     assert.equal(await page.locator(".bay.good").count(), 7);
   },
 
   async "a drain says its effect first, and Cancel changes nothing"() {
     await page.locator(".bay").first().press("ArrowRight");
     await page.keyboard.press("Enter");
+    await page.getByRole("button", { name: "Drain disk…" }).waitFor();
+    assert.equal(await page.getByRole("button", { name: "Replace disk…" }).count(), 0);
     await page.getByRole("button", { name: "Drain disk…" }).click();
     await page.locator(".effects li").first().waitFor();
     await page.getByRole("button", { name: "Cancel" }).click();
@@ -64,6 +66,9 @@ await run(browser, faults, {
     await answered(/^attention$/);
     await page.setViewportSize({ width: 390, height: 844 });
     assert((await problem.boundingBox()).y < 400);
+    assert.equal(await problem.locator("h2").innerText(), `A disk of ${lost.host} is lost: there is no such folder`);
+    const [title, button] = [await problem.locator("h2").boundingBox(), await problem.locator(".apart > button").boundingBox()];
+    assert(button.y >= title.y + title.height);
     await assertAccessible(page);
   },
 
@@ -76,6 +81,7 @@ await run(browser, faults, {
         effects.map((effect) => effect.replaceAll("`", "")),
       );
     });
+    await dialog.getByRole("heading", { name: `Replace ${lost.host}:${lost.path}` }).waitFor();
     await assertAccessible(page);
     await dialog.getByRole("button", { name: "Replace disk", exact: true }).click();
     await page.getByRole("button", { name: `${lost.path}: removed` }).waitFor();

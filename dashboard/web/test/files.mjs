@@ -132,6 +132,24 @@ await run(browser, faults, {
     await row("old").locator("a:focus").waitFor();
   },
 
+  async "a file whose folder was moved is not taken for the one that has its path now"() {
+    ann(["mkdir", "/run"]);
+    ann(["put", "-", "/run/model.txt"], "old model");
+    const { at } = await api(page, "/files?path=/run");
+    ann(["mv", "/run", "/run-old"]);
+    ann(["mkdir", "/run"]);
+    ann(["put", "-", "/run/model.txt"], "new model");
+    await open(page, `#/files?path=/run&at=${at}&open=/run/model.txt`);
+    assert.equal(await page.locator("pre").innerText(), "old model");
+    assert.match(await page.locator(".versions").innerText(), /its folder was moved later/);
+    assert.equal(await button("Delete").count(), 0);
+    const [download] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Download" }).click()]);
+    assert.equal(await text(await download.createReadStream()), "old model");
+    await button("Now").click();
+    await button("Delete").waitFor();
+    await page.locator("pre", { hasText: "new model" }).waitFor();
+  },
+
   async "a long list loads as it is scrolled, and draws few rows"() {
     const folder = join(data, "../many");
     mkdirSync(folder);

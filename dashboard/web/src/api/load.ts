@@ -3,7 +3,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { SECOND } from "../words";
 import { type Failure, failure, get, url } from "./request";
-import type { PathOf, Query } from "./types";
+import type { PathOf, Query, Reply } from "./types";
 
 /** What the server could not answer for now is asked again after this time. */
 const RETRY_MS = 3 * SECOND;
@@ -18,13 +18,16 @@ export interface Loaded<T> {
   reload: () => void;
 }
 
+/** The time from one answer to the next request. It may depend on that answer, and on how long it took. */
+type Pace<T> = number | ((data: T | undefined, tookMs: number) => number);
+
 const changes = new EventTarget();
 
 /** Loads everything again. Call it after a change of the cluster. */
 export const changed = () => changes.dispatchEvent(new Event("change"));
 
 /** Calls `load` whenever `key` changes, and again `everyMs` after each answer while the page is visible. */
-export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number): Loaded<T> {
+export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: Pace<T>): Loaded<T> {
   const [state, setState] = useState<{ key?: string; data?: T; error?: Failure }>({});
   const latest = useRef({ load, everyMs, run: () => {} });
   Object.assign(latest.current, { load, everyMs });
@@ -33,7 +36,7 @@ export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number
     let [timer, isOver] = [0, false];
     const run = async () => {
       clearTimeout(timer);
-      const mine = ++rounds.asked;
+      const [mine, began] = [++rounds.asked, performance.now()];
       const result: { data?: T; error?: Failure } = await latest.current.load().then(
         (data) => ({ data, error: undefined }),
         (error) => ({ error: failure(error) }),
@@ -43,7 +46,9 @@ export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number
       rounds.shown = mine;
       setState((before) => ({ data: before.key === key ? before.data : undefined, ...result, key }));
       if (isOver || mine < rounds.asked) return;
-      const wait = latest.current.everyMs ?? (PASSING.includes(result.error?.code ?? "") ? RETRY_MS : undefined);
+      const pace = latest.current.everyMs;
+      const paced = typeof pace === "function" ? pace(result.data, performance.now() - began) : pace;
+      const wait = paced ?? (PASSING.includes(result.error?.code ?? "") ? RETRY_MS : undefined);
       // The caller may drop `everyMs` once it has seen this answer.
       const isDue = () => !document.hidden && (result.error || latest.current.everyMs);
       if (wait) timer = setTimeout(() => isDue() && run(), wait);
@@ -63,5 +68,5 @@ export function useLoad<T>(key: string, load: () => Promise<T>, everyMs?: number
   return { data: state.data, error: state.error, isCurrent: state.key === key, reload: () => latest.current.run() };
 }
 
-export const useGet = <P extends PathOf<"get">>(path: P, query?: Query<P>, everyMs?: number) =>
+export const useGet = <P extends PathOf<"get">>(path: P, query?: Query<P>, everyMs?: Pace<Reply<P>>) =>
   useLoad(url(path, query), () => get(path, query), everyMs);

@@ -1,10 +1,10 @@
 // One file: its contents at the slider's instant, and all its versions.
 
 import { useRef, useState } from "preact/hooks";
-import { useGet, useLoad } from "../api/load";
-import { fetched, send, url } from "../api/request";
+import { useLoad } from "../api/load";
+import { failure, fetched, get, send, url } from "../api/request";
 import { isBefore, toMs } from "../api/time";
-import type { Instant, Version } from "../api/types";
+import type { Instant, Reply, Version } from "../api/types";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
 import { Ask } from "../ui/ask";
@@ -50,13 +50,12 @@ function Text({ address, size }: { address: string; size: number }) {
   return <Await of={useLoad(address, load)}>{shown}</Await>;
 }
 
-/** The current version is read in the present: the instant of its creation may no longer be kept. */
-const instantOf = (version: Version) => (version.died_at ? version.at : undefined);
+const livesAt = ({ created_at, died_at }: Version, at: Instant) => !isBefore(at, created_at) && (!died_at || isBefore(at, died_at));
 
-function Preview({ path, version }: { path: string; version: Version }) {
-  const [{ kind, size }, at] = [version, instantOf(version)];
+function Preview({ path, version: { kind, size }, at }: { path: string; version: Version; at?: Instant }) {
   const [isBroken, setBroken] = useState(false);
-  const address = url("/files/content", { path, at, inline: true });
+  // An image is not loaded again while the slider moves within one version.
+  const [address] = useState(url("/files/content", { path, at, inline: true }));
   if (kind !== "file") return <Empty>This is a {kind === "special" ? "special file" : kind}.</Empty>;
   if (!size) return <Empty>The file is empty.</Empty>;
   if (!IMAGE.test(path)) return <Text address={address} size={size} />;
@@ -91,17 +90,24 @@ interface Props {
   restore: Restore;
 }
 
-function Versions({ path, at, here, restore, versions, more }: Props & { versions: Version[]; more: boolean }) {
+function Versions({ path, at, here, restore, of, isCurrent }: Props & { of: Reply<"/files/versions">; isCurrent: boolean }) {
+  const { versions, more, former_directory: isFormer } = of;
   const can = useCan();
+  // The current version is read in the present: the instant of its creation may no longer be kept.
+  const ownInstant = (version: Version) => (version.died_at || isFormer ? version.at : undefined);
+  // At any instant but the slider's, the path may lead through another folder.
+  const instantOf = (version: Version) => (at && livesAt(version, at) ? at : ownInstant(version));
   // A name that was deleted by then shows its last version.
   const shown = versions.find((version) => !at || !isBefore(at, version.created_at));
-  const isTaken = versions[0]?.died_at === null;
-  const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : "current");
+  const isTaken = !isFormer && versions[0]?.died_at === null;
+  const mayDelete = can.write && !at && isCurrent && !isFormer && shown?.died_at === null;
+  const living = isFormer ? "its folder was moved later" : "current";
+  const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : living);
   return (
     <>
       <div class="preview">
         {shown ? (
-          <Preview key={`${shown.created_at} ${shown.died_at} ${shown.size}`} path={path} version={shown} />
+          <Preview key={`${shown.created_at} ${shown.died_at} ${shown.size}`} path={path} version={shown} at={instantOf(shown)} />
         ) : (
           <Empty>This name did not exist yet.</Empty>
         )}
@@ -109,7 +115,7 @@ function Versions({ path, at, here, restore, versions, more }: Props & { version
       <div class="apart">
         <h4>{more ? `The latest ${versions.length} versions` : counted(versions.length, "version")}</h4>
         <div class="tools">
-          {can.write && shown?.died_at === null && <DeleteButton path={path} />}
+          {mayDelete && <DeleteButton path={path} />}
           {shown?.kind === "file" && (
             <a class="button small" href={url("/files/content", { path, at: instantOf(shown) })} download>
               <Icon name="download" />
@@ -121,14 +127,14 @@ function Versions({ path, at, here, restore, versions, more }: Props & { version
       <ol class="versions" aria-label="Versions">
         {versions.map((version) => (
           <li key={version.created_at} class={version === shown ? "shown" : ""}>
-            <a href={here({ at: instantOf(version) })} aria-current={version === shown}>
+            <a href={here({ at: (isFormer ? instantOf : ownInstant)(version) })} aria-current={version === shown}>
               {moment(toMs(version.created_at))}
               <small>
                 {joined([version.size !== null && bytes(version.size), version.came === "undeleted" && "restored", fate(version)], " · ")}
               </small>
             </a>
-            {can.write && version.died_at && version.went !== "moved" && (
-              <RestoreButton path={path} at={version.at} isTaken={isTaken} restore={restore} />
+            {can.write && version.died_at && version.went !== "moved" && (!isFormer || version === shown) && (
+              <RestoreButton path={path} at={instantOf(version) ?? null} isTaken={isTaken} restore={restore} />
             )}
           </li>
         ))}
@@ -140,7 +146,14 @@ function Versions({ path, at, here, restore, versions, more }: Props & { version
 export function Details(props: Props) {
   const { path, at, here } = props;
   const [openedAt] = useState(at);
-  const versions = useGet("/files/versions", { path, at: openedAt }, REFRESH_MS);
+  // The folder of that path may be another one at each instant, or there may be none.
+  const load = () =>
+    get("/files/versions", { path, at }).catch((error) =>
+      at !== openedAt && ["not_found", "not_kept"].includes(failure(error).code)
+        ? get("/files/versions", { path, at: openedAt })
+        : Promise.reject(error),
+    );
+  const versions = useLoad(at ?? "", load, REFRESH_MS);
   return (
     <section class="details" aria-label="File">
       <div class="apart">
@@ -151,7 +164,7 @@ export function Details(props: Props) {
           <Icon name="close" />
         </a>
       </div>
-      <Await of={versions}>{(versions) => <Versions {...props} {...versions} />}</Await>
+      <Await of={versions}>{(of) => <Versions {...props} of={of} isCurrent={versions.isCurrent} />}</Await>
     </section>
   );
 }

@@ -14,7 +14,7 @@ const WORDS: Record<Action["action"], [verb: string, done: string]> = {
   undrain_host: ["Use host again", "The host is in use again."],
   drain_disk: ["Drain disk", "The disk is being drained."],
   undrain_disk: ["Use disk again", "The disk is in use again."],
-  remove_disk: ["Replace disk", "The disk's blocks are being rebuilt on the others."],
+  remove_disk: ["Replace disk", "The disk is given up, and its blocks are being rebuilt. You can put a new one in."],
   forget_disk: ["Forget disk", "The disk is off the list."],
 };
 
@@ -23,7 +23,7 @@ function Effect({ action, onClose }: { action: Action; onClose: () => void }) {
   const [verb, done] = WORDS[action.action];
   const isRisky = Boolean(effect.data?.warning);
   const act = async () => {
-    await send("post", "/actions", { body: { ...action, force: isRisky } });
+    await send("post", "/actions", { body: { ...action, accepted_warning: effect.data?.warning } });
     return done;
   };
   return (
@@ -47,7 +47,7 @@ function Effect({ action, onClose }: { action: Action; onClose: () => void }) {
             {refusal ? <Trouble text={refusal} /> : <Command line={command} />}
             {warning && !refusal && (
               <label class="notice warn check">
-                <input type="checkbox" required />
+                <input key={warning} type="checkbox" required />
                 <span>
                   <Sentence text={capital(warning)} /> <b>Do it anyway.</b>
                 </span>

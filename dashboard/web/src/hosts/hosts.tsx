@@ -94,10 +94,11 @@ function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) =
   );
 }
 
+/** A disk that works is drained first. It can be given up if the drain takes too long. */
 function actionsFor(disk: Disk): Action["action"][] {
-  if (!disk.flags.includes("DECOMMISSIONED")) return isAway(disk) ? ["remove_disk"] : ["drain_disk", "remove_disk"];
+  if (!disk.flags.includes("DECOMMISSIONED")) return isAway(disk) ? ["remove_disk"] : ["drain_disk"];
   if (isAway(disk)) return disk.emptying === "empty" ? ["forget_disk"] : [];
-  return ["undrain_disk"];
+  return disk.emptying === "empty" ? ["undrain_disk"] : ["undrain_disk", "remove_disk"];
 }
 
 function DiskDialog({ cluster, disk, onClose }: { cluster: Cluster; disk: Disk; onClose: () => void }) {

@@ -49,14 +49,14 @@ function Repair({ of: { bytes_done, bytes_total, seconds_left } }: { of: NonNull
 }
 
 function ProblemCard({ problem }: { problem: Problem }) {
-  const { what, where, since, next, advice, command, action, progress } = problem;
+  const { title, what, where, since, next, advice, command, action, progress } = problem;
   const mayAct = useCan().administer && action;
   return (
     <li class={`card problem ${SEVERITIES[problem.severity]}`} data-kind={problem.kind}>
       <div class="apart">
         <h2>
           <i class="key" />
-          <Sentence text={capital(what)} />
+          <Sentence text={capital(title)} />
         </h2>
         {mayAct ? <ActionButton action={mayAct} /> : command && <Command line={command} />}
       </div>
@@ -74,6 +74,11 @@ function ProblemCard({ problem }: { problem: Problem }) {
           <p class="advice">
             <Sentence text={capital(advice)} />
           </p>
+          {what !== title && (
+            <p class="advice quiet">
+              <Sentence text={capital(what)} />
+            </p>
+          )}
         </details>
       )}
     </li>

@@ -39,6 +39,9 @@ const TABS: Record<string, (params: Params) => ComponentChildren> = {
   internals: () => <WithCluster>{(cluster) => <Internals cluster={cluster} />}</WithCluster>,
 };
 
+/** These tabs need only the map of the cluster, which is shown under any name of the host. */
+const MAP_TABS = ["hosts", "internals"];
+
 /** A fault in one tab leaves the answer and the other tabs working. */
 function Tab({ children }: { children: ComponentChildren }) {
   const [error, reset] = useErrorBoundary((error) => console.error(error));
@@ -71,6 +74,7 @@ export function Page({ session, onLogOut }: { session: Session; onLogOut: () => 
   const route = useRoute();
   const tabs = Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
   const tab = tabs.includes(route.tab) ? route.tab : "files";
+  const whyNot = !MAP_TABS.includes(tab) && session.why_no_files;
   const ask = async () => {
     const answer = await get("/answer", undefined, ANSWER_TIMEOUT_MS);
     learnTime(answer.now);
@@ -113,8 +117,8 @@ export function Page({ session, onLogOut }: { session: Session; onLogOut: () => 
         <TheAnswer of={answer} />
         {!session.closed && <OpenCluster />}
         <div class="tab" ref={content} tabIndex={-1}>
-          {tab === "files" && answer.data?.is_empty && <FirstSteps />}
-          <Tab key={tab}>{TABS[tab]?.(route.params)}</Tab>
+          {tab === "files" && !whyNot && answer.data?.is_empty && <FirstSteps />}
+          <Tab key={tab}>{whyNot ? <Trouble text={`${whyNot}.`} /> : TABS[tab]?.(route.params)}</Tab>
         </div>
       </main>
       <footer>

@@ -11,12 +11,15 @@ import { useCan } from "../shell/session";
 import { Icon } from "../ui/icon";
 import { Bar, Empty, Figure, type Mark, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
-import { bytes, count, counted, joined, roughly, SECOND, sum } from "../words";
+import { bytes, count, counted, joined, MINUTE, roughly, SECOND, sum } from "../words";
 import { Growth } from "./growth";
 import { QuotaDialog } from "./quota";
 import "./space.css";
 
 const REFRESH_MS = 5 * SECOND;
+/** The totals of many folders cost the cluster much, so an answer that is slow or leaves folders out is asked for less often. */
+const LARGE_REFRESH_MS = MINUTE;
+const SLOW_MS = SECOND;
 const NEARLY_FULL_PERCENT = 90;
 
 type Amounts = Pick<Usage, "bytes" | "past_bytes" | "snapshot_bytes">;
@@ -128,7 +131,7 @@ function Totals({ usage }: { usage: Usage }) {
 export function Space({ params }: { params: Params }) {
   const path = params.path ?? "/";
   const can = useCan();
-  const space = useGet("/space", { path }, REFRESH_MS);
+  const space = useGet("/space", { path }, (space, tookMs) => (tookMs > SLOW_MS || space?.more ? LARGE_REFRESH_MS : REFRESH_MS));
   const cluster = useGet("/cluster", undefined, REFRESH_MS);
   const [isSetting, setSetting] = useState(false);
   return (
