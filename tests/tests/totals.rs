@@ -189,6 +189,11 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         assert_eq!((changes.is_changed, changed), (false, vec![&b"7"[..]]));
         assert!(requests() - before < 20);
         assert_eq!(up.ctl().ok(&format!("diff --from {}", since.0)).text(), "attributes\t/wide/7/f\n");
+        up.ctl().ok("mv /wide/7/f /wide/g");
+        assert_eq!(
+            up.ctl().ok(&format!("diff --from {}", since.0)).text(),
+            "moved\t/wide/7/f -> /wide/g\nattributes\t/wide/g\n"
+        );
     });
     up.stop();
 }
@@ -219,6 +224,7 @@ fn every_name_of_a_linked_file_follows_its_changes() {
     assert_eq!(ctl.ok("df --json").json()["totals"]["past_bytes"], 0);
     ctl.ok("rm /a/f");
     runtime.block_on(until_told(&client));
+    assert_eq!(ctl.ok("purge --yes --json /b").json()["freed_bytes"], 0);
     assert_eq!(ctl.ok("df --json").json()["totals"]["past_bytes"], 5000);
     assert_eq!(ctl.ok("purge --yes --json /").json()["freed_bytes"], 5000);
     assert_eq!(ctl.ok("du -s --past /").text(), "LIVING\tPAST\tSNAPSHOTS\tPATH\n700\t0\t0\t/\n");
@@ -243,6 +249,11 @@ fn people_see_where_the_space_went_and_what_brings_it_back() {
     );
     ctl.refused("purge /run", &["which frees 488.3 KiB"]);
     assert!(ctl.ok("purge --yes /run").text().contains("purged 2 files, which frees 488.3 KiB"));
+
+    ctl.ok("mkdir /run/old");
+    put(&ctl, "/run/old/log", 10);
+    ctl.ok("rm -r /run/old");
+    assert!(ctl.ok("du --past /run").text().contains("\n0\t10\t0\t/run/old (deleted)\n"));
 
     put(&ctl, "/tmp/kept", 100_000);
     ctl.ok("mv /tmp/kept /run/kept");

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use eggs_client::{Census, Entry, Listing, Metadata, View};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
@@ -74,7 +75,11 @@ struct Found {
     path: TreePath,
     inode: InodeId,
     size: u64,
+    attributes: Attributes,
 }
+
+/// Mode, owner, group, modification time and extended attributes. Those of directories are not compared.
+type Attributes = Option<(u32, u32, u32, Time, Vec<(Bytes, Bytes)>)>;
 
 /// A directory before and after. One of them may be missing.
 type Node = [Option<Found>; 2];
@@ -120,17 +125,20 @@ impl Differ {
 
     /// Compares what one name led to. Adds the directories that must be compared to `below`.
     fn compare(&self, sides: [Option<(TreePath, Metadata)>; 2], below: &mut Vec<Node>) -> Result {
-        let found =
-            |(path, of): &(TreePath, Metadata)| Found { path: path.clone(), inode: of.inode, size: of.size };
+        let found = |(path, of): &(TreePath, Metadata)| Found {
+            path: path.clone(),
+            inode: of.inode,
+            size: of.size,
+            attributes: (!of.is_directory()).then(|| (of.mode, of.uid, of.gid, of.mtime, of.xattrs.clone())),
+        };
         let [before, after] = sides.each_ref().map(|side| side.as_ref().map(found));
         match sides.each_ref().map(|side| side.as_ref().map(|(_, metadata)| metadata)) {
             [Some(old), Some(new)] if old.is_directory() && new.is_directory() => below.push([before, after]),
             [Some(old), Some(new)] if !old.is_directory() && !new.is_directory() => {
-                let attributes = |of: &Metadata| (of.mode, of.uid, of.gid, of.mtime, of.xattrs.clone());
                 if old.inode != new.inode {
                     self.report([before, after], Some(Change::Modified), below)?;
-                } else if attributes(old) != attributes(new) {
-                    self.report([before, after], Some(Change::Attributes), below)?;
+                } else {
+                    self.compare_attributes([before, after])?;
                 }
             }
             [_, new] => {
@@ -140,6 +148,15 @@ impl Differ {
             }
         }
         Ok(())
+    }
+
+    fn compare_attributes(&self, sides: Node) -> Result {
+        match &sides {
+            [Some(old), Some(new)] if old.attributes != new.attributes => {
+                self.report(sides, Some(Change::Attributes), &mut Vec::new())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn gone(&self, found: Found, below: &mut Vec<Node>) -> Result {
@@ -177,12 +194,25 @@ impl Differ {
             Change::Modified | Change::Attributes => &mut counts.modified,
             Change::Moved => &mut counts.moved,
         } += 1;
+        drop(counts);
         let [size_before, size] = sides.each_ref().map(|side| side.as_ref().map_or(0, |found| found.size));
         let moved_from =
             sides[0].as_ref().filter(|_| change == Change::Moved).map(|before| before.path.clone());
         let (path, inode) = (shown.path.clone(), shown.inode);
-        below.extend(inode.is_directory().then_some(sides));
-        self.run.report(Event::Differs(&Difference { change, path, moved_from, inode, size_before, size }))
+        self.run.report(Event::Differs(&Difference {
+            change,
+            path,
+            moved_from,
+            inode,
+            size_before,
+            size,
+        }))?;
+        if inode.is_directory() {
+            below.push(sides);
+        } else if change == Change::Moved {
+            self.compare_attributes(sides)?;
+        }
+        Ok(())
     }
 }
 
@@ -198,8 +228,12 @@ impl Visitor for Differ {
             && let Some(changes) = self.census.changes(after.inode, since).await.about(&after.path)?
         {
             for child in changes.directories {
-                let found =
-                    |above: &Found| Found { path: above.path.join(&child.name), inode: child.inode, size: 0 };
+                let found = |above: &Found| Found {
+                    path: above.path.join(&child.name),
+                    inode: child.inode,
+                    size: 0,
+                    attributes: None,
+                };
                 if !child.has_changes {
                     unchanged.insert(child.inode);
                 } else if !changes.is_changed && !child.is_deleted {
@@ -241,7 +275,7 @@ impl Side {
         Side { listing, page: Vec::new(), is_broken: false }
     }
 
-    async fn peek(&mut self, run: &Run) -> Result<Option<bytes::Bytes>> {
+    async fn peek(&mut self, run: &Run) -> Result<Option<Bytes>> {
         while self.page.is_empty()
             && let Some((listing, path)) = &mut self.listing
         {

@@ -32,12 +32,14 @@ pub struct Totals {
     pub directories: u64,
     /// All that the cluster knows of a directory. Only [`Trees::totals`](crate::Trees::totals) of the present sets it.
     pub usage: Option<Usage>,
+    /// These are of a deleted directory.
+    pub is_deleted: bool,
 }
 
 impl Totals {
     pub(crate) fn of(usage: Usage) -> Totals {
         let Usage { bytes, files, symlinks: links, directories, .. } = usage;
-        Totals { bytes, files, links, directories, usage: Some(usage) }
+        Totals { bytes, files, links, directories, usage: Some(usage), is_deleted: false }
     }
 
     pub(crate) fn count(&mut self, inode: InodeId, metadata: Option<&Metadata>) {

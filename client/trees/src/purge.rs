@@ -1,6 +1,6 @@
 //! Removes deleted entries for good.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -78,7 +78,10 @@ impl Trees {
                 // Shards log each name. This is the summary, and the purge has happened even if it is lost.
                 let _ = self
                     .client
-                    .note_in_audit_log("purge", &format!("{} files in {path}", purged.files))
+                    .note_in_audit_log(
+                        "purge",
+                        &format!("{path} (files: {}, bytes: {})", purged.files, purged.bytes),
+                    )
                     .await;
             }
             run.finish(result, purged)
@@ -99,7 +102,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         purged: Mutex::default(),
         unasked: Mutex::default(),
         shared: Mutex::default(),
-        unlinked: Mutex::default(),
+        links_left: Mutex::default(),
         is_denied: AtomicBool::new(false),
     });
     let result =
@@ -125,8 +128,8 @@ struct PurgeTree {
     /// Purged files that may still be stored, and those that were when their shards were asked.
     unasked: Mutex<Vec<InodeId>>,
     shared: Mutex<Vec<InodeId>>,
-    /// The files with hard links whose bytes are counted.
-    unlinked: Mutex<HashSet<u64>>,
+    /// How many links of each anchor have not been met.
+    links_left: Mutex<HashMap<Option<InodeId>, u64>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
 }
@@ -329,15 +332,14 @@ impl PurgeTree {
         let (upkeep, (links, files)) =
             (Upkeep::new(self.run.client()), files.partition::<Vec<_>, _>(|file| file.is_link()));
         let mut sizes = HashMap::from_iter(upkeep.own_sizes(files, |_| true).await?);
+        // At an instant, the number of a file's links includes the deleted ones. Its bytes go with the last of them.
+        let view = self.run.client().at(self.run.client().now());
         for link in links {
-            // A file with hard links counts once, if it has lost all of its names.
-            if let Some(file) = upkeep.attributes_of(link).await?
-                && file
-                    .linked
-                    .is_some_and(|linked| linked.names == 0 && self.unlinked.lock().insert(linked.version))
-            {
-                sizes.insert(link, file.own_size.unwrap_or(file.size));
-            }
+            let Some(file) = unless_missing(view.stat_inode(link).await)? else { continue };
+            let mut links_left = self.links_left.lock();
+            let left = links_left.entry(file.anchor()).or_insert(file.links().into());
+            *left = left.saturating_sub(1);
+            sizes.extend((*left == 0).then_some((link, file.size)));
         }
         Ok(sizes)
     }

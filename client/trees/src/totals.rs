@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use eggs_client::{Census, View};
+use eggs_client::{Census, Usage, View};
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
@@ -17,6 +17,8 @@ options! {
     pub struct TotalsOptions {
         /// Also reports the directories that are at most this far below the path. The default is 0: only the path itself.
         report_depth: u32,
+        /// Also reports deleted directories in which something is kept. A view of the past ignores this.
+        with_deleted: bool,
     }
 }
 
@@ -43,7 +45,7 @@ impl Trees {
                     let census = view.client().census().await.about(&root.path)?;
                     let usage = census.usage(root.inode).await.about(&root.path)?;
                     *totals.lock() = Totals::of(usage);
-                    let visitor = ReadTree { run: run.clone(), census, report_depth: options.report_depth };
+                    let visitor = ReadTree { run: run.clone(), census, options: options.clone() };
                     return walk::visit(Arc::new(visitor), vec![root], &run).await;
                 }
                 let visitor =
@@ -58,7 +60,7 @@ impl Trees {
 struct ReadTree {
     run: Run,
     census: Census,
-    report_depth: u32,
+    options: TotalsOptions,
 }
 
 impl Visitor for ReadTree {
@@ -66,17 +68,25 @@ impl Visitor for ReadTree {
     const IN_ORDER: bool = true;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        if node.depth == self.report_depth || node.totals.lock().directories == 0 {
+        let has_past = |usage: Usage| self.options.with_deleted && usage.past_files > 0;
+        let usage = node.totals.lock().usage.unwrap_or_default();
+        if node.depth == self.options.report_depth || (usage.directories == 0 && !has_past(usage)) {
             return Ok(());
         }
         let children = self.census.children(node.inode).await.about(&node.path)?;
-        entered.children.extend(children.into_iter().filter(|child| !child.is_deleted).map(|child| Node {
-            path: node.path.join(&child.name),
-            inode: child.inode,
-            depth: node.depth + 1,
-            totals: Arc::new(Totals::of(child.usage).into()),
-            above: None,
-        }));
+        entered.children.extend(
+            children.into_iter().filter(|child| !child.is_deleted || has_past(child.usage)).map(|child| {
+                Node {
+                    path: node.path.join(&child.name),
+                    inode: child.inode,
+                    depth: node.depth + 1,
+                    totals: Arc::new(
+                        Totals { is_deleted: child.is_deleted, ..Totals::of(child.usage) }.into(),
+                    ),
+                    above: None,
+                }
+            }),
+        );
         Ok(())
     }
 

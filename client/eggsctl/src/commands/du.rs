@@ -25,7 +25,8 @@ pub struct Du {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
-    /// Print columns: what lives, what deleted files and old versions take, and the part of that which only snapshots keep
+    /// Print columns: what lives, what deleted files and old versions take, and the part of that which only snapshots keep. Deleted
+    /// directories are printed, too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,
     #[command(flatten)]
@@ -58,14 +59,18 @@ struct JsonPast {
     past_files: u64,
     past_bytes: u64,
     snapshot_bytes: u64,
+    deleted: bool,
 }
 
 impl Du {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
-        let (options, json, human) =
-            (TotalsOptions::new().report_depth(depth), self.json.json, self.human.human);
+        let (options, json, human) = (
+            TotalsOptions::new().report_depth(depth).with_deleted(self.past),
+            self.json.json,
+            self.human.human,
+        );
         let with_past = self.past;
         if with_past && !json {
             context.out.line("LIVING\tPAST\tSNAPSHOTS\tPATH")?;
@@ -77,14 +82,19 @@ impl Du {
             if json {
                 let (path, past) = (
                     JsonPath::of(&path),
-                    with_past.then_some(JsonPast { past_files, past_bytes, snapshot_bytes }),
+                    with_past.then_some(JsonPast {
+                        past_files,
+                        past_bytes,
+                        snapshot_bytes,
+                        deleted: totals.is_deleted,
+                    }),
                 );
                 return out.json_row(&JsonSum { path, bytes, size: bytes, files, links, directories, past });
             }
             let sizes = [bytes, past_bytes, snapshot_bytes].into_iter().take(if with_past { 3 } else { 1 });
             let columns: String =
                 sizes.map(|bytes| if human { size(bytes) } else { bytes.to_string() } + "\t").collect();
-            out.named_line(&columns, &path, None, b"")
+            out.named_line(&columns, &path, None, if totals.is_deleted { b" (deleted)" } else { b"" })
         });
         for path in &glob::expand(&view, &self.paths).await? {
             context.out.summary(trees.totals(&view, path, &options).await)?;

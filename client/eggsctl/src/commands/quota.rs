@@ -155,8 +155,10 @@ async fn set(
         files: files.map_or(own.files, |limit| limit.0),
     };
     client.set_quota(directory.inode(), limits).await.about(path)?;
+    let [bytes, files] =
+        [limits.bytes, limits.files].map(|limit| limit.map_or("none".to_owned(), |limit| limit.to_string()));
     // The quota is set even if this is lost.
-    let _ = client.note_in_audit_log("set_quota", &path.to_string()).await;
+    let _ = client.note_in_audit_log("set_quota", &format!("{path} (bytes: {bytes}, files: {files})")).await;
     get(context, path, json).await
 }
 
