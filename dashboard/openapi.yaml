@@ -719,7 +719,7 @@ components:
       required: [id, kind, severity, title, what, where, since, next, advice, command, action, progress]
       properties:
         id: {type: string, description: Stays the same while the problem lasts.}
-        kind: {type: string, description: As in `eggsctl doctor --json`.}
+        kind: {type: string, description: 'As in `eggsctl doctor --json`, or `export_behind`.'}
         severity: {type: string, enum: [critical, warning, note]}
         title: {type: string, description: Short. It leaves the ids and folders of disks to `where`.}
         what: {type: string, description: As `eggsctl doctor` says it.}
@@ -762,7 +762,7 @@ components:
         command: {type: string, description: Does the same in a terminal.}
     Entry:
       type: object
-      required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, replaced, by, at, preview]
+      required: [name, path, kind, size, modified_at, created_at, died_at, deleted, moved, restored, replaced, by, at, preview]
       properties:
         name: {type: string, description: To show.}
         path: {$ref: '#/components/schemas/Path', description: To send back.}
@@ -773,6 +773,7 @@ components:
         died_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'When it lost the name. Unless it is `deleted`, that was after the instant of the listing.'}
         deleted: {type: boolean, description: The name was deleted or moved away before the instant of the listing.}
         moved: {type: boolean, description: 'It lost the name, but lives on under another one.'}
+        restored: {type: boolean, description: 'It was deleted, and was restored since.'}
         replaced: {type: boolean, description: 'It lost the name, and something has that name now.'}
         by: {type: [string, 'null'], description: The login that deleted or replaced it.}
         at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'Pass it as `at` to read, list or restore this entry. Null: now.'}

@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State as With;
 use axum::routing::get;
-use eggs_client::ListOptions;
+use eggs_client::{Export, ListOptions};
+use eggs_proto::limits::LEVEL_TIERS;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
 use eggs_report::CanLose;
 use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
-use eggs_shuckle_core::safety::{self, Safety, Spare};
+use eggs_shuckle_core::safety::{self, Safety, Spare, Unknown};
 use eggs_shuckle_core::{State as Health, away, summarize};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -50,6 +51,7 @@ struct Root {
     is_empty: bool,
     /// When the registry first saw each problem. Empty until all hosts are upgraded.
     began: Vec<eggs_client::Problem>,
+    exports: Vec<Export>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -79,7 +81,7 @@ async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> 
     let (map, trouble) = state.registry.map().await.map_err(|why| Code::Unavailable.with(why))?;
     if trouble.is_none()
         && is_root_served(&map)
-        && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who)).await
+        && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who, map.level)).await
     {
         last.root = Some(root);
     }
@@ -89,6 +91,9 @@ async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> 
         Some(why) => vec![Problem::without_registry(why)],
         None => problems::of(&map, &policies, &state.advertised),
     };
+    let exports = last.root.iter().filter(|_| trouble.is_none()).flat_map(|root| &root.exports);
+    problems.extend(exports.filter_map(Problem::of_export));
+    problems.sort_by_key(|problem| problem.severity);
     for problem in &mut problems {
         problem.add_beginning(last.root.as_ref().map_or(&[], |root| &root.began));
     }
@@ -106,7 +111,7 @@ async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> 
     Ok(Json(answer))
 }
 
-async fn root(state: &State, who: Who) -> Result<Root> {
+async fn root(state: &State, who: Who, level: u32) -> Result<Root> {
     let visitor = Visitor::connect(state, who).await?;
     let first = async |dead| {
         let options = ListOptions { dead, page: 1, ..ListOptions::default() };
@@ -114,7 +119,11 @@ async fn root(state: &State, who: Who) -> Result<Root> {
     };
     let is_empty = first(false).await?.is_none() && first(true).await?.is_none();
     let began = visitor.client.problems().await.unwrap_or_default();
-    Ok(Root { policies: visitor.client.policies("/").await?.effective, is_empty, began })
+    let exports = match level >= LEVEL_TIERS {
+        true => visitor.client.exports().await.unwrap_or_default(),
+        false => Vec::new(),
+    };
+    Ok(Root { policies: visitor.client.policies("/").await?.effective, is_empty, began, exports })
 }
 
 /// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a disk to spare for each of them.
@@ -145,7 +154,12 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> 
         let can_lose = format!("you can lose {safety}");
         let has_problems = problems.iter().any(|problem| problem.severity != Severity::Note);
         match safety.spare {
-            Err(_) => {
+            // This lasts for seconds after each change of the disks.
+            Err(Unknown::Shards(shards)) => {
+                let detail = format!("{} still counting", count(shards.into(), "shard is", "shards are"));
+                (Verdict::Unknown, "checking what you can lose".to_owned(), detail)
+            }
+            Err(Unknown::Upgrade) => {
                 (Verdict::Unknown, "it is not known yet what you can lose".to_owned(), safety.to_string())
             }
             Ok(Spare { disks: Some(0), .. }) if lacks_blocks(map) => {
@@ -173,9 +187,10 @@ fn all_readable(map: &ClusterMapReply, spare: Spare, can_lose: String) -> (&'sta
     if map.replicas > 1 || with_metadata.len() > 1 || with_blocks.len() > 1 {
         return ("all files are readable", can_lose);
     }
+    let names = "names and folders are on one disk only, so keep a backup";
     let detail = match spare.disks.map(|disks| count(disks.into(), "disk", "disks")) {
-        Some(disks) => format!("you can lose any {disks}, but no host, and not the disk with the metadata"),
-        None => "they depend on that host and its disk with the metadata, so keep a backup".to_owned(),
+        Some(disks) => format!("contents survive the loss of any {disks}; {names}"),
+        None => names.to_owned(),
     };
     ("all files are readable, on one host", detail)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::routing::get;
 use bytes::Bytes;
-use eggs_client::{Client, Directory, Entry, ListOptions, View};
+use eggs_client::{Client, Directory, Entry, ListOptions, View, Went};
 use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
 use eggs_trees::path::escape;
@@ -64,6 +64,7 @@ struct Row {
     died_at: Option<Instant>,
     deleted: bool,
     moved: bool,
+    restored: bool,
     replaced: bool,
     by: Option<String>,
     at: Option<Instant>,
@@ -196,6 +197,18 @@ impl Page {
     }
 }
 
+/// How a dead entry has lost its name. `None`: that is not known.
+async fn went(directory: &Directory, entry: &Entry) -> Option<Went> {
+    let mut versions = directory.versions(&entry.name).await.ok()?;
+    for _ in 0..VERSIONS_MAX {
+        let version = versions.next().await.ok()??;
+        if version.died_at == entry.died_at {
+            return version.went;
+        }
+    }
+    None
+}
+
 async fn row(
     client: &Client,
     directory: &Directory,
@@ -207,6 +220,8 @@ async fn row(
     let (kind, gone_at) = (kind_of(entry.target), entry.died_at.filter(|died_at| *died_at <= at));
     let is_replaced =
         entry.died_at.is_some() && asked.is_some() && directory.lookup(&entry.name).await.is_ok();
+    // An entry that was restored no longer owns its inode, like one that was moved. Only its version tells them apart.
+    let went = if is_replaced && !entry.owned { went(directory, &entry).await } else { None };
     let metadata = match entry.metadata {
         None if kind != "directory" => client.stat_inode(entry.target).await.ok(),
         metadata => metadata,
@@ -223,7 +238,8 @@ async fn row(
         created_at: Instant(entry.created_at),
         died_at: entry.died_at.map(Instant),
         deleted: gone_at.is_some(),
-        moved: entry.died_at.is_some() && !entry.owned,
+        moved: entry.died_at.is_some() && !entry.owned && matches!(went, None | Some(Went::To(_))),
+        restored: matches!(went, Some(Went::Deleted | Went::Elsewhere)),
         replaced: is_replaced,
         by,
         at: gone_at.map(Instant::before).or(asked),

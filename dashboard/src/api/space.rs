@@ -7,6 +7,7 @@ use axum::routing::{get, put};
 use eggs_client::{ChildUsage, Quota, Usage};
 use eggs_proto::Time;
 use eggs_proto::access::Role;
+use eggs_shuckle_core::repairs;
 use eggs_trees::path::escape;
 use eggs_trees::{ClusterPath, Trees};
 use serde::Deserialize;
@@ -97,7 +98,12 @@ async fn set_quota(
     }
     let client = &visitor.client;
     client.set_quota(client.directory(&path).await?.inode(), Quota { bytes, files }).await?;
+    let limits = [bytes.map(repairs::bytes), files.map(|files| repairs::count(files, "file", "files"))];
+    let object = match Vec::from_iter(limits.into_iter().flatten()).join(", ") {
+        limits if limits.is_empty() => format!("{path}, removed"),
+        limits => format!("{path} to {limits}"),
+    };
     // The quota is set, whether or not the registry records that.
-    let _ = client.note_in_audit_log("set_quota", &path.to_string()).await;
+    let _ = client.note_in_audit_log("set_quota", &object).await;
     Ok(DONE)
 }

@@ -90,6 +90,7 @@ await run(browser, faults, {
 
   async "a repair that is done is no alarm"() {
     await answered(/^safe$/);
+    assert.match(await page.locator(".box").innerText(), /Put a new one in.*6 disks, 1 removed/s);
     await open(page, "#/internals");
     const task = card("Maintenance").getByRole("row", { name: /the disk is empty/ });
     assert.equal(await task.locator(".tag.good").count(), 1);

@@ -17,7 +17,8 @@ const apart = () => sleep(400);
 
 const [ann, bob] = [addUser("ann", "admin"), addUser("bob", "writer")];
 const [browser, faults] = [await launch(), []];
-const page = await visit(browser, ann(["dashboard"]), faults);
+const link = ann(["dashboard"]);
+const page = await visit(browser, link, faults);
 const button = (name, within = page) => within.getByRole("button", { name, exact: true });
 const row = (name, on = page) => on.locator(".row").filter({ has: on.getByText(name, { exact: true }) });
 const names = () => page.locator(".row bdi").allInnerTexts();
@@ -31,6 +32,12 @@ await run(browser, faults, {
     assert.deepEqual({ user, login, closed }, { user: "ann", login: "link", closed: true });
     assert.match(page.url(), /^https:.*\/#\/files$/);
     await assertAccessible(page);
+  },
+
+  async "a link that was used says so"() {
+    const second = await visit(browser, link, []);
+    await second.getByText("This link was used already, or has expired. You are here as local user.").waitFor();
+    await second.context().close();
   },
 
   async "a deleted name is grey, and says who deleted it"() {
@@ -71,6 +78,9 @@ await run(browser, faults, {
     await button("Restore report.txt").click();
     await page.getByText("Restored report.txt.").waitFor();
     assert.equal(ann(["cat", "/docs/report.txt"]), "the only copy");
+    await row("report.txt")
+      .filter({ hasText: /deleted later by bob.*restored since/ })
+      .waitFor();
   },
 
   async "the keyboard and the pins move the slider"() {
@@ -182,7 +192,7 @@ await run(browser, faults, {
     await until(async () => assert.equal(await figure(page, "Quota"), "2.0 GiB"));
     assert.equal((await api(page, "/space?path=/docs")).directory.quota.bytes, 2 * 1024 ** 3);
     await open(page, "#/space");
-    await page.getByText("0 % of 2.0 GiB").waitFor();
+    await page.getByText(/ living:\s0 % of 2\.0 GiB/).waitFor();
     await assertAccessible(page);
   },
 

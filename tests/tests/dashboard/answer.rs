@@ -29,7 +29,10 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
         (&well["headline"], &well["is_empty"]),
         (&json!("All files are readable, on one host."), &json!(false))
     );
-    assert_eq!(well["detail"], "You can lose any 2 disks, but no host, and not the disk with the metadata.");
+    assert_eq!(
+        well["detail"],
+        "Contents survive the loss of any 2 disks; names and folders are on one disk only, so keep a backup."
+    );
 
     remove_folder(up.data().join("disks/02"));
     let is_known = |card: &Value| card["next"].is_string() && card["since"].is_string();

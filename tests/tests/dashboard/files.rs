@@ -135,6 +135,9 @@ fn names_trees_and_versions_are_restored() {
         [&b"two"[..], b"b"]
     );
 
+    let earlier = &entries(&browser, &format!("path=/p{then}"))[0];
+    assert_eq!([&earlier["restored"], &earlier["moved"]], [true, false]);
+
     let versions = browser.get("/files/versions?path=/p/f").ok()["versions"].clone();
     assert_eq!(
         [&versions[0]["came"], &versions[1]["went"], &versions[2]["went"]],
@@ -205,6 +208,7 @@ fn space_shows_the_past_and_quotas_and_the_past_names_the_visitor() {
     assert_eq!((diff["changes"].as_array().unwrap().len(), &diff["more"]), (1, &json!(true)));
 
     ann.send_json("PUT", "/quota", &json!({ "path": "/kept", "bytes": 50, "files": null })).ok();
+    assert_eq!(ann.get("/audit?limit=1").ok()["entries"][0]["object"], "/kept to 50 B");
     let space = ann.get("/space?path=/").ok();
     let row = |usage: &Value| {
         json!([usage["name"], usage["deleted"], usage["bytes"], usage["past_bytes"], usage["quota"]["bytes"]])

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use eggs_client::Export;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, JanitorTask, Policies, StoreInfo};
 use eggs_proto::{BlockServiceId, Time, flags};
 use eggs_report::{Kind, doctor};
@@ -26,10 +27,19 @@ pub(super) enum Severity {
     Note,
 }
 
+/// The kinds of the doctor, and those that the cluster map does not show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Topic {
+    ExportBehind,
+    #[serde(untagged)]
+    Cluster(Kind),
+}
+
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
     id: String,
-    kind: Kind,
+    kind: Topic,
     pub severity: Severity,
     /// `what` without the ids and folders that `places` has.
     title: String,
@@ -76,11 +86,11 @@ pub(super) fn of(map: &ClusterMapReply, policies: &Policies, address: &str) -> V
     problems.sort_by_key(|problem| problem.severity);
     let mut kinds = Vec::new();
     for problem in &mut problems {
-        problem.id =
-            format!("{:?}-{}", problem.kind, kinds.iter().filter(|kind| **kind == problem.kind).count());
-        kinds.push(problem.kind);
-        problem.add_hosts(map);
-        problem.add_disks(map);
+        let Topic::Cluster(kind) = problem.kind else { continue };
+        problem.id = format!("{kind:?}-{}", kinds.iter().filter(|earlier| **earlier == kind).count());
+        kinds.push(kind);
+        problem.add_hosts(kind, map);
+        problem.add_disks(kind, map);
     }
     problems
 }
@@ -96,9 +106,14 @@ impl Problem {
         let what = if kind == NoJanitor { format!("janitor: {what}") } else { what };
         Problem {
             id: format!("{kind:?}"),
-            kind,
+            kind: Topic::Cluster(kind),
             severity: if is_critical { Severity::Critical } else { Severity::Warning },
-            title: what.clone(),
+            title: match kind {
+                SingleReplica => {
+                    "names and folders have only one copy: losing their disk loses every file".to_owned()
+                }
+                _ => what.clone(),
+            },
             what,
             places: Vec::new(),
             since: None,
@@ -108,6 +123,29 @@ impl Problem {
             action: None,
             progress: None,
         }
+    }
+
+    /// `None`: the janitor's last attempt has not failed.
+    pub fn of_export(export: &Export) -> Option<Problem> {
+        let title = format!("the export of {} is behind", export.path);
+        let advice = format!(
+            "check that the janitor reaches {}, and its credentials. `eggsctl export ls` shows all exports",
+            export.bucket
+        );
+        Some(Problem {
+            id: format!("Export-{}", export.id),
+            kind: Topic::ExportBehind,
+            severity: Severity::Warning,
+            what: format!("{title}: {}", export.problem.as_ref()?),
+            title,
+            places: Vec::new(),
+            since: None,
+            next: Some("The janitor tries again.".to_owned()),
+            command: command(&advice).map(str::to_owned),
+            advice,
+            action: None,
+            progress: None,
+        })
     }
 
     pub fn without_registry(why: &str) -> Problem {
@@ -121,9 +159,9 @@ impl Problem {
         self.since = times.chain(self.since).min();
     }
 
-    fn add_hosts(&mut self, map: &ClusterMapReply) {
+    fn add_hosts(&mut self, kind: Kind, map: &ClusterMapReply) {
         let is_up = |host: &str| map.stores.iter().any(|store| store.alive && store.host == host);
-        let is_meant = |store: &&StoreInfo| match self.kind {
+        let is_meant = |store: &&StoreInfo| match kind {
             Kind::HostDown | Kind::HostWithoutVote => {
                 store.replicas > 0 && !store.alive && !is_up(&store.host)
             }
@@ -138,7 +176,7 @@ impl Problem {
         let hosts = BTreeSet::from_iter(stores.iter().map(|store| &store.host));
         let place = |host: &&String| Place { host: (*host).clone(), disk: None, path: None };
         self.places.extend(hosts.iter().take(PLACES_MAX).map(place));
-        match (self.kind, &Vec::from_iter(&hosts)[..]) {
+        match (kind, &Vec::from_iter(&hosts)[..]) {
             (Kind::HostDown, [host]) => self.title = format!("host {host} is down"),
             (Kind::HostDown, all @ [_, ..]) => self.title = format!("{} hosts are down", all.len()),
             _ => {}
@@ -148,13 +186,13 @@ impl Problem {
             .filter(|store| !store.alive)
             .filter_map(|store| Instant::of(Time(store.last_seen)))
             .min();
-        if matches!(self.kind, Kind::DrainingHost | Kind::DrainedHost) {
+        if matches!(kind, Kind::DrainingHost | Kind::DrainedHost) {
             self.action =
                 hosts.first().map(|host| Action { action: Verb::UndrainHost, target: (*host).clone() });
         }
     }
 
-    fn add_disks(&mut self, map: &ClusterMapReply) {
+    fn add_disks(&mut self, kind: Kind, map: &ClusterMapReply) {
         let emptying = emptying(map);
         let state = |disk: &BlockServiceInfo| {
             emptying.iter().find(|(info, _)| info.id == disk.id).map(|(_, state)| *state)
@@ -162,7 +200,7 @@ impl Problem {
         let is_meant = |disk: &&BlockServiceInfo| {
             let is_in_use = disk.flags & (flags::STALE | flags::LOST | flags::DECOMMISSIONED) == 0;
             let is_going = || state(disk).is_some_and(|state| state != Emptying::Empty);
-            match self.kind {
+            match kind {
                 Kind::DisksLost | Kind::DisksDown => {
                     away::is_away(disk)
                         && flags::is_bucket(disk.flags) == self.what.starts_with("not reached")
@@ -182,7 +220,7 @@ impl Problem {
             }
         };
         let disks = Vec::from_iter(map.block_services.iter().filter(is_meant));
-        if let Some(title) = title(self.kind, &disks) {
+        if let Some(title) = title(kind, &disks) {
             self.title = title;
         }
         let id = |disk: &BlockServiceInfo| BlockServiceId(disk.id).to_string();
@@ -203,7 +241,7 @@ impl Problem {
             self.what = self.what.trim_end_matches(&format!("; {outlook}")).to_owned();
             self.next = Some(sentence(&outlook));
         }
-        let verb = match self.kind {
+        let verb = match kind {
             Kind::DisksLost | Kind::DisksDown => Verb::RemoveDisk,
             Kind::DiskErrors | Kind::DisksReadOnly => Verb::DrainDisk,
             Kind::DrainingDisk | Kind::DrainedDisk => Verb::UndrainDisk,
@@ -306,7 +344,10 @@ mod tests {
         map.block_services[0].host = "a".to_owned();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         let card = |map: &ClusterMapReply| {
-            of(map, &defaults(), "").into_iter().find(|card| card.kind == Kind::DisksDown).unwrap()
+            of(map, &defaults(), "")
+                .into_iter()
+                .find(|card| card.kind == Topic::Cluster(Kind::DisksDown))
+                .unwrap()
         };
         let one = card(&map);
         assert_eq!(one.title, "a disk of a is down");
@@ -316,5 +357,20 @@ mod tests {
         map.block_services[1].flags = flags::STALE;
         assert_eq!((card(&map).places.len(), card(&map).action), (2, None));
         assert_eq!(card(&map).title, "2 disks are down");
+    }
+
+    #[test]
+    fn an_export_has_a_card_only_while_it_fails() {
+        let card = |problem: &str| {
+            let export =
+                eggs_proto::pb::Export { path: "/x".into(), problem: problem.into(), ..Default::default() };
+            serde_json::json!(Problem::of_export(&export.into()))
+        };
+        assert!(card("").is_null());
+        let card = card("no answer");
+        assert_eq!(
+            [&card["kind"], &card["what"]],
+            ["export_behind", "the export of /x is behind: no answer"]
+        );
     }
 }

@@ -32,11 +32,12 @@ interface Props {
 
 function Fate({ entry }: { entry: Name }) {
   if (!entry.died_at) return <Since at={entry.modified_at ?? entry.created_at} />;
-  const loss = entry.deleted || entry.isTaken === false ? "deleted" : entry.isTaken ? "changed" : "changed or deleted";
+  const loss = entry.deleted || entry.restored || entry.isTaken === false ? "deleted" : entry.isTaken ? "changed" : "changed or deleted";
   const verb = entry.moved ? "moved away" : loss;
   return (
     <>
-      {joined([verb, !entry.deleted && "later", entry.by && `by ${entry.by}`], " ")}, <Since at={entry.died_at} />
+      {joined([verb, !entry.deleted && "later", entry.by && `by ${entry.by}`], " ")},{" "}
+      {entry.restored ? "restored since" : <Since at={entry.died_at} />}
     </>
   );
 }
@@ -61,7 +62,9 @@ function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> 
       </span>
       <span class="size">{size !== null && bytes(size)}</span>
       <span class="act">
-        {useCan().write && died_at && !entry.moved && <RestoreButton path={path} at={at} isTaken={entry.isTaken} restore={restore} />}
+        {useCan().write && died_at && !entry.moved && !entry.restored && (
+          <RestoreButton path={path} at={at} isTaken={entry.isTaken} restore={restore} />
+        )}
       </span>
     </li>
   );

@@ -48,14 +48,17 @@ function walk(event: KeyboardEvent) {
   if (next instanceof HTMLElement) next.focus();
 }
 
+/** A disk that was removed stays on the list until it is replaced or forgotten. */
+function diskCount(disks: Disk[]): string {
+  const removed = disks.filter(isOver).length;
+  return joined([counted(disks.length - removed, "disk"), removed > 0 && `${count(removed)} removed`]);
+}
+
 function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) => boolean; onOpen: (disk: Disk) => void }) {
   const { name, host, disks } = box;
   const space = room(disks);
-  const about = [
-    counted(disks.length, "disk"),
-    disks.length > 0 && `${bytes(space.used)} used`,
-    disks.length > 0 && `${bytes(space.free)} free`,
-  ];
+  const removed = disks.find(isOver);
+  const about = [diskCount(disks), disks.length > 0 && `${bytes(space.used)} used`, disks.length > 0 && `${bytes(space.free)} free`];
   return (
     <li class="card box">
       <div class="apart">
@@ -86,6 +89,11 @@ function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) =
         </div>
       )}
       {host?.drain && <p class="quiet">{host.drain}</p>}
+      {removed && (
+        <p class="quiet">
+          <Sentence text={`A disk was removed. Put a new one in, and run \`eggsctl disk replace ${removed.id}\` on this host.`} />
+        </p>
+      )}
       <div class="apart">
         <small>{joined(about, " · ")}</small>
         {useCan().administer && host && <ActionButton action={{ action: host.draining ? "undrain_host" : "drain_host", target: name }} />}
@@ -142,7 +150,7 @@ export function Hosts({ cluster, params }: { cluster: Cluster; params: Params })
     <>
       <div class="card-head">
         <div>
-          <h2>{`${counted(all.length, "host")}, ${counted(cluster.block_services.length, "disk")}`}</h2>
+          <h2>{`${counted(all.length, "host")}, ${diskCount(cluster.block_services)}`}</h2>
           <Legend
             of={[
               ["good", "ok"],

@@ -23,7 +23,7 @@ const OPERATIONS: Record<string, string> = {
 };
 
 function eventMark({ ended, severity }: Reply<"/events">["events"][number]): Mark {
-  if (ended) return ["good", "over"];
+  if (ended) return ["good", "resolved"];
   return [severity === "critical" ? "bad" : severity === "warning" ? "warn" : "plain", severity];
 }
 

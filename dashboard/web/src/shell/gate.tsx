@@ -3,7 +3,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
-import { get, send, sessionEvents } from "../api/request";
+import { failure, get, send, sessionEvents } from "../api/request";
 import { link, replace } from "../route";
 import { Command } from "../ui/parts";
 import { Loading, Trouble } from "../ui/states";
@@ -34,12 +34,18 @@ function Door({ title, children }: { title: string; children: ComponentChildren 
 export function Gate() {
   const [token, setToken] = useState(takeToken);
   const [hasEnded, setEnded] = useState(false);
+  const [wasRefused, setRefused] = useState(false);
   const spent = useRef<string>();
   const load = async () => {
     const isNew = token && spent.current !== token;
     spent.current = token;
-    // A link that was used before does no harm in a browser that is logged in.
-    const session = await (isNew ? send("post", "/session", { body: { token } }).catch(() => get("/session")) : get("/session"));
+    if (isNew) setRefused(false);
+    // After a link that was used before, the browser stays what it was.
+    const without = (error: unknown) => {
+      setRefused(failure(error).code === "login");
+      return get("/session");
+    };
+    const session = await (isNew ? send("post", "/session", { body: { token } }).catch(without) : get("/session"));
     setEnded(false);
     return session;
   };
@@ -72,7 +78,7 @@ export function Gate() {
   if (!session) return <Door title="EggsFS">{error ? <Trouble text={error.message} retry={reload} /> : <Loading />}</Door>;
   return (
     <SessionContext.Provider value={session}>
-      <Page key={session.user} session={session} onLogOut={reload} />
+      <Page key={session.user} session={session} wasLinkRefused={wasRefused} onLogOut={reload} />
     </SessionContext.Provider>
   );
 }

@@ -70,7 +70,7 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
   );
 }
 
-export function Page({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
+export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; wasLinkRefused: boolean; onLogOut: () => void }) {
   const route = useRoute();
   const tabs = Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
   const tab = tabs.includes(route.tab) ? route.tab : "files";
@@ -115,6 +115,11 @@ export function Page({ session, onLogOut }: { session: Session; onLogOut: () => 
       </header>
       <main>
         <TheAnswer of={answer} />
+        {wasLinkRefused && (
+          <p class="notice warn" role="alert">
+            This link was used already, or has expired. You are here {session.user ? `as ${session.user}` : "without a login"}.
+          </p>
+        )}
         {!session.closed && <OpenCluster />}
         <div class="tab" ref={content} tabIndex={-1}>
           {tab === "files" && !whyNot && answer.data?.is_empty && <FirstSteps />}

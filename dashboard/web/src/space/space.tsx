@@ -29,15 +29,17 @@ const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapsh
 
 /** How much of the quota is used, by the limit that is nearer. Only what lives counts. */
 function quotaMark({ quota, bytes: size, entries }: Usage): Mark | undefined {
-  const limits: [number, number | null | undefined, string][] = [
-    [size, quota?.bytes, bytes(quota?.bytes ?? 0)],
-    [entries, quota?.files, counted(quota?.files ?? 0, "file")],
+  const limits: [number, number | null | undefined, (amount: number) => string][] = [
+    [size, quota?.bytes, bytes],
+    [entries, quota?.files, (amount) => counted(amount, "file")],
   ];
-  const shares = limits.flatMap(([used, limit, words]) => (limit == null ? [] : [[limit ? (100 * used) / limit : 100, words] as const]));
+  const shares = limits.flatMap(([used, limit, words]) =>
+    limit == null ? [] : [[limit ? (100 * used) / limit : 100, words(used), words(limit)] as const],
+  );
   const [nearest] = shares.sort(([a], [b]) => b - a);
   if (!nearest) return undefined;
-  const [share, words] = nearest;
-  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${Math.floor(share)} % of ${words}`];
+  const [share, used, limit] = nearest;
+  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${used} living:\n${Math.floor(share)} % of ${limit}`];
 }
 
 /** What a folder may still grow by, as far as there is room for it in a bar of the length `whole`. */
@@ -108,7 +110,7 @@ function Folders({ space: { directory, children, more } }: { space: Reply<"/spac
 function Totals({ usage }: { usage: Usage }) {
   const mark = quotaMark(usage);
   const left = usage.next_freed_at && toMs(usage.next_freed_at) - nowMs();
-  const freed = typeof left === "number" && (left > 0 ? `freed in ${roughly(left)}` : "due to be freed");
+  const freed = typeof left === "number" && `${left > 0 ? `freed in ${roughly(left)}` : "due to be freed"}, unless a snapshot keeps it`;
   const limits = joined([
     usage.quota?.bytes != null && bytes(usage.quota.bytes),
     usage.quota?.files != null && counted(usage.quota.files, "file"),
@@ -123,7 +125,7 @@ function Totals({ usage }: { usage: Usage }) {
       />
       <Figure label="Past" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
       <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="kept only by them" />
-      <Figure label="Quota" value={limits || "None"} note={mark ? `${mark[1]} used` : "no limit is set here"} level={mark?.[0]} />
+      <Figure label="Quota" value={limits || "None"} note={mark ? mark[1] : "no limit is set here"} level={mark?.[0]} />
     </dl>
   );
 }
