@@ -283,7 +283,7 @@ fn a_snapshot_is_of_the_directory_that_was_there_and_can_be_removed_without_it()
     // What it does not keep is counted: both directories that were /d, and the file.
     let counted = ctl.run(["purge", "/"]).code(1).stderr;
     assert!(counted.contains("snapshot before keeps it"), "{counted}");
-    assert!(counted.contains("would purge 1 file, 2 directories;"), "{counted}");
+    assert!(counted.contains("would purge 1 file, 2 directories, which frees 1 B;"), "{counted}");
     up.stop();
 }
 

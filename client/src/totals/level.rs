@@ -58,7 +58,7 @@ pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) 
         for child in page.children {
             let (inode, is_dead) = (InodeId(child.inode), child.dead);
             let totals = stale.and_then(|stale| match stale.reports.get(&inode) {
-                None => child.totals.filter(|_| !child.is_awaited),
+                None => child.totals.filter(|totals| !child.is_awaited && stale.has_seen(totals)),
                 Some(fresh) => fresh.totals.filter(|_| stale.believes(fresh)),
             });
             op.after_inode = inode.0;

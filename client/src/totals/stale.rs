@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use eggs_proto::limits::PAGE_ENTRIES_MAX;
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 
@@ -36,12 +36,21 @@ pub(super) struct Stale {
     pub reports: HashMap<InodeId, pb::TotalsReport>,
     /// The stale or awaited children of each directory that has some.
     pub parents: HashMap<InodeId, HashSet<InodeId>>,
+    /// Nothing that happens after the search has an earlier instant.
+    began: Time,
 }
 
 impl Stale {
     /// Whether a report that is read now has the totals of all below its inode.
     pub fn believes(&self, report: &pb::TotalsReport) -> bool {
-        !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
+        let is_known = self.has_seen(&report.totals.unwrap_or_default());
+        is_known && !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
+    }
+
+    /// Whether the search came after the last change in a tree. Otherwise the tree may have untold inodes that it has not found, and if
+    /// the janitor is counting there, those have old files.
+    pub fn has_seen(&self, totals: &pb::Totals) -> bool {
+        totals.changed_at < self.began.0
     }
 
     fn add_child(&mut self, directory: u64, child: u64) {
@@ -102,7 +111,8 @@ async fn in_time<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
 }
 
 async fn search(client: &Client, at: Time) -> Result<Trust> {
-    let mut stale = Stale::default();
+    let margin = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
+    let mut stale = Stale { began: Time(client.now().0.saturating_sub(margin)), ..Stale::default() };
     for _ in 0..SEARCHES_MAX {
         let (began, mut pages, mut directories) = (client.now(), Untold::new(client, at, false), Vec::new());
         while let Some(page) = in_time(pages.next()).await? {

@@ -21,6 +21,9 @@ pub(crate) fn count_in<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: 
         if tally.counted_since <= counted_since {
             (tally.counted_in, tally.counted_since) = (counted_in, counted_since);
         }
+        if tally.counting.is_some() {
+            context.note_change(inode, false)?;
+        }
         return answer(context, inode);
     }
     let key = schema::file_key(inode);
