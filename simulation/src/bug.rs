@@ -74,7 +74,7 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", seed 10;
+    DamagedLogKept = "damaged-log-kept", seed 8;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
@@ -104,7 +104,7 @@ bugs! {
     /// Clients tell servers the time of their own clocks.
     ClientClocks = "client-clocks", seed 1;
     /// The coordinator takes every directory for one of the root's when it looks for loops.
-    UnclearedMoves = "uncleared-moves", seed 2;
+    UnclearedMoves = "uncleared-moves", seed 1;
     /// The coordinator does not take up what it had begun before it stopped.
     NoRecovery = "no-recovery", seed 1;
     /// A block service proves a block before it is durable.
@@ -112,9 +112,9 @@ bugs! {
     /// A client forgets after each span which hosts are silent.
     ForgetSilence = "forget-silence", seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 2;
+    IgnoreCellCrc = "ignore-cell-crc", seed 3;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly", seed 17;
+    SwapBlindly = "swap-blindly", seed 5;
     /// Copies are swapped in that nobody has written.
     SwapUnproven = "swap-unproven", seed 1;
     /// What copies took the place of is not listed to be erased.
@@ -122,7 +122,7 @@ bugs! {
     /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
     ForgetMoved = "forget-moved", seed 1;
     /// A janitor calls a disk empty when it has no file of its own share.
-    ShareIsDisk = "share-is-disk", seed 2;
+    ShareIsDisk = "share-is-disk", seed 1;
     /// A client does not tell the shards that it is still writing.
     SilentWriters = "silent-writers", seed 1;
     /// A block of a living file is listed to be erased now and then.
@@ -140,25 +140,25 @@ bugs! {
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", seed 1;
     /// The collector takes the names through which the directory of a snapshot was reached.
-    ForgetWay = "forget-way", seed 3;
+    ForgetWay = "forget-way", seed 1;
     /// An inode is collected although an older name of it is still there.
     OwnerFirst = "owner-first", seed 3;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 58;
+    OnlyTodaysPlace = "only-todays-place", seed 11;
     /// A name that has lost old versions says that it was not there.
-    ThinnedIsAbsent = "thinned-is-absent", seed 13;
+    ThinnedIsAbsent = "thinned-is-absent", seed 3;
     /// An order to collect says that the snapshots were read later than they were.
     LateOrder = "late-order", seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks", seed 4;
+    LateLooks = "late-looks", seed 1;
     /// A shard alone collects a removed directory that still has dead entries.
     CollectFilled = "collect-filled", seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
-    BlocksFirst = "blocks-first", seed 2;
+    BlocksFirst = "blocks-first", seed 1;
     /// What a replica says of the leader gets lost on its way to the client.
     LostHint = "lost-hint", seed 1;
     /// Replicas that do not lead pass no request on.
-    NoPassingOn = "no-passing-on", seed 3;
+    NoPassingOn = "no-passing-on", seed 2;
     /// Clients give a write the numbers of the one before.
     ReusedSequence = "reused-sequence", seed 1;
     /// The registry says that a user was removed, and has not logged it.
@@ -184,15 +184,15 @@ bugs! {
     /// A writer publishes its file before the shards of its lenders have made the loans.
     LinkBeforeLend = "link-before-lend", seed 1 of Loans;
     /// The loans of a purged file are returned while other files still borrow from it.
-    ReturnEarly = "return-early", seed 1 of Loans;
+    ReturnEarly = "return-early", seed 3 of Loans;
     /// The janitor forgets a loan that it has not returned.
     ReturnLost = "return-lost", seed 1 of Loans;
     /// A piece begins one byte too early in its source.
     PieceOffByOne = "piece-off-by-one", seed 1 of Loans;
     /// A restripe gives a published file pieces.
-    SwapBringsPieces = "swap-brings-pieces", seed 2 of Loans;
+    SwapBringsPieces = "swap-brings-pieces", seed 1 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name", seed 5;
+    RemoveLockedName = "remove-locked-name", seed 1;
     /// A shard alone changes directories that a transaction has locked.
     IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
@@ -204,11 +204,11 @@ bugs! {
     /// A shard alone removes a directory with entries.
     RemoveFilled = "remove-filled", seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
-    MoveApart = "move-apart", seed 3;
+    MoveApart = "move-apart", seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
     UndeleteShares = "undelete-shares", seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
-    OneLook = "one-look", seed 2;
+    OneLook = "one-look", seed 1;
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
     AskBoth = "ask-both", seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
@@ -216,17 +216,17 @@ bugs! {
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", seed 1 of Leases;
     /// A shard grants a hold, and lets others pass it.
-    HoldNotKept = "hold-not-kept", seed 3 of Holds;
+    HoldNotKept = "hold-not-kept", seed 2 of Holds;
     /// A shard applies a queue whose lease has ended.
     LateQueue = "late-queue", seed 2 of Holds;
     /// A shard goes on with a queue after it has refused one of its operations.
-    QueueGoesOn = "queue-goes-on", seed 3 of Holds;
+    QueueGoesOn = "queue-goes-on", seed 2 of Holds;
     /// A holder answers from memory without looking at its clock.
-    HoldsForEver = "holds-for-ever", seed 3 of Holds;
+    HoldsForEver = "holds-for-ever", seed 2 of Holds;
     /// A holder answers a sync before its queue is durable.
-    SyncSkipsQueue = "sync-skips-queue", seed 3 of Holds;
+    SyncSkipsQueue = "sync-skips-queue", seed 2 of Holds;
     /// An anchor goes with its last living name.
-    AnchorGoesEarly = "anchor-goes-early", seed 2 of Links;
+    AnchorGoesEarly = "anchor-goes-early", seed 1 of Links;
     /// A mount gives a lock back before it publishes.
     UnlockFirst = "unlock-first", seed 1 of Locks;
     /// A mount grants a lock without moving the file to its newest version.
@@ -234,7 +234,7 @@ bugs! {
     /// A mount locks the version that a program has opened, not the file.
     LocksByVersion = "locks-by-version", seed 1 of Locks;
     /// The publications of a mount do not carry the end of its lease.
-    MountUnfenced = "mount-unfenced", seed 2 of Locks;
+    MountUnfenced = "mount-unfenced", seed 1 of Locks;
     /// The end of a lease is applied although a renewal came first.
     EndIgnoresRenewal = "end-ignores-renewal", seed 1 of Leases;
     /// A shard takes a publication after the end of its lease.
@@ -242,7 +242,7 @@ bugs! {
     /// Clients lock the version of a file, not its identity.
     GuardsByVersion = "guards-by-version", seed 1 of Leases;
     /// A holder counts the lifetime from the reply to its renewal.
-    TrustFromReply = "trust-from-reply", seed 2 of Leases;
+    TrustFromReply = "trust-from-reply", seed 3 of Leases;
     /// A key that was removed begins again with the number 1.
     KeyNumberRestarts = "key-number-restarts", seed 1 of Leases;
     /// A key is put whatever number it has.
@@ -256,7 +256,7 @@ bugs! {
     /// What a span had on disks before it spilled is not listed to be erased.
     SpillForgetsBlocks = "spill-forgets-blocks", seed 1 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
-    OldTotalsWin = "old-totals-win", seed 1;
+    OldTotalsWin = "old-totals-win", seed 2;
     /// An inode counts as told once its directory has heard of it.
     ToldAtParent = "told-at-parent", seed 1;
     /// A file that is moved within a shard is not counted in its new directory.
