@@ -22,7 +22,7 @@ use crate::steps::{cargo, root, run};
 const LISTING: &str = "client/api.txt";
 const RELEASES: &str = "tests/compat";
 /// The library for programs, and then the crates whose types it exposes.
-const CRATES: [&str; 2] = ["eggs-client", "eggs-proto"];
+const CRATES: [&str; 3] = ["eggs-client", "eggs-proto", "eggs-client-core"];
 const RUSTDOC: &str = "xtask/src/api/rustdoc.sh";
 /// Some hidden items are promised.
 const RUSTDOC_FLAGS: &str =
