@@ -10,9 +10,14 @@ use serde_json::Value;
 
 use super::signature::{Signatures, list, tagged, text};
 
-/// Modules that are left out. The first is for the janitor only. The messages in the second may get more fields and variants, and
-/// `proto/tests/promised.rs` checks the rest.
-const LEFT_OUT: [&str; 2] = ["eggs_client::upkeep::", "eggs_proto::pb::"];
+/// What is left out. The first is for the janitor only, and the last two are for the dashboard. The messages in the second may get more
+/// fields and variants, and `proto/tests/promised.rs` checks the rest.
+const LEFT_OUT: [&str; 4] = [
+    "eggs_client::upkeep::",
+    "eggs_proto::pb::",
+    "eggs_client::Client::trust",
+    "eggs_client::ClientBuilder::connect_showing",
+];
 /// Traits that the compiler implements, and that programs do not ask for.
 const UNINTERESTING: [&str; 6] =
     ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
