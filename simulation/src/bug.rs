@@ -257,7 +257,7 @@ bugs! {
     SpillForgetsBlocks = "spill-forgets-blocks", seed 1 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
     OldTotalsWin = "old-totals-win", seed 2;
-    /// An inode counts as told once its directory has heard of it.
+    /// An inode counts as told once its own directory has its report.
     ToldAtParent = "told-at-parent", seed 1;
     /// A file that is moved within a shard is not counted in its new directory.
     MoveLosesBytes = "move-loses-bytes", seed 1;

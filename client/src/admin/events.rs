@@ -11,7 +11,7 @@ use crate::error::Result;
 #[non_exhaustive]
 pub struct HistoryPage<T> {
     pub items: Vec<T>,
-    /// Pass this as `before` for the older items. `None`: there are none.
+    /// Pass this as `before` for the older items. `None` on the last page.
     pub next: Option<u64>,
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Stale {
     pub reports: HashMap<InodeId, pb::TotalsReport>,
     /// The stale or awaited children of each directory that has some.
     pub parents: HashMap<InodeId, HashSet<InodeId>>,
-    /// Nothing that happens after the search has an earlier instant.
+    /// Every change that the search has missed has this instant or a later one.
     began: Time,
 }
 

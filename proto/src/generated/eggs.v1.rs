@@ -4977,7 +4977,7 @@ pub struct ListProblems {}
 pub struct ClusterEvents {
     #[prost(message, repeated, tag = "1")]
     pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
-    /// `before` of the next page. 0: there is none.
+    /// `before` of the next page; 0 on the last page.
     #[prost(uint64, tag = "2")]
     pub next: u64,
 }

@@ -59,7 +59,7 @@ impl Health {
             if !map.listening {
                 self.history.samples.saw(map, &summary);
             }
-            // A new leader has not heard of everybody, so it would end problems that last.
+            // A new leader lacks some heartbeats, so it would end problems that still exist.
             if is_stored && Time(map.now).since(self.started_at) >= STALE_AFTER {
                 events = self.history.events.look(view, map, &summary, now, time)?;
             }

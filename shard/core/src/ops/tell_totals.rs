@@ -1,7 +1,7 @@
 //! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
 //!
 //! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that is told does not become
-//! untold: the inode that has changed stays so until the root has heard of it (TO-2).
+//! untold: the inode that has changed stays so until the totals of the root include the change (TO-2).
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;

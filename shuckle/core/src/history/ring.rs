@@ -40,7 +40,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next page, or 0 if there is none.
+    /// The newest rows with ids below `before`, or of all if that is 0. Also returns `before` for the next page, or 0 on the last page.
     pub(super) fn page<T: Table + ?Sized, R: Message>(
         &self,
         view: &T,
