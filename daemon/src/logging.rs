@@ -9,6 +9,8 @@ use tracing_subscriber::filter::LevelFilter;
 pub const USUAL_LEVEL: &str = "info";
 /// What is logged at every level: the audit log, and the panics that this module reports.
 const ALWAYS: &str = concat!("audit=info,", module_path!(), "=error");
+/// `s3s` logs every request that it refuses as an error, and at the level debug also signatures.
+const NEVER: &str = "s3s=off";
 /// How the names of modules that log begin. Such a name without a level means all that the module logs.
 const MODULES: [&str; 12] =
     ["eggs", "audit", "axum", "fuser", "h2", "hyper", "raft", "rustls", "sled", "tokio", "tonic", "tower"];
@@ -52,7 +54,7 @@ pub fn parse(filter: &str, usual: &str) -> Result<EnvFilter, String> {
         )
     };
     // Of two directives for the same module, the later one counts.
-    let mut directives = vec![usual.to_owned(), ALWAYS.to_owned()];
+    let mut directives = vec![usual.to_owned(), ALWAYS.to_owned(), NEVER.to_owned()];
     for part in filter.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         directives.push(directive(part).ok_or_else(|| wrong(part))?);
     }
@@ -106,8 +108,8 @@ mod tests {
     fn filters_are_read_as_meant_or_refused() {
         let read = |filter: &str| {
             let text = parse(filter, "info").unwrap().to_string();
-            let mut parts: Vec<&str> =
-                text.split(',').filter(|part| !part.starts_with(env!("CARGO_CRATE_NAME"))).collect();
+            let is_fixed = |part: &str| part == NEVER || part.starts_with(env!("CARGO_CRATE_NAME"));
+            let mut parts: Vec<&str> = text.split(',').filter(|part| !is_fixed(part)).collect();
             parts.sort_unstable();
             parts.join(",")
         };

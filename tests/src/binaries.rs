@@ -75,7 +75,7 @@ fn build(folder: &Path) {
     let target = folder.parent().expect("target directory");
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.arg("build").arg("--quiet").arg("--profile").arg(profile).arg("--target-dir").arg(target);
-    cargo.args(PACKAGES.iter().chain(&["eggs-embedded"]).flat_map(|package| ["-p", package]));
+    cargo.args(PACKAGES.iter().chain(&["eggs-embedded", "eggs-s3"]).flat_map(|package| ["-p", package]));
     cargo.current_dir(checkout());
     // The runner sets these for the package of the tests. `ring` is built again when they change, and so is everything above it.
     let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());

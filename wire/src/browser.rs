@@ -41,14 +41,22 @@ impl BrowserCertificate {
         BrowserCertificate { source: Mutex::new(Source::Own { file, host, loaded: None }) }
     }
 
+    /// The certificate in these PEM files.
+    ///
+    /// # Errors
+    /// As [`BrowserCertificate::use_files`].
+    pub fn of_files(chain: &Path, key: &Path) -> Result<BrowserCertificate, String> {
+        let (loaded, read_at) = (read(chain, key)?, Instant::now());
+        let source = Source::Operator { chain: chain.to_owned(), key: key.to_owned(), loaded, read_at };
+        Ok(BrowserCertificate { source: Mutex::new(source) })
+    }
+
     /// Shows the certificate in these PEM files from now on.
     ///
     /// # Errors
     /// For people: the files cannot be read, or do not belong together.
     pub fn use_files(&self, chain: &Path, key: &Path) -> Result<(), String> {
-        let (loaded, read_at) = (read(chain, key)?, Instant::now());
-        *self.source.lock() =
-            Source::Operator { chain: chain.to_owned(), key: key.to_owned(), loaded, read_at };
+        *self.source.lock() = BrowserCertificate::of_files(chain, key)?.source.into_inner();
         Ok(())
     }
 
@@ -83,6 +91,13 @@ impl BrowserCertificate {
                 Ok(Arc::clone(loaded))
             }
         }
+    }
+}
+
+/// For a port that has no other certificate.
+impl ResolvesServerCert for BrowserCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.current().ok()
     }
 }
 

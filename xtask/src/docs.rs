@@ -40,6 +40,7 @@ const CRATES: &[&str] = &[
     "chaos/core",
     "daemon",
     "dashboard",
+    "s3",
     "deploy/embedded",
     "simulation",
 ];

@@ -53,7 +53,7 @@ pub fn start_up(verbose: u8, background: bool) -> LogFile {
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
-        .with_filter(EnvFilter::builder().parse_lossy(shown));
+        .with_filter(EnvFilter::builder().parse_lossy(format!("{shown},s3s=off")));
     let _ = tracing_subscriber::registry().with(to_file).with(to_screen).try_init();
     file
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use eggs_client::{AttributeChanges, Client, ClientError, ClusterSecret};
+use eggs_client::{AttributeChanges, Client, ClientBuilder, ClientError, ClusterSecret};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
 use eggs_proto::limits::{REPLICAS, SHARDS};
@@ -266,8 +266,7 @@ impl Cluster {
     pub fn own_root(&self) -> BoxFuture<'static, Result<(), ClientError>> {
         let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
         // With the secret, it does not matter what login this user has.
-        let secret = ClusterSecret::new(self.common.secret.to_bytes());
-        let builder = Client::builder().address(&self.common.shuckles()[0]).secret(secret).timeout(NOTE_MAX);
+        let builder = self.client().timeout(NOTE_MAX);
         Box::pin(async move {
             if uid.is_root() {
                 return Ok(());
@@ -282,6 +281,14 @@ impl Cluster {
             };
             if is_new { client.set_attributes("/", changes).await } else { Ok(()) }
         })
+    }
+
+    /// A client with the cluster secret.
+    #[doc(hidden)]
+    pub fn client(&self) -> ClientBuilder {
+        Client::builder()
+            .addresses(self.common.shuckles())
+            .secret(ClusterSecret::new(self.common.secret.to_bytes()))
     }
 
     /// Of everything, each on a host of its own.

@@ -1,11 +1,13 @@
 //! One whole host in a process of its own. Its directory is laid out as that of the five daemons, so a host can change between the two.
 
+use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
 use eggs_blockd::args::{DiskSpec, DisksArgs};
+use eggs_client::{Client, ClusterSecret};
 use eggs_daemon::args::{CommonArgs, DataArgs, HostArgs, ReplicaArgs};
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
@@ -53,6 +55,11 @@ pub struct HostSettings {
     /// The id of a disk that is lost for good, so that a new one can take its place at once. Can be repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
+    /// Also serve S3, on this address and port
+    #[arg(long, value_name = "ADDR:PORT", value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]
+    s3: Option<SocketAddr>,
+    #[command(flatten, next_help_heading = "S3")]
+    gateway: eggs_s3::args::Settings,
     #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
     janitor: eggs_janitor::Settings,
 }
@@ -64,6 +71,7 @@ impl HostSettings {
     /// Those that no retry solves.
     pub async fn serve(self, stop: CancellationToken) -> anyhow::Result<()> {
         let listener = server::bind(self.common.listen).await?;
+        let gateway = eggs_s3::Gateway::bind_if(self.s3, &self.gateway).await?;
         let Some(parts) = stop.run_until_cancelled(self.parts(&listener)).await.transpose()? else {
             return Ok(());
         };
@@ -85,7 +93,14 @@ impl HostSettings {
         let mut host = RunningHost::start(&parts, cluster, shuckle, listener).await?;
         tracing::info!(address = parts.advertised, %cluster, version = eggs_daemon::VERSION, "ready");
         systemd::ready();
+        let gateway = gateway.map(|gateway| {
+            let secret = ClusterSecret::new(parts.secret.to_bytes()).closed(parts.secret.gate().is_closed());
+            gateway.spawn(Client::builder().addresses(&parts.shuckles).secret(secret))
+        });
         let failed = stop.run_until_cancelled(host.failed()).await;
+        if let Some(gateway) = gateway {
+            gateway.stop().await;
+        }
         host.stop(true).await;
         failed.map_or(Ok(()), |why| Err(why.into()))
     }

@@ -11,6 +11,7 @@ use std::time::Instant;
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
+use eggs_s3::Gateway;
 use eggs_trees::About;
 use eggs_trees::path::quoted;
 use tokio::io::AsyncReadExt as _;
@@ -74,6 +75,13 @@ pub struct Up {
     #[command(flatten)]
     certificate: eggs_dashboard::CertificateArgs,
 
+    /// Also serve S3, on this address and port; `eggsctl s3 key add` makes access keys
+    #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = eggs_s3::args::DEFAULT_LISTEN, value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]
+    s3: Option<SocketAddr>,
+
+    #[command(flatten, next_help_heading = "S3")]
+    gateway: eggs_s3::args::Settings,
+
     #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
     janitor: JanitorSettings,
 
@@ -102,6 +110,8 @@ impl Up {
         let held = logs::start_up(context.global.verbose, self.background);
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::watchdog::feed();
+        let gateway =
+            Gateway::bind_if(self.s3, &self.gateway).await.map_err(|error| Failure::refused("", error))?;
         let mut cluster = tokio::select! {
             cluster = self.start(&data) => cluster?,
             // It ends as in a crash. Nothing has been acknowledged yet.
@@ -126,7 +136,12 @@ impl Up {
         if !is_open && let Err(error) = cluster.own_root().await {
             tracing::warn!(%error, "the root directory still belongs to root");
         }
-        let text = ready(seconds, &data, &log, cluster.address(), &usual, &hosts, is_open, self.background);
+        let s3 = gateway
+            .as_ref()
+            .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
+        let gateway = gateway.map(|gateway| gateway.spawn(cluster.client()));
+        let text =
+            ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, is_open, self.background);
         let out = &context.out;
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
@@ -141,6 +156,9 @@ impl Up {
         eggs_daemon::systemd::stopping();
         let stopping = Instant::now();
         let _ = out.line("stopping").and_then(|()| out.flush());
+        if let Some(gateway) = gateway {
+            gateway.stop().await;
+        }
         cluster.stop().await;
         drop(pid_file);
         let _ = out.line(format_args!("stopped in {:.2} s", stopping.elapsed().as_secs_f64()));
@@ -215,6 +233,7 @@ impl Up {
                 port.map(|port| format!(":{port}")).unwrap_or_default()
             ));
         }
+        command.args(self.s3.map(|address| format!("--s3={address}"))).args(self.gateway.to_flags()?);
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
         command.args((0..context.global.verbose).map(|_| "-v"));
         // A working directory would keep a file system from being unmounted.
@@ -247,9 +266,8 @@ fn program() -> String {
 /// What people need to know once the cluster is up. `usual`: where commands look for a cluster by themselves.
 fn ready(
     seconds: f64,
-    data: &Path,
-    log: &Path,
-    address: SocketAddr,
+    (data, log): (&Path, &Path),
+    (address, s3): (SocketAddr, Option<String>),
     usual: &[String],
     hosts: &[(String, String)],
     is_open: bool,
@@ -280,9 +298,10 @@ fn ready(
     let stop = if background { down } else { format!("Ctrl-C, or {down}") };
     let hosts: String =
         hosts.iter().map(|(host, address)| format!("host       {host} at {address}\n  ")).collect();
+    let s3 = s3.map(|url| format!("s3         {url}\n  ")).unwrap_or_default();
     format!(
         "ready in {seconds:.2} s\n  \
-           dashboard  http://{}/\n  {hosts}\
+           dashboard  http://{}/\n  {s3}{hosts}\
            data       {}\n  \
            log        {}\n  \
            stop       {stop}\n  \
@@ -312,9 +331,8 @@ mod tests {
         let usual = [eggs_client::DEFAULT_SHUCKLE.to_owned()];
         let text = ready(
             0.4213,
-            Path::new("/d d"),
-            Path::new("/d d/log/eggsctl.log"),
-            ([0, 0, 0, 0], 5001).into(),
+            (Path::new("/d d"), Path::new("/d d/log/eggsctl.log")),
+            (([0, 0, 0, 0], 5001).into(), Some("http://127.0.0.1:9000/".to_owned())),
             &usual,
             &[],
             true,
@@ -326,6 +344,7 @@ mod tests {
             format!(
                 "ready in 0.42 s\n  \
                    dashboard  http://127.0.0.1:5001/\n  \
+                   s3         http://127.0.0.1:9000/\n  \
                    data       /d d\n  \
                    log        /d d/log/eggsctl.log\n  \
                    stop       {program} down --data '/d d'\n  \
@@ -337,7 +356,7 @@ mod tests {
         let hosts = [("host-1".into(), "127.0.0.1:5000".into()), ("host-2".into(), "127.0.0.1:5001".into())];
         let ready = |usual: &[String]| {
             let address = ([127, 0, 0, 1], 5000).into();
-            ready(1.0, Path::new("/d"), Path::new("/l"), address, usual, &hosts, false, false)
+            ready(1.0, (Path::new("/d"), Path::new("/l")), (address, None), usual, &hosts, false, false)
         };
         // This user has logged in to another cluster.
         assert!(ready(&["eggs1:5000".to_owned()]).contains("cat /hello --shuckle 127.0.0.1:5000"));

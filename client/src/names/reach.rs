@@ -1,0 +1,73 @@
+//! A walk that follows no links, and says where it has stopped. The S3 gateway finds keys with it.
+
+use bytes::Bytes;
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+
+use crate::Directory;
+use crate::error::{ClientError, Result};
+use crate::names::path::Path;
+use crate::names::view::DirectoryView;
+use crate::names::walk::{Walked, Want};
+use crate::types::Metadata;
+
+/// Where [`DirectoryView::reach`] has ended.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Reached {
+    /// How many of the names are directories, and the last of those.
+    pub depth: usize,
+    pub directory: Directory,
+    /// That directory, or what the next name leads to.
+    pub inode: InodeId,
+    /// Of `inode`. It may be missing for a symbolic link.
+    pub metadata: Option<Metadata>,
+    pub areas: Vec<u64>,
+    /// The spans of `inode`, if they were asked for.
+    pub(crate) opened: Option<(eggs_proto::pb::Opened, String)>,
+}
+
+impl DirectoryView {
+    /// Follows names until one is missing or no directory. It takes one request for each host on the way.
+    #[doc(hidden)]
+    pub fn reach(&self, names: Vec<Bytes>, opens: bool) -> BoxFuture<'_, Result<Reached>> {
+        Box::pin(async move {
+            let Directory { client, inode: start, .. } = &self.directory;
+            let what = self.directory.what(&names.join(&b'/'));
+            let want = Want {
+                at: self.at,
+                attributes: true,
+                spans: opens,
+                as_far: true,
+                stops: true,
+                ..Want::default()
+            };
+            let (mut walked, consumed) = client
+                .walk_to_link(&self.directory.start(), &Path { names: names.clone() }, want, &what, None)
+                .await?;
+            let Walked { inode, directory, .. } = walked;
+            let (depth, last) = match inode.is_directory() {
+                true => (consumed, inode),
+                false => {
+                    (consumed.checked_sub(1).ok_or_else(|| ClientError::other_reply("walk"))?, directory)
+                }
+            };
+            let text = if last == *start {
+                self.directory.text.to_string()
+            } else {
+                self.directory.what(&names[..depth].join(&b'/'))
+            };
+            let directory = client.directory_with(last, std::mem::take(&mut walked.policies), text)?;
+            let areas =
+                walked.attributes.as_ref().map(|attributes| attributes.areas.clone()).unwrap_or_default();
+            let metadata = walked
+                .attributes
+                .clone()
+                .map(|attributes| Metadata::from_wire(inode, attributes))
+                .transpose()?;
+            let opened = (opens && inode.is_file() && metadata.is_some()).then(|| (walked.opened(), what));
+            Ok(Reached { depth, directory, inode, metadata, areas, opened })
+        })
+    }
+}

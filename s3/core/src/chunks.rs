@@ -1,0 +1,138 @@
+//! Rewrites a body in `aws-chunked` before `s3s` sees it, which holds each chunk in memory whatever its size (S3-5).
+//!
+//! SDKs send a whole body as one unsigned chunk, so those are cut as they arrive. A signed chunk cannot be cut, and has a limit.
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::refusal::{Result, refuse};
+
+pub const SIGNED_BYTES_MAX: u64 = 16 << 20;
+/// A size and a signature take about 100.
+const LINE_BYTES_MAX: usize = 256;
+const END: &[u8] = b"\r\n";
+
+#[derive(Debug, Clone, Copy)]
+enum State {
+    Size,
+    /// With the bytes that are still to come.
+    Data(u64),
+    EndOfData,
+    /// `s3s` limits these.
+    Trailers,
+}
+
+#[derive(Debug)]
+pub struct Chunks {
+    is_signed: bool,
+    state: State,
+    line: Vec<u8>,
+    /// A signed chunk is passed on in one piece, since a list of many small ones would take more memory than its bytes.
+    signed: BytesMut,
+}
+
+impl Chunks {
+    pub fn new(is_signed: bool) -> Chunks {
+        Chunks { is_signed, state: State::Size, line: Vec::new(), signed: BytesMut::new() }
+    }
+
+    /// Takes the next bytes of the body, and appends to `output` what can be passed on.
+    pub fn take(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
+        while !input.is_empty() {
+            match self.state {
+                State::Trailers => output.push_back(std::mem::take(&mut input)),
+                State::Data(left) => {
+                    let data = input.split_to(left.min(input.len() as u64) as usize);
+                    let left = left - data.len() as u64;
+                    self.state = if left == 0 { State::EndOfData } else { State::Data(left) };
+                    match self.is_signed {
+                        true => self.signed.extend_from_slice(&data),
+                        false => output.extend([format!("{:x}\r\n", data.len()).into(), data, END.into()]),
+                    }
+                }
+                State::Size | State::EndOfData => {
+                    let end = input.iter().position(|&byte| byte == b'\n').map_or(input.len(), |at| at + 1);
+                    if self.line.len() + end > LINE_BYTES_MAX {
+                        refuse!(IncompleteBody, "the body is not in aws-chunked");
+                    }
+                    self.line.extend_from_slice(&input.split_to(end));
+                    if self.line.ends_with(b"\n") {
+                        self.end_line(output)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn end_line(&mut self, output: &mut VecDeque<Bytes>) -> Result<()> {
+        let line = std::mem::take(&mut self.line);
+        if let (State::EndOfData, END) = (self.state, &line[..]) {
+            self.state = State::Size;
+            output.extend(
+                self.is_signed
+                    .then(|| [std::mem::take(&mut self.signed).freeze(), END.into()])
+                    .into_iter()
+                    .flatten(),
+            );
+            return Ok(());
+        }
+        let line =
+            std::str::from_utf8(&line).ok().filter(|_| matches!(self.state, State::Size)).unwrap_or_default();
+        let (size, rest) = line.split_at(line.find([';', '\r']).unwrap_or(0));
+        let Ok(size) = u64::from_str_radix(size, 16) else {
+            refuse!(IncompleteBody, "the body is not in aws-chunked")
+        };
+        if self.is_signed && size > SIGNED_BYTES_MAX {
+            refuse!(InvalidRequest, "a signed chunk has at most {SIGNED_BYTES_MAX} bytes");
+        }
+        // The size is written again, so that `s3s` cannot read another one.
+        output.extend((self.is_signed || size == 0).then(|| format!("{size:x}{rest}").into()));
+        self.state = if size == 0 { State::Trailers } else { State::Data(size) };
+        Ok(())
+    }
+
+    /// Checks that the body may end here. `s3s` would accept one that is cut between two chunks.
+    pub fn end(&self) -> Result<()> {
+        match self.state {
+            State::Trailers => Ok(()),
+            _ => refuse!(IncompleteBody, "the body ends before its last chunk"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn passed(is_signed: bool, body: &str, step: usize) -> Result<String> {
+        let (mut chunks, mut output) = (Chunks::new(is_signed), VecDeque::new());
+        for piece in body.as_bytes().chunks(step) {
+            chunks.take(Bytes::copy_from_slice(piece), &mut output)?;
+        }
+        chunks.end().map(|()| String::from_utf8(Vec::from(output).concat()).unwrap())
+    }
+
+    #[test]
+    fn unsigned_chunks_are_cut_and_signed_ones_stay() {
+        assert_eq!(
+            passed(false, "5\r\nhello\r\n0\r\na:b\r\n\r\n", 3).unwrap(),
+            "3\r\nhel\r\n2\r\nlo\r\n0\r\na:b\r\n\r\n"
+        );
+        let signed = "5;chunk-signature=1\r\nhello\r\n0;chunk-signature=2\r\n\r\n";
+        for step in 1..signed.len() {
+            assert_eq!(passed(true, signed, step).unwrap(), signed);
+        }
+    }
+
+    #[test]
+    fn what_is_cut_or_too_large_is_refused() {
+        for body in
+            ["5\r\nhello\r\n", "5\r\nhelloo\r\n0\r\n", "5\r\nhello0\r\n", "x\r\n", "5\n", &"0".repeat(300)]
+        {
+            assert_eq!(passed(false, body, 4).unwrap_err().code, "IncompleteBody", "{body:?}");
+        }
+        assert_eq!(passed(true, "1000001;chunk-signature=1\r\n", 4).unwrap_err().code, "InvalidRequest");
+    }
+}

@@ -1,0 +1,111 @@
+//! Buckets are directories, and keys are paths below them (docs/adr/0056).
+
+use bytes::Bytes;
+
+use crate::refusal::{Result, refuse};
+
+/// The directory of unfinished multipart uploads. No key has this name, and lists leave it out.
+pub const UPLOADS: &str = ".eggs-uploads";
+/// Ends the name of the object `a` if there is a directory `a`. No text has these bytes, and the name sorts right after `a`.
+const BESIDE: &[u8] = b"\x01\xff";
+pub(crate) const NAME_BYTES_MAX: usize = 255;
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
+/// Between the names of a bucket and a snapshot.
+const AT: &str = "--at--";
+
+/// The path of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Key {
+    /// The directories on the way.
+    pub directories: Vec<Bytes>,
+    /// `None`: the key ends with a slash, and the last directory is the object.
+    pub file: Option<Bytes>,
+}
+
+impl Key {
+    pub fn parse(key: &str) -> Result<Key> {
+        let (directories, file) = split(key)?;
+        if key.is_empty() || key.len() > KEY_BYTES_MAX {
+            refuse!(KeyTooLongError, "a key has 1 to {KEY_BYTES_MAX} bytes");
+        }
+        Ok(Key { directories, file: (!file.is_empty()).then(|| name(file)).transpose()? })
+    }
+}
+
+/// The directories of a key or prefix, and what follows its last slash.
+pub fn split(key: &str) -> Result<(Vec<Bytes>, &str)> {
+    match key.rsplit_once('/') {
+        Some((directories, rest)) => Ok((directories.split('/').map(name).collect::<Result<_>>()?, rest)),
+        None => Ok((Vec::new(), key)),
+    }
+}
+
+fn name(text: &str) -> Result<Bytes> {
+    if !is_name(text) {
+        refuse!(
+            InvalidArgument,
+            "keys are paths: a name between slashes has 1 to {NAME_BYTES_MAX} bytes, none of them 0 or 1, and is not ., .. or {UPLOADS}"
+        );
+    }
+    Ok(Bytes::copy_from_slice(text.as_bytes()))
+}
+
+fn is_name(text: &str) -> bool {
+    !matches!(text, "" | "." | ".." | UPLOADS)
+        && text.len() <= NAME_BYTES_MAX
+        && !text.contains(['\0', '\x01'])
+}
+
+/// The name of an object whose own name a directory has. `None`: it would be too long.
+pub fn beside(name: &[u8]) -> Option<Bytes> {
+    (name.len() + BESIDE.len() <= NAME_BYTES_MAX).then(|| [name, BESIDE].concat().into())
+}
+
+/// What a name adds to the key of its directory. `None`: no key leads there.
+pub fn of_name(name: &[u8], is_file: bool) -> Option<&str> {
+    let name = name.strip_suffix(BESIDE).filter(|_| is_file).unwrap_or(name);
+    std::str::from_utf8(name).ok().filter(|text| is_name(text))
+}
+
+/// Whether a parser of XML 1.0 returns this text unchanged.
+pub fn fits_xml(text: &str) -> bool {
+    !text.contains(|c| matches!(c, '\0'..='\x08' | '\x0b'..='\x1f' | '\u{fffe}' | '\u{ffff}'))
+}
+
+/// The directory that a bucket's name means, and the snapshot in which it is read.
+pub fn bucket(name: &str) -> (&str, Option<&str>) {
+    name.split_once(AT).map_or((name, None), |(directory, snapshot)| (directory, Some(snapshot)))
+}
+
+/// Whether a directory with this name is a bucket. S3's clients send no other names; new buckets have stricter rules.
+pub fn is_bucket(name: &str) -> bool {
+    is_name(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_paths_that_stay_in_their_bucket() {
+        let key = Key::parse("a/b c/.d").unwrap();
+        assert_eq!((key.directories, key.file), (vec!["a".into(), "b c".into()], Some(".d".into())));
+        assert_eq!(Key::parse("a/").unwrap(), Key { directories: vec!["a".into()], file: None });
+        let (long_name, long_key) = ("x".repeat(256), "x/".repeat(513));
+        for wrong in
+            ["", "/", "/a", "a//b", "..", "a/../b", "./a", "a\0", ".eggs-uploads/1", &long_name, &long_key]
+        {
+            assert!(Key::parse(wrong).is_err(), "{wrong:?}");
+        }
+        assert!(
+            ["a", "My_data.1"].into_iter().all(is_bucket) && !["", "..", "a b"].into_iter().any(is_bucket)
+        );
+    }
+
+    #[test]
+    fn an_object_beside_a_directory_keeps_its_key() {
+        let name = beside(b"a").unwrap();
+        assert_eq!((of_name(&name, true), of_name(&name, false)), (Some("a"), None));
+        assert_eq!((beside(&[b'x'; 254]), of_name(b"\xe9", true)), (None, None));
+    }
+}

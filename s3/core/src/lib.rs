@@ -1,0 +1,14 @@
+//! What the S3 gateway decides: which requests it takes, which path a key is, what a list has, and whether a condition holds.
+//!
+//! It has no sockets and no clock, and knows neither `s3s` nor the client library. The crate `eggs-s3` joins the three.
+
+pub mod chunks;
+pub mod conditions;
+pub mod guard;
+pub mod key;
+pub mod list;
+pub mod parts;
+pub mod record;
+mod refusal;
+
+pub use refusal::{Refusal, Result};

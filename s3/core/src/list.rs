@@ -1,0 +1,395 @@
+//! Turns pages of directories into one page of keys (S3-3).
+//!
+//! S3 sorts `a-b` before `a/x`, and a directory sorts `a` before `a-b`. So an entry waits until the names that were read have passed its
+//! key. A later page knows only the last key, and looks up the few directories that may have been waiting then.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::key::{self, KEY_BYTES_MAX, NAME_BYTES_MAX};
+
+/// The most keys and common prefixes of a page, as in S3.
+pub const ITEMS_MAX: usize = 1000;
+/// Directories that are read before the walk enters them.
+const AHEAD_MAX: usize = 8;
+/// Entries that are read at once of a directory that has directories, since each of those yields many keys.
+const FEW_ENTRIES: usize = 64;
+
+#[derive(Debug, Clone, Default)]
+pub struct Query {
+    pub prefix: String,
+    /// Empty: none.
+    pub delimiter: String,
+    /// Only keys and common prefixes after this one are listed.
+    pub after: String,
+    pub items_max: usize,
+    /// Without URL encoding, names that XML cannot carry are left out.
+    pub is_encoded: bool,
+}
+
+impl Query {
+    /// The common prefix that stands for this key.
+    pub fn rolled_up<'a>(&self, key: &'a str) -> Option<&'a str> {
+        let rest = key.strip_prefix(&self.prefix).filter(|_| !self.delimiter.is_empty())?;
+        Some(&key[..self.prefix.len() + rest.find(&self.delimiter)? + self.delimiter.len()])
+    }
+}
+
+/// What a name leads to. `T` describes an object.
+#[derive(Debug, Clone)]
+pub enum Node<T> {
+    File(T),
+    Directory(u64, Shown<T>),
+    /// A link, a special file, or something that has gone.
+    Other,
+}
+
+/// Whether a directory is an object itself, with a key that ends in a slash.
+#[derive(Debug, Clone)]
+pub enum Shown<T> {
+    Never,
+    WhileEmpty(T),
+    Always(T),
+}
+
+/// A request for entries of a directory, in the order of their names.
+#[derive(Debug, Clone, Default)]
+pub struct Read {
+    pub directory: u64,
+    pub prefix: Bytes,
+    pub after: Bytes,
+    pub limit: usize,
+    /// Single names that are wanted too. None of them is after `after`.
+    pub earlier: Vec<Bytes>,
+}
+
+/// The answer to a [`Read`].
+#[derive(Debug)]
+pub struct Page<T> {
+    /// Those of `earlier` that exist come first.
+    pub entries: Vec<(Bytes, Node<T>)>,
+    pub has_more: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Item<T> {
+    Object(String, T),
+    Prefix(String),
+}
+
+impl<T> Item<T> {
+    pub fn key(&self) -> &str {
+        let (Item::Object(key, _) | Item::Prefix(key)) = self;
+        key
+    }
+}
+
+/// A directory that the walk is in.
+#[derive(Debug)]
+struct Level<T> {
+    /// How its keys begin.
+    key: String,
+    /// `None` once its first page has come.
+    shown: Option<Shown<T>>,
+    next: Read,
+    has_more: bool,
+    has_directories: bool,
+    /// By what they add to `key`.
+    waiting: BTreeMap<String, Node<T>>,
+}
+
+/// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until there are none.
+#[derive(Debug)]
+pub struct Lister<T> {
+    /// Its `after` is the last item so far.
+    query: Query,
+    levels: Vec<Level<T>>,
+    /// The pages that were taken and not used yet, by directory.
+    pages: BTreeMap<u64, Page<T>>,
+    /// One more than the query wants, if there are more.
+    items: Vec<Item<T>>,
+    /// How many directories the walk has left.
+    finished: usize,
+}
+
+impl<T> Lister<T> {
+    /// `top` is what the prefix leads to, up to its last slash.
+    pub fn new(query: Query, top: Node<T>) -> Lister<T> {
+        let prefix = query.prefix.clone();
+        let (key, name) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
+        let is_possible = query.items_max > 0 && name.len() <= NAME_BYTES_MAX && !name.contains('\0');
+        let mut lister =
+            Lister { query, levels: Vec::new(), pages: BTreeMap::new(), items: Vec::new(), finished: 0 };
+        if let (Node::Directory(directory, shown), true) = (top, is_possible) {
+            let is_object = !key.is_empty() && name.is_empty();
+            lister.enter(directory, key.to_owned(), name, if is_object { shown } else { Shown::Never });
+        }
+        lister
+    }
+
+    /// Goes on as far as the pages allow, and returns what it needs next. These can be read at the same time.
+    pub fn reads(&mut self) -> Vec<Read> {
+        while self.wanted() > 0 {
+            let Some(level) = self.levels.last_mut() else { break };
+            let first = level.waiting.first_entry();
+            if let Some(first) =
+                first.filter(|first| !level.has_more || first.key().as_bytes() <= &level.next.after[..])
+            {
+                let (name, node) = first.remove_entry();
+                let key = [level.key.as_str(), &name].concat();
+                self.visit(key, node);
+            } else if !level.has_more {
+                self.levels.pop();
+                self.finished += 1;
+            } else if let Some(page) = self.pages.remove(&level.next.directory) {
+                self.use_page(page);
+            } else {
+                return self.next_reads();
+            }
+        }
+        Vec::new()
+    }
+
+    pub fn take(&mut self, directory: u64, page: Page<T>) {
+        self.pages.insert(directory, page);
+    }
+
+    /// The page, and whether there is more after it.
+    pub fn finish(mut self) -> (Vec<Item<T>>, bool) {
+        let has_more = self.wanted() == 0;
+        self.items.truncate(self.query.items_max);
+        (self.items, has_more)
+    }
+
+    fn wanted(&self) -> usize {
+        self.query.items_max + 1 - self.items.len()
+    }
+
+    fn visit(&mut self, key: String, node: Node<T>) {
+        if let Some(prefix) = self.query.rolled_up(&key) {
+            return self.add(Item::Prefix(prefix.to_owned()));
+        }
+        match node {
+            Node::File(object) => self.add(Item::Object(key, object)),
+            Node::Directory(directory, shown) => self.enter(directory, key, "", shown),
+            Node::Other => {}
+        }
+    }
+
+    fn add(&mut self, item: Item<T>) {
+        if item.key() > self.query.after.as_str() {
+            item.key().clone_into(&mut self.query.after);
+            self.items.push(item);
+        }
+    }
+
+    /// Begins with the names that have this prefix, after the last item.
+    fn enter(&mut self, directory: u64, key: String, prefix: &str, shown: Shown<T>) {
+        let rest = match self.query.after.strip_prefix(&key) {
+            Some(rest) => rest,
+            None if self.query.after < key => "",
+            None => return,
+        };
+        let rest = &rest[..rest.floor_char_boundary(NAME_BYTES_MAX + 1)];
+        let rest = rest.split('\0').next().unwrap_or_default();
+        let (name, is_inside) = rest.split_once('/').map_or((rest, false), |(name, _)| (name, true));
+        // The directory `a` comes after the key `a-b`, and its name before.
+        let ends = (1..=name.len()).filter(|&end| name.as_bytes().get(end).is_none_or(|&byte| byte < b'/'));
+        let earlier = ends.map(|end| &name[..end]).filter(|name| name.starts_with(prefix));
+        let earlier = earlier.filter(|name| key::of_name(name.as_bytes(), false).is_some());
+        // Inside `a/`, all names up to `a.` and more have been listed.
+        let after = [name.as_bytes(), if is_inside { b".\xff" } else { b"" }].concat();
+        let next = Read {
+            directory,
+            prefix: Bytes::copy_from_slice(prefix.as_bytes()),
+            after: after.into(),
+            limit: 0,
+            earlier: earlier.map(|name| Bytes::copy_from_slice(name.as_bytes())).collect(),
+        };
+        let (shown, waiting) = (Some(shown), BTreeMap::new());
+        self.levels.push(Level { key, shown, next, has_more: true, has_directories: is_inside, waiting });
+    }
+
+    fn use_page(&mut self, page: Page<T>) {
+        let Some(level) = self.levels.last_mut() else { return };
+        let own = match level.shown.take() {
+            Some(Shown::Always(object)) => Some(object),
+            Some(Shown::WhileEmpty(object)) if page.entries.is_empty() => Some(object),
+            _ => None,
+        };
+        level.next.earlier.clear();
+        level.has_more = page.has_more;
+        let directories = page.entries.iter().filter(|(_, node)| matches!(node, Node::Directory(..)));
+        level.has_directories = directories.count() * 2 > page.entries.len();
+        for (name, node) in page.entries {
+            let is_file = matches!(node, Node::File(_));
+            if let Some(text) = key::of_name(&name, is_file)
+                && !matches!(node, Node::Other)
+                && (self.query.is_encoded || key::fits_xml(text))
+                && level.key.len() + text.len() + usize::from(!is_file) <= KEY_BYTES_MAX
+            {
+                // Of two files with one key, that with the plain name comes first, and counts.
+                level.waiting.entry([text, if is_file { "" } else { "/" }].concat()).or_insert(node);
+            }
+            if name > level.next.after {
+                level.next.after = name;
+            }
+        }
+        if let Some(object) = own {
+            let key = level.key.clone();
+            self.add(Item::Object(key, object));
+        }
+    }
+
+    /// The next page of the innermost directory, and the first pages of as many after it as the keys so far suggest.
+    fn next_reads(&self) -> Vec<Read> {
+        let Some((level, outer)) = self.levels.split_last() else { return Vec::new() };
+        let is_few = level.has_directories && self.query.delimiter != "/";
+        let limit = if is_few { FEW_ENTRIES } else { self.wanted().max(2) };
+        let mut reads = vec![Read { limit, ..level.next.clone() }];
+        if let Some(parent) = outer.last().filter(|_| level.shown.is_some()) {
+            let likely = self.wanted() * self.finished / self.items.len().max(1);
+            let next = parent.waiting.iter().take(FEW_ENTRIES).filter_map(|(name, node)| match node {
+                Node::Directory(directory, _) if !self.pages.contains_key(directory) => self
+                    .query
+                    .rolled_up(&[parent.key.as_str(), name].concat())
+                    .is_none()
+                    .then_some(*directory),
+                _ => None,
+            });
+            let next = next.take(likely.min(AHEAD_MAX.saturating_sub(self.pages.len())));
+            reads.extend(next.map(|directory| Read { directory, limit: self.wanted(), ..Read::default() }));
+        }
+        reads
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Directories as the gateway makes them for these keys. An object is described by its key.
+    struct Tree(Vec<BTreeMap<Bytes, Node<String>>>);
+
+    impl Tree {
+        fn of(keys: &BTreeSet<String>) -> Tree {
+            let mut tree = Tree(vec![BTreeMap::new()]);
+            let homes = Vec::from_iter(keys.iter().map(|key| tree.make(key, keys)));
+            for (key, home) in keys.iter().zip(homes) {
+                let Some(name) = key::Key::parse(key).unwrap().file else { continue };
+                let name = if tree.0[home].contains_key(&name) { key::beside(&name).unwrap() } else { name };
+                tree.0[home].insert(name, Node::File(key.clone()));
+            }
+            tree
+        }
+
+        fn make(&mut self, key: &str, keys: &BTreeSet<String>) -> usize {
+            key.match_indices('/').zip(key::split(key).unwrap().0).fold(0, |here, ((slash, _), name)| {
+                let shown = keys.get(&key[..=slash]).cloned().map_or(Shown::Never, Shown::Always);
+                let new = Node::Directory(self.0.len() as u64, shown);
+                self.0.push(BTreeMap::new());
+                let Node::Directory(next, _) = self.0[here].entry(name).or_insert(new) else {
+                    unreachable!()
+                };
+                *next as usize
+            })
+        }
+
+        /// Also returns the number of rounds of reads.
+        fn list(&self, query: Query, page_max: usize) -> (Vec<Item<String>>, bool, usize) {
+            let below = |node, name: Bytes| match node {
+                Node::Directory(here, _) => self.0[here as usize].get(&name).cloned().unwrap_or(Node::Other),
+                _ => Node::Other,
+            };
+            let names = key::split(&query.prefix).map(|(names, _)| names);
+            let top = names
+                .map_or(Node::Other, |names| names.into_iter().fold(Node::Directory(0, Shown::Never), below));
+            let mut lister = Lister::new(query, top);
+            for round in 0.. {
+                let reads = lister.reads();
+                if reads.is_empty() {
+                    let (items, has_more) = lister.finish();
+                    return (items, has_more, round);
+                }
+                for read in reads {
+                    let all = self.0[read.directory as usize]
+                        .iter()
+                        .map(|(name, node)| (name.clone(), node.clone()));
+                    let mut entries =
+                        Vec::from_iter(all.clone().filter(|(name, _)| read.earlier.contains(name)));
+                    let mut later =
+                        all.filter(|(name, _)| *name > read.after && name.starts_with(&read.prefix));
+                    entries.extend(later.by_ref().take(read.limit.min(page_max)));
+                    lister.take(read.directory, Page { entries, has_more: later.next().is_some() });
+                }
+            }
+            unreachable!()
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(3000))]
+
+        /// S3-3. The characters sort before and after the slash.
+        #[test]
+        fn pages_are_those_of_a_sorted_map(
+            keys in prop::collection::btree_set("([ab-][-.0a]{0,2}/){0,3}([ab-][-.0a]{0,2})?", 0..40),
+            prefix in "[-.ab/]{0,3}|",
+            delimiter in "|/|-|a/|/a|\\.",
+            after in "[-.0ab/\0\x01]{0,5}|",
+            items_max in 1..12usize,
+            page_max in 1..6usize,
+        ) {
+            let keys = BTreeSet::from_iter(keys.into_iter().filter(|key| !key.is_empty()));
+            let mut expected = BTreeMap::new();
+            for key in &keys {
+                let Some(rest) = key.strip_prefix(&prefix) else { continue };
+                let item = match rest.split_once(&delimiter).filter(|_| !delimiter.is_empty()) {
+                    Some((before, _)) => Item::Prefix(format!("{prefix}{before}{delimiter}")),
+                    None => Item::Object(key.clone(), key.clone()),
+                };
+                expected.insert(item.key().to_owned(), item);
+            }
+            let expected = Vec::from_iter(expected.into_values().filter(|item| item.key() > after.as_str()));
+            let (tree, mut rest) = (Tree::of(&keys), &expected[..]);
+            let mut query = Query { prefix, delimiter, after, items_max, is_encoded: true };
+            loop {
+                let (items, has_more, _) = tree.list(query.clone(), page_max);
+                prop_assert_eq!(&items[..], &rest[..items_max.min(rest.len())]);
+                rest = &rest[items.len()..];
+                prop_assert_eq!(has_more, !rest.is_empty());
+                let Some(last) = items.last() else { break };
+                query.after = last.key().to_owned();
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_takes_few_rounds() {
+        let tree = Tree::of(&(0..3000).map(|n| format!("{:02}/{n:04}", n / 100)).collect());
+        let rounds = |delimiter: &str, after: &str| {
+            let (delimiter, after) = (delimiter.to_owned(), after.to_owned());
+            tree.list(Query { delimiter, after, items_max: ITEMS_MAX, ..Query::default() }, usize::MAX).2
+        };
+        assert_eq!((rounds("/", ""), rounds("", ""), rounds("", "09/0950")), (1, 4, 4));
+    }
+
+    #[test]
+    fn what_no_key_reaches_is_left_out() {
+        let file = || Node::File(String::new());
+        let empty = Node::Directory(1, Shown::WhileEmpty(String::new()));
+        let names: [&[u8]; 5] = [b".eggs-uploads", b"bell\x07", b"empty", b"latin\xe9", b"link"];
+        let top = names.map(Bytes::from_static).into_iter().zip([file(), file(), empty, file(), Node::Other]);
+        let tree = Tree(vec![top.collect(), BTreeMap::new()]);
+        let keys = |is_encoded| {
+            let (items, ..) = tree.list(Query { items_max: 9, is_encoded, ..Query::default() }, 1);
+            Vec::from_iter(items.iter().map(Item::key)).join(" ")
+        };
+        assert_eq!([keys(false), keys(true)], ["empty/", "bell\x07 empty/"]);
+    }
+}

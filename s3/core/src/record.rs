@@ -1,0 +1,280 @@
+//! What the extended attributes of a file or directory say about its object (docs/formats.md).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::refusal::{Result, refuse};
+
+/// The attribute with the [`Record`].
+pub const RECORD: &str = "eggs.s3";
+/// The tags have an attribute of their own, so that they are changed without a read.
+pub const TAGS: &str = "eggs.s3.tags";
+/// Marks a directory that exists only for the keys below it, and goes with the last of them.
+pub const IMPLIED: &str = "eggs.s3.implied";
+/// Begins the attributes that are `x-amz-meta-*`.
+pub const USER: &str = "user.";
+
+/// The headers that an object keeps.
+pub const HEADERS: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+/// Of names and values together: of the metadata, as in S3, and of those headers.
+const METADATA_BYTES_MAX: usize = 2 << 10;
+const HEADER_BYTES_MAX: usize = 8 << 10;
+/// The attributes of a file have 64 KiB. An object forgets the sizes of its parts if they change more often than this, …
+const RUNS_MAX: usize = 1000;
+/// … and their checksums if there are more than this, since every list carries them.
+const PART_SUMS_MAX: usize = 100;
+
+pub type Xattrs = Vec<(Bytes, Bytes)>;
+pub type Tags = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Algorithm {
+    Crc32,
+    Crc32c,
+    Crc64nvme,
+    Sha1,
+    Sha256,
+}
+
+impl Algorithm {
+    pub const ALL: [Algorithm; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64nvme, Self::Sha1, Self::Sha256];
+
+    /// The header or trailer that has such a checksum.
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Crc32 => "x-amz-checksum-crc32",
+            Self::Crc32c => "x-amz-checksum-crc32c",
+            Self::Crc64nvme => "x-amz-checksum-crc64nvme",
+            Self::Sha1 => "x-amz-checksum-sha1",
+            Self::Sha256 => "x-amz-checksum-sha256",
+        }
+    }
+
+    pub fn name(self) -> String {
+        self.header().trim_start_matches("x-amz-checksum-").to_ascii_uppercase()
+    }
+
+    pub fn parse(name: &str) -> Result<Algorithm> {
+        match Self::ALL.into_iter().find(|known| known.name().eq_ignore_ascii_case(name)) {
+            Some(known) => Ok(known),
+            None => refuse!(InvalidRequest, "the checksum algorithm {name} is not supported"),
+        }
+    }
+}
+
+/// A checksum in base64. One of the parts' checksums ends with a dash and their number.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sum(pub Algorithm, pub String);
+
+impl Sum {
+    pub fn kind(&self) -> &'static str {
+        if self.1.contains('-') { "COMPOSITE" } else { "FULL_OBJECT" }
+    }
+}
+
+/// What S3 knows of an object, a part or an upload beyond the file itself. It is stored as JSON.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// The size and CRC of the contents that it describes. Mounts pass attributes on to new versions.
+    pub of: (u64, u32),
+    /// Without quotes.
+    pub etag: String,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sum: Option<Sum>,
+    /// Runs of parts: their size, and how many there are.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<(u64, u32)>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub part_sums: Vec<String>,
+    /// Of an object: the upload that has made it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upload: Option<String>,
+    /// Of a part that borrows its bytes: the file, and where they begin in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<(u64, u64)>,
+    /// Of an upload: its key. Its `sum` has the kind of checksum in place of a value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+}
+
+impl Record {
+    /// A record with the headers of a request. `header` finds one by its name.
+    pub fn with_headers<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Record> {
+        let mut headers = BTreeMap::new();
+        for (name, value) in HEADERS.into_iter().filter_map(|name| Some((name, header(name)?))) {
+            let mut value = value.to_owned();
+            // That encoding is of the request, not of the object.
+            if name == "content-encoding" && value.contains("aws-chunked") {
+                let others = value.split(',').map(str::trim).filter(|coding| *coding != "aws-chunked");
+                value = Vec::from_iter(others).join(", ");
+            }
+            headers.extend((!value.is_empty()).then(|| (name.to_owned(), value)));
+        }
+        if headers.values().map(String::len).sum::<usize>() > HEADER_BYTES_MAX {
+            refuse!(
+                RequestHeaderSectionTooLarge,
+                "an object keeps at most {HEADER_BYTES_MAX} bytes of headers"
+            );
+        }
+        Ok(Record { headers, ..Record::default() })
+    }
+
+    /// The record of an inode whose contents have this size and CRC. If none fits, the ETag has a dash, so no client takes it for an MD5.
+    pub fn read(xattrs: &Xattrs, inode: u64, of: (u64, u32)) -> Record {
+        let stored: Record =
+            find(xattrs, RECORD).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
+        if stored.of == of
+            && !stored.etag.is_empty()
+            && stored.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+        {
+            return stored;
+        }
+        let etag = match of {
+            (0, _) => "d41d8cd98f00b204e9800998ecf8427e".to_owned(),
+            (_, crc) => format!("{inode:016x}{crc:016x}-1"),
+        };
+        Record { of, etag, headers: stored.headers, ..Record::default() }
+    }
+
+    pub fn to_xattr(&self) -> (Bytes, Bytes) {
+        (RECORD.into(), serde_json::to_vec(self).unwrap_or_default().into())
+    }
+
+    pub fn set_parts(&mut self, sizes: &[u64], sums: Vec<String>) {
+        let runs = Vec::from_iter(sizes.chunk_by(u64::eq).map(|run| (run[0], run.len() as u32)));
+        self.parts = if runs.len() <= RUNS_MAX { runs } else { Vec::new() };
+        self.part_sums = if sums.len() <= PART_SUMS_MAX { sums } else { Vec::new() };
+    }
+
+    /// The ranges of its parts. There are none if it was put at once, or has forgotten them.
+    pub fn part_ranges(&self) -> Vec<Range<u64>> {
+        let sizes = self.parts.iter().flat_map(|&(size, count)| (0..count).map(move |_| size));
+        let range = |end: &mut u64, size| {
+            let start = std::mem::replace(end, end.checked_add(size).filter(|end| *end <= self.of.0)?);
+            Some(start..*end)
+        };
+        sizes.take(crate::parts::NUMBER_MAX as usize).scan(0, range).collect()
+    }
+}
+
+pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
+    xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+}
+
+/// The attributes for the `x-amz-meta-*` of a request, whose names come without that prefix.
+pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Result<Xattrs> {
+    let xattrs = Xattrs::from_iter(
+        metadata.into_iter().map(|(name, value)| (format!("{USER}{name}").into(), value.into())),
+    );
+    let bytes: usize = xattrs.iter().map(|(name, value)| name.len() - USER.len() + value.len()).sum();
+    if bytes > METADATA_BYTES_MAX || xattrs.iter().any(|(name, _)| name.len() > crate::key::NAME_BYTES_MAX) {
+        refuse!(MetadataTooLarge, "metadata has at most {METADATA_BYTES_MAX} bytes, and its names 250");
+    }
+    Ok(xattrs)
+}
+
+/// The metadata of an object, and how many `user.*` attributes no header can carry.
+pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
+    let (mut shown, mut missing, mut room) = (Vec::new(), 0, METADATA_BYTES_MAX);
+    for (name, value) in xattrs {
+        let Some(name) = name.strip_prefix(USER.as_bytes()) else { continue };
+        let is_token = !name.is_empty()
+            && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte));
+        let text = std::str::from_utf8(value)
+            .ok()
+            .filter(|text| is_token && !text.contains(|c: char| c != '\t' && c.is_ascii_control()));
+        match text.zip(room.checked_sub(name.len() + value.len())) {
+            Some((text, left)) => {
+                room = left;
+                shown.push((String::from_utf8_lossy(name).to_ascii_lowercase(), text.to_owned()));
+            }
+            None => missing += 1,
+        }
+    }
+    (shown, missing)
+}
+
+/// The attribute for these tags, of which there may be `count_max`.
+pub fn tags_xattr(given: Vec<(String, String)>, count_max: usize) -> Result<(Bytes, Bytes)> {
+    let (count, tags) = (given.len(), Tags::from_iter(given));
+    let fits = |text: &String, max| text.chars().count() <= max && crate::key::fits_xml(text);
+    if count > count_max.min(tags.len())
+        || !tags.iter().all(|(key, value)| !key.is_empty() && fits(key, 128) && fits(value, 256))
+    {
+        refuse!(
+            InvalidTag,
+            "at most {count_max} tags are allowed, with different keys of 1 to 128 characters and values of up to 256"
+        );
+    }
+    Ok((TAGS.into(), serde_json::to_vec(&tags).unwrap_or_default().into()))
+}
+
+pub fn tags(xattrs: &Xattrs) -> Tags {
+    find(xattrs, TAGS).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_holds_only_for_its_contents() {
+        let header = |name: &str| (name == "content-encoding").then_some("gzip,aws-chunked");
+        let sum = Some(Sum(Algorithm::Crc32c, "AAAA".to_owned()));
+        let mut record =
+            Record { of: (12, 7), etag: "abc-3".to_owned(), sum, ..Record::with_headers(header).unwrap() };
+        record.set_parts(&[5, 5, 2], Vec::new());
+        let xattrs = vec![record.to_xattr()];
+        let golden = r#"{"of":[12,7],"etag":"abc-3","headers":{"content-encoding":"gzip"},"sum":["crc32c","AAAA"],"parts":[[5,2],[2,1]]}"#;
+        assert_eq!(xattrs[0].1, golden);
+        assert_eq!(Record::read(&xattrs, 1, (12, 7)).part_ranges(), [0..5, 5..10, 10..12]);
+        let etag = "00000000000000010000000000000008-1".to_owned();
+        assert_eq!(
+            Record::read(&xattrs, 1, (12, 8)),
+            Record { of: (12, 8), etag, headers: record.headers, ..Record::default() }
+        );
+    }
+
+    #[test]
+    fn a_forged_record_has_no_parts_beyond_its_file() {
+        let record = Record { of: (9, 0), parts: vec![(4, u32::MAX), (u64::MAX, 1)], ..Record::default() };
+        assert_eq!(record.part_ranges(), [0..4, 4..8]);
+    }
+
+    #[test]
+    fn only_attributes_that_fit_a_header_are_metadata() {
+        let all: [(&str, &[u8]); 5] = [
+            ("user.A", b"1"),
+            ("user.a b", b"2"),
+            ("user.c", b"\xff"),
+            ("user.d", b"\r\n"),
+            ("trusted.e", b"3"),
+        ];
+        let xattrs = all.map(|(name, value)| (name.into(), value.into())).to_vec();
+        assert_eq!(metadata(&xattrs), (vec![("a".to_owned(), "1".to_owned())], 3));
+        assert!(user_xattrs([("a".to_owned(), "x".repeat(METADATA_BYTES_MAX))]).is_err());
+    }
+
+    #[test]
+    fn tags_have_limits() {
+        let tag = |key: &str| (key.to_owned(), "v".to_owned());
+        assert_eq!(tags(&vec![tags_xattr(vec![tag("a")], 1).unwrap()]), Tags::from([tag("a")]));
+        for wrong in [vec![tag("a"), tag("a")], vec![tag("")], vec![tag("a"), tag("b"), tag("c")]] {
+            assert!(tags_xattr(wrong, 2).is_err());
+        }
+    }
+}

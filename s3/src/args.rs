@@ -1,0 +1,103 @@
+//! The settings of `eggs-s3`. `eggsctl up` and `eggs-host` take some of them, with `s3-` before their names.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Parser};
+use eggs_daemon::args::{CommonArgs, advertised_address, listen_address};
+
+pub const DEFAULT_LISTEN: &str = "127.0.0.1:9000";
+
+/// Serves the directories of an EggsFS cluster as buckets of S3
+///
+/// It stores nothing, so any number can run. `eggsctl s3 key add` makes access keys.
+#[derive(Debug, Clone, Parser)]
+#[command(name = "eggs-s3", version)]
+#[command(mut_arg("listen", |arg| arg.required(false).default_value(DEFAULT_LISTEN)))]
+#[command(mut_arg("advertise", |arg| arg.hide(true)))]
+#[command(mut_arg("tls_certificate", |arg| arg.long("tls-certificate")), mut_arg("tls_key", |arg| arg.long("tls-key")))]
+#[command(mut_arg("plain", |arg| arg.long("plain")), mut_arg("memory", |arg| arg.long("memory")))]
+#[command(mut_arg("region", |arg| arg.long("region")))]
+pub struct GatewayArgs {
+    #[command(flatten)]
+    pub common: CommonArgs,
+
+    /// Address and port for /metrics and /healthz
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:5007", value_parser = listen_address)]
+    pub metrics_listen: SocketAddr,
+
+    /// File with a login from `eggsctl user add NAME --gateway`. It has the addresses of the cluster
+    #[arg(long, value_name = "FILE")]
+    pub login_file: Option<PathBuf>,
+
+    /// File with the cluster secret, in place of a login
+    #[arg(long, value_name = "FILE")]
+    pub secret_file: Option<PathBuf>,
+
+    /// Addresses of shuckle, the registry, separated by commas. A login has its own
+    #[arg(long, value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
+    pub shuckle: Vec<String>,
+
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// How a gateway serves.
+#[derive(Debug, Clone, Args)]
+#[group(id = "gateway")]
+pub struct Settings {
+    /// A certificate for S3, with its chain, as PEM. The port then speaks only TLS. A renewed one is used within a minute
+    #[arg(long = "s3-tls-certificate", value_name = "FILE", requires = "tls_key")]
+    pub(crate) tls_certificate: Option<PathBuf>,
+
+    /// The private key of that certificate, as PEM
+    #[arg(long = "s3-tls-key", value_name = "FILE", requires = "tls_certificate")]
+    pub(crate) tls_key: Option<PathBuf>,
+
+    /// Serve S3 without encryption beyond loopback, as behind a proxy
+    #[arg(long = "s3-plain")]
+    pub(crate) plain: bool,
+
+    /// MiB that the bodies of all S3 requests may take. Further requests wait
+    #[arg(long = "s3-memory", value_name = "MIB", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 20))]
+    pub(crate) memory: u32,
+
+    /// The region that buckets report. Signatures for any region are accepted
+    #[arg(long = "s3-region", value_name = "NAME", default_value = "us-east-1", value_parser = region)]
+    pub(crate) region: String,
+}
+
+impl Settings {
+    /// The settings as flags of `eggsctl up`, for a process with another working directory.
+    pub fn to_flags(&self) -> std::io::Result<Vec<std::ffi::OsString>> {
+        let mut flags = vec![
+            format!("--s3-memory={}", self.memory).into(),
+            format!("--s3-region={}", self.region).into(),
+        ];
+        flags.extend(self.plain.then(|| "--s3-plain".into()));
+        for (flag, file) in [("--s3-tls-certificate", &self.tls_certificate), ("--s3-tls-key", &self.tls_key)]
+        {
+            if let Some(file) = file {
+                flags.extend([flag.into(), std::path::absolute(file)?.into()]);
+            }
+        }
+        Ok(flags)
+    }
+}
+
+fn region(text: &str) -> Result<String, String> {
+    let is_region = s3s::region::Region::new(text.into()).is_ok();
+    is_region
+        .then(|| text.to_owned())
+        .ok_or_else(|| "a region has small letters, digits and dashes".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_arguments_hold_together() {
+        super::GatewayArgs::command().debug_assert();
+    }
+}

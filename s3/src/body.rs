@@ -1,0 +1,100 @@
+//! The body of a request, as `s3s` gets it: in chunks of bounded size, and with an end if its client falls silent.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_s3_core::chunks::Chunks;
+use http_body::{Body, Frame, SizeHint};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use s3s::{S3Error, S3Result, StdError, s3_error};
+use tokio::time::{Sleep, sleep};
+
+use crate::error::refused;
+use crate::sums::{Claims, Hasher};
+
+/// How long a client may neither send nor read.
+pub const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Measures how long something has been pending.
+#[derive(Debug, Default)]
+pub struct Silence(Option<Pin<Box<Sleep>>>);
+
+impl Silence {
+    /// `None`: it has been pending for [`SILENCE_MAX`].
+    pub fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<T>) -> Poll<Option<T>> {
+        if poll.is_ready() {
+            self.0 = None;
+            return poll.map(Some);
+        }
+        self.0.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX))).as_mut().poll(cx).map(|()| None)
+    }
+}
+
+/// How a body has ended; `None` while it has not. `s3s` would report its failure as an internal error.
+pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
+
+pub struct Guarded {
+    pub incoming: Incoming,
+    pub chunks: Option<Chunks>,
+    /// For XML, which `s3s` parses without a look at its checksums.
+    pub sums: Option<(Claims, Hasher)>,
+    pub outcome: Outcome,
+    pub ready: VecDeque<Bytes>,
+    pub silence: Silence,
+}
+
+impl Guarded {
+    fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, S3Error>> {
+        while self.ready.is_empty() {
+            let frame = Pin::new(&mut self.incoming).poll_frame(cx);
+            let Some(frame) =
+                ready!(self.silence.watch(cx, frame)).ok_or_else(|| s3_error!(RequestTimeout))?
+            else {
+                self.chunks.as_ref().map_or(Ok(()), Chunks::end).map_err(refused)?;
+                if let Some((claims, hasher)) = self.sums.take() {
+                    claims.check(&hasher.finish(), None)?;
+                }
+                return Poll::Ready(Ok(None));
+            };
+            let bytes = frame
+                .map_err(|_| s3_error!(IncompleteBody, "the body was cut"))?
+                .into_data()
+                .unwrap_or_default();
+            if let Some((_, hasher)) = &mut self.sums {
+                hasher.update(&bytes);
+            }
+            match &mut self.chunks {
+                Some(chunks) => chunks.take(bytes, &mut self.ready).map_err(refused)?,
+                None => self.ready.push_back(bytes),
+            }
+        }
+        Poll::Ready(Ok(self.ready.pop_front()))
+    }
+}
+
+impl Body for Guarded {
+    type Data = Bytes;
+    type Error = StdError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        let outcome = match ready!(self.poll_bytes(cx)) {
+            Ok(Some(bytes)) => return Poll::Ready(Some(Ok(Frame::data(bytes)))),
+            ended => ended.map(drop),
+        };
+        let failure = outcome.is_err().then(|| Err("the body has failed".into()));
+        self.outcome.lock().get_or_insert(outcome);
+        Poll::Ready(failure)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        if self.chunks.is_some() { SizeHint::default() } else { self.incoming.size_hint() }
+    }
+}

@@ -1,0 +1,59 @@
+//! One budget for the memory of all requests (S3-5).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use s3s::{S3Result, s3_error};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// A request may take this much without asking, so small ones never queue behind large ones. The number of connections bounds them.
+const FREE_BYTES: u64 = 128 << 10;
+/// SDKs give up after a minute without an answer, and ask again after `SlowDown`.
+const WAIT_MAX: Duration = Duration::from_secs(45);
+
+#[derive(Debug, Clone)]
+pub struct Budget {
+    /// In KiB.
+    free: Arc<Semaphore>,
+    all_kib: u32,
+}
+
+/// Memory that a request may use while it holds this.
+#[derive(Debug)]
+pub struct Reserved(Option<OwnedSemaphorePermit>);
+
+impl Budget {
+    pub fn new(mib: u32) -> Budget {
+        Budget { free: Arc::new(Semaphore::new((mib as usize) << 10)), all_kib: mib << 10 }
+    }
+
+    /// Waits until so many bytes are free. A request that needs more than the budget gets all of it.
+    pub async fn reserve(&self, bytes: u64) -> S3Result<Reserved> {
+        if bytes <= FREE_BYTES {
+            return Ok(Reserved(None));
+        }
+        let kib = bytes.div_ceil(1 << 10).min(self.all_kib.into()) as u32;
+        let Ok(Ok(permit)) =
+            tokio::time::timeout(WAIT_MAX, Arc::clone(&self.free).acquire_many_owned(kib)).await
+        else {
+            return Err(s3_error!(SlowDown, "the gateway has no memory for more transfers"));
+        };
+        let reserved = Reserved(Some(permit));
+        reserved.count(1.0);
+        Ok(reserved)
+    }
+}
+
+impl Reserved {
+    fn count(&self, sign: f64) {
+        if let Some(permit) = &self.0 {
+            metrics::gauge!("eggs_s3_memory_bytes").increment(sign * 1024.0 * permit.num_permits() as f64);
+        }
+    }
+}
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.count(-1.0);
+    }
+}

@@ -1,0 +1,157 @@
+//! Access keys, and for each one in use a client that acts as its user. The cluster decides what that user may do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use eggs_client::{Client, Directory, InodeId, OpenAccessKey};
+use parking_lot::Mutex;
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Error, S3Result, s3_error};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::error::InS3 as _;
+
+/// The id that stands for unsigned requests.
+pub const ANONYMOUS: &str = "";
+/// A key is fetched again after this time, so it works that long after its removal.
+pub const FRESH: Duration = Duration::from_secs(10);
+/// The same where a new grant should show at once.
+pub const VERY_FRESH: Duration = Duration::from_millis(100);
+/// If the registry is silent for this long, a known key stays as it is (WI-10).
+const REGISTRY_PATIENCE: Duration = Duration::from_secs(2);
+/// Each client has connections to many hosts. The one that was idle for longest makes room.
+const KEYS_MAX: usize = 256;
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Look-ups of ids that are not known here. One that finds nothing keeps its place for `UNKNOWN_PAUSE`, which protects the registry.
+const LOOKUPS_MAX: usize = 16;
+const UNKNOWN_PAUSE: Duration = Duration::from_millis(50);
+
+/// Who sends a request.
+#[derive(Debug)]
+pub struct Caller {
+    pub key: OpenAccessKey,
+    pub client: Client,
+    /// The directory whose directories are the key's buckets.
+    pub root: Directory,
+}
+
+#[derive(Debug)]
+struct Known {
+    key: OpenAccessKey,
+    asked: Instant,
+    /// Made for the first request with a right signature.
+    client: Option<Client>,
+    caller: Option<Arc<Caller>>,
+}
+
+type Slot = Arc<tokio::sync::Mutex<Known>>;
+type Locked = tokio::sync::OwnedMutexGuard<Known>;
+
+#[derive(Debug, Clone)]
+pub struct Callers {
+    gateway: Client,
+    /// With each is the time of its last use.
+    known: Arc<Mutex<BTreeMap<String, (Slot, Instant)>>>,
+    lookups: Arc<Semaphore>,
+}
+
+fn unknown(id: &str) -> S3Error {
+    match id {
+        ANONYMOUS => s3_error!(AccessDenied, "the request is not signed"),
+        _ => s3_error!(InvalidAccessKeyId, "the cluster has no such access key"),
+    }
+}
+
+impl Callers {
+    pub fn new(gateway: Client) -> Callers {
+        Callers { gateway, known: Arc::default(), lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)) }
+    }
+
+    /// The caller with this key, as the registry knew it at most `age_max` ago.
+    pub async fn caller(&self, id: &str, age_max: Duration) -> S3Result<Arc<Caller>> {
+        let mut known = self.key(id, age_max).await?;
+        if let Some(caller) = &known.caller {
+            return Ok(Arc::clone(caller));
+        }
+        let key = known.key.clone();
+        let client = match &known.client {
+            Some(client) => client.clone(),
+            None => self.gateway.connect_with_key(&key).await.s3()?,
+        };
+        known.client = Some(client.clone());
+        client.renew_pass(&key);
+        let root = match key.key.root {
+            InodeId::ROOT => client.names_in(InodeId::ROOT, "/"),
+            root => client.directory_inode(root).await,
+        };
+        let root = match root {
+            Err(error) if error.is_not_found() => {
+                Err(s3_error!(AccessDenied, "the root directory of this key is gone"))
+            }
+            root => root.s3(),
+        }?;
+        Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root }))))
+    }
+
+    async fn key(&self, id: &str, age_max: Duration) -> S3Result<Locked> {
+        let slot = self.known.lock().get_mut(id).map(|(slot, used)| {
+            *used = Instant::now();
+            Arc::clone(slot)
+        });
+        let Some(slot) = slot else { return Ok(self.look_up(id).await?.lock_owned().await) };
+        let mut known = slot.lock_owned().await;
+        if known.asked.elapsed() >= age_max {
+            match timeout(REGISTRY_PATIENCE, self.gateway.open_access_key(id)).await {
+                Ok(Ok(Some(key))) => (known.key, known.caller) = (key, None),
+                Ok(Ok(None)) => {
+                    self.known.lock().remove(id);
+                    return Err(unknown(id));
+                }
+                // The gateway's own login was removed.
+                Ok(Err(error)) if error.refusal() == Some(eggs_client::Refusal::PermissionDenied) => {
+                    return Err(error).s3();
+                }
+                _ => tracing::warn!("the registry does not answer; access keys stay as they were"),
+            }
+            known.asked = Instant::now();
+        }
+        Ok(known)
+    }
+
+    async fn look_up(&self, id: &str) -> S3Result<Slot> {
+        let Ok(Ok(place)) = timeout(FRESH, Arc::clone(&self.lookups).acquire_owned()).await else {
+            return Err(s3_error!(SlowDown, "too many requests have unknown keys"));
+        };
+        let Some(key) = self.gateway.open_access_key(id).await.s3()? else {
+            tokio::spawn(async move {
+                sleep(UNKNOWN_PAUSE).await;
+                drop(place);
+            });
+            return Err(unknown(id));
+        };
+        let (mut all, now) = (self.known.lock(), Instant::now());
+        if all.len() >= KEYS_MAX {
+            let oldest = all.values().map(|(_, used)| *used).min();
+            all.retain(|_, (_, used)| Some(*used) != oldest);
+        }
+        let new = Arc::new(Known { key, asked: now, client: None, caller: None }.into());
+        Ok(Arc::clone(&all.entry(id.to_owned()).or_insert((new, now)).0))
+    }
+
+    /// Forgets idle keys. Requests that still run keep their clients.
+    pub fn sweep(&self) {
+        self.known.lock().retain(|_, (_, used)| used.elapsed() < IDLE_MAX);
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Callers {
+    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        if !eggs_proto::names::access_key_id(id) {
+            return Err(s3_error!(InvalidAccessKeyId, "the cluster has no such access key"));
+        }
+        Ok(self.key(id, FRESH).await?.key.secret.as_str().into())
+    }
+}

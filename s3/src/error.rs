@@ -1,0 +1,75 @@
+//! The errors of the cluster and of the core, as errors of S3.
+
+use eggs_client::{ClientError, Refusal};
+use http::StatusCode;
+use s3s::{S3Error, S3ErrorCode};
+
+/// An error with a code that `s3s` may not know.
+pub fn with_code(code: &str, message: String) -> S3Error {
+    let code = S3ErrorCode::from_bytes(code.as_bytes()).unwrap_or(S3ErrorCode::InternalError);
+    let status = code.status_code().unwrap_or(StatusCode::BAD_REQUEST);
+    let mut error = S3Error::with_message(code, message);
+    error.set_status_code(status);
+    error
+}
+
+pub fn refused(refusal: eggs_s3_core::Refusal) -> S3Error {
+    with_code(refusal.code, refusal.message)
+}
+
+/// Whether the error only says that another client has changed a name since it was looked up.
+pub fn is_race(error: &ClientError) -> bool {
+    use Refusal::{Changed, Exists, IsDirectory, NotDirectory, NotFound};
+    matches!(error.refusal(), Some(NotFound | Exists | Changed | IsDirectory | NotDirectory))
+}
+
+/// Paths and addresses are for the log, not for clients. SDKs repeat a request after a status of 500 or 503.
+pub fn failed(error: ClientError) -> S3Error {
+    let ClientError::Refused { kind, reason, .. } = &error else {
+        tracing::warn!(%error, "a request has failed");
+        return match error.is_unreachable() {
+            true => with_code("ServiceUnavailable", "the cluster does not answer".to_owned()),
+            false => with_code("InternalError", "the gateway's log has the reason".to_owned()),
+        };
+    };
+    let code = match kind {
+        Refusal::PermissionDenied => "AccessDenied",
+        Refusal::NameTooLong | Refusal::TooDeep => "KeyTooLongError",
+        Refusal::InvalidName | Refusal::Invalid => "InvalidArgument",
+        Refusal::TooLarge => "EntityTooLarge",
+        Refusal::NoSpace if error.is_over_quota() => "QuotaExceeded",
+        _ if error.is_not_kept() => "InvalidObjectState",
+        _ if is_race(&error) => "SlowDown",
+        Refusal::Busy | Refusal::NotEmpty => "SlowDown",
+        _ => {
+            tracing::warn!(%error, "a request has failed");
+            "InternalError"
+        }
+    };
+    with_code(code, reason.clone())
+}
+
+/// Gives `?` the conversions that cannot be `From`, since all their types are of other crates.
+pub trait InS3<T> {
+    fn s3(self) -> Result<T, S3Error>;
+}
+
+impl<T> InS3<T> for eggs_client::Result<T> {
+    fn s3(self) -> Result<T, S3Error> {
+        self.map_err(failed)
+    }
+}
+
+impl<T> InS3<T> for eggs_s3_core::Result<T> {
+    fn s3(self) -> Result<T, S3Error> {
+        self.map_err(refused)
+    }
+}
+
+/// `None` if the name or inode is gone.
+pub fn if_found<T>(result: eggs_client::Result<T>) -> Result<Option<T>, S3Error> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some).s3(),
+    }
+}

@@ -1,0 +1,195 @@
+//! What every request passes: the guard's look at its signature, `s3s`, and the guard's look at its operation.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use eggs_client::Client;
+use eggs_s3_core::chunks::Chunks;
+use eggs_s3_core::guard::{Head, Signing};
+use eggs_s3_core::key;
+use http::header::{CONNECTION, CONTENT_RANGE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http_body::Body as _;
+use hyper::body::Incoming;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::validation::NameValidation;
+use s3s::{Body, S3Error, S3Result, s3_error};
+
+use crate::args::Settings;
+use crate::body::{Guarded, Outcome};
+use crate::budget::Budget;
+use crate::callers::{ANONYMOUS, Callers, FRESH, VERY_FRESH};
+use crate::error::{InS3 as _, with_code};
+use crate::operations::{Operations, Query};
+use crate::sums::{Claims, Hasher, text};
+
+/// Room for a list of 10,000 parts or 1,000 keys.
+const XML_BYTES_MAX: usize = 4 << 20;
+/// Parsed XML takes at most this many times its length.
+const XML_GROWTH: u64 = 16;
+
+pub struct Front {
+    service: S3Service,
+    pub callers: Callers,
+    /// Gives requests their ids, from a random start.
+    next_id: AtomicU64,
+}
+
+/// What is found out about a request while `s3s` has it.
+#[derive(Debug, Default)]
+struct Exchange {
+    operation: OnceLock<&'static str>,
+    body: Outcome,
+}
+
+impl Front {
+    pub fn new(gateway: Client, settings: &Settings) -> Front {
+        let (callers, budget) = (Callers::new(gateway), Budget::new(settings.memory));
+        let mut config = S3Config::default();
+        config.xml_max_body_size = XML_BYTES_MAX;
+        let mut builder = S3ServiceBuilder::new(Operations {
+            budget: budget.clone(),
+            region: settings.region.as_str().into(),
+        });
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        builder.set_auth(callers.clone());
+        builder.set_access(Access { callers: callers.clone(), budget });
+        builder.set_validation(Directories);
+        Front { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
+    }
+
+    pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let (began, exchange) = (Instant::now(), Arc::<Exchange>::default());
+        let has_body = !request.body().is_end_stream();
+        let answered = match guard(request, &exchange) {
+            Ok(request) => self.service.call(request).await.map_err(|_| s3_error!(InternalError)),
+            Err(error) => Err(error),
+        };
+        let body = exchange.body.lock().take();
+        let is_read = !has_body || matches!(body, Some(Ok(())));
+        let mut response = body.unwrap_or(Ok(())).and(answered).unwrap_or_else(response_of);
+        // `s3s` does this only for GET.
+        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        if !is_read {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        name(&mut response, id);
+        let (operation, status) = (*exchange.operation.get().unwrap_or(&"other"), response.status().as_u16());
+        tracing::debug!(id, operation, status, took = ?began.elapsed(), "answered");
+        metrics::counter!("eggs_s3_requests_total", "operation" => operation, "status" => status.to_string())
+            .increment(1);
+        metrics::histogram!("eggs_s3_request_seconds", "operation" => operation).record(began.elapsed());
+        response
+    }
+}
+
+/// Gives an answer the id of its request. The XML of an error has it, too.
+fn name(response: &mut Response<Body>, id: u64) {
+    response.headers_mut().insert("x-amz-request-id", id.into());
+    if let Some(error) = response.body().bytes().as_deref().and_then(|xml| xml.strip_suffix(b"</Error>")) {
+        *response.body_mut() =
+            [error, format!("<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
+    }
+}
+
+fn response_of(error: S3Error) -> Response<Body> {
+    error.to_http_response().unwrap_or_else(|_| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    })
+}
+
+/// `s3s` leaves a header that is not text out of the signature.
+fn as_text(headers: &HeaderMap) -> S3Result<Vec<(&str, &str)>> {
+    let all = headers.iter().map(|(name, value)| Ok((name.as_str(), std::str::from_utf8(value.as_bytes())?)));
+    all.collect::<Result<_, std::str::Utf8Error>>()
+        .map_err(|_| s3_error!(InvalidArgument, "headers must be UTF-8"))
+}
+
+/// Refuses what `s3s` must not see (S3-1), and wraps the body (S3-5).
+fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Request<Body>> {
+    let (mut parts, incoming) = request.into_parts();
+    let query: Query =
+        form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
+    let head = Head { headers: &as_text(&parts.headers)?, query: &query };
+    let signing = head.signing(parts.method == Method::POST).s3()?;
+    for (name, value) in Vec::from_iter(head.headers_in_url().map(|(name, value)| (name, value.to_owned()))) {
+        let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+            return Err(s3_error!(InvalidArgument, "a parameter x-amz-* does not fit a header"));
+        };
+        parts.headers.entry(name).or_insert(value);
+    }
+    let chunks =
+        if let Signing::Chunks { are_signed } = signing { Some(Chunks::new(are_signed)) } else { None };
+    let is_xml = chunks.is_none() && query.iter().any(|(name, _)| name == "delete" || name == "tagging");
+    let claims = is_xml.then(|| Claims::of(&parts.headers)).transpose()?;
+    let sums =
+        claims.map(|claims| (Hasher::new(claims.algorithm), claims)).map(|(hasher, claims)| (claims, hasher));
+    parts.extensions.insert(query);
+    parts.extensions.insert(Arc::clone(exchange));
+    let (outcome, ready, silence) = (Arc::clone(&exchange.body), Default::default(), Default::default());
+    Ok(Request::from_parts(
+        parts,
+        Body::http_body_unsync(Guarded { incoming, chunks, sums, outcome, ready, silence }),
+    ))
+}
+
+/// `s3s` asks this after it has checked the signature, and before it reads XML.
+struct Access {
+    callers: Callers,
+    budget: Budget,
+}
+
+#[async_trait::async_trait]
+impl S3Access for Access {
+    async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let query = cx.extensions_mut().get::<Query>().cloned().unwrap_or_default();
+        let operation =
+            Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;
+        if let Some(exchange) = cx.extensions_mut().get::<Arc<Exchange>>() {
+            let _ = exchange.operation.set(operation.name);
+        }
+        if operation.changes
+            && cx.s3_path().get_bucket_name().is_some_and(|name| key::bucket(name).1.is_some())
+        {
+            return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
+        }
+        // An open cluster ignores passes, so the gateway checks the role of a key itself.
+        let may = |key: &eggs_client::OpenAccessKey| {
+            if operation.changes { key.may_write() } else { key.may_read() }
+        };
+        let id = cx.credentials().map_or(ANONYMOUS, |credentials| &credentials.access_key);
+        let mut caller = self.callers.caller(id, FRESH).await?;
+        if !may(&caller.key) || operation.name == "ListBuckets" {
+            caller = self.callers.caller(id, VERY_FRESH).await?;
+        }
+        if !may(&caller.key) {
+            return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
+        }
+        if operation.changes && !matches!(operation.name, "PutObject" | "UploadPart") {
+            let length = text(cx.headers(), "content-length").and_then(|length| length.parse().ok());
+            let length =
+                length.unwrap_or(if cx.headers().contains_key("transfer-encoding") { u64::MAX } else { 0 });
+            let reserved = self.budget.reserve(length.min(XML_BYTES_MAX as u64) * XML_GROWTH).await?;
+            cx.extensions_mut().insert(Arc::new(reserved));
+        }
+        cx.extensions_mut().insert(caller);
+        Ok(())
+    }
+}
+
+/// Mounts make directories whose names S3 would not give to a new bucket.
+struct Directories;
+
+impl NameValidation for Directories {
+    fn validate_bucket_name(&self, name: &str) -> bool {
+        key::is_bucket(key::bucket(name).0)
+    }
+}

@@ -1,0 +1,139 @@
+//! The operations of S3. The guard has refused all others, and every header that these do not look at.
+
+mod buckets;
+mod complete;
+mod copy;
+mod delete;
+mod get;
+mod list;
+mod put;
+mod tags;
+mod uploads;
+
+use std::sync::Arc;
+
+use eggs_s3_core::conditions::Conditions;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use s3s::dto::*;
+use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+
+use crate::bucket::{Bucket, seconds};
+use crate::budget::{Budget, Reserved};
+use crate::callers::Caller;
+use crate::sums::text;
+
+/// The decoded parameters of a request.
+pub type Query = Arc<[(String, String)]>;
+
+pub struct Operations {
+    pub budget: Budget,
+    pub region: Arc<str>,
+}
+
+/// What an operation has beside its input.
+#[derive(Clone)]
+struct Call {
+    caller: Arc<Caller>,
+    budget: Budget,
+    /// The memory of the input.
+    for_xml: Option<Arc<Reserved>>,
+    region: Arc<str>,
+    headers: HeaderMap,
+    query: Query,
+    trailers: Option<TrailingHeaders>,
+    /// Headers of the answer, beside those of the output.
+    answer: HeaderMap,
+}
+
+impl Call {
+    async fn bucket(&self, name: &str) -> S3Result<Bucket> {
+        Bucket::new(&self.caller, name).await
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        text(&self.headers, name)
+    }
+
+    /// The conditions in the headers whose names begin with `prefix`. `s3s` knows no lists of ETags.
+    fn conditions(&self, prefix: &str) -> Conditions<'_> {
+        let header = |name| self.header(&[prefix, name].concat()).filter(|value| !value.is_empty());
+        let time = |name| httpdate::parse_http_date(header(name)?).ok().map(seconds);
+        Conditions {
+            if_match: header("if-match"),
+            if_none_match: header("if-none-match"),
+            if_modified_since: time("if-modified-since"),
+            if_unmodified_since: time("if-unmodified-since"),
+        }
+    }
+
+    /// Leaves out a value that no header can carry, which only another program can have stored.
+    fn answer(&mut self, name: &'static str, value: &str) {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            self.answer.insert(HeaderName::from_static(name), value);
+        }
+    }
+
+    /// The caller stands for the owner of everything.
+    fn owner(&self) -> Option<Owner> {
+        let user = Some(self.caller.key.key.user.clone());
+        Some(Owner { display_name: user.clone(), id: user })
+    }
+}
+
+/// The size of a page: what the request asks for, but at most `max`.
+fn page_size(asked: Option<i32>, max: usize) -> S3Result<usize> {
+    let asked = asked
+        .map(usize::try_from)
+        .transpose()
+        .map_err(|_| s3_error!(InvalidArgument, "a count is not negative"))?;
+    Ok(asked.unwrap_or(max).min(max))
+}
+
+macro_rules! operations {
+    ($($name:ident($input:ident) -> $output:ident = $function:path;)*) => {
+        #[async_trait::async_trait]
+        impl S3 for Operations {
+            $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                let S3Request { input, headers, mut extensions, trailing_headers: trailers, .. } = request;
+                let (caller, query) = extensions.remove().zip(extensions.remove()).ok_or_else(|| s3_error!(AccessDenied))?;
+                let (budget, region) = (self.budget.clone(), Arc::clone(&self.region));
+                let (for_xml, answer) = (extensions.remove(), HeaderMap::new());
+                let mut call = Call { caller, budget, for_xml, region, headers, query, trailers, answer };
+                let output = $function(&mut call, input).await?;
+                Ok(S3Response::with_headers(output, call.answer))
+            })*
+        }
+    };
+}
+
+operations! {
+    list_buckets(ListBucketsInput) -> ListBucketsOutput = buckets::list;
+    create_bucket(CreateBucketInput) -> CreateBucketOutput = buckets::create;
+    head_bucket(HeadBucketInput) -> HeadBucketOutput = buckets::head;
+    delete_bucket(DeleteBucketInput) -> DeleteBucketOutput = buckets::delete;
+    get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput = buckets::location;
+    get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput = buckets::versioning;
+    get_object(GetObjectInput) -> GetObjectOutput = get::get;
+    head_object(HeadObjectInput) -> HeadObjectOutput = get::head;
+    get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput = get::attributes;
+    put_object(PutObjectInput) -> PutObjectOutput = put::object;
+    copy_object(CopyObjectInput) -> CopyObjectOutput = copy::object;
+    delete_object(DeleteObjectInput) -> DeleteObjectOutput = delete::one;
+    delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput = delete::many;
+    list_objects(ListObjectsInput) -> ListObjectsOutput = list::first_form;
+    list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output = list::second_form;
+    list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput = list::versions;
+    create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput = uploads::create;
+    upload_part(UploadPartInput) -> UploadPartOutput = put::part;
+    upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput = copy::part;
+    complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput = complete::complete;
+    abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput = uploads::abort;
+    list_parts(ListPartsInput) -> ListPartsOutput = uploads::list_parts;
+    list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput = uploads::list;
+    get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = tags::of_object;
+    put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput = tags::put_on_object;
+    delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput = tags::delete_of_object;
+    get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = tags::of_bucket;
+    put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput = tags::put_on_bucket;
+    delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput = tags::delete_of_bucket;
+}

@@ -1,0 +1,155 @@
+//! Buckets are the directories in the root of an access key.
+
+use std::collections::BTreeMap;
+
+use eggs_client::{Directory, ListOptions, Refusal, Time};
+use eggs_s3_core::key::{self, UPLOADS};
+use eggs_s3_core::list::Shown;
+use futures_util::future::BoxFuture;
+use s3s::dto::*;
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::{Call, page_size, uploads};
+use crate::bucket::shown;
+use crate::error::{InS3 as _, if_found};
+
+/// In this region of S3, buckets have no location, and can be created again.
+const FIRST_REGION: &str = "us-east-1";
+/// Buckets in a page, as in S3.
+const BUCKETS_MAX: usize = 10_000;
+
+pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
+    let count_max = page_size(input.max_buckets, BUCKETS_MAX)?.max(1);
+    let (prefix, after) =
+        (input.prefix.as_deref().unwrap_or_default(), input.continuation_token.unwrap_or_default());
+    let is_wanted = |name: &&str| {
+        key::is_bucket(name) && key::bucket(name).1.is_none() && name.starts_with(prefix) && **name > *after
+    };
+    let mut found = BTreeMap::<String, Time>::new();
+    let mut listing = call.caller.root.list(ListOptions::default());
+    while found.len() <= count_max {
+        match listing.next().await {
+            Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
+                found = granted(call).await?;
+                found.retain(|name, _| is_wanted(&name.as_str()));
+                break;
+            }
+            entry => {
+                let Some(entry) = entry.s3()? else { break };
+                let name = std::str::from_utf8(&entry.name).ok().filter(|_| entry.target.is_directory());
+                found.extend(name.filter(is_wanted).map(|name| (name.to_owned(), entry.created_at)));
+            }
+        }
+    }
+    let continuation_token = found.keys().nth(count_max - 1).filter(|_| found.len() > count_max).cloned();
+    let buckets = found.into_iter().take(count_max).map(|(name, created_at)| Bucket {
+        name: Some(name),
+        creation_date: eggs_client::system_time(created_at).map(Into::into),
+        bucket_region: None,
+    });
+    Ok(ListBucketsOutput {
+        buckets: Some(buckets.collect()),
+        continuation_token,
+        owner: call.owner(),
+        prefix: input.prefix,
+    })
+}
+
+/// For a caller who may not list its root: the buckets in which it has grants.
+async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
+    let (key, mut found) = (&call.caller.key, BTreeMap::new());
+    let root = key.key.root_path.strip_suffix(b"/").unwrap_or(&key.key.root_path);
+    let below = key.grants.iter().filter_map(|grant| grant.path.strip_prefix(root)?.strip_prefix(b"/"));
+    for path in Vec::from_iter(below) {
+        let name = path.split(|&byte| byte == b'/').next().unwrap_or_default();
+        // The directory may have moved since it was granted.
+        match call.caller.root.lookup(name).await {
+            Ok(bucket) => drop(found.insert(String::from_utf8_lossy(name).into_owned(), bucket.created_at)),
+            Err(error) if error.refusal().is_some() => {}
+            Err(error) => return Err(error).s3(),
+        }
+    }
+    Ok(found)
+}
+
+pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
+    if !s3s::path::check_bucket_name(&input.bucket) {
+        return Err(s3_error!(
+            InvalidBucketName,
+            "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"
+        ));
+    }
+    let bucket = call.bucket(&input.bucket).await?;
+    let made = CreateBucketOutput { location: Some(format!("/{}", input.bucket)) };
+    match bucket.make(&call.caller.root, &bucket.name).directory().await {
+        Ok(_) => Ok(made),
+        // Programs make sure that a bucket exists by creating it, also those that may only write in it.
+        Err(_) if bucket.reach(&[], false).await.is_ok() => match &*call.region {
+            FIRST_REGION => Ok(made),
+            _ => Err(s3_error!(BucketAlreadyOwnedByYou, "the bucket exists")),
+        },
+        Err(error) if error.is_exists() => Err(s3_error!(BucketAlreadyExists, "a file has this name")),
+        Err(error) => Err(error).s3(),
+    }
+}
+
+pub async fn head(call: &mut Call, input: HeadBucketInput) -> S3Result<HeadBucketOutput> {
+    call.bucket(&input.bucket).await?.reach(&[], false).await?;
+    Ok(HeadBucketOutput { bucket_region: Some(call.region.to_string()), ..Default::default() })
+}
+
+pub async fn location(call: &mut Call, input: GetBucketLocationInput) -> S3Result<GetBucketLocationOutput> {
+    call.bucket(&input.bucket).await?.reach(&[], false).await?;
+    let region = Some(call.region.to_string()).filter(|region| region != FIRST_REGION);
+    Ok(GetBucketLocationOutput { location_constraint: region.map(Into::into) })
+}
+
+/// Versioning was never turned on.
+pub async fn versioning(
+    call: &mut Call,
+    input: GetBucketVersioningInput,
+) -> S3Result<GetBucketVersioningOutput> {
+    call.bucket(&input.bucket).await?.reach(&[], false).await.map(|_| Default::default())
+}
+
+pub async fn delete(call: &mut Call, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
+    let bucket = call.bucket(&input.bucket).await?;
+    clear(&bucket.reach(&[], false).await?.directory).await?;
+    remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
+}
+
+fn not_empty() -> S3Error {
+    s3_error!(BucketNotEmpty, "the bucket has objects, or files that are none, such as links")
+}
+
+async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
+    match parent.rmdir(name).await {
+        Err(error) if error.refusal() == Some(Refusal::NotEmpty) => Err(not_empty()),
+        removed => if_found(removed).map(drop),
+    }
+}
+
+/// Removes the implied directories that a killed gateway has left, and at last the uploads. Stops at anything else.
+fn clear(directory: &Directory) -> BoxFuture<'_, S3Result<()>> {
+    Box::pin(async move {
+        let mut listing = directory.list(ListOptions { attributes: true, page: 2, ..Default::default() });
+        let mut uploads = None;
+        while let Some(entry) = listing.next().await.s3()? {
+            let Some(metadata) = entry.metadata.filter(eggs_client::Metadata::is_directory) else {
+                return Err(not_empty());
+            };
+            let below = directory.below(metadata.inode).await.s3()?;
+            match shown(metadata) {
+                _ if entry.name == UPLOADS => uploads = Some(below),
+                Shown::Never => {
+                    clear(&below).await?;
+                    remove(directory, &entry.name).await?;
+                }
+                _ => return Err(not_empty()),
+            }
+        }
+        let Some(uploads) = uploads else { return Ok(()) };
+        uploads::end_while(&uploads, |_| true).await?;
+        remove(directory, UPLOADS.as_bytes()).await
+    })
+}

@@ -1,0 +1,250 @@
+//! Ends a multipart upload with its object, which borrows the bytes of the parts (S3-6).
+//!
+//! The object is published before the upload is removed, and names it. So a repetition on any gateway finds what the first try has done.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use eggs_client::{FileReader, FileWriter, InodeId, PieceLimits, Replace};
+use eggs_proto::limits::LENDERS_MAX;
+use eggs_s3_core::key::Key;
+use eggs_s3_core::parts;
+use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, USER};
+use s3s::dto::*;
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::uploads::{Upload, no_upload};
+use super::{Call, copy, list};
+use crate::bucket::{Bucket, Object};
+use crate::error::{InS3 as _, if_found};
+use crate::sums::{self, Claims, with_sum};
+
+/// The most files that a writer borrows from. More parts are joined in groups first.
+const GROUP_MAX: usize = LENDERS_MAX / 2;
+/// If more than this must be copied, the answer begins at once and keeps the connection alive. Its errors are then in its body.
+const SILENT_COPY_BYTES_MAX: u64 = 256 << 20;
+
+type Ranges = Vec<(FileReader, Range<u64>)>;
+
+pub async fn complete(
+    call: &mut Call,
+    input: CompleteMultipartUploadInput,
+) -> S3Result<CompleteMultipartUploadOutput> {
+    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let (upload, found) =
+        tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
+    if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
+        if let Some(upload) = upload {
+            upload.end(&bucket).await?;
+        }
+        return Ok(output(&input, &done.object.record));
+    }
+    let upload = upload.ok_or_else(no_upload)?;
+    let parts = chosen(
+        &upload,
+        input.multipart_upload.as_ref().and_then(|list| list.parts.as_deref()).unwrap_or_default(),
+    )
+    .await?;
+    let record = describe(call, &input, &upload, &parts)?;
+    let (ranges, answer) = (open(call, &parts).await?, output(&input, &record));
+    let place = bucket.place(&key, &call.conditions(""), false).await?;
+    let largest = ranges.iter().map(|(reader, _)| reader).max_by_key(|reader| reader.size());
+    let borrows = copy::borrows(&place.directory, largest).await?;
+    // A request that waited for memory while it held some could wait for itself.
+    call.for_xml.take_if(|_| !borrows);
+    let reserved = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
+    let (is_quick, call) = (borrows || record.of.0 <= SILENT_COPY_BYTES_MAX, call.clone());
+    let work = Box::pin(async move {
+        let (_reserved, conditions) = (reserved, call.conditions(""));
+        let place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
+        let written = async {
+            let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
+            let mut writer = compose(bucket.writer(&place, record.of.0).await?, &ranges).await?;
+            if writer.sum().await.s3()? != record.of {
+                return Err(s3_error!(InvalidPart, "the parts do not have the bytes that their records say"));
+            }
+            let is_given = |name: &[u8]| name.starts_with(USER.as_bytes()) || name == TAGS.as_bytes();
+            let given = upload.object.metadata.xattrs.iter().filter(|(name, _)| is_given(name)).cloned();
+            writer.add_xattrs(given.chain([record.to_xattr()]).collect());
+            Ok(writer)
+        };
+        let written = written.await;
+        bucket.publish(&key, &conditions, place, written).await?;
+        upload.end(&bucket).await.map(|()| answer)
+    });
+    if is_quick {
+        work.await
+    } else {
+        Ok(CompleteMultipartUploadOutput { future: Some(work), ..Default::default() })
+    }
+}
+
+fn output(input: &CompleteMultipartUploadInput, record: &Record) -> CompleteMultipartUploadOutput {
+    let key = list::shown(&Default::default(), &input.key);
+    with_sum!(
+        record.sum.as_ref(),
+        CompleteMultipartUploadOutput {
+            bucket: Some(input.bucket.clone()),
+            location: Some(format!("/{}/{key}", input.bucket)),
+            key: Some(key),
+            e_tag: Some(ETag::Strong(record.etag.clone())),
+            checksum_type: record.sum.as_ref().map(|sum| ChecksumType::from_static(sum.kind())),
+        }
+    )
+}
+
+fn invalid(number: i32) -> S3Error {
+    s3_error!(InvalidPart, "part {number} does not exist, or has another ETag or checksum")
+}
+
+/// The parts that the request lists.
+async fn chosen(upload: &Upload, listed: &[CompletedPart]) -> S3Result<Vec<Object>> {
+    let numbers = Vec::from_iter(listed.iter().map(|part| part.part_number.unwrap_or(0)));
+    parts::check_order(&numbers).s3()?;
+    let mut stored = upload.parts(0, parts::NUMBER_MAX as usize).await?;
+    let choose = |(listed, number): (&CompletedPart, i32)| {
+        let part = stored.remove(&number).ok_or_else(|| invalid(number))?;
+        let values = [
+            &listed.checksum_crc32,
+            &listed.checksum_crc32c,
+            &listed.checksum_crc64nvme,
+            &listed.checksum_sha1,
+            &listed.checksum_sha256,
+        ];
+        let has_sum = |(algorithm, value): (Algorithm, &Option<String>)| {
+            value
+                .as_ref()
+                .is_none_or(|value| value.is_empty() || Some(value) == value_of(&part, algorithm).as_ref())
+        };
+        let is_it = listed.e_tag.as_ref().is_some_and(|etag| etag.value() == part.record.etag)
+            && Algorithm::ALL.into_iter().zip(values).all(has_sum);
+        is_it.then_some(part).ok_or_else(|| invalid(number))
+    };
+    listed.iter().zip(numbers).map(choose).collect()
+}
+
+fn value_of(part: &Object, algorithm: Algorithm) -> Option<String> {
+    [part.sum(), sums::of_file(part.record.of.1)].into_iter().find(|sum| sum.0 == algorithm).map(|sum| sum.1)
+}
+
+/// The record of the object, if that has the size and checksum that the request claims.
+fn describe(
+    call: &Call,
+    input: &CompleteMultipartUploadInput,
+    upload: &Upload,
+    parts: &[Object],
+) -> S3Result<Record> {
+    let sizes = Vec::from_iter(parts.iter().map(|part| part.metadata.size));
+    parts::check_sizes(&sizes).s3()?;
+    let mut crc = crc32fast::Hasher::new();
+    parts.iter().for_each(|part| {
+        crc.combine(&crc32fast::Hasher::new_with_initial_len(part.record.of.1, part.record.of.0))
+    });
+    let mut record = Record {
+        of: (sizes.iter().fold(0, |all, size| size.saturating_add(all)), crc.finalize()),
+        etag: sums::etag_of_parts(&Vec::from_iter(parts.iter().map(|part| part.record.etag.as_str()))),
+        headers: upload.object.record.headers.clone(),
+        upload: Some(input.upload_id.clone()),
+        ..Record::default()
+    };
+    if input.mpu_object_size.is_some_and(|size| size != record.of.0.cast_signed()) {
+        return Err(s3_error!(InvalidRequest, "the parts have {} bytes", record.of.0));
+    }
+    let (claims, mut values) = (Claims::of(&call.headers)?, Vec::new());
+    let claimed = claims.algorithm.zip(claims.value);
+    let wanted = upload
+        .object
+        .record
+        .sum
+        .clone()
+        .or_else(|| claimed.as_ref().map(|(algorithm, _)| Sum(*algorithm, "FULL_OBJECT".to_owned())));
+    if let Some(Sum(algorithm, kind)) = wanted {
+        let lacking = || s3_error!(InvalidRequest, "the parts do not give such an {}", algorithm.header());
+        values =
+            parts.iter().map(|part| value_of(part, algorithm)).collect::<Option<_>>().ok_or_else(lacking)?;
+        let sum = if kind == "COMPOSITE" {
+            sums::composite(algorithm, &values)
+        } else {
+            sums::whole(algorithm, &values, &sizes)
+        };
+        let sum = sum.ok_or_else(lacking)?;
+        // The number of parts may be left out.
+        let is_same = |(algorithm, value): (Algorithm, String)| {
+            algorithm == sum.0 && (value == sum.1 || sum.1.split('-').next() == Some(&value))
+        };
+        if !claimed.is_none_or(is_same)
+            || input.checksum_type.as_ref().is_some_and(|asked| asked.as_str() != kind)
+        {
+            return Err(s3_error!(BadDigest, "the object would have another checksum"));
+        }
+        record.sum = Some(sum);
+    }
+    record.set_parts(&sizes, values);
+    Ok(record)
+}
+
+/// Opens the files that have the bytes. A copied part gives way to its source, so that a copy in many parts is one piece again.
+async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
+    let mut readers = BTreeMap::new();
+    let sources = parts.iter().filter_map(|part| part.record.source).map(|(file, _)| InodeId(file));
+    open_all(call, sources.filter(|source| source.is_file()).collect(), &mut readers).await?;
+    let ranges = parts.iter().map(|part| {
+        let (file, start) = part
+            .record
+            .source
+            .filter(|(file, _)| readers.contains_key(file))
+            .unwrap_or((part.metadata.inode.0, 0));
+        (file, start..start.saturating_add(part.metadata.size))
+    });
+    let ranges = parts::joined(ranges.collect());
+    let rest = ranges.iter().filter(|(file, _)| !readers.contains_key(file)).map(|(file, _)| InodeId(*file));
+    open_all(call, rest.collect(), &mut readers).await?;
+    ranges
+        .into_iter()
+        .map(|(file, range)| Ok((readers.get(&file).cloned().ok_or_else(no_upload)?, range)))
+        .collect()
+}
+
+/// Leaves out the files that are gone, or that the caller may not read.
+async fn open_all(
+    call: &Call,
+    mut files: Vec<InodeId>,
+    readers: &mut BTreeMap<u64, FileReader>,
+) -> S3Result<()> {
+    files.sort_unstable();
+    files.dedup();
+    for opened in call.caller.client.open_many(&files).await {
+        match opened {
+            Ok(reader) => drop(readers.insert(reader.inode().0, reader)),
+            Err(error) if error.refusal().is_some() => {}
+            Err(error) => return Err(error).s3(),
+        }
+    }
+    Ok(())
+}
+
+async fn compose(mut writer: FileWriter, ranges: &[(FileReader, Range<u64>)]) -> S3Result<FileWriter> {
+    // Parts are long enough to be read where they are.
+    writer.borrow_within(PieceLimits { copy_bytes_max: 0, ..PieceLimits::default() });
+    for (reader, range) in ranges {
+        writer.write_range(reader, range.clone(), &mut drop).await.s3()?;
+    }
+    Ok(writer)
+}
+
+/// Joins many ranges into a few files, which go with the upload.
+async fn grouped(bucket: &Bucket, upload: &Upload, ranges: Ranges) -> S3Result<Ranges> {
+    if ranges.len() <= GROUP_MAX {
+        return Ok(ranges);
+    }
+    let mut groups = Vec::new();
+    for (number, group) in ranges.chunks(GROUP_MAX).enumerate() {
+        let name = format!("group-{number}");
+        let mut writer =
+            compose(bucket.make(&upload.directory, name.as_bytes()).writer().await.s3()?, group).await?;
+        let published =
+            if_found(writer.publish_as(Replace::File, InodeId::NULL).await)?.ok_or_else(no_upload)?;
+        groups.push((writer.reader(&published).await.s3()?, 0..published.size));
+    }
+    Ok(groups)
+}

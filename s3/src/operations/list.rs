@@ -1,0 +1,164 @@
+//! The three forms of a list of objects.
+
+use data_encoding::BASE64URL_NOPAD;
+use eggs_s3_core::key;
+use eggs_s3_core::list::{ITEMS_MAX, Item, Query};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use s3s::dto::{self, *};
+use s3s::{S3Result, s3_error};
+
+use super::{Call, page_size};
+use crate::bucket::Object;
+
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+pub(super) fn query(
+    [prefix, delimiter, after]: [&Option<String>; 3],
+    count: Option<i32>,
+    encoding: Option<&EncodingType>,
+) -> S3Result<Query> {
+    if encoding.is_some_and(|encoding| encoding.as_str() != EncodingType::URL) {
+        return Err(s3_error!(InvalidArgument, "encoding-type can only be url"));
+    }
+    let [prefix, delimiter, after] = [prefix, delimiter, after].map(|text| text.clone().unwrap_or_default());
+    Ok(Query {
+        prefix,
+        delimiter,
+        after,
+        items_max: page_size(count, ITEMS_MAX)?,
+        is_encoded: encoding.is_some(),
+    })
+}
+
+/// A key or a part of one, as the answer to this query has it.
+pub(super) fn shown(query: &Query, text: &str) -> String {
+    if query.is_encoded || !key::fits_xml(text) {
+        utf8_percent_encode(text, ENCODED).to_string()
+    } else {
+        text.to_owned()
+    }
+}
+
+pub(super) fn delimiter(query: &Query) -> Option<String> {
+    (!query.delimiter.is_empty()).then(|| shown(query, &query.delimiter))
+}
+
+struct Page {
+    objects: Vec<dto::Object>,
+    prefixes: Vec<CommonPrefix>,
+    /// The last item, if there are more.
+    next: Option<String>,
+}
+
+async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<Page> {
+    let (items, has_more) = call.bucket(bucket).await?.list(query.clone()).await?;
+    let next = items.last().filter(|_| has_more).map(|last| last.key().to_owned());
+    let mut page = Page { objects: Vec::with_capacity(items.len()), prefixes: Vec::new(), next };
+    for item in items {
+        let key = Some(shown(query, item.key()));
+        let Item::Object(_, metadata) = item else {
+            page.prefixes.push(CommonPrefix { prefix: key });
+            continue;
+        };
+        let object = Object::new(metadata);
+        page.objects.push(dto::Object {
+            key,
+            last_modified: Some(object.modified().into()),
+            size: Some(object.metadata.size.cast_signed()),
+            e_tag: Some(ETag::Strong(object.record.etag)),
+            owner: owner.clone(),
+            storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+            ..Default::default()
+        });
+    }
+    Ok(page)
+}
+
+pub async fn first_form(call: &mut Call, input: ListObjectsInput) -> S3Result<ListObjectsOutput> {
+    let query = query(
+        [&input.prefix, &input.delimiter, &input.marker],
+        input.max_keys,
+        input.encoding_type.as_ref(),
+    )?;
+    let page = page(call, &input.bucket, &query, call.owner()).await?;
+    Ok(ListObjectsOutput {
+        name: Some(input.bucket),
+        // SDKs do not decode this one.
+        prefix: Some(shown(&Query::default(), &query.prefix)),
+        marker: Some(shown(&query, &query.after)),
+        max_keys: Some(query.items_max as i32),
+        is_truncated: Some(page.next.is_some()),
+        next_marker: page.next.map(|next| shown(&query, &next)),
+        contents: Some(page.objects),
+        common_prefixes: Some(page.prefixes),
+        delimiter: delimiter(&query),
+        encoding_type: input.encoding_type,
+        ..Default::default()
+    })
+}
+
+pub async fn second_form(call: &mut Call, input: ListObjectsV2Input) -> S3Result<ListObjectsV2Output> {
+    let mut query = query(
+        [&input.prefix, &input.delimiter, &input.start_after],
+        input.max_keys,
+        input.encoding_type.as_ref(),
+    )?;
+    if let Some(token) = input.continuation_token.as_ref().filter(|token| !token.is_empty()) {
+        let after = BASE64URL_NOPAD.decode(token.as_bytes()).ok().and_then(|key| String::from_utf8(key).ok());
+        query.after = after
+            .ok_or_else(|| s3_error!(InvalidArgument, "the continuation token is not of this gateway"))?;
+    }
+    let page =
+        page(call, &input.bucket, &query, call.owner().filter(|_| input.fetch_owner == Some(true))).await?;
+    Ok(ListObjectsV2Output {
+        name: Some(input.bucket),
+        prefix: Some(shown(&query, &query.prefix)),
+        start_after: input.start_after.map(|after| shown(&query, &after)),
+        max_keys: Some(query.items_max as i32),
+        key_count: Some((page.objects.len() + page.prefixes.len()) as i32),
+        continuation_token: input.continuation_token,
+        is_truncated: Some(page.next.is_some()),
+        next_continuation_token: page.next.map(|next| BASE64URL_NOPAD.encode(next.as_bytes())),
+        contents: Some(page.objects),
+        common_prefixes: Some(page.prefixes),
+        delimiter: delimiter(&query),
+        encoding_type: input.encoding_type,
+        ..Default::default()
+    })
+}
+
+/// Every object has the one version `null`, as in a bucket of S3 that never had versions.
+pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Result<ListObjectVersionsOutput> {
+    let query = query(
+        [&input.prefix, &input.delimiter, &input.key_marker],
+        input.max_keys,
+        input.encoding_type.as_ref(),
+    )?;
+    let page = page(call, &input.bucket, &query, call.owner()).await?;
+    let version = |dto::Object { key, last_modified, size, e_tag, owner, .. }| ObjectVersion {
+        key,
+        last_modified,
+        size,
+        e_tag,
+        owner,
+        version_id: Some("null".to_owned()),
+        is_latest: Some(true),
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        ..Default::default()
+    };
+    Ok(ListObjectVersionsOutput {
+        name: Some(input.bucket),
+        prefix: Some(shown(&query, &query.prefix)),
+        key_marker: Some(shown(&query, &query.after)),
+        version_id_marker: Some(input.version_id_marker.unwrap_or_default()),
+        max_keys: Some(query.items_max as i32),
+        is_truncated: Some(page.next.is_some()),
+        next_version_id_marker: page.next.as_ref().map(|_| "null".to_owned()),
+        next_key_marker: page.next.map(|next| shown(&query, &next)),
+        versions: Some(page.objects.into_iter().map(version).collect()),
+        common_prefixes: Some(page.prefixes),
+        delimiter: delimiter(&query),
+        encoding_type: input.encoding_type,
+        ..Default::default()
+    })
+}

@@ -1,0 +1,189 @@
+//! Takes in the body of an object or a part. A file gets its name only after the last check of its body (S3-4).
+
+use bytes::Bytes;
+use eggs_client::{Directory, FileWriter, InodeId, Replace};
+use eggs_s3_core::chunks::SIGNED_BYTES_MAX;
+use eggs_s3_core::key::Key;
+use eggs_s3_core::parts;
+use eggs_s3_core::record::{self, Record, Sum, Xattrs};
+use futures_util::StreamExt as _;
+use s3s::dto::*;
+use s3s::{S3Error, S3Result, StdError, TrailingHeaders, s3_error};
+
+use super::uploads::{Upload, no_upload};
+use super::{Call, tags};
+use crate::error::{InS3 as _, if_found, with_code};
+use crate::sums::{Claims, Hasher, Sums};
+
+/// Of one request, as in S3.
+const BODY_BYTES_MAX: u64 = 5 << 30;
+/// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of an upload.
+const BATCH_BYTES: usize = 1 << 20;
+/// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
+const BATCH_PIECES_MAX: usize = 32;
+
+/// The metadata and tags that a request gives to a new object.
+pub(super) fn given_xattrs(call: &Call, metadata: Option<Metadata>) -> S3Result<Xattrs> {
+    let mut xattrs = record::user_xattrs(metadata.unwrap_or_default()).s3()?;
+    xattrs.extend(tags::in_header(call)?);
+    Ok(xattrs)
+}
+
+pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjectOutput> {
+    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let (claims, size, conditions) = (Claims::of(&call.headers)?, size(call)?, call.conditions(""));
+    let mut record = Record::with_headers(|name| call.header(name)).s3()?;
+    let mut xattrs = given_xattrs(call, input.metadata)?;
+    if key.file.is_none() && size == 0 {
+        let _reserved = call.budget.reserve(memory(call, &call.caller.root, 0)).await?;
+        let sums = receive(call, input.body, &claims, None).await?;
+        (record.etag, record.sum) = (sums.etag(), sums.sum);
+        xattrs.push(record.to_xattr());
+        if conditions.limit_writes() {
+            let found = bucket.find(&key, false).await?;
+            conditions.allow_write(found.as_ref().map(|found| found.object.record.etag.as_str())).s3()?;
+        }
+        bucket.put_directory(&key.directories, xattrs).await?;
+    } else {
+        let mut place = bucket.place(&key, &conditions, false).await?;
+        let _reserved = call.budget.reserve(memory(call, &place.directory, size)).await?;
+        // A longer file begins on the shard of its directory. Others get their directories when their bodies are known to be right.
+        if !place.is_complete && size > place.directory.span_bytes_max() {
+            place = bucket.place(&key, &conditions, true).await?;
+        }
+        let written = async {
+            let mut writer = bucket.writer(&place, size).await?;
+            let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
+            (record.of, record.etag, record.sum) = (writer.sum().await.s3()?, sums.etag(), sums.sum);
+            xattrs.push(record.to_xattr());
+            writer.add_xattrs(xattrs);
+            Ok(writer)
+        };
+        let written = written.await;
+        bucket.publish(&key, &conditions, place, written).await?;
+    }
+    if let Some(sum) = &record.sum {
+        call.answer(sum.0.header(), &sum.1);
+        call.answer("x-amz-checksum-type", sum.kind());
+    }
+    Ok(PutObjectOutput { e_tag: Some(ETag::Strong(record.etag)), ..Default::default() })
+}
+
+pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPartOutput> {
+    let (bucket, name) = (call.bucket(&input.bucket).await?, parts::name(input.part_number).s3()?);
+    let (mut claims, size) = (Claims::of(&call.headers)?, size(call)?);
+    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
+    if let Some(Sum(algorithm, _)) = upload.object.record.sum
+        && *claims.algorithm.get_or_insert(algorithm) != algorithm
+    {
+        return Err(s3_error!(InvalidRequest, "the parts of this upload have {}", algorithm.header()));
+    }
+    let _reserved = call.budget.reserve(memory(call, &upload.directory, size)).await?;
+    let mut writer = bucket.make(&upload.directory, name.as_bytes()).size_hint(size).writer().await.s3()?;
+    let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
+    let record =
+        Record { of: writer.sum().await.s3()?, etag: sums.etag(), sum: sums.sum, ..Record::default() };
+    publish_part(writer, &record).await?;
+    if let Some(sum) = &record.sum {
+        call.answer(sum.0.header(), &sum.1);
+    }
+    Ok(UploadPartOutput { e_tag: Some(ETag::Strong(record.etag)), ..Default::default() })
+}
+
+pub(super) async fn publish_part(mut writer: FileWriter, record: &Record) -> S3Result<()> {
+    writer.add_xattrs(vec![record.to_xattr()]);
+    if_found(writer.publish_as(Replace::File, InodeId::NULL).await)?.map(drop).ok_or_else(no_upload)
+}
+
+fn payload(call: &Call) -> &str {
+    call.header("x-amz-content-sha256").unwrap_or_default()
+}
+
+fn size(call: &Call) -> S3Result<u64> {
+    let name = if payload(call).starts_with("STREAMING-") {
+        "x-amz-decoded-content-length"
+    } else {
+        "content-length"
+    };
+    match call.header(name).and_then(|size| size.parse().ok()) {
+        Some(size @ ..=BODY_BYTES_MAX) => Ok(size),
+        Some(_) => Err(s3_error!(EntityTooLarge, "one request has at most 5 GiB; use a multipart upload")),
+        None => Err(s3_error!(MissingContentLength, "the header {name} is missing")),
+    }
+}
+
+/// The memory that a body of this size takes. A signed chunk is held whole, whatever size the request has claimed.
+fn memory(call: &Call, directory: &Directory, size: u64) -> u64 {
+    let is_signed = payload(call).starts_with("STREAMING-AWS4");
+    let chunk = call
+        .header("content-length")
+        .and_then(|length| length.parse().ok())
+        .unwrap_or(u64::MAX)
+        .min(SIGNED_BYTES_MAX);
+    directory.writer_bytes_max(size) + size.min(2 * BATCH_BYTES as u64) + if is_signed { chunk } else { 0 }
+}
+
+/// Passes the body to the writer, and checks all that the request has claimed about it.
+async fn receive(
+    call: &Call,
+    body: Option<StreamingBlob>,
+    claims: &Claims,
+    mut writer: Option<&mut FileWriter>,
+) -> S3Result<Sums> {
+    let (mut body, mut left) = (body.ok_or_else(|| s3_error!(IncompleteBody))?, size(call)?);
+    let wrong_size = || s3_error!(IncompleteBody, "the body does not have the length that its headers say");
+    let mut hashing = Hashing::Idle(Box::new(Hasher::new(claims.algorithm)));
+    let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    while let Some(bytes) = body.next().await.transpose().map_err(damaged)? {
+        left = left.checked_sub(bytes.len() as u64).ok_or_else(wrong_size)?;
+        metrics::counter!("eggs_s3_received_bytes_total").increment(bytes.len() as u64);
+        if let Some(writer) = &mut writer {
+            writer.write(&bytes).await.s3()?;
+        }
+        batch_bytes += bytes.len();
+        batch.push(bytes);
+        if batch_bytes >= BATCH_BYTES || batch.len() >= BATCH_PIECES_MAX {
+            let (hasher, full) = (hashing.end().await?, std::mem::take(&mut batch));
+            (hashing, batch_bytes) =
+                (Hashing::Busy(tokio::task::spawn_blocking(move || hash(hasher, &full))), 0);
+        }
+    }
+    if left > 0 {
+        return Err(wrong_size());
+    }
+    let sums = hash(hashing.end().await?, &batch).finish();
+    claims.check(&sums, call.trailers.as_ref().and_then(TrailingHeaders::take).as_ref()).map(|()| sums)
+}
+
+enum Hashing {
+    Idle(Box<Hasher>),
+    Busy(tokio::task::JoinHandle<Box<Hasher>>),
+}
+
+impl Hashing {
+    async fn end(self) -> S3Result<Box<Hasher>> {
+        match self {
+            Hashing::Idle(hasher) => Ok(hasher),
+            Hashing::Busy(task) => task.await.map_err(S3Error::internal_error),
+        }
+    }
+}
+
+fn hash(mut hasher: Box<Hasher>, batch: &[Bytes]) -> Box<Hasher> {
+    batch.iter().for_each(|bytes| hasher.update(bytes));
+    hasher
+}
+
+/// `s3s` keeps the types of these errors to itself.
+fn damaged(error: StdError) -> S3Error {
+    match error.to_string() {
+        text if text.contains("Sha256Mismatch") => with_code(
+            "XAmzContentSHA256Mismatch",
+            "the body does not have its x-amz-content-sha256".to_owned(),
+        ),
+        text if text.contains("SignatureMismatch") => {
+            s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
+        }
+        _ => s3_error!(IncompleteBody, "the body is cut, or not in aws-chunked"),
+    }
+}

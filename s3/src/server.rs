@@ -1,0 +1,256 @@
+//! The port: TLS, and the limits on connections and on their silence (S3-5).
+
+use std::convert::Infallible;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use eggs_client::{Client, ClientBuilder};
+use eggs_daemon::server::{self, BindError};
+use eggs_daemon::{BoxFuture, CancellationToken};
+use eggs_wire::BrowserCertificate;
+use futures_util::future::{FutureExt as _, OptionFuture};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::{TlsAcceptor, rustls};
+
+use crate::args::Settings;
+use crate::body::{SILENCE_MAX, Silence};
+use crate::callers::ANONYMOUS;
+use crate::front::Front;
+
+/// Further connections wait in the queue of the kernel.
+const CONNECTIONS_MAX: usize = 1024;
+/// What a connection reads at once, which also limits the head of a request.
+const BUFFER_BYTES: usize = 128 << 10;
+/// A connection that ends reads on for this long. Unread bytes would reset it before its client has read the answer.
+const LINGER: Duration = Duration::from_secs(2);
+/// How long requests may take after the gateway was told to stop.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
+/// After a failure to connect or to accept, such as too many open files.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    #[error(transparent)]
+    Bind(#[from] BindError),
+    #[error(
+        "S3 on {0} needs a certificate (--tls-certificate), or --plain behind a proxy; in up and eggs-host these flags begin with --s3-"
+    )]
+    Plain(SocketAddr),
+    #[error("{0}")]
+    Certificate(String),
+}
+
+/// A gateway that has its port.
+#[derive(Debug)]
+pub struct Gateway {
+    listener: TcpListener,
+    address: SocketAddr,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    settings: Settings,
+}
+
+impl Gateway {
+    pub async fn bind(address: SocketAddr, settings: &Settings) -> Result<Gateway, StartError> {
+        let tls = match settings.tls_certificate.as_ref().zip(settings.tls_key.as_ref()) {
+            Some((chain, key)) => Some(
+                BrowserCertificate::of_files(chain, key).and_then(tls).map_err(StartError::Certificate)?,
+            ),
+            None if settings.plain || address.ip().is_loopback() => None,
+            None => return Err(StartError::Plain(address)),
+        };
+        let listener = server::bind(address).await?;
+        let address = listener.local_addr().map_err(|source| BindError { address, source })?;
+        Ok(Gateway { listener, address, tls, settings: settings.clone() })
+    }
+
+    /// For a program whose gateway is optional.
+    pub async fn bind_if(
+        address: Option<SocketAddr>,
+        settings: &Settings,
+    ) -> Result<Option<Gateway>, StartError> {
+        OptionFuture::from(address.map(|address| Gateway::bind(address, settings))).await.transpose()
+    }
+
+    /// Serves beside a cluster or host in the same process, as soon as that answers.
+    pub fn spawn(self, cluster: ClientBuilder) -> Running {
+        let stop = CancellationToken::new();
+        let stopped = stop.clone();
+        let task = tokio::spawn(async move {
+            match stopped.run_until_cancelled(join(cluster)).await {
+                Some(Ok(client)) => {
+                    tracing::info!(address = %self.address, "s3 is ready");
+                    self.serve(client, stopped).await;
+                }
+                Some(Err(error)) => tracing::error!(%error, "cannot serve S3"),
+                None => {}
+            }
+        });
+        Running { task, stop }
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// `http` or `https`.
+    pub fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for access keys.
+    pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (front, mut connections) = (Arc::new(Front::new(client, &self.settings)), JoinSet::new());
+            let mut sweeps = tokio::time::interval(SILENCE_MAX);
+            loop {
+                metrics::gauge!("eggs_s3_connections").set(connections.len() as f64);
+                tokio::select! {
+                    () = stop.cancelled() => break,
+                    Some(_) = connections.join_next() => {}
+                    _ = sweeps.tick() => front.callers.sweep(),
+                    accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                        Ok((socket, _)) => drop(connections.spawn(connect(socket, self.tls.clone(), Arc::clone(&front), stop.clone()))),
+                        Err(_) => sleep(RETRY_PAUSE).await,
+                    },
+                }
+            }
+            drop(self.listener);
+            let _ = timeout(STOP_PATIENCE, connections.join_all()).await;
+        })
+    }
+}
+
+/// A gateway in a task of its own.
+#[derive(Debug)]
+pub struct Running {
+    task: JoinHandle<()>,
+    stop: CancellationToken,
+}
+
+impl Running {
+    /// Lets its requests end.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        let _ = self.task.await;
+    }
+}
+
+/// Waits for the cluster, and checks that it gives access keys to this client.
+pub fn join(cluster: ClientBuilder) -> BoxFuture<'static, eggs_client::Result<Client>> {
+    Box::pin(async move {
+        loop {
+            let connected = async {
+                let client = cluster.clone().connect().await?;
+                client.open_access_key(ANONYMOUS).await.map(|_| client)
+            };
+            match connected.await {
+                Err(error) if error.is_unreachable() => tracing::warn!(%error, "waiting for the cluster"),
+                connected => return connected,
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    })
+}
+
+/// Unlike the ports of the cluster, this one also takes TLS 1.2, which some S3 clients need.
+#[expect(
+    deprecated,
+    reason = "the provider with post-quantum key exchange takes many times as long to build"
+)]
+fn tls(certificate: BrowserCertificate) -> Result<Arc<rustls::ServerConfig>, String> {
+    let builder =
+        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+    Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(Arc::new(certificate))))
+}
+
+async fn connect(
+    socket: TcpStream,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    front: Arc<Front>,
+    stop: CancellationToken,
+) {
+    let _ = socket.set_nodelay(true);
+    let socket = Watched { socket, silence: Silence::default() };
+    let Some(tls) = tls else { return answer(socket, front, stop).await };
+    let greeted = stop.run_until_cancelled(timeout(SILENCE_MAX, TlsAcceptor::from(tls).accept(socket)));
+    if let Some(Ok(Ok(encrypted))) = Box::pin(greeted).await {
+        Box::pin(answer(encrypted, front, stop)).await;
+    }
+}
+
+async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, front: Arc<Front>, stop: CancellationToken) {
+    let service = service_fn(|request| Arc::clone(&front).answer(request).map(Ok::<_, Infallible>).boxed());
+    let mut http = http1::Builder::new();
+    // With `half_close`, an operation of several steps is not dropped in the middle when its client leaves.
+    http.timer(TokioTimer::new())
+        .header_read_timeout(SILENCE_MAX)
+        .max_buf_size(BUFFER_BYTES)
+        .half_close(true);
+    {
+        let mut connection = pin!(http.serve_connection(TokioIo::new(&mut stream), service));
+        if stop.run_until_cancelled(connection.as_mut()).await.is_none() {
+            connection.as_mut().graceful_shutdown();
+            let _ = connection.await;
+            return;
+        }
+    }
+    let _ = stream.shutdown().await;
+    let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+}
+
+/// A socket whose writes fail if its client does not read.
+struct Watched {
+    socket: TcpStream,
+    silence: Silence,
+}
+
+impl AsyncRead for Watched {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Watched {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
+        self.silence
+            .watch(cx, written)
+            .map(|written| written.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}

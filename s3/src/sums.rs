@@ -1,0 +1,192 @@
+//! The MD5 and the checksums of a body, and what its request claims about them (S3-4).
+
+use crc_fast::CrcAlgorithm;
+use data_encoding::{BASE64, HEXLOWER};
+use eggs_s3_core::record::{Algorithm, Sum};
+use http::HeaderMap;
+use s3s::checksum::ChecksumHasher;
+use s3s::crypto::{Checksum as _, Md5};
+use s3s::{S3Result, s3_error};
+
+use crate::error::InS3 as _;
+
+pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
+}
+
+#[derive(Debug)]
+pub struct Claims {
+    md5: Option<Vec<u8>>,
+    pub algorithm: Option<Algorithm>,
+    /// The checksum, if a header has it.
+    pub value: Option<String>,
+    is_trailing: bool,
+}
+
+impl Claims {
+    pub fn of(headers: &HeaderMap) -> S3Result<Claims> {
+        let decode = |md5: &str| BASE64.decode(md5.as_bytes()).ok().filter(|md5| md5.len() == 16);
+        let md5 = text(headers, "content-md5")
+            .map(|md5| decode(md5).ok_or_else(|| s3_error!(InvalidDigest)))
+            .transpose()?;
+        let trailer = text(headers, "x-amz-trailer");
+        let trailing = trailer
+            .map(|name| Algorithm::parse(name.to_ascii_lowercase().trim_start_matches("x-amz-checksum-")));
+        let mut sent =
+            Vec::from_iter(Algorithm::ALL.into_iter().filter(|known| headers.contains_key(known.header())));
+        sent.extend(trailing.transpose().s3()?);
+        if sent.len() > 1 {
+            return Err(s3_error!(InvalidRequest, "a request has at most one x-amz-checksum-*"));
+        }
+        let named = text(headers, "x-amz-checksum-algorithm")
+            .or_else(|| text(headers, "x-amz-sdk-checksum-algorithm"));
+        let algorithm = sent.pop().or(named.map(Algorithm::parse).transpose().s3()?);
+        let value = algorithm.and_then(|algorithm| text(headers, algorithm.header())).map(str::to_owned);
+        Ok(Claims { md5, algorithm, value, is_trailing: trailer.is_some() })
+    }
+
+    pub fn check(&self, found: &Sums, trailers: Option<&HeaderMap>) -> S3Result<()> {
+        if self.md5.as_ref().is_some_and(|md5| *md5 != found.md5) {
+            return Err(s3_error!(BadDigest, "the body does not have its Content-MD5"));
+        }
+        let Some(Sum(algorithm, found)) = &found.sum else { return Ok(()) };
+        let claimed = match trailers.and_then(|trailers| text(trailers, algorithm.header())) {
+            None if self.is_trailing => {
+                return Err(s3_error!(IncompleteBody, "the trailer {} is missing", algorithm.header()));
+            }
+            trailing => self.value.as_deref().or(trailing),
+        };
+        match claimed.is_none_or(|claimed| claimed == found) {
+            true => Ok(()),
+            false => Err(s3_error!(BadDigest, "the body does not have its {}", algorithm.header())),
+        }
+    }
+}
+
+pub struct Hasher {
+    md5: Md5,
+    algorithm: Option<Algorithm>,
+    other: ChecksumHasher,
+}
+
+#[derive(Debug)]
+pub struct Sums {
+    md5: [u8; 16],
+    pub sum: Option<Sum>,
+}
+
+impl Hasher {
+    pub fn new(algorithm: Option<Algorithm>) -> Hasher {
+        let is = |known| algorithm == Some(known);
+        let other = ChecksumHasher {
+            crc32: is(Algorithm::Crc32).then(Default::default),
+            crc32c: is(Algorithm::Crc32c).then(Default::default),
+            crc64nvme: is(Algorithm::Crc64nvme).then(Default::default),
+            sha1: is(Algorithm::Sha1).then(Default::default),
+            sha256: is(Algorithm::Sha256).then(Default::default),
+        };
+        Hasher { md5: Md5::new(), algorithm, other }
+    }
+
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.md5.update(bytes);
+        self.other.update(bytes);
+    }
+
+    pub fn finish(self) -> Sums {
+        let all = self.other.finalize();
+        let value = [
+            all.checksum_crc32,
+            all.checksum_crc32c,
+            all.checksum_crc64nvme,
+            all.checksum_sha1,
+            all.checksum_sha256,
+        ];
+        let sum = self
+            .algorithm
+            .zip(value.into_iter().flatten().next())
+            .map(|(algorithm, value)| Sum(algorithm, value));
+        Sums { md5: self.md5.finalize(), sum }
+    }
+}
+
+impl Sums {
+    pub fn etag(&self) -> String {
+        HEXLOWER.encode(&self.md5)
+    }
+}
+
+/// The CRC of a file is S3's CRC32.
+pub fn of_file(crc: u32) -> Sum {
+    Sum(Algorithm::Crc32, BASE64.encode(&crc.to_be_bytes()))
+}
+
+/// The ETag of an object that has parts with these ETags.
+pub fn etag_of_parts(etags: &[&str]) -> String {
+    let mut hasher = Hasher::new(None);
+    etags.iter().for_each(|etag| hasher.update(&HEXLOWER.decode(etag.as_bytes()).unwrap_or_default()));
+    format!("{}-{}", hasher.finish().etag(), etags.len())
+}
+
+/// The checksum of the checksums of parts.
+pub fn composite(algorithm: Algorithm, values: &[String]) -> Option<Sum> {
+    let mut hasher = Hasher::new(Some(algorithm));
+    for value in values {
+        hasher.update(&BASE64.decode(value.as_bytes()).ok()?);
+    }
+    hasher.finish().sum.map(|Sum(_, value)| Sum(algorithm, format!("{value}-{}", values.len())))
+}
+
+/// The CRC of all bytes of parts with these CRCs and sizes. `None`: the algorithm is no CRC.
+pub fn whole(algorithm: Algorithm, values: &[String], sizes: &[u64]) -> Option<Sum> {
+    let (crc, bytes) = match algorithm {
+        Algorithm::Crc32 => (CrcAlgorithm::Crc32IsoHdlc, 4),
+        Algorithm::Crc32c => (CrcAlgorithm::Crc32Iscsi, 4),
+        Algorithm::Crc64nvme => (CrcAlgorithm::Crc64Nvme, 8),
+        Algorithm::Sha1 | Algorithm::Sha256 => return None,
+    };
+    let all = values.iter().zip(sizes).try_fold(0, |all, (value, &size)| {
+        let part =
+            BASE64.decode(value.as_bytes()).ok()?.iter().fold(0, |part, &byte| part << 8 | u64::from(byte));
+        Some(crc_fast::checksum_combine(crc, all, part, size))
+    })?;
+    Some(Sum(algorithm, BASE64.encode(&all.to_be_bytes()[8 - bytes..])))
+}
+
+/// A structure of `s3s` with the field of a [`Sum`] filled in.
+macro_rules! with_sum {
+    ($sum:expr, $kind:ident { $($field:ident: $value:expr),* $(,)? }) => {{
+        use eggs_s3_core::record::{Algorithm, Sum};
+        let sum: Option<&Sum> = $sum;
+        let of = |algorithm| sum.filter(|sum| sum.0 == algorithm).map(|sum| sum.1.clone());
+        #[allow(clippy::needless_update, reason = "some structures have no other fields")]
+        $kind {
+            checksum_crc32: of(Algorithm::Crc32),
+            checksum_crc32c: of(Algorithm::Crc32c),
+            checksum_crc64nvme: of(Algorithm::Crc64nvme),
+            checksum_sha1: of(Algorithm::Sha1),
+            checksum_sha256: of(Algorithm::Sha256),
+            $($field: $value,)*
+            ..Default::default()
+        }
+    }};
+}
+pub(crate) use with_sum;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_crcs_of_parts_give_that_of_the_whole() {
+        for algorithm in [Algorithm::Crc32, Algorithm::Crc32c, Algorithm::Crc64nvme] {
+            let sum = |text: &str| {
+                let mut hasher = Hasher::new(Some(algorithm));
+                hasher.update(text.as_bytes());
+                hasher.finish().sum.unwrap()
+            };
+            let parts = ["hello", ", world", ""].map(|part| sum(part).1);
+            assert_eq!(whole(algorithm, &parts, &[5, 7, 0]), Some(sum("hello, world")));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+"""Requests that no SDK sends: unsigned headers (S3-1), damaged bodies (S3-4), and clients that would fill the memory (S3-5)."""
+
+import base64
+import hashlib
+import http.client
+import os
+import re
+import socket
+import ssl
+import urllib.request
+import zlib
+from urllib.parse import urlsplit
+
+import pytest
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
+from conftest import MIB, until
+
+ENDPOINT = urlsplit(os.environ["AWS_ENDPOINT_URL"])
+SIGNER = SigV4Auth(Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"]), "s3", "us-east-1")
+UNSIGNED = "UNSIGNED-PAYLOAD"
+TRAILING = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
+SIGNED_CHUNKS = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+BODY = os.urandom(100_000)
+FLIPPED = bytes([BODY[0] ^ 1]) + BODY[1:]
+
+
+def begin(method, target, headers):
+    """Sends the head of a request."""
+    stream = socket.create_connection((ENDPOINT.hostname, ENDPOINT.port))
+    if ENDPOINT.scheme == "https":
+        context = ssl.create_default_context(cafile=os.environ["AWS_CA_BUNDLE"])
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        stream = context.wrap_socket(stream, server_hostname=ENDPOINT.hostname)
+    lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": ENDPOINT.netloc, **headers}.items())
+    stream.sendall(f"{method} {target} HTTP/1.1\r\n{lines}\r\n".encode())
+    return stream
+
+
+def answer(stream):
+    """The code of the error, or else the status."""
+    with stream:
+        response = http.client.HTTPResponse(stream)
+        response.begin()
+        code = re.search(rb"<Code>(\w+)", response.read())
+    return code[1].decode() if code else response.status
+
+
+def send(method, target, headers, body=b""):
+    stream = begin(method, target, {"Content-Length": len(body), **headers})
+    stream.sendall(body)
+    return answer(stream)
+
+
+def sign(method, target, payload=UNSIGNED, headers=()):
+    request = AWSRequest(method, ENDPOINT.geturl() + target, {"X-Amz-Content-SHA256": payload, **dict(headers)})
+    SIGNER.add_auth(request)
+    return request
+
+
+def presign(s3, bucket, seconds=60):
+    url = urlsplit(s3.generate_presigned_url("put_object", {"Bucket": bucket.name, "Key": "new"}, seconds))
+    return f"{url.path}?{url.query}"
+
+
+def crc32(body):
+    return base64.b64encode(zlib.crc32(body).to_bytes(4, "big")).decode()
+
+
+def trailing(target, size):
+    headers = {"x-amz-trailer": "x-amz-checksum-crc32", "x-amz-decoded-content-length": str(size)}
+    return dict(sign("PUT", target, TRAILING, headers).headers)
+
+
+def one_chunk(body, trailer):
+    return b"%x\r\n%s\r\n0\r\n%s\r\n" % (len(body), body, trailer.encode())
+
+
+def signed_chunks(target, chunks):
+    """The headers and the frames of an upload whose chunks are signed one by one."""
+    request = sign("PUT", target, SIGNED_CHUNKS, {"x-amz-decoded-content-length": str(sum(map(len, chunks)))})
+    signature, frames = request.headers["Authorization"][-64:], []
+    for chunk in [*chunks, b""]:
+        hashes = [hashlib.sha256(data).hexdigest() for data in (b"", chunk)]
+        lines = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], SIGNER.credential_scope(request), signature, *hashes]
+        signature = SIGNER.signature("\n".join(lines), request)
+        frames.append(b"%x;chunk-signature=%s\r\n%s\r\n" % (len(chunk), signature.encode(), chunk))
+    return dict(request.headers), frames
+
+
+def metric(name):
+    with urllib.request.urlopen(os.environ["METRICS_URL"]) as page:
+        found = re.search(rf"^{name} (\S+)", page.read().decode(), re.MULTILINE)
+    return float(found[1]) if found else 0
+
+
+def test_only_signed_headers_count(s3, bucket):
+    bucket.put("secret", b"secret")
+    url, target = presign(s3, bucket), f"/{bucket.name}/new"
+    shapes = (s3.meta.service_model.operation_model(name).input_shape for name in ("PutObject", "CopyObject"))
+    names = {member.serialization.get("name", "") for shape in shapes for member in shape.members.values()}
+    names = {name for name in names if name.startswith("x-amz-")}
+    assert {"x-amz-copy-source", "x-amz-meta-", "x-amz-tagging"} <= names
+    for name in names:
+        added = {name: f"{bucket.name}/secret"}
+        assert send("PUT", url, added) == "AccessDenied", name
+        assert send("PUT", target, {**sign("PUT", target).headers, **added}) == "AccessDenied", name
+    assert send("PUT", f"{url}&x-amz-copy-source={bucket.name}/secret", {}) == "SignatureDoesNotMatch"
+    assert send("PUT", presign(s3, bucket, 7 * 24 * 3600 + 1), {}) == "AuthorizationQueryParametersError"
+    assert send("PUT", target, {"Authorization": f"AWS {SIGNER.credentials.access_key}:AAAA"}) == "InvalidRequest"
+    assert bucket.keys() == ["secret"]
+    assert send("PUT", url, {}, b"right") == 200
+    assert bucket.get("new") == b"right"
+
+
+def test_a_damaged_body_gets_no_name(bucket):
+    target = f"/{bucket.name}/below/new"
+    md5 = base64.b64encode(hashlib.md5(BODY).digest()).decode()
+    trailer, (headers, frames) = f"x-amz-checksum-crc32:{crc32(BODY)}\r\n", signed_chunks(target, [BODY[:65536], BODY[65536:]])
+    forms = [
+        (sign("PUT", target, hashlib.sha256(BODY).hexdigest()).headers, BODY, FLIPPED, "XAmzContentSHA256Mismatch"),
+        (sign("PUT", target, headers={"Content-MD5": md5}).headers, BODY, FLIPPED, "BadDigest"),
+        (sign("PUT", target, headers={"x-amz-checksum-crc32": crc32(BODY)}).headers, BODY, FLIPPED, "BadDigest"),
+        (trailing(target, len(BODY)), one_chunk(BODY, trailer), one_chunk(FLIPPED, trailer), "BadDigest"),
+        (trailing(target, len(BODY)), one_chunk(BODY, trailer), one_chunk(BODY, ""), "IncompleteBody"),
+        (headers, b"".join(frames), b"".join(frames).replace(BODY[:16], FLIPPED[:16]), "SignatureDoesNotMatch"),
+        (headers, b"".join(frames), frames[0], "IncompleteBody"),
+        (headers, b"".join(frames), b"".join(frames[:2]), "IncompleteBody"),
+    ]
+    for headers, right, wrong, code in forms:
+        assert send("PUT", target, headers, wrong) == code
+        for cut in (0, len(right) // 2, len(right) - 1):
+            with begin("PUT", target, {"Content-Length": len(right), **headers}) as stream:
+                stream.sendall(right[:cut])
+                # An SSLSocket's own shutdown would also end its encryption.
+                socket.socket.shutdown(stream, socket.SHUT_WR)
+                assert answer(stream) == "IncompleteBody"
+        assert bucket.keys(Delimiter="/") == []
+        assert send("PUT", target, headers, right) == 200
+        assert bucket.get("below/new") == BODY
+        bucket.delete_object(Key="below/new")
+
+
+def test_damaged_xml_changes_nothing(bucket):
+    bucket.put("b")
+    target, xml = f"/{bucket.name}?delete=", b"<Delete><Object><Key>a</Key></Object></Delete>"
+    headers = sign("POST", target, headers={"x-amz-checksum-crc32": crc32(xml)}).headers
+    assert send("POST", target, headers, xml.replace(b">a<", b">b<")) == "BadDigest"
+    assert send("POST", target, headers, xml) == 200
+    assert bucket.keys() == ["b"]
+
+
+def test_nothing_large_is_held_before_it_is_checked(bucket):
+    """Each answer comes although the body has only begun."""
+    target, huge = f"/{bucket.name}/new", {"Content-Length": 4 << 30}
+    assert answer(begin("POST", f"/{bucket.name}", {"Content-Type": "multipart/form-data; boundary=x", **huge})) == "NotImplemented"
+    assert answer(begin("POST", f"/{bucket.name}?delete", huge)) == "AccessDenied"
+    stream = begin("PUT", target, {**signed_chunks(target, [BODY])[0], **huge})
+    stream.sendall(b"%x;chunk-signature=%s\r\n" % (16 * MIB + 1, b"0" * 64))
+    assert answer(stream) == "InvalidRequest"
+    before = metric("eggs_s3_received_bytes_total")
+    with begin("PUT", target, {**trailing(target, 1 << 30), **huge}) as stream:
+        stream.sendall(b"%x\r\n%s" % (1 << 30, BODY))
+        until(lambda: metric("eggs_s3_received_bytes_total") == before + len(BODY))
+
+
+@pytest.mark.skipif(ENDPOINT.scheme == "https", reason="the budget does not depend on TLS")
+def test_slow_uploads_wait_for_memory_and_small_requests_pass(bucket):
+    """The gateway has 64 MiB, and a thousand uploads of 8 MiB would take 14 GiB."""
+    target, before = f"/{bucket.name}/slow", metric("eggs_s3_received_bytes_total")
+    headers = {"Content-Length": 8 * MIB, **sign("PUT", target).headers}
+    streams = [begin("PUT", target, headers) for _ in range(1000)]
+    for stream in streams:
+        stream.sendall(b"x")
+    until(lambda: metric("eggs_s3_connections") >= 1000 and metric("eggs_s3_received_bytes_total") == before + 4)
+    bucket.put("small", b"passes")
+    assert bucket.get("small") == b"passes"
+    assert metric("eggs_s3_received_bytes_total") == before + 4 + len(b"passes")
+    assert 0 < metric("eggs_s3_memory_bytes") <= 64 * MIB
+    assert metric("process_resident_memory_bytes") < 256 * MIB
+    for stream in streams:
+        stream.close()
+    until(lambda: metric("eggs_s3_memory_bytes") == 0)
+    assert bucket.keys() == ["small"]

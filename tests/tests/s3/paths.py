@@ -1,0 +1,77 @@
+"""What the gateway does because keys are paths: directories that come and go, objects beside them, and uploads in them."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+from conftest import MIB, Bucket, connect, eggsctl, refused
+
+CLIENTS = 8
+
+
+def together(bucket, work):
+    clients = [Bucket(connect(), bucket.name) for _ in range(CLIENTS)]
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(work, clients, range(CLIENTS)))
+
+
+def test_a_directory_goes_with_its_last_object_while_others_write_into_it(bucket):
+    def work(client, number):
+        for size in [10, 10_000] * 10:
+            key, body = f"a/b/{number}", os.urandom(size)
+            client.put(key, body)
+            assert client.get(key) == body
+            client.delete_object(Key=key)
+
+    together(bucket, work)
+    assert eggsctl(f"ls /{bucket.name}") == b""
+
+
+def test_an_object_stays_when_directories_take_its_name(bucket):
+    for name in "abcde":
+        bucket.put(name, b"file")
+    together(bucket, lambda client, number: [client.put(f"{name}/{number}") for name in "abcde"])
+    assert bucket.keys() == sorted(name + rest for name in "abcde" for rest in ["", *(f"/{n}" for n in range(CLIENTS))])
+    assert bucket.get("a") == b"file"
+    bucket.delete_objects(Delete={"Objects": [{"Key": f"a/{number}"} for number in range(CLIENTS)]})
+    with refused("PreconditionFailed"):
+        bucket.put("a", IfNoneMatch="*")
+    bucket.put("a", b"newer")
+    assert (bucket.get("a"), bucket.keys(Prefix="a")) == (b"newer", ["a"])
+    bucket.delete_object(Key="a")
+    assert bucket.keys(Prefix="a") == []
+
+
+def test_a_directory_with_a_grant_or_a_policy_outlives_its_objects(bucket):
+    for name in ("granted", "limited", "plain"):
+        bucket.put(f"{name}/x")
+    eggsctl(f"grant anonymous /{bucket.name}/granted reader")
+    eggsctl(f"quota set /{bucket.name}/limited --bytes 1G")
+    for name in ("granted", "limited", "plain"):
+        bucket.delete_object(Key=f"{name}/x")
+    assert bucket.keys(Delimiter="/") == ["granted/", "limited/"]
+
+
+def test_more_parts_than_a_file_has_lenders(bucket):
+    sources, count = [os.urandom(5 * MIB) for _ in range(2)], 520
+    for number, body in enumerate(sources):
+        bucket.put(str(number), body)
+    upload, parts = bucket.start_upload("long", [])
+    for number in range(count):
+        copied = bucket.upload_part_copy(PartNumber=number + 1, CopySource=f"{bucket.name}/{number % 2}", **upload)
+        parts["Parts"].append({"PartNumber": number + 1, "ETag": copied["CopyPartResult"]["ETag"]})
+    bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    assert bucket.head_object(Key="long")["ContentLength"] == count * 5 * MIB
+    for number in (0, 511, 512, count - 1):
+        assert bucket.get("long", PartNumber=number + 1) == sources[number % 2]
+
+
+def test_a_new_upload_ends_those_older_than_a_week(bucket):
+    young, _ = bucket.start_upload("young", [b"part"])
+    uploads = f"/{bucket.name}/.eggs-uploads"
+    old = f"{int(young['UploadId'][:16], 16) - 7 * 24 * 3600 * 10**9:016x}{0:020x}"
+    eggsctl(f"mv {uploads}/{young['UploadId']} {uploads}/{old}")
+    with refused("NoSuchUpload"):
+        bucket.list_parts(Key="young", UploadId=old)
+    new = [bucket.start_upload("new", [])[0]["UploadId"] for _ in range(2)]
+    assert eggsctl(f"ls {uploads}").decode().replace("/", "").split() == new
+    bucket.delete_bucket()
