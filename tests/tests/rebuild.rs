@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use eggs_client::{Client, CreateOptions, ListOptions, Replace};
-use eggs_tests::{Up, bytes, files_below, remove_folder, rng, runtime, scratch, seed};
+use eggs_tests::{Up, bytes, files_below, remove_folder, rng, runtime, scratch, seed, until_upgraded};
 use rand::{Rng as _, RngCore as _};
 
 const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
@@ -155,11 +155,14 @@ fn rebuilt(kill: bool, rounds: &[(Damage, &[&str])]) {
     up.stop();
 }
 
-/// Until the coordinator has nothing more to tell the shards.
+/// Until the coordinator and the janitor have nothing more to tell the shards.
 async fn settled(client: &Client) {
+    // A new level has the janitor count the tree.
+    until_upgraded(client).await;
     let deadline = std::time::Instant::now() + eggs_tests::TOO_LONG;
     let mut last = Vec::new();
     loop {
+        crate::totals::until_told(client).await;
         let (transactions, hashes) = (client.transactions().await.unwrap(), hashes(client).await);
         if transactions.is_empty() && hashes == last {
             return;
