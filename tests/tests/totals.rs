@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, InodeId, ListOptions, Replace, Time};
+use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_tests::{
     Ctl, Daemons, TOO_LONG, Up, bytes, rng, runtime, scratch, until, until_upgraded, write_private,
 };
@@ -175,6 +176,11 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         let root = InodeId::ROOT;
         assert_eq!(client.census().await.unwrap().usage(root).await.unwrap().bytes, 11_000);
         until_told(&client).await;
+        // Clocks may differ, so a census also reads the directories that have changed just before it, and names them as changed.
+        let told = client.now();
+        until("a tree that has rested", TOO_LONG, || {
+            (client.now().since(told) > 2 * CLOCK_OFFSET_MAX).then_some(())
+        });
         let since = client.now();
         up.ctl().ok("chmod 600 /wide/7/f");
         let requests = || client.metrics().requests.iter().map(|kind| kind.count).sum::<u64>();
