@@ -38,7 +38,7 @@ mod walk;
 mod writing;
 mod xattrs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_proto::InodeId;
@@ -92,6 +92,8 @@ pub struct Names {
     listings: BTreeMap<HandleId, Listing>,
     last_handle: u64,
     incarnation: Incarnation,
+    /// Files of a former process that the kernel has asked about, and has not let go of yet ([`inherited`]).
+    former_files: BTreeSet<NodeId>,
     /// Changes made through this mount.
     changes: u64,
     changed_names: RecentNames,
@@ -150,6 +152,7 @@ impl Names {
             listings: BTreeMap::new(),
             last_handle: 0,
             incarnation: Incarnation::default(),
+            former_files: BTreeSet::new(),
             changes: 0,
             changed_names: RecentNames::default(),
             nearby: Nearby::default(),
@@ -172,6 +175,7 @@ impl Names {
         self.now = now;
         match event {
             Event::Asked { id, request } => {
+                self.note_former_file(&request);
                 let next = match self.check_before(&request) {
                     Some(call) => Ok(Next::Ask(call)),
                     None => self.begin(&request),
@@ -191,7 +195,7 @@ impl Names {
                 };
                 self.go_on(id, question.request, next);
             }
-            Event::Forgotten { node, count } => self.nodes.forget(node, count),
+            Event::Forgotten { node, count } => self.forgotten(node, count),
             Event::Undelivered(reply) => self.take_back(reply),
             Event::Written { node, first, found, is_named, must_reread } => {
                 self.written((node, first), found, is_named, must_reread);

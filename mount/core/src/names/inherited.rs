@@ -31,6 +31,21 @@ impl Names {
         unknown.filter_map(|node| Some((node, self.settings.view, node.directory()?))).collect()
     }
 
+    /// Notes a request about a file that only a former process has known. It is refused, and the kernel looks its name up again.
+    pub(super) fn note_former_file(&mut self, request: &Request) {
+        let is_former = |node: &NodeId| self.nodes.get(*node).is_none() && node.directory().is_none();
+        if self.incarnation != Incarnation::default() {
+            self.former_files.extend(request.about().1.map(|(node, _)| node).filter(is_former));
+        }
+    }
+
+    /// The kernel has let go of look-ups. It names no generation, and of those of a former file only the last one came from this
+    /// process. Counting them all could drop the node that has the number now, before the kernel has opened it.
+    pub(super) fn forgotten(&mut self, node: NodeId, count: u64) {
+        let count = if self.former_files.remove(&node) { 1 } else { count };
+        self.nodes.forget(node, count);
+    }
+
     /// Whether a directory of the present has a node.
     pub fn knows(&self, directory: InodeId) -> bool {
         self.nodes.of_inode(View::Now, directory).is_some()

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use eggs_mount_core::attributes::Changes;
+use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{New, Opening, Renaming, When};
 use eggs_mount_core::{Answer, Call, Errno, Event, NodeId, Notice, Reply, Request};
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile};
@@ -426,4 +427,21 @@ fn a_read_only_mount_changes_nothing() {
     assert_eq!(world.make(ROOT, "d", New::Directory, 0o755).map(drop), Err(Errno::ROFS));
     assert_eq!(world.chmod(node, 0o600).map(drop), Err(Errno::ROFS));
     assert!(world.open(node).is_ok());
+}
+
+#[test]
+fn the_look_ups_of_a_former_process_do_not_count_against_a_new_node() {
+    let (mut former, mut world) = (World::new(), World::new());
+    former.cluster.put(InodeId::ROOT, "f", InodeType::File);
+    let node = former.lookup(ROOT, "f");
+    world.cluster = former.cluster;
+    world.names.begin_incarnation(Incarnation(1));
+    assert_eq!(world.open(node), Err(Errno::STALE));
+    // The kernel checks the name, finds another generation, and looks it up. Only then does it let go of the former file.
+    assert_eq!([world.lookup(ROOT, "f"), world.lookup(ROOT, "f")], [node; 2]);
+    world.report(Event::Forgotten { node, count: 2 });
+    let (handle, _) = world.open(node).unwrap();
+    world.close(handle);
+    world.report(Event::Forgotten { node, count: 1 });
+    assert_eq!(world.names.count(), 1);
 }
