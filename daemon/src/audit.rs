@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_proto::access::{Caller, Role};
+use eggs_proto::pass::role_name;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use eggs_wire_core::ask::shortened;
 use parking_lot::Mutex;
@@ -128,7 +129,8 @@ fn words(caller: &Caller) -> (&str, &'static str) {
     match caller {
         Caller::Anybody => ("anybody", "none"),
         Caller::Known { role: Role::Daemon, .. } => BY_SECRET,
-        Caller::Known { name, role } => (name, role.name()),
+        Caller::Known { name, role, .. } if caller.is_stranger() => (name, role.name()),
+        Caller::Known { name, role, .. } => (name, role_name(*role)),
     }
 }
 

@@ -13,6 +13,7 @@ use eggs_proto::access::Role;
 use eggs_proto::mac::Key;
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
+use eggs_proto::ticket;
 use eggs_wire::Trust;
 use parking_lot::RwLock;
 
@@ -23,6 +24,8 @@ pub struct Gate {
     trust: Trust,
     /// Passes are signed with it.
     key: Key,
+    /// Tickets are sealed with it.
+    ticket_key: ticket::Key,
     known: RwLock<Known>,
     /// The file of the secret. `None`: this process got it from no file.
     file: Option<Arc<Path>>,
@@ -40,7 +43,19 @@ struct Known {
 impl Gate {
     pub(crate) fn new(secret: &[u8; 32], file: Option<Arc<Path>>, owner: Option<u32>) -> Gate {
         let (trust, key) = (Trust::of_secret(secret).owned_by(owner), pass::key(secret));
-        Gate { trust, key, known: RwLock::default(), file, plain: Arc::default() }
+        Gate {
+            trust,
+            key,
+            ticket_key: ticket::Key::new(secret),
+            known: RwLock::default(),
+            file,
+            plain: Arc::default(),
+        }
+    }
+
+    /// A request of a caller with grants has it among its extensions, too.
+    pub fn ticket_key(&self) -> ticket::Key {
+        self.ticket_key
     }
 
     pub(crate) fn trust(&self) -> &Trust {
@@ -158,7 +173,7 @@ mod tests {
     }
 
     fn pass(number: u64, epoch: u64) -> String {
-        let pass = Pass { name: "ann".to_owned(), role: Role::Writer, number, epoch };
+        let pass = Pass { name: "ann".to_owned(), role: Role::Writer, number, epoch, grants: Vec::new() };
         pass.sign(&pass::key(&SECRET))
     }
 

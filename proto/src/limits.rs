@@ -27,6 +27,10 @@ pub const LEVEL_TIERS: u32 = LEVEL_PLACEHOLDERS;
 pub const LEVEL_HISTORY: u32 = LEVEL_PLACEHOLDERS;
 /// From this level on, directories have totals and quotas, and dead entries name who has ended them.
 pub const LEVEL_TOTALS: u32 = LEVEL_PLACEHOLDERS;
+/// The cursor of the `MarkArea` that clears a directory, after all that is below it. No key comes after it.
+pub const MARK_ITSELF: &[u8] = &[0xff];
+/// From this level on there are grants, areas and access keys.
+pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -112,6 +116,10 @@ pub const NOTE_BYTES_MAX: usize = 1024;
 pub const FAILURE_DOMAIN_BYTES_MAX: usize = 64;
 pub const USER_NAME_BYTES_MAX: usize = 64;
 pub const USERS_MAX: usize = 10_000;
+/// Grants of one user. Every request carries all of them in its pass.
+pub const GRANTS_MAX: usize = 32;
+/// The registry keeps the paths of areas and of the roots of access keys up to this length.
+pub const GRANT_PATH_BYTES_MAX: usize = 1024;
 /// Numbers of new hosts that were not used yet …
 pub const INVITATIONS_MAX: usize = 100;
 /// … and how long each can be used.

@@ -69,7 +69,7 @@ messages! {
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
     BlockServiceRow Export GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
-    AuditEntry ClusterEvent Sample
+    AccessKey Area AuditEntry ClusterEvent Sample
 
     // What people paste.
     Invitation Login

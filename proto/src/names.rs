@@ -54,6 +54,18 @@ pub fn user_name(name: &str) -> bool {
     (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }
 
+/// The user whose grants unsigned requests of S3 have.
+pub const ANONYMOUS: &str = "anonymous";
+pub const ACCESS_KEY_PREFIX: &str = "EG";
+/// The length of an access key's id, as at AWS.
+pub const ACCESS_KEY_BYTES: usize = 20;
+
+/// Whether an access key can have this id: after the prefix it is base32.
+pub fn access_key_id(id: &str) -> bool {
+    let is_base32 = id.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'));
+    id.len() == ACCESS_KEY_BYTES && id.starts_with(ACCESS_KEY_PREFIX) && is_base32
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,17 +1,22 @@
 //! Passes: who sends a request, in a text that every daemon of the cluster can check without asking another one.
 //!
-//! `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is keyed BLAKE3 of what is before it, under a key that follows from the cluster secret.
+//! `NAME:ROLE:NUMBER:EPOCH:MAC`. The MAC is keyed BLAKE3 of what is before it, under a key that follows from the cluster secret. If the user
+//! has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area and the first letter of a role. Daemons of 0.2.0 refuse such a
+//! pass, and one with the role `none`.
+//!
 //! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
 
-use crate::access::Role;
+use crate::access::{Caller, Role};
 use crate::mac::{self, Key, Mac};
-use crate::pb::Access;
+use crate::pb::{Access, Grant, UserRole};
 
 /// What the key of passes is derived for.
 const PURPOSE: &str = "EggsFS 2026-12-22 passes of users";
 /// Passes of so many epochs are good, the present one included.
 pub const EPOCHS_GOOD: u64 = 4;
-const ROLES: [Role; 4] = [Role::Reader, Role::Writer, Role::Admin, Role::Daemon];
+const ROLES: [Role; 5] = [Role::Stranger, Role::Reader, Role::Writer, Role::Admin, Role::Daemon];
+const LETTERS: [(UserRole, char); 3] =
+    [(UserRole::Reader, 'r'), (UserRole::Writer, 'w'), (UserRole::Admin, 'a')];
 
 /// The key that passes are signed with.
 pub fn key(secret: &[u8; 32]) -> Key {
@@ -22,21 +27,25 @@ pub fn key(secret: &[u8; 32]) -> Key {
 pub struct Pass {
     /// As [`user_name`](crate::names::user_name) allows it.
     pub name: String,
+    /// In the cluster. [`Role::Stranger`] if the user has none.
     pub role: Role,
     /// That of the user.
     pub number: u64,
     pub epoch: u64,
+    pub grants: Vec<Grant>,
 }
 
 impl Pass {
     /// For a daemon, and for whoever else has the cluster secret. It does not end, as the secret does not.
     pub fn of_daemon() -> Pass {
-        Pass { name: "daemon".to_owned(), role: Role::Daemon, number: 0, epoch: u64::MAX }
+        Pass { name: "daemon".to_owned(), role: Role::Daemon, number: 0, epoch: u64::MAX, grants: Vec::new() }
     }
 
     pub fn sign(&self, key: &Key) -> String {
-        let Pass { name, role, number, epoch } = self;
-        let signed = format!("{name}:{}:{number}:{epoch}", role.name());
+        let Pass { name, role, number, epoch, grants } = self;
+        let grants = Vec::from_iter(grants.iter().filter_map(write_grant)).join(",");
+        let colon = if grants.is_empty() { "" } else { ":" };
+        let signed = format!("{name}:{}:{number}:{epoch}{colon}{grants}", role_name(*role));
         let mac: String = seal(key, &signed).iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{signed}:{mac}")
     }
@@ -49,9 +58,34 @@ impl Pass {
         }
         let mut parts = signed.split(':');
         let (name, role) = (parts.next()?.to_owned(), parts.next()?);
-        let role = ROLES.into_iter().find(|known| known.name() == role)?;
+        let role = ROLES.into_iter().find(|known| role_name(*known) == role)?;
         let (number, epoch) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        parts.next().is_none().then_some(Pass { name, role, number, epoch })
+        let grants = parts.next().into_iter().flat_map(|grants| grants.split(','));
+        let grants = grants.map(read_grant).collect::<Option<_>>()?;
+        parts.next().is_none().then_some(Pass { name, role, number, epoch, grants })
+    }
+
+    /// The sender of the requests that show it.
+    pub fn caller(&self) -> Caller {
+        let (name, grants) = (self.name.as_str().into(), self.grants.as_slice().into());
+        Caller::Known { name, role: self.role, number: self.number, grants }
+    }
+
+    /// The highest role that it has in any directory.
+    pub fn highest_role(&self) -> Role {
+        self.grants.iter().filter_map(|grant| Role::of_user(grant.role())).fold(self.role, Role::max)
+    }
+
+    /// The same pass with no higher role than this, in the cluster or in any area.
+    #[must_use]
+    pub fn at_most(mut self, role: Role) -> Pass {
+        self.role = self.role.min(role);
+        self.grants.retain_mut(|grant| {
+            let limit = Role::of_user(grant.role()).min(Some(role));
+            let kept = LETTERS.iter().find(|(known, _)| Role::of_user(*known) == limit);
+            kept.map(|(kept, _)| grant.set_role(*kept)).is_some()
+        });
+        self
     }
 
     /// Whether it has not ended.
@@ -59,6 +93,25 @@ impl Pass {
         self.role == Role::Daemon
             || self.epoch.saturating_add(EPOCHS_GOOD) > access.epoch && !access.removed.contains(&self.number)
     }
+}
+
+/// The role of a user, for passes and for people.
+pub fn role_name(role: Role) -> &'static str {
+    if role == Role::Stranger { "none" } else { role.name() }
+}
+
+fn write_grant(grant: &Grant) -> Option<String> {
+    LETTERS
+        .iter()
+        .find(|(role, _)| *role == grant.role())
+        .map(|(_, letter)| format!("{}{letter}", grant.area))
+}
+
+fn read_grant(text: &str) -> Option<Grant> {
+    let grant = |(role, letter): (UserRole, char)| {
+        Some(Grant { area: text.strip_suffix(letter)?.parse().ok()?, role: role.into() })
+    };
+    LETTERS.into_iter().find_map(grant)
 }
 
 fn seal(key: &Key, signed: &str) -> Mac {
@@ -80,13 +133,30 @@ mod tests {
     const KEY: Key = [7; 32];
 
     fn pass() -> Pass {
-        Pass { name: "ann".to_owned(), role: Role::Writer, number: 3, epoch: 9 }
+        Pass { name: "ann".to_owned(), role: Role::Writer, number: 3, epoch: 9, grants: Vec::new() }
+    }
+
+    fn limited() -> Pass {
+        let grants = [(0, UserRole::Reader), (7, UserRole::Writer), (9, UserRole::Admin)];
+        let grants = grants.map(|(area, role)| Grant { area, role: role.into() }).to_vec();
+        Pass { role: Role::Stranger, grants, ..pass() }
+    }
+
+    #[test]
+    fn grants_can_be_lowered() {
+        let lowered = limited().at_most(Role::Writer);
+        assert!(lowered.sign(&KEY).starts_with("ann:none:3:9:0r,7w,9w:"));
+        assert_eq!((limited().highest_role(), lowered.highest_role()), (Role::Admin, Role::Writer));
+        assert_eq!(limited().at_most(Role::Stranger).grants, []);
+        assert_eq!(pass().at_most(Role::Reader).role, Role::Reader);
     }
 
     #[test]
     fn a_pass_with_another_character_is_none() {
-        let text = pass().sign(&KEY);
-        assert_eq!(Pass::open(&text, &KEY), Some(pass()));
+        assert_eq!(Pass::open(&pass().sign(&KEY), &KEY), Some(pass()));
+        let text = limited().sign(&KEY);
+        assert!(text.starts_with("ann:none:3:9:0r,7w,9a:"), "{text}");
+        assert_eq!(Pass::open(&text, &KEY), Some(limited()));
         assert_eq!(Pass::open(&text, &[8; 32]), None);
         for (at, old) in text.char_indices() {
             for new in ['0', '1', ':', 'x', 'é'] {

@@ -3,7 +3,7 @@
 //! Every operation is named here, and none by a wildcard: one that is added to a service does not compile before it is (WI-8). Those of
 //! shards are in [`operations`](crate::operations).
 
-use crate::access::{Needs, Role, purpose};
+use crate::access::{Caller, Needs, Role, purpose};
 use crate::pb::{JanitorTaskKind, crossdir_request, registry_request};
 
 impl crossdir_request::Op {
@@ -35,7 +35,10 @@ impl registry_request::Op {
     pub fn needs(&self) -> Needs {
         match self {
             Self::Hello(_) | Self::GetPass(_) | Self::Join(_) => Needs::STRANGER,
-            // Any client may mount. Reports change only what is shown.
+            // The registry checks the login, as for a pass.
+            Self::GetAccessKey(get) if get.login.is_some() => Needs::STRANGER,
+            Self::ListGrants(list) if list.own => Needs::READER,
+            // Any client may mount. A reported block is checked before it is repaired.
             Self::RegisterMount(_) | Self::ListMounts(_) | Self::ListPins(_) | Self::ReportBlocks(_) => {
                 Needs::READER
             }
@@ -66,13 +69,41 @@ impl registry_request::Op {
             | Self::RemoveUser(_)
             | Self::SetRole(_)
             | Self::ListUsers(_)
+            | Self::SetGrant(_)
+            | Self::ListGrants(_)
+            | Self::AddAccessKey(_)
+            | Self::RemoveAccessKey(_)
+            | Self::ListAccessKeys(_)
             | Self::Invite(_)
             | Self::Close(_) => Needs::OPERATOR,
             Self::RegisterStore(_)
             | Self::RegisterBlockServices(_)
             | Self::RegisterJanitor(_)
+            | Self::ListAreas(_)
+            | Self::FinishArea(_)
+            | Self::GetAccessKey(_)
             | Self::ListBadBlocks(_) => Needs::DAEMON,
         }
+    }
+
+    /// Whether a user may ask for it without the role in the cluster that it [`needs`](Self::needs). The registry then answers only what
+    /// concerns that user (RG-37).
+    pub fn is_open_to(&self, caller: &Caller) -> bool {
+        let needs = self.needs();
+        !needs.secret
+            && match self {
+                Self::Map(_) | Self::Whoami(_) | Self::ListGrants(_) | Self::ReportActivity(_) => {
+                    !caller.is_stranger()
+                }
+                Self::RegisterMount(_)
+                | Self::ReportBlocks(_)
+                | Self::ListCaches(_)
+                | Self::ListExports(_)
+                | Self::ListPins(_)
+                | Self::PutPin(_)
+                | Self::DeletePin(_) => caller.has_grant(needs.role),
+                _ => false,
+            }
     }
 
     /// What it is for, in refusals.
@@ -84,6 +115,14 @@ impl registry_request::Op {
             (Self::ListActivity(_), _) => "seeing what others do",
             (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",
             (Self::ListUsers(_), _) => "seeing who has a login",
+            (Self::ListGrants(_), Role::Admin) => "seeing the grants of others",
+            (Self::SetGrant(_), _) => "granting and revoking",
+            (Self::AddAccessKey(_) | Self::RemoveAccessKey(_) | Self::ListAccessKeys(_), _) => {
+                "managing access keys"
+            }
+            (Self::ListMounts(_) | Self::ReadSamples(_) | Self::ListEvents(_) | Self::ListProblems(_), _) => {
+                "looking at the cluster"
+            }
             (_, Role::Stranger | Role::Reader) => purpose::READ,
             (_, Role::Writer | Role::Admin) => purpose::CHANGE_CLUSTER,
             (_, Role::Daemon) => purpose::MAINTAIN,

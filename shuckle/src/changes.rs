@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use eggs_daemon::audit;
 use eggs_proto::access::{Caller, Needs, Role};
+use eggs_proto::pass::role_name;
 use eggs_proto::pb::UserRole;
 use eggs_proto::pb::change_export::Change;
 use eggs_proto::pb::registry_request::Op;
@@ -17,6 +18,13 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::AddUser(op) => Some(with_role(&op.name, op.role())),
         Op::SetRole(op) => Some(with_role(&op.name, op.role())),
         Op::RemoveUser(op) => Some(op.name.clone()),
+        Op::SetGrant(op) => {
+            let user =
+                if op.role() == UserRole::None { op.user.clone() } else { with_role(&op.user, op.role()) };
+            Some(format!("{user} in {}", String::from_utf8_lossy(&op.path)))
+        }
+        Op::AddAccessKey(op) => op.key.as_ref().map(|key| format!("{} of {}", key.id, key.user)),
+        Op::RemoveAccessKey(op) => Some(op.id.clone()),
         Op::Invite(_) | Op::Join(_) => Some("a new host".to_owned()),
         Op::Close(_) => Some("the cluster".to_owned()),
         Op::DrainHost(op) if op.undo => Some(format!("host {}, not any more", op.host)),
@@ -43,6 +51,11 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::ListCaches(_)
         | Op::ListExports(_)
         | Op::Whoami(_)
+        | Op::ListGrants(_)
+        | Op::ListAreas(_)
+        | Op::FinishArea(_)
+        | Op::ListAccessKeys(_)
+        | Op::GetAccessKey(_)
         | Op::ReportActivity(_)
         | Op::ListActivity(_)
         | Op::ReadSamples(_)
@@ -64,8 +77,8 @@ pub(crate) fn object(op: &Op) -> Option<String> {
     }
 }
 
-/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers may do get none: either
-/// could push the changes of admins out of it.
+/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers and the admins of areas may
+/// do get none: they could push the changes of the cluster's admins out of it.
 pub(crate) fn entry(
     op: &Op,
     caller: &Caller,
@@ -78,7 +91,7 @@ pub(crate) fn entry(
             (operation_name(op), format!("snapshot {} of {}", pin.name, pin.path))
         }
         Op::PutJob(_) if op.needs().role < Role::Admin => return None,
-        Op::DeletePin(op) if is_of_export(&op.name) => return None,
+        Op::DeletePin(op) if is_of_export(&op.name) || !caller.may(Needs::ADMIN, has_secret) => return None,
         op => (operation_name(op), object(op)?),
     };
     Some(pb::AuditEntry {
@@ -102,7 +115,10 @@ fn is_of_export(name: &str) -> bool {
 }
 
 fn with_role(name: &str, role: UserRole) -> String {
-    format!("{name} with the role {}", Role::of_user(role).map_or("none", Role::name))
+    match role {
+        UserRole::Gateway => format!("{name}, a gateway"),
+        role => format!("{name} with the role {}", Role::of_user(role).map_or("none", role_name)),
+    }
 }
 
 fn disks(ids: &[u64]) -> String {
@@ -125,8 +141,10 @@ mod tests {
 
     #[test]
     fn routine_work_and_writers_get_no_stored_entry() {
-        let has_entry =
-            |op, role| entry(&op, &Caller::Known { name: "ann".into(), role }, false, None).is_some();
+        let has_entry = |op, role| {
+            entry(&op, &Caller::Known { name: "ann".into(), role, number: 1, grants: [].into() }, false, None)
+                .is_some()
+        };
         let put = |name: &str, made_by: &str| {
             let pin =
                 pb::Pin { name: name.into(), made_by: made_by.into(), instant: 5, ..Default::default() };

@@ -16,14 +16,15 @@ use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::server::{address_of, caller_of, is_private};
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
-use eggs_proto::access::{self, Caller};
+use eggs_proto::access::Caller;
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, audited, bind_to_secret, operation_name,
+    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, audited, bind_to_secret, limited,
+    operation_name,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -103,7 +104,9 @@ impl Registry {
     /// the registry that strangers may make. A client whose pass has ended gets a new one after this status.
     fn refuse_stranger(&self, request: &pb::RegistryRequest, extensions: &Extensions) -> Result<(), Status> {
         let caller = caller_of(extensions);
-        let Caller::Known { role: access::Role::Stranger, .. } = &caller else { return Ok(()) };
+        if !caller.is_stranger() {
+            return Ok(());
+        }
         let has_secret =
             request.header.as_ref().is_some_and(|header| self.inner.secret.matches(&header.secret));
         match &request.op {
@@ -157,7 +160,7 @@ impl Registry {
         };
         let is_secret = |secret: &Bytes| self.inner.secret.matches(secret);
         let admitted = admit(request, self.cluster(), observe, &caller, is_secret);
-        let Admitted { mut op, has_secret, write } = admitted.inspect_err(|error| {
+        let Admitted { mut op, has_secret, is_limited, write } = admitted.inspect_err(|error| {
             if error.code == RegistryError::Unauthorized.code() {
                 audit::refused(&caller, operation, "the cluster");
             }
@@ -169,20 +172,25 @@ impl Registry {
             let mut health = self.inner.health.lock();
             health.passed_on(&op, self.inner.stopwatch.now());
         }
+        let limited = is_limited.then(|| caller.clone());
         let answer = match op {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
+            Op::Map(op) if is_limited => Answer::Map(limited::map(&self.map(op).await?)),
             Op::Map(op) => Answer::Map(self.map(op).await?),
-            Op::ListPins(_) => Answer::ListPins(self.pins().await?),
+            Op::ListPins(_) => Answer::ListPins(self.pins(limited).await?),
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
-            // The answer has the cluster secret.
-            Op::Join(_) if !is_private(extensions) => {
+            // These answers have secrets.
+            Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) if !is_private(extensions) => {
                 audit::refused(&caller, operation, "a connection in plain text");
-                let message =
-                    "permission denied: a host can join only over an encrypted connection".to_owned();
+                let what =
+                    if matches!(op, Op::Join(_)) { "a host can join" } else { "an access key is sent" };
+                let message = format!("permission denied: {what} only over an encrypted connection");
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
-            op => self.run(op, write, entry).await?,
+            Op::GetAccessKey(op) => self.access_key(op).await?,
+            Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, None).await?),
+            op => self.run(op, write, entry, limited).await?,
         };
         if let Some(object) = changed.filter(|_| !matches!(answer, Answer::Error(_))) {
             audit::changed(&caller, has_secret, operation, &object);
@@ -246,10 +254,33 @@ impl Registry {
     }
 
     /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know the newest
-    /// snapshots, and what they keep would be collected.
-    async fn pins(&self) -> Result<pb::ListPinsReply, pb::Error> {
-        let read = |views: &Views<'_>, now| Some(eggs_shuckle_core::list_pins(views.get(GROUP)?, now));
+    /// snapshots, and what they keep would be collected. A `limited` caller gets those of its areas.
+    async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
+        let read = move |views: &Views<'_>, now| {
+            let view = views.get(GROUP)?;
+            Some(eggs_shuckle_core::list_pins(view, now).and_then(|all| match &limited {
+                Some(caller) => limited::snapshots(view, all, caller),
+                None => Ok(all),
+            }))
+        };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+
+    /// An access key for a gateway, with a pass of its user.
+    async fn access_key(&self, op: pb::GetAccessKey) -> Result<Answer, pb::Error> {
+        let (secret, epoch) = (self.inner.secret.to_array(), self.inner.secret.gate().access().epoch);
+        let read = move |views: &Views<'_>, _: Time| {
+            views.get(GROUP).map(|view| eggs_shuckle_core::get_access_key(view, &op, &secret, epoch))
+        };
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+
+    /// Adds the secret to the answer about a new access key.
+    fn with_secret(&self, mut answer: Answer) -> Answer {
+        if let Answer::AccessKey(pb::OpenAccessKey { key: Some(key), secret, .. }) = &mut answer {
+            *secret = eggs_shuckle_core::access_key_secret(&self.inner.secret.to_array(), &key.id);
+        }
+        answer
     }
 
     /// A pass for a login. The leader asks the others whether it still leads: one that was replaced may not know who was
@@ -308,16 +339,24 @@ impl Registry {
     }
 
     /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its `entry` of the audit log.
-    async fn run(&self, op: Op, write: WriteId, entry: Option<pb::AuditEntry>) -> Result<Answer, pb::Error> {
+    /// `limited` is the caller, if only its grants can allow the request.
+    async fn run(
+        &self,
+        op: Op,
+        write: WriteId,
+        entry: Option<pb::AuditEntry>,
+        limited: Option<Caller>,
+    ) -> Result<Answer, pb::Error> {
         let WriteId { session, sequence } = self.in_log(write, &op).await?;
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
-            let mut health = health.lock();
-            let step = match &op {
-                Op::Join(op) => eggs_shuckle_core::let_in(view, op, time),
-                op => health.request(view, op, stopwatch.now()),
-            };
             let failed = |error| encode(Answer::Error(storage(&error)));
+            let mut health = health.lock();
+            let step = match (&op, &limited) {
+                (Op::Join(op), _) => eggs_shuckle_core::let_in(view, op, time),
+                (op, Some(caller)) => health.limited_request(view, op, caller, stopwatch.now()),
+                (op, None) => health.request(view, op, stopwatch.now()),
+            };
             match step.map_err(failed)? {
                 Step::Log(command) => {
                     Ok(audited(view, command, entry).map_err(failed)?.encode_to_vec().into())
@@ -492,7 +531,7 @@ impl Registry {
 
     async fn ask_leader(&self, op: Op) -> Option<Answer> {
         if self.leads() {
-            self.run(op, WriteId::NONE, None).await.ok()
+            self.run(op, WriteId::NONE, None, None).await.ok()
         } else if let Some(joined) = self.inner.joined.get() {
             let asked = tokio::time::timeout(ASK_MAX, joined.registry.call(op)).await;
             asked.ok().and_then(Result::ok)
@@ -519,7 +558,7 @@ impl Registry {
 fn shown(op: &Op) -> Option<(&'static str, String)> {
     let object = match op {
         // Strangers choose the name.
-        Op::GetPass(login) => {
+        Op::GetPass(login) | Op::GetAccessKey(pb::GetAccessKey { login: Some(login), .. }) => {
             format!("the login of {}", login.name.chars().take(USER_NAME_BYTES_MAX).collect::<String>())
         }
         Op::Join(_) => "an invitation".to_owned(),

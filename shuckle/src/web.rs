@@ -1,10 +1,13 @@
 //! The routes of the HTTP API that show the cluster map. `dashboard/openapi.yaml` describes them with the others.
 
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::{HeaderName, StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use eggs_daemon::server::caller_of;
+use eggs_proto::access::Needs;
 use eggs_proto::pb;
 use eggs_shuckle_core::summary;
 use serde::Serialize;
@@ -45,8 +48,19 @@ fn api() -> Router<Registry> {
         .route("/mounts", get(|registry| answer(registry, |known| json!({ "mounts": known.mounts() }))))
         .route("/peers", get(peers))
         .route("/stats", get(|registry| answer(registry, Known::summary)))
+        .route_layer(from_fn(refuse_limited))
         .route("/health", get(health))
         .route("/version", get(|| async { Json(json!({ "version": eggs_daemon::VERSION, "api": 1 })) }))
+}
+
+/// RG-37. The port has decided about strangers.
+async fn refuse_limited(request: Request, next: Next) -> Response {
+    let caller = caller_of(request.extensions());
+    if caller.is_stranger() || caller.may(Needs::READER, false) {
+        return next.run(request).await;
+    }
+    let error = caller.refusal(pb::Error::default(), "looking at the cluster", Needs::READER).message;
+    (StatusCode::FORBIDDEN, NO_STORE, Json(json!({ "error": error, "code": "forbidden" }))).into_response()
 }
 
 async fn peers(State(registry): State<Registry>) -> Response {

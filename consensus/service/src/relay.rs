@@ -131,12 +131,12 @@ impl Relay {
 
     /// A pass for the local user, whom only the kernel of this host knows. No user of the cluster has the number 0.
     fn pass_of(&self, caller: &Caller) -> Option<AsciiMetadataValue> {
-        let Caller::Known { name, role } = caller else { return None };
+        let Caller::Known { name, role, .. } = caller else { return None };
         if *role == Role::Stranger {
             return None;
         }
         let epoch = self.secret.gate().access().epoch;
-        let pass = Pass { name: name.to_string(), role: *role, number: 0, epoch };
+        let pass = Pass { name: name.to_string(), role: *role, number: 0, epoch, grants: Vec::new() };
         format!("Bearer {}", pass.sign(&pass::key(&self.secret.to_array()))).parse().ok()
     }
 

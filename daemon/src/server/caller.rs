@@ -141,7 +141,10 @@ struct Shown {
 
 impl Peer {
     fn new(name: &str, role: Role) -> Peer {
-        Peer { caller: Caller::Known { name: name.into(), role }, may_be_ours: false }
+        Peer {
+            caller: Caller::Known { name: name.into(), role, number: 0, grants: Arc::default() },
+            may_be_ours: false,
+        }
     }
 }
 
@@ -258,11 +261,11 @@ impl Connection {
             Some(caller) => caller,
             None if is_misnamed => Peer::new("unknown local program", Role::Stranger).caller,
             None => match self.peer().caller {
-                Caller::Known { name, .. } if shown.is_some() => Caller::Known { name, role: Role::Stranger },
+                Caller::Known { name, .. } if shown.is_some() => Peer::new(&name, Role::Stranger).caller,
                 caller => caller,
             },
         };
-        let is_stranger = matches!(caller, Caller::Known { role: Role::Stranger, .. });
+        let is_stranger = caller.is_stranger();
         if is_stranger && !self.is_for_strangers(request, is_misnamed) {
             audit::refused(&caller, request.uri().path(), "");
             let why = match (pages, is_misnamed) {
@@ -280,6 +283,9 @@ impl Connection {
             request.extensions_mut().insert(StrangerPermit { _permit: Arc::new(permit) });
         } else {
             self.guest.let_in();
+        }
+        if !caller.grants().is_empty() {
+            request.extensions_mut().insert(gate.ticket_key());
         }
         request.extensions_mut().insert(caller);
         None
@@ -313,7 +319,7 @@ impl Connection {
             return gate.is_good(&shown.pass).then(|| shown.caller.clone());
         }
         let pass = gate.open(std::str::from_utf8(text).ok()?)?;
-        let caller = Caller::Known { name: pass.name.as_str().into(), role: pass.role };
+        let caller = pass.caller();
         *last = Some(Shown { text: text.into(), pass, caller: caller.clone() });
         Some(caller)
     }
@@ -420,7 +426,8 @@ mod tests {
             }
         };
         let pass = |number, epoch| {
-            Pass { name: "rita".to_owned(), role: Role::Reader, number, epoch }.sign(&pass::key(&[3; 32]))
+            Pass { name: "rita".to_owned(), role: Role::Reader, number, epoch, grants: Vec::new() }
+                .sign(&pass::key(&[3; 32]))
         };
         assert_eq!(role(None), Some(Role::Admin));
         assert_eq!(role(Some(&pass(2, 9))), Some(Role::Reader));

@@ -4,7 +4,7 @@
 //! a removed user must be on a list only until its last pass has ended (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::EPOCH;
+use eggs_proto::limits::{EPOCH, LEVEL_AREAS};
 use eggs_proto::pass::EPOCHS_GOOD;
 use eggs_proto::{Message, Time, pb};
 use pb::registry_command::Command;
@@ -12,7 +12,7 @@ use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
 use crate::health::{Health, Step, log};
-use crate::level::upgraded;
+use crate::level::{reached, upgraded};
 use crate::machine::{Stop, founding};
 use crate::{schema, validate};
 
@@ -41,6 +41,15 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::AddUser(_) => "add_user",
         Op::RemoveUser(_) => "remove_user",
         Op::SetRole(_) => "set_role",
+        Op::SetGrant(op) if op.role() == pb::UserRole::None => "revoke",
+        Op::SetGrant(_) => "grant",
+        Op::ListGrants(_) => "list_grants",
+        Op::ListAreas(_) => "list_areas",
+        Op::FinishArea(_) => "finish_area",
+        Op::AddAccessKey(_) => "add_access_key",
+        Op::RemoveAccessKey(_) => "remove_access_key",
+        Op::ListAccessKeys(_) => "list_access_keys",
+        Op::GetAccessKey(_) => "get_access_key",
         Op::Whoami(_) => "whoami",
         Op::ReportActivity(_) => "report_activity",
         Op::ListActivity(_) => "list_activity",
@@ -78,7 +87,12 @@ pub(crate) fn access_counts<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb
 pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
     upgraded(view, "users, invitations and a closed cluster are")?;
     match &command {
-        Command::AddUser(op) => validate::add_user(op)?,
+        Command::AddUser(op) => {
+            validate::add_user(op)?;
+            if matches!(op.role(), pb::UserRole::None | pb::UserRole::Gateway) {
+                reached(view, LEVEL_AREAS, "gateways and users without a role are")?;
+            }
+        }
         Command::RemoveUser(op) => validate::user_name(&op.name)?,
         Command::Invite(op) => validate::invite(op)?,
         _ => {}

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use eggs_proto::access::{Caller, Needs};
 use eggs_proto::limits::PROTOCOL_VERSION;
+use eggs_proto::pass::role_name;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, RegistryError, ServiceError, Time, pb};
 
@@ -17,6 +18,8 @@ pub struct Admitted {
     pub op: Op,
     /// Its header has the cluster secret.
     pub has_secret: bool,
+    /// Only [`Op::is_open_to`] has let it in, so [`limited`](crate::limited) must narrow its answer.
+    pub is_limited: bool,
     pub write: WriteId,
 }
 
@@ -53,24 +56,32 @@ pub fn admit(
         observe(Time(header.time));
     }
     let has_secret = is_secret(&header.secret);
-    if !caller.may(needs, has_secret) {
+    let is_limited = !caller.may(needs, has_secret);
+    if is_limited && !op.is_open_to(caller) {
         return Err(caller.refusal(RegistryError::Unauthorized.bare(), op.purpose(), needs));
     }
     match &mut op {
         Op::ListCaches(op) => crate::caches::bind(op, caller),
+        Op::ListGrants(op) if op.own => {
+            // No user has the number 0.
+            let is_user = matches!(caller, Caller::Known { number: 1.., .. });
+            op.user = if is_user { caller.name().to_string() } else { String::new() };
+        }
         Op::ReportActivity(pb::ReportActivity { activity: Some(activity), .. }) => {
             activity.user = identity(caller).name;
         }
         _ => {}
     }
-    Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret })
+    Ok(Admitted { write: WriteId::of(&header, &op), op, has_secret, is_limited })
 }
 
 /// The answer to `Whoami`.
 pub fn identity(caller: &Caller) -> pb::Identity {
     match caller {
         Caller::Anybody => pb::Identity::default(),
-        Caller::Known { name, role } => pb::Identity { name: name.to_string(), role: role.name().to_owned() },
+        Caller::Known { name, role, .. } => {
+            pb::Identity { name: name.to_string(), role: role_name(*role).to_owned() }
+        }
     }
 }
 
@@ -100,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_role_that_is_missing() {
-        let known = |role| Caller::Known { name: "ann".into(), role };
+        let known = |role| Caller::Known { name: "ann".into(), role, number: 1, grants: [].into() };
         let close = || Op::Close(pb::Close {});
         let refusal = ask(close(), &known(Role::Writer), b"").unwrap_err();
         assert_eq!(refusal.code, RegistryError::Unauthorized.code());
@@ -142,7 +153,8 @@ mod tests {
 
     #[test]
     fn only_strangers_need_not_know_the_cluster() {
-        let stranger = Caller::Known { name: "10.0.0.1".into(), role: Role::Stranger };
+        let stranger =
+            Caller::Known { name: "10.0.0.1".into(), role: Role::Stranger, number: 0, grants: [].into() };
         let hello = || Op::Hello(pb::Hello {});
         assert_eq!(ask_as(b"", hello(), &stranger, b""), Ok(false));
         let code = |result: Result<bool, pb::Error>| result.unwrap_err().code;

@@ -5,6 +5,7 @@
 //! hash that also depends on the cluster's certificate authority. The authority follows from the cluster secret.
 
 use bytes::Bytes;
+use eggs_proto::pb::GetAccessKey;
 use eggs_proto::pb::registry_request::Op;
 
 use crate::validate::{HASH_BYTES, SHOWN_SECRET_BYTES_MAX};
@@ -15,7 +16,9 @@ pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
     match op {
         Op::AddUser(op) => bind_hash(&mut op.secret_hash, authority),
         Op::Invite(op) => bind_hash(&mut op.number_hash, authority),
-        Op::GetPass(op) => bind_shown(&mut op.secret, authority),
+        Op::GetPass(op) | Op::GetAccessKey(GetAccessKey { login: Some(op), .. }) => {
+            bind_shown(&mut op.secret, authority)
+        }
         Op::Join(op) => bind_shown(&mut op.number, authority),
         _ => {}
     }

@@ -27,7 +27,7 @@ pub(crate) struct Caches(BTreeMap<(u64, String), (pb::PeerCache, Time)>);
 pub(crate) fn bind(op: &mut pb::ListCaches, caller: &Caller) {
     op.user = match caller {
         // Whoever is neither a user nor an operator is not found, and so refused.
-        Caller::Known { name, role }
+        Caller::Known { name, role, .. }
             if *role < Role::Admin || *role == Role::Admin && names::user_name(name) =>
         {
             name.to_string()

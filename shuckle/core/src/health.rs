@@ -32,7 +32,8 @@ use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, exports, invitations, janitor, machine, members, pins, planner, schema, usage, users, validate,
+    access, access_keys, exports, grants, invitations, janitor, machine, members, pins, planner, schema,
+    usage, users, validate,
 };
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
@@ -210,13 +211,23 @@ impl Health {
             // These are read with `list_pins`, after the others have confirmed that this one still leads.
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
-            Op::RegisterMount(op) => self.register_mount(op, now),
+            Op::RegisterMount(op) => self.register_mount(op, None, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
             // Passes are made with `get_pass`, after the others have confirmed that this one still leads.
             Op::GetPass(_) => Err(RegistryError::Internal.with("passes are made by `get_pass`").into()),
             Op::AddUser(op) => access::request(view, Command::AddUser(op.clone())),
             Op::RemoveUser(op) => access::request(view, Command::RemoveUser(op.clone())),
             Op::SetRole(op) => users::request_role(view, op),
+            Op::SetGrant(op) => grants::request(view, op),
+            Op::ListGrants(op) => grants::list(view, op).map(Step::Answer),
+            Op::ListAreas(_) => Ok(Step::Answer(Reply::Areas(pb::AreaList { areas: schema::areas(view)? }))),
+            Op::FinishArea(op) => grants::request_finish(view, *op),
+            Op::AddAccessKey(op) => access_keys::request(view, Command::AddAccessKey(op.clone())),
+            Op::RemoveAccessKey(op) => access_keys::request(view, Command::RemoveAccessKey(op.clone())),
+            Op::ListAccessKeys(op) => access_keys::list(view, op).map(Step::Answer),
+            Op::GetAccessKey(_) => {
+                Err(RegistryError::Internal.with("keys are read by `get_access_key`").into())
+            }
             Op::Whoami(_) => Err(RegistryError::Internal.with("only the port knows the caller").into()),
             Op::ReportActivity(op) => self.activities.report(op, now),
             Op::ListActivity(op) => Ok(Step::Answer(Reply::Activities(self.activities.list(*op, now)))),
@@ -407,6 +418,21 @@ impl Health {
             }
         }
         Ok(registered())
+    }
+
+    /// The blocks of a report that replace no other one, and fit into a quarter of the places (RG-37).
+    pub(crate) fn spare_reports(&self, op: &pb::ReportBlocks) -> pb::ReportBlocks {
+        let mut blocks = Vec::new();
+        for block in &op.blocks {
+            let known = self.reports.get(&BlockServiceId(block.block_service)).map(|reports| &reports.blocks);
+            if known.is_none_or(|known| !known.contains_key(&block.block))
+                && known.map_or(0, BTreeMap::len) + blocks.len() < REPORTED_PER_SERVICE_MAX / 4
+                && self.remembered + blocks.len() < REPORTED_MAX / 4
+            {
+                blocks.push(*block);
+            }
+        }
+        pb::ReportBlocks { blocks }
     }
 
     /// Forgets everything that was heard about it.

@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
-//! `admit`, `binding`, `sessions`, `access` (`users`, `invitations`), [`planner`], [`summary`] (`troubles`,
+//! `admit`, `binding`, `sessions`, `access` (`users`, `grants`, `access_keys`, [`limited`], `invitations`), [`planner`], [`summary`] (`troubles`,
 //! [`repairs`], [`safety`] with `spans`), [`validate`], `history`.
 //!
 //! # Invariants
@@ -59,11 +59,11 @@
 //!   never stored.
 //! - **RG-24** A closed cluster never becomes open again, and its epoch never decreases.
 //! - **RG-25** A removed user gets no new pass. The ports refuse the user's number until every pass that was issued to it
-//!   has expired, and the number is never used again. A user who gets another role gets a new number, and the old one is
-//!   refused in the same way.
+//!   has expired, and the number is never used again. A user who gets another role, or whose grant is revoked or lowered,
+//!   gets a new number, and the old one is refused in the same way.
 //! - **RG-26** The number of an invitation admits one host, within an hour. That it was used is in the log before the
 //!   cluster secret is sent.
-//! - **RG-27** A login or an invitation that was made under another cluster secret is refused.
+//! - **RG-27** A login, an invitation or an access key that was made under another cluster secret is refused.
 //! - **RG-31** From level 3 on, a write with a session is applied at most once, and a repetition gets the first answer,
 //!   whatever was written in between. So a write is logged even if it changes nothing. Only refusals may not be logged.
 //! - **RG-32** A map that is sent has every write that was answered before it was asked for. It is built again only after
@@ -79,8 +79,15 @@
 //! - **RG-33** The history is bounded: 744 samples, 5,000 events, 4,096 problems and 10,000 entries of the audit log. A sample has no
 //!   traffic of a time that no leader has watched. A problem has one event for its beginning, whoever leads.
 //! - **RG-34** From level 3 on, an entry of the audit log is stored if and only if its change is, under the name that the port has found.
+//! - **RG-35** A directory has at most one area that is not being cleared, and has it exactly as long as a user has a grant on it. The number
+//!   of an area is never used again.
+//! - **RG-36** Only gateways and callers with the cluster secret get the secret of an access key after it was made, and it is never stored or
+//!   sent in plain text to another host. The pass of a key has no role in the cluster. A key ends with its user.
+//! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, and changes
+//!   no row but the snapshots of its own areas. Its snapshots, mounts and reports of blocks leave room for those of others.
 
 mod access;
+mod access_keys;
 mod activity;
 mod admit;
 pub mod away;
@@ -91,12 +98,14 @@ mod claims;
 pub mod cuts;
 mod exports;
 mod forgetting;
+mod grants;
 pub mod health;
 mod history;
 mod invitations;
 mod janitor;
 mod kind;
 mod level;
+pub mod limited;
 pub mod machine;
 mod map;
 mod members;
@@ -121,6 +130,7 @@ pub mod validate;
 mod view;
 
 pub use access::operation_name;
+pub use access_keys::{access_key_secret, get_access_key};
 pub use admit::{Admitted, NO_CLUSTER, admit, identity};
 pub use binding::bind_to_secret;
 pub use caches::group_secret;

@@ -14,7 +14,10 @@ use pb::registry_reply::Result as Reply;
 
 use crate::history::{self, audit, events};
 use crate::repairs::count;
-use crate::{access, exports, forgetting, invitations, janitor, pins, schema, usage, users, validate};
+use crate::{
+    access, access_keys, exports, forgetting, grants, invitations, janitor, pins, schema, usage, users,
+    validate,
+};
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
 /// header: `hello` to a `FoundCluster`, `registered` to the others, or an error.
@@ -78,6 +81,10 @@ impl Machine for RegistryMachine {
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
             Some(Command::RemoveUser(op)) => users::remove(tx, &op),
             Some(Command::SetRole(op)) => users::set_role(tx, &op),
+            Some(Command::SetGrant(op)) => grants::set(tx, time, &op),
+            Some(Command::FinishArea(op)) => grants::finish(tx, op),
+            Some(Command::AddAccessKey(op)) => access_keys::add(tx, time, &op),
+            Some(Command::RemoveAccessKey(op)) => access_keys::remove(tx, &op),
             Some(Command::Invite(op)) => invitations::invite(tx, time, &op),
             Some(Command::Join(op)) => invitations::join(tx, time, &op),
             Some(Command::Close(_)) => access::close(tx),
@@ -120,6 +127,8 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
         epoch: 0,
         removed: Vec::new(),
         users_added: 0,
+        areas_added: 0,
+        grants: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))

@@ -4,6 +4,7 @@
 //! [`MOUNT_HEARTBEAT`](eggs_proto::limits::MOUNT_HEARTBEAT) has passed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, MOUNT_AWAY_AFTER, MOUNT_TEXT_BYTES_MAX};
@@ -38,6 +39,8 @@ struct Heard {
     last_seen: Time,
     /// It was unmounted. This is remembered for a while, since an earlier report may arrive late.
     has_ended: bool,
+    /// The sender, if it is a user without a role in the cluster.
+    limited: Option<Arc<str>>,
 }
 
 impl Heard {
@@ -60,17 +63,29 @@ impl Heard {
 }
 
 impl Mounts {
-    fn report(&mut self, mount: &pb::Mount, has_ended: bool, now: Time) -> Result<(), pb::Error> {
+    /// A `limited` user changes no entry of another one while that mount lives, and gets only half of the places (RG-37).
+    fn report(
+        &mut self,
+        mount: &pb::Mount,
+        has_ended: bool,
+        limited: Option<Arc<str>>,
+        now: Time,
+    ) -> Result<(), pb::Error> {
         let place = (mount.host.clone(), mount.mountpoint.clone());
-        let heard = Heard { mount: mount.clone(), last_seen: now, has_ended };
+        let heard = Heard { mount: mount.clone(), last_seen: now, has_ended, limited };
         if let Some(known) = self.0.get_mut(&place) {
-            let is_late = known.is_recent(now) && known.is_newer_than(&heard);
-            if !is_late {
+            let stays = match known.limited == heard.limited {
+                true => known.is_recent(now) && known.is_newer_than(&heard),
+                false => heard.limited.is_some() && (has_ended || known.is_recent(now) && !known.has_ended),
+            };
+            if !stays {
                 *known = heard;
             }
             return Ok(());
         }
-        if !has_ended {
+        let of_limited =
+            || self.0.values().filter(|other| other.limited.is_some() && other.is_recent(now)).count();
+        if !has_ended && (heard.limited.is_none() || of_limited() < MOUNTS_MAX / 2) {
             self.make_room(now)?;
             self.0.insert(place, heard);
         }
@@ -106,9 +121,14 @@ impl Mounts {
 }
 
 impl Health {
-    pub(crate) fn register_mount(&mut self, op: &pb::RegisterMount, now: Time) -> Result<Step, Stop> {
+    pub(crate) fn register_mount(
+        &mut self,
+        op: &pb::RegisterMount,
+        limited: Option<Arc<str>>,
+        now: Time,
+    ) -> Result<Step, Stop> {
         let mount = validate::register_mount(op)?;
-        self.mounts.report(mount, op.has_ended, now)?;
+        self.mounts.report(mount, op.has_ended, limited, now)?;
         Ok(registered())
     }
 

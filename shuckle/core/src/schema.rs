@@ -10,6 +10,8 @@
 //! | `J` job id (u64, big endian) | [`pb::Job`] |
 //! | `S` store id (u64, big endian) | [`pb::StoreRow`] |
 //! | `U` name | [`pb::UserRow`] |
+//! | `R` number of an area (u64, big endian) | [`pb::Area`] |
+//! | `K` id | [`pb::AccessKey`] |
 //! | `I` BLAKE3 of a number | [`pb::InvitationRow`] |
 //! | `H` start of an hour (u64, big endian) | [`pb::Sample`] |
 //! | `V` complement of an id (u64, big endian) | [`pb::ClusterEvent`] |
@@ -28,6 +30,8 @@ use pb::StoreKind;
 pub(crate) const META: &[u8] = b"M";
 pub(crate) const AUDIT: &[u8] = b"A";
 pub(crate) const EVENTS: &[u8] = b"V";
+const ACCESS_KEYS: &[u8] = b"K";
+const AREAS: &[u8] = b"R";
 const BLOCK_SERVICES: &[u8] = b"B";
 const EXPORTS: &[u8] = b"E";
 const GROUPS: &[u8] = b"G";
@@ -97,6 +101,14 @@ pub(crate) fn pin_key(directory: u64, name: &str) -> Vec<u8> {
 
 pub(crate) fn user_key(name: &str) -> Vec<u8> {
     [USERS, name.as_bytes()].concat()
+}
+
+pub(crate) fn area_key(number: u64) -> Vec<u8> {
+    [AREAS, &number.to_be_bytes()].concat()
+}
+
+pub(crate) fn access_key_key(id: &str) -> Vec<u8> {
+    [ACCESS_KEYS, id.as_bytes()].concat()
 }
 
 pub(crate) fn invitation_key(number_hash: &[u8]) -> Vec<u8> {
@@ -220,6 +232,31 @@ pub(crate) fn users<T: Table + ?Sized>(table: &T) -> Result<Vec<(String, pb::Use
         Ok(true)
     })?;
     Ok(users)
+}
+
+pub(crate) fn area<T: Table + ?Sized>(table: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
+    get(table, &area_key(number), "area row")
+}
+
+/// By number.
+pub(crate) fn areas<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Area>, TableError> {
+    values(table, AREAS, "area row")
+}
+
+pub(crate) fn access_key<T: Table + ?Sized>(
+    table: &T,
+    id: &str,
+) -> Result<Option<pb::AccessKey>, TableError> {
+    get(table, &access_key_key(id), "access key row")
+}
+
+/// By id.
+pub(crate) fn access_keys<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::AccessKey>, TableError> {
+    values(table, ACCESS_KEYS, "access key row")
+}
+
+pub(crate) fn count_access_keys<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
+    count(table, ACCESS_KEYS)
 }
 
 pub(crate) fn invitation<T: Table + ?Sized>(

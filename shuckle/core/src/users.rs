@@ -16,7 +16,7 @@ use pb::registry_reply::Result as Reply;
 use crate::health::{Step, log};
 use crate::level::reached;
 use crate::machine::{Stop, conflict, founding};
-use crate::{access, schema, validate};
+use crate::{access, access_keys, grants, schema, validate};
 
 /// The longest list of removed users. When it is full, all passes end, and it begins again.
 const REMOVED_MAX: usize = 1024;
@@ -49,6 +49,7 @@ pub(crate) fn add<T: Table + ?Sized>(
         secret_hash: op.secret_hash.clone(),
         added_at: time.0,
         number: meta.users_added,
+        grants: Vec::new(),
     };
     tx.put(schema::META, meta.encode_to_vec())?;
     tx.put(schema::user_key(name), user.encode_to_vec())?;
@@ -63,8 +64,10 @@ pub(crate) fn authority() -> Reply {
 pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveUser) -> Result<Reply, Stop> {
     validate::user_name(&op.name)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
-    let user = schema::user(tx, &op.name)?.ok_or_else(|| no_user(&op.name))?;
+    let user = find(tx, &op.name)?;
     end_passes(&mut meta, user.number, user.secret_hash);
+    grants::release(tx, &mut meta, &user.grants)?;
+    access_keys::remove_all_of(tx, &op.name)?;
     tx.delete(schema::user_key(&op.name))?;
     access::put(tx, &meta)
 }
@@ -80,15 +83,23 @@ pub(crate) fn request_role<T: Table + ?Sized>(view: &T, op: &pb::SetRole) -> Res
 pub(crate) fn set_role<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetRole) -> Result<Reply, Stop> {
     validate::user(&op.name, op.role())?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
-    let user = schema::user(tx, &op.name)?.ok_or_else(|| no_user(&op.name))?;
+    let mut user = with_rights(tx, &op.name)?;
+    if op.role() == pb::UserRole::Gateway {
+        return Err(conflict("a user cannot become a gateway: add a new one".to_owned()).into());
+    }
     if user.role != op.role {
-        // The login stays valid, so its hash is not listed.
-        end_passes(&mut meta, user.number, Bytes::new());
-        meta.users_added += 1;
-        let user = pb::UserRow { role: op.role, number: meta.users_added, ..user };
+        user.role = op.role;
+        renumber(&mut meta, &mut user);
         tx.put(schema::user_key(&op.name), user.encode_to_vec())?;
     }
     access::put(tx, &meta)
+}
+
+/// Ends the passes of a user. The login stays valid, so its hash is not listed.
+pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
+    end_passes(meta, user.number, Bytes::new());
+    meta.users_added += 1;
+    user.number = meta.users_added;
 }
 
 fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
@@ -99,8 +110,20 @@ fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
     meta.removed.push(pb::RemovedUser { number, epoch: meta.epoch, secret_hash });
 }
 
-fn no_user(name: &str) -> pb::Error {
-    pb::Error { message: format!("there is no user {name}"), ..RegistryError::NotFound.bare() }
+pub(crate) fn find<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserRow, Stop> {
+    validate::user_name(name)?;
+    let missing =
+        || pb::Error { message: format!("there is no user {name}"), ..RegistryError::NotFound.bare() };
+    Ok(schema::user(view, name)?.ok_or_else(missing)?)
+}
+
+/// A user that can have a role, grants and access keys.
+pub(crate) fn with_rights<T: Table + ?Sized>(view: &T, name: &str) -> Result<pb::UserRow, Stop> {
+    let user = find(view, name)?;
+    if user.role() == pb::UserRole::Gateway {
+        return Err(conflict(format!("{name} is a gateway, which has no rights of its own")).into());
+    }
+    Ok(user)
 }
 
 /// By name.
@@ -139,9 +162,12 @@ pub fn get_pass<T: Table + ?Sized>(
     };
     // `blake3::Hash` compares in constant time.
     let is_right = blake3::Hash::from_slice(&user.secret_hash).is_ok_and(|hash| hash == shown);
-    let role = Role::of_user(user.role()).filter(|_| is_right);
-    let pass = role.map(|role| Pass { name: op.name.clone(), role, number: user.number, epoch: meta.epoch });
-    Ok(pass.ok_or_else(refusal))
+    Ok(is_right.then(|| pass_of(&op.name, &user, meta.epoch)).ok_or_else(refusal))
+}
+
+pub(crate) fn pass_of(name: &str, user: &pb::UserRow, epoch: u64) -> Pass {
+    let role = Role::of_user(user.role()).unwrap_or(Role::Stranger);
+    Pass { name: name.to_owned(), role, number: user.number, epoch, grants: user.grants.clone() }
 }
 
 /// A pass as it is answered. `key` is that of [`eggs_proto::pass::key`].
@@ -150,10 +176,11 @@ pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
         Role::Reader => pb::UserRole::Reader,
         Role::Writer => pb::UserRole::Writer,
         Role::Admin => pb::UserRole::Admin,
-        // No user has these.
-        Role::Stranger | Role::Daemon => pb::UserRole::Unspecified,
+        Role::Stranger => pb::UserRole::None,
+        // No user has it.
+        Role::Daemon => pb::UserRole::Unspecified,
     };
-    pb::Pass { text: pass.sign(key), role: role.into() }
+    pb::Pass { text: pass.sign(key), role: role.into(), grants: pass.grants.clone() }
 }
 
 #[cfg(test)]
@@ -192,7 +219,8 @@ mod tests {
         assert_eq!(apply(&mut table, 4, add("ann", b"one")), authority(), "its answer was lost");
         assert_eq!(code(&apply(&mut table, 5, add("ann", b"two"))), RegistryError::Conflict.code());
         apply(&mut table, 6, add("bob", b"two"));
-        let good = Pass { name: "ann".to_owned(), role: Role::Writer, number: 1, epoch: 0 };
+        let good =
+            Pass { name: "ann".to_owned(), role: Role::Writer, number: 1, epoch: 0, grants: Vec::new() };
         assert_eq!(pass(&table, "ann", "one"), Some(good));
         for (name, secret) in [("ann", "two"), ("ann", ""), ("bob", "one"), ("eve", "one"), ("", "")] {
             assert_eq!(pass(&table, name, secret), None, "{name}");

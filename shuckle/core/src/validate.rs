@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::limits::{
-    BLOCK_SERVICES_MAX, BLOCKS_PER_SPAN_MAX, CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX, MEMBERS_MAX,
-    MOUNT_TEXT_BYTES_MAX, PATH_BYTES_MAX, SHARDS, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX,
-    UNFINISHED_MAX,
+    BLOCK_SERVICES_MAX, BLOCKS_PER_SPAN_MAX, CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX, GRANT_PATH_BYTES_MAX,
+    MEMBERS_MAX, MOUNT_TEXT_BYTES_MAX, PATH_BYTES_MAX, SHARDS, SLOW_TRANSACTIONS_MAX,
+    TRANSACTION_STEP_BYTES_MAX, UNFINISHED_MAX,
 };
 use eggs_proto::{GroupId, InodeId, RegistryError, ServiceError, flags, names, pb};
 
@@ -339,7 +339,32 @@ pub fn add_user(op: &pb::AddUser) -> Check {
 pub fn user(name: &str, role: pb::UserRole) -> Check {
     user_name(name)?;
     if role == pb::UserRole::Unspecified {
-        return Err(malformed("a user is a reader, a writer or an admin"));
+        return Err(malformed("a user is a reader, a writer, an admin or a gateway, or has the role none"));
+    }
+    Ok(())
+}
+
+pub fn set_grant(op: &pb::SetGrant) -> Check {
+    user_name(&op.user)?;
+    if matches!(op.role(), pb::UserRole::Unspecified | pb::UserRole::Gateway) {
+        return Err(malformed("a grant makes a user a reader, a writer or an admin"));
+    }
+    named_directory(op.directory, &op.path)
+}
+
+pub fn access_key(op: &pb::AddAccessKey) -> Result<&pb::AccessKey, pb::Error> {
+    let key = op.key.as_ref().filter(|key| names::access_key_id(&key.id));
+    let key = key.ok_or_else(|| malformed("the id of an access key is EG and 18 digits of base32"))?;
+    user_name(&key.user)?;
+    named_directory(key.root, &key.root_path)?;
+    Ok(key)
+}
+
+fn named_directory(directory: u64, path: &[u8]) -> Check {
+    if !InodeId(directory).is_directory() || path.len() > GRANT_PATH_BYTES_MAX {
+        return Err(malformed(format_args!(
+            "no directory, or a path of more than {GRANT_PATH_BYTES_MAX} bytes"
+        )));
     }
     Ok(())
 }

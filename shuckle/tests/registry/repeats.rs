@@ -44,10 +44,13 @@ async fn rows(registry: &Registry) -> String {
         panic!("no pins")
     };
     let users = registry.call(Op::ListUsers(pb::ListUsers {})).await.unwrap();
+    let grants = registry.call(Op::ListGrants(pb::ListGrants::default())).await.unwrap();
+    let areas = registry.call(Op::ListAreas(pb::ListAreas {})).await.unwrap();
+    let keys = registry.call(Op::ListAccessKeys(pb::ListAccessKeys::default())).await.unwrap();
     let audit = registry.call(Op::ListAudit(pb::ListAudit { before: 0, limit: 100 })).await.unwrap();
     let (wanted, jobs, paused) = (&map.groups[0].wanted, &map.jobs, map.collection_paused);
     format!(
-        "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {invitations} {audit:?}",
+        "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {grants:?} {areas:?} {keys:?} {invitations} {audit:?}",
         pins.pins
     )
 }
@@ -85,6 +88,14 @@ fn writes(now: u64) -> Vec<Op> {
     let export =
         pb::Export { directory, path: "/".to_owned(), bucket: "s3://b".to_owned(), ..Default::default() };
     let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
+    let grant = |role: pb::UserRole| {
+        let (user, directory) = ("ann".to_owned(), directory + 256);
+        Op::SetGrant(pb::SetGrant { user, directory, path: "/d".into(), role: role.into() })
+    };
+    let marked = |number| Op::FinishArea(pb::FinishArea { number, done: pb::AreaState::Marking.into() });
+    let id = "EGAAAAAAAAAAAAAAAAAA".to_owned();
+    let key = pb::AccessKey { id: id.clone(), user: "ann".to_owned(), root: directory, ..Default::default() };
+    let add_key = Op::AddAccessKey(pb::AddAccessKey { key: Some(key) });
     [
         vec![Op::ForgetBlockServices(pb::ForgetBlockServices { block_services: vec![2] })],
         // The first of these changes nothing.
@@ -102,6 +113,8 @@ fn writes(now: u64) -> Vec<Op> {
         ],
         vec![Op::NoteChange(pb::NoteChange { operation: "purge".to_owned(), object: "/d".to_owned() })],
         vec![Op::Close(pb::Close {})],
+        vec![grant(pb::UserRole::Admin), marked(2), grant(pb::UserRole::None), grant(pb::UserRole::Reader)],
+        vec![add_key.clone(), Op::RemoveAccessKey(pb::RemoveAccessKey { id }), add_key],
     ]
     .concat()
 }
@@ -184,5 +197,8 @@ fn no_write_is_left_out() {
         pb::RegistryRequest::decode(&[key as u8 | 0x80, (key >> 7) as u8, 0][..]).ok()?.op
     });
     let all: BTreeSet<&str> = requests.filter(is_write).map(|op| operation_name(&op)).collect();
-    assert_eq!(writes(0).iter().map(operation_name).collect::<BTreeSet<_>>(), all);
+    let mut tried: BTreeSet<&str> = writes(0).iter().map(operation_name).collect();
+    // It is the operation of `grant`.
+    assert!(tried.remove("revoke"));
+    assert_eq!(tried, all);
 }

@@ -41,6 +41,10 @@ pub fn audited<T: Table + ?Sized>(
             Some(pin) if !pin.path.is_empty() => format!("snapshot {} of {}", pin.name, pin.path),
             _ => entry.object,
         },
+        Some(Command::RemoveAccessKey(op)) => match schema::access_key(view, &op.id)? {
+            Some(key) => format!("{} of {}", key.id, key.user),
+            None => entry.object,
+        },
         _ => entry.object,
     };
     let (user, object) = (mount_text(entry.user.as_bytes()), mount_text(object.as_bytes()));

@@ -18,6 +18,13 @@ impl Requests {
         if self.rng.random() { vec![self.rng.random_range(0..5_u8); 32].into() } else { self.bytes() }
     }
 
+    fn key_id(&mut self) -> String {
+        match self.rng.random_range(0..4) {
+            0 => self.user(),
+            digit => format!("EG{}", (digit + 1).to_string().repeat(18)),
+        }
+    }
+
     fn pin(&mut self) -> pb::Pin {
         pb::Pin {
             name: self.user(),
@@ -32,7 +39,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..31) {
+        let op = match self.rng.random_range(0..39) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -167,6 +174,30 @@ impl Requests {
             27 => Op::ListProblems(pb::ListProblems {}),
             28 => Op::ListAudit(pb::ListAudit { before: self.u64(), limit: self.u32() }),
             29 => Op::NoteChange(pb::NoteChange { operation: self.user(), object: self.user() }),
+            30 => Op::SetGrant(pb::SetGrant {
+                user: self.user(),
+                directory: self.inode(),
+                path: self.bytes(),
+                role: self.rng.random_range(-1..7),
+            }),
+            31 => Op::ListGrants(pb::ListGrants { user: self.user(), own: self.rng.random() }),
+            32 => Op::ListAreas(pb::ListAreas {}),
+            33 => Op::FinishArea(pb::FinishArea { number: self.u64(), done: self.rng.random_range(-1..5) }),
+            34 => Op::AddAccessKey(pb::AddAccessKey {
+                key: self.some(|this| pb::AccessKey {
+                    id: this.key_id(),
+                    user: this.user(),
+                    root: this.inode(),
+                    root_path: this.bytes(),
+                    ..Default::default()
+                }),
+            }),
+            35 => Op::RemoveAccessKey(pb::RemoveAccessKey { id: self.key_id() }),
+            36 => Op::ListAccessKeys(pb::ListAccessKeys { user: self.user() }),
+            37 => Op::GetAccessKey(pb::GetAccessKey {
+                id: self.key_id(),
+                login: self.some(|this| pb::GetPass { name: this.user(), secret: this.hash() }),
+            }),
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,
                 failure_domain: "h".repeat(self.rng.random_range(0..200)),

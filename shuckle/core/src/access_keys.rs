@@ -1,0 +1,227 @@
+//! Access keys, with which programs act as a user through S3 (RG-36).
+//!
+//! A signature of S3 can be checked only with the secret itself, so a hash would not do. The secret follows from the key's id and the
+//! cluster secret, and no row, log or snapshot has it.
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::access::Role;
+use eggs_proto::limits::LEVEL_AREAS;
+use eggs_proto::names::ANONYMOUS;
+use eggs_proto::pass::{self, Pass};
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
+use pb::UserRole;
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Step, log};
+use crate::machine::{Stop, conflict, founding};
+use crate::{grants, level, schema, users, validate};
+
+/// One reply has all of them.
+const KEYS_MAX: usize = 4096;
+/// As hexadecimal digits, a secret is as long as one of AWS.
+const SECRET_BYTES: usize = 20;
+/// The owner of files that unsigned requests make.
+const NOBODY: u32 = 65534;
+
+/// Checks a request to add or remove a key.
+pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+    level::reached(view, LEVEL_AREAS, "access keys are")?;
+    match &command {
+        Command::AddAccessKey(op) => drop(validate::access_key(op)?),
+        Command::RemoveAccessKey(op) => drop(find(view, &op.id)?),
+        _ => {}
+    }
+    Ok(log(command))
+}
+
+/// The answer lacks the secret, because the log remembers it.
+pub(crate) fn add<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    time: Time,
+    op: &pb::AddAccessKey,
+) -> Result<Reply, Stop> {
+    let key = pb::AccessKey { added_at: time.0, ..validate::access_key(op)?.clone() };
+    users::with_rights(tx, &key.user)?;
+    if schema::access_key(tx, &key.id)?.is_some() {
+        return Err(conflict(format!("there is an access key {} already", key.id)).into());
+    }
+    if schema::count_access_keys(tx)? >= KEYS_MAX {
+        let message = format!("there are {KEYS_MAX} access keys, and no more are possible: remove some");
+        return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
+    }
+    tx.put(schema::access_key_key(&key.id), key.encode_to_vec())?;
+    Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(key), ..Default::default() }))
+}
+
+pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveAccessKey) -> Result<Reply, Stop> {
+    find(tx, &op.id)?;
+    tx.delete(schema::access_key_key(&op.id))?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+pub(crate) fn remove_all_of<T: Table + ?Sized>(tx: &mut Tx<'_, T>, user: &str) -> Result<(), TableError> {
+    for key in schema::access_keys(tx)?.iter().filter(|key| key.user == user) {
+        tx.delete(schema::access_key_key(&key.id))?;
+    }
+    Ok(())
+}
+
+pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListAccessKeys) -> Result<Reply, Stop> {
+    let mut keys = schema::access_keys(view)?;
+    if !op.user.is_empty() {
+        users::find(view, &op.user)?;
+        keys.retain(|key| key.user == op.user);
+    }
+    Ok(Reply::AccessKeys(pb::AccessKeys { keys }))
+}
+
+fn find<T: Table + ?Sized>(view: &T, id: &str) -> Result<pb::AccessKey, Stop> {
+    let message = "there is no such access key".to_owned();
+    schema::access_key(view, id)?
+        .ok_or_else(|| pb::Error { message, ..RegistryError::NotFound.bare() }.into())
+}
+
+/// The secret of the key with this id.
+pub fn access_key_secret(cluster_secret: &[u8; 32], id: &str) -> String {
+    let key = blake3::derive_key("EggsFS 2026-12-29 secrets of access keys", cluster_secret);
+    blake3::keyed_hash(&key, id.as_bytes()).to_hex()[..2 * SECRET_BYTES].to_owned()
+}
+
+/// The answer to a gateway. As with [`get_pass`](users::get_pass), only a leader that the others have confirmed may be asked. The pass is
+/// of `epoch` at least.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn get_access_key<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::GetAccessKey,
+    cluster_secret: &[u8; 32],
+    epoch: u64,
+) -> Result<Reply, TableError> {
+    open(view, op, cluster_secret, epoch).map(Reply::AccessKey).or_else(Stop::reply)
+}
+
+fn open<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::GetAccessKey,
+    cluster_secret: &[u8; 32],
+    epoch: u64,
+) -> Result<pb::OpenAccessKey, Stop> {
+    if let Some(login) = &op.login {
+        users::get_pass(view, login)??;
+        if users::find(view, &login.name)?.role() != UserRole::Gateway {
+            let message = format!(
+                "permission denied: {} is not a gateway: use a login from `eggsctl user add NAME --gateway`",
+                login.name
+            );
+            return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
+        }
+    }
+    let is_signed = !op.id.is_empty();
+    let key = if is_signed { find(view, &op.id)? } else { unsigned() };
+    let user = users::with_rights(view, &key.user)?;
+    let epoch = epoch.max(schema::meta(view)?.ok_or_else(founding)?.epoch);
+    let mut pass = users::pass_of(&key.user, &user, epoch);
+    // Only a grant makes files public. A user with this name may be older than S3, and have a role.
+    if is_signed {
+        grant_role(&mut pass, user.role());
+    }
+    let pass = Pass { role: Role::Stranger, ..pass };
+    let pass = if key.read_only { pass.at_most(Role::Reader) } else { pass };
+    Ok(pb::OpenAccessKey {
+        secret: if is_signed { access_key_secret(cluster_secret, &key.id) } else { String::new() },
+        grants: Some(grants::described(view, [(&key.user[..], &pass.grants[..])])?),
+        pass: Some(users::signed(&pass, &pass::key(cluster_secret))),
+        key: Some(key),
+    })
+}
+
+fn unsigned() -> pb::AccessKey {
+    let (user, root, root_path) = (ANONYMOUS.to_owned(), InodeId::ROOT.0, b"/"[..].into());
+    pb::AccessKey { user, root, root_path, uid: NOBODY, gid: NOBODY, ..Default::default() }
+}
+
+/// Adds the user's role in the cluster as a grant on `/`.
+fn grant_role(pass: &mut Pass, role: UserRole) {
+    if pass.caller().role_in(&[]) == pass.role && pass.role != Role::Stranger {
+        pass.grants.retain(|grant| grant.area != 0);
+        pass.grants.insert(0, pb::Grant { area: 0, role: role.into() });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_machine::MemoryTable;
+
+    use super::*;
+    use crate::grants::tests::{grant, login, teams};
+    use crate::machine::tests::{apply, code};
+
+    const SECRET: [u8; 32] = [1; 32];
+    const IDS: [&str; 2] = ["EGAAAAAAAAAAAAAAAAAA", "EGBBBBBBBBBBBBBBBBBB"];
+
+    fn add(table: &mut MemoryTable, id: &str, user: &str, read_only: bool) -> u32 {
+        let key = pb::AccessKey { id: id.to_owned(), user: user.to_owned(), read_only, ..unsigned() };
+        code(&apply(table, 6, Command::AddAccessKey(pb::AddAccessKey { key: Some(key) })))
+    }
+
+    fn get(table: &MemoryTable, id: &str, login: pb::GetPass) -> Reply {
+        get_access_key(table, &pb::GetAccessKey { id: id.to_owned(), login: Some(login) }, &SECRET, 0)
+            .unwrap()
+    }
+
+    fn rights(table: &MemoryTable, id: &str) -> Vec<(u64, UserRole)> {
+        let Reply::AccessKey(key) = get(table, id, login("gate")) else { panic!("{id} is refused") };
+        let pass = Pass::open(&key.pass.unwrap().text, &pass::key(&SECRET)).unwrap();
+        assert_eq!(pass.role, Role::Stranger, "RG-36");
+        pass.grants.iter().map(|grant| (grant.area, grant.role())).collect()
+    }
+
+    fn set_role(table: &mut MemoryTable, name: &str, role: UserRole) {
+        apply(table, 7, Command::SetRole(pb::SetRole { name: name.to_owned(), role: role.into() }));
+    }
+
+    /// RG-36.
+    #[test]
+    fn the_pass_of_a_key_has_grants_only() {
+        use UserRole::{Admin, Reader, Writer};
+        let mut table = teams();
+        assert_eq!((add(&mut table, IDS[0], "ann", false), add(&mut table, IDS[1], "ann", true)), (0, 0));
+        assert_eq!(rights(&table, IDS[0]), []);
+        grant(&mut table, "ann", 0, Writer);
+        grant(&mut table, "ann", 1, Admin);
+        set_role(&mut table, "ann", Reader);
+        assert_eq!(rights(&table, IDS[0]), [(0, Writer), (1, Admin)]);
+        set_role(&mut table, "ann", Admin);
+        assert_eq!(rights(&table, IDS[0]), [(0, Admin), (1, Admin)]);
+        assert_eq!(rights(&table, IDS[1]), [(0, Reader), (1, Reader)]);
+
+        assert_eq!(code(&get(&table, "", login("gate"))), RegistryError::NotFound.code());
+        grant(&mut table, ANONYMOUS, 1, Reader);
+        set_role(&mut table, ANONYMOUS, Writer);
+        assert_eq!(rights(&table, ""), [(1, Reader)]);
+    }
+
+    #[test]
+    fn only_gateways_get_keys_and_keys_end_with_their_user() {
+        let mut table = teams();
+        assert_eq!(add(&mut table, IDS[0], "gate", false), RegistryError::Conflict.code());
+        assert_eq!(add(&mut table, IDS[0], "eve", false), RegistryError::NotFound.code());
+        assert_eq!(add(&mut table, "", "ann", false), RegistryError::Malformed.code());
+        assert_eq!((add(&mut table, IDS[0], "ann", false), add(&mut table, IDS[1], "bob", false)), (0, 0));
+        assert_eq!(add(&mut table, IDS[0], "bob", false), RegistryError::Conflict.code());
+        for wrong in [login("ann"), login("eve"), pb::GetPass { secret: "ann".into(), ..login("gate") }] {
+            assert_eq!(code(&get(&table, IDS[0], wrong)), RegistryError::Unauthorized.code());
+        }
+        apply(&mut table, 8, Command::RemoveUser(pb::RemoveUser { name: "ann".to_owned() }));
+        assert_eq!(Vec::from_iter(schema::access_keys(&table).unwrap().iter().map(|key| &key.id)), [IDS[1]]);
+    }
+
+    /// People keep secrets for years.
+    #[test]
+    fn golden_secret() {
+        assert_eq!(access_key_secret(&SECRET, IDS[0]), "a143bf8c0fba271011e99b698890ed06afcaa311");
+        assert_ne!(access_key_secret(&[2; 32], IDS[0]), access_key_secret(&SECRET, IDS[0]), "RG-27");
+    }
+}

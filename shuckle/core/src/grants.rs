@@ -1,0 +1,320 @@
+//! Grants, and the areas that they are about (RG-35).
+//!
+//! A user's row has its grants, so a pass needs one row. The first grant on a directory makes an area, and the end of the last one has the
+//! janitor clear it. Shards know only the numbers of areas.
+
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS};
+use eggs_proto::names::ANONYMOUS;
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+use pb::{AreaState, UserRole};
+
+use crate::health::{Step, log};
+use crate::machine::{Stop, conflict, founding};
+use crate::{access, level, schema, users, validate};
+
+/// The most areas, and the most grants of all users together. One reply has all of them.
+const AREAS_MAX: usize = 4096;
+const ALL_GRANTS_MAX: u64 = 40_000;
+
+/// The area of grants on `/`. It has no row, and nothing is marked for it.
+fn whole() -> pb::Area {
+    let (path, state) = (b"/"[..].into(), AreaState::Marked.into());
+    pb::Area { number: 0, directory: InodeId::ROOT.0, path, state, grants: 0 }
+}
+
+fn area<T: Table + ?Sized>(view: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
+    if number == 0 { Ok(Some(whole())) } else { schema::area(view, number) }
+}
+
+/// The area of a directory. One that is being cleared does not count, because its marks are partly gone.
+pub(crate) fn area_of<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Option<pb::Area>, TableError> {
+    let mut all = [whole()].into_iter().chain(schema::areas(view)?);
+    Ok(all.find(|area| area.directory == directory && area.state() != AreaState::Clearing))
+}
+
+/// Checks a request to grant or revoke.
+pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<Step, Stop> {
+    level::reached(view, LEVEL_AREAS, "grants are")?;
+    validate::set_grant(op)?;
+    if !schema::meta(view)?.ok_or_else(founding)?.closed {
+        let why = "this cluster is open, so everybody may use every directory: run `eggsctl close` first";
+        return Err(conflict(why.to_owned()).into());
+    }
+    Ok(log(Command::SetGrant(op.clone())))
+}
+
+/// Checks the janitor's report.
+pub(crate) fn request_finish<T: Table + ?Sized>(view: &T, op: pb::FinishArea) -> Result<Step, Stop> {
+    level::reached(view, LEVEL_AREAS, "grants are")?;
+    Ok(log(Command::FinishArea(op)))
+}
+
+pub(crate) fn set<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    time: Time,
+    op: &pb::SetGrant,
+) -> Result<Reply, Stop> {
+    validate::set_grant(op)?;
+    let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    let mut user = match users::with_rights(tx, &op.user) {
+        // It has no login.
+        Err(Stop::Refused(_)) if op.user == ANONYMOUS && schema::user(tx, ANONYMOUS)?.is_none() => {
+            meta.users_added += 1;
+            let (role, number) = (UserRole::None.into(), meta.users_added);
+            pb::UserRow { role, number, added_at: time.0, ..Default::default() }
+        }
+        user => user?,
+    };
+    let area = area_of(tx, op.directory)?;
+    let old = area.as_ref().and_then(|area| user.grants.iter().position(|grant| grant.area == area.number));
+    let old = old.map(|index| user.grants.remove(index));
+    match (old, op.role()) {
+        (None, UserRole::None) => {
+            let message = format!("{} has no grant on this directory", op.user);
+            return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
+        }
+        (Some(old), UserRole::None) => release(tx, &mut meta, &[old])?,
+        (old, role) => {
+            if old.is_none() {
+                check_room(tx, &meta, &user, area.is_none())?;
+            }
+            let area = keep(tx, &mut meta, area, op, old)?;
+            user.grants.push(pb::Grant { area, role: role.into() });
+            user.grants.sort_by_key(|grant| grant.area);
+        }
+    }
+    if old.is_some_and(|old| op.role() == UserRole::None || op.role < old.role) {
+        users::renumber(&mut meta, &mut user);
+    }
+    tx.put(schema::user_key(&op.user), user.encode_to_vec())?;
+    access::put(tx, &meta)
+}
+
+fn check_room<T: Table + ?Sized>(
+    view: &T,
+    meta: &pb::RegistryMetaRow,
+    user: &pb::UserRow,
+    is_new_area: bool,
+) -> Result<(), Stop> {
+    let full = if user.grants.len() >= GRANTS_MAX {
+        format!("the user has {GRANTS_MAX} grants")
+    } else if meta.grants >= ALL_GRANTS_MAX {
+        format!("there are {ALL_GRANTS_MAX} grants")
+    } else if is_new_area && schema::areas(view)?.len() >= AREAS_MAX {
+        format!("{AREAS_MAX} directories have grants")
+    } else {
+        return Ok(());
+    };
+    let message = format!("{full}, and no more are possible: revoke some");
+    Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
+}
+
+/// Stores the area of a grant, which may be a new one, and returns its number. The same grant again has the tree marked again.
+fn keep<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    meta: &mut pb::RegistryMetaRow,
+    area: Option<pb::Area>,
+    op: &pb::SetGrant,
+    old: Option<pb::Grant>,
+) -> Result<u64, TableError> {
+    let mut area = area.unwrap_or_else(|| {
+        meta.areas_added += 1;
+        let state = AreaState::Marking.into();
+        pb::Area { number: meta.areas_added, directory: op.directory, state, ..Default::default() }
+    });
+    meta.grants += u64::from(old.is_none());
+    area.grants += u32::from(old.is_none());
+    if old.is_some_and(|old| old.role == op.role) {
+        area.set_state(AreaState::Marking);
+    }
+    area.path = op.path.clone();
+    if area.number != 0 {
+        tx.put(schema::area_key(area.number), area.encode_to_vec())?;
+    }
+    Ok(area.number)
+}
+
+/// Takes in that these grants have ended.
+pub(crate) fn release<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    meta: &mut pb::RegistryMetaRow,
+    grants: &[pb::Grant],
+) -> Result<(), TableError> {
+    for grant in grants {
+        meta.grants = meta.grants.saturating_sub(1);
+        let Some(mut area) = schema::area(tx, grant.area)? else { continue };
+        area.grants = area.grants.saturating_sub(1);
+        if area.grants == 0 {
+            area.set_state(AreaState::Clearing);
+        }
+        tx.put(schema::area_key(area.number), area.encode_to_vec())?;
+    }
+    Ok(())
+}
+
+pub(crate) fn finish<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::FinishArea) -> Result<Reply, Stop> {
+    let key = schema::area_key(op.number);
+    match schema::area(tx, op.number)?.filter(|area| area.state == op.done) {
+        Some(area) if area.state() == AreaState::Clearing => tx.delete(key)?,
+        Some(area) => tx.put(key, pb::Area { state: AreaState::Marked.into(), ..area }.encode_to_vec())?,
+        None => {}
+    }
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGrants) -> Result<Reply, Stop> {
+    let users = match (&op.user[..], op.own) {
+        ("", false) => schema::users(view)?,
+        // The caller has the cluster secret, or runs the cluster.
+        ("", true) => Vec::new(),
+        (name, _) => vec![(name.to_owned(), users::find(view, name)?)],
+    };
+    Ok(Reply::Grants(described(view, users.iter().map(|(name, user)| (&name[..], &user.grants[..])))?))
+}
+
+/// The grants of some users, with their areas.
+pub(crate) fn described<'a, T: Table + ?Sized>(
+    view: &T,
+    users: impl IntoIterator<Item = (&'a str, &'a [pb::Grant])>,
+) -> Result<pb::Grants, TableError> {
+    let (mut all, mut numbers) = (pb::Grants::default(), BTreeSet::new());
+    for (user, grants) in users {
+        numbers.extend(grants.iter().map(|grant| grant.area));
+        all.grants
+            .extend(grants.iter().map(|&grant| pb::UserGrant { user: user.to_owned(), grant: Some(grant) }));
+    }
+    for number in numbers {
+        all.areas.extend(area(view, number)?);
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use eggs_machine::MemoryTable;
+    use eggs_proto::pass::Pass;
+
+    use super::*;
+    use crate::access::tests::{access, upgraded_cluster};
+    use crate::machine::tests::{apply, code};
+
+    /// A closed cluster with ann and bob, who have no role, and the gateway gate. Their names are their secrets.
+    pub(crate) fn teams() -> MemoryTable {
+        let mut table = upgraded_cluster();
+        apply(&mut table, 3, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_AREAS }));
+        apply(&mut table, 3, Command::Close(pb::Close {}));
+        for (name, role) in [("ann", UserRole::None), ("bob", UserRole::None), ("gate", UserRole::Gateway)] {
+            let secret_hash = blake3::hash(name.as_bytes()).as_bytes().to_vec().into();
+            let add = pb::AddUser { name: name.to_owned(), role: role.into(), secret_hash };
+            assert_eq!(code(&apply(&mut table, 4, Command::AddUser(add))), 0);
+        }
+        table
+    }
+
+    pub(crate) fn login(name: &str) -> pb::GetPass {
+        pb::GetPass { name: name.to_owned(), secret: name.as_bytes().to_vec().into() }
+    }
+
+    pub(crate) fn pass(table: &MemoryTable, name: &str) -> Pass {
+        users::get_pass(table, &login(name)).unwrap().unwrap()
+    }
+
+    /// Directory 0 is the root.
+    pub(crate) fn directory(n: u64) -> u64 {
+        InodeId::ROOT.0 + (n << 8)
+    }
+
+    fn op(user: &str, n: u64, role: UserRole) -> pb::SetGrant {
+        pb::SetGrant { user: user.to_owned(), directory: directory(n), path: "/d".into(), role: role.into() }
+    }
+
+    /// Returns the code of the error, or 0. A refusal must change nothing (RG-2).
+    pub(crate) fn grant(table: &mut MemoryTable, user: &str, n: u64, role: UserRole) -> u32 {
+        let before = table.clone();
+        let code = code(&apply(table, 5, Command::SetGrant(op(user, n, role))));
+        assert!(code == 0 || *table == before, "RG-2");
+        code
+    }
+
+    fn states(table: &MemoryTable) -> Vec<(u64, AreaState)> {
+        schema::areas(table).unwrap().iter().map(|area| (area.number, area.state())).collect()
+    }
+
+    fn finish(table: &mut MemoryTable, number: u64, done: AreaState) {
+        apply(table, 6, Command::FinishArea(pb::FinishArea { number, done: done.into() }));
+    }
+
+    /// RG-35.
+    #[test]
+    fn an_area_lasts_as_long_as_its_grants_and_its_number_never_returns() {
+        use AreaState::{Clearing, Marked, Marking};
+        let mut table = teams();
+        grant(&mut table, "ann", 0, UserRole::Reader);
+        assert_eq!(states(&table), []);
+        grant(&mut table, "ann", 1, UserRole::Writer);
+        grant(&mut table, "ann", 1, UserRole::Admin);
+        grant(&mut table, "bob", 1, UserRole::Reader);
+        finish(&mut table, 1, Clearing);
+        assert_eq!(states(&table), [(1, Marking)]);
+        finish(&mut table, 1, Marking);
+        grant(&mut table, "ann", 1, UserRole::None);
+        assert_eq!(states(&table), [(1, Marked)]);
+        grant(&mut table, "bob", 1, UserRole::Reader);
+        assert_eq!(states(&table), [(1, Marking)]);
+        apply(&mut table, 7, Command::RemoveUser(pb::RemoveUser { name: "bob".to_owned() }));
+        finish(&mut table, 1, Marking);
+        grant(&mut table, "ann", 1, UserRole::Reader);
+        assert_eq!(states(&table), [(1, Clearing), (2, Marking)]);
+        finish(&mut table, 1, Clearing);
+        assert_eq!(states(&table), [(2, Marking)]);
+        assert_eq!(Vec::from_iter(pass(&table, "ann").grants.iter().map(|grant| grant.area)), [0, 2]);
+        assert_eq!(schema::meta(&table).unwrap().unwrap().grants, 2);
+    }
+
+    /// RG-25.
+    #[test]
+    fn passes_end_when_a_right_is_taken_away() {
+        let mut table = teams();
+        for (role, ends) in [
+            (UserRole::Writer, false),
+            (UserRole::Writer, false),
+            (UserRole::Admin, false),
+            (UserRole::Reader, true),
+            (UserRole::None, true),
+        ] {
+            let old = pass(&table, "ann");
+            assert_eq!(grant(&mut table, "ann", 1, role), 0);
+            assert_eq!(old.is_good(&access(&table)), !ends, "{role:?}");
+            assert!(pass(&table, "ann").is_good(&access(&table)));
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_granted_is_refused() {
+        let mut table = teams();
+        assert_eq!(grant(&mut table, "eve", 1, UserRole::Reader), RegistryError::NotFound.code());
+        assert_eq!(grant(&mut table, ANONYMOUS, 1, UserRole::None), RegistryError::NotFound.code());
+        assert_eq!(grant(&mut table, "gate", 1, UserRole::Reader), RegistryError::Conflict.code());
+        assert_eq!(grant(&mut table, "ann", 1, UserRole::Gateway), RegistryError::Malformed.code());
+        for n in 1..=GRANTS_MAX as u64 {
+            assert_eq!(grant(&mut table, "ann", n, UserRole::Reader), 0);
+        }
+        assert_eq!(grant(&mut table, "ann", 99, UserRole::Reader), RegistryError::Malformed.code());
+        assert_eq!(grant(&mut table, "ann", 1, UserRole::Writer), 0);
+
+        let (op, mut open) = (op("ann", 1, UserRole::Reader), upgraded_cluster());
+        let refusal = |table: &MemoryTable| match request(table, &op) {
+            Err(Stop::Refused(error)) => error.message,
+            other => panic!("{other:?}"),
+        };
+        assert!(refusal(&open).contains("until all hosts are upgraded"));
+        apply(&mut open, 3, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_AREAS }));
+        assert!(refusal(&open).contains("eggsctl close"));
+        assert!(request(&table, &op).is_ok());
+    }
+}

@@ -1,0 +1,219 @@
+//! What the registry answers a user whose role in the cluster does not allow a request, as far as rows decide that (RG-37).
+//!
+//! [`Op::is_open_to`] has let the request in.
+
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::access::{Caller, Role};
+use eggs_proto::limits::{PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
+use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use pb::registry_reply::Result as Reply;
+use pb::registry_request::Op;
+
+use crate::health::{Health, Step};
+use crate::shared_map::routes;
+use crate::{grants, schema};
+
+/// A limited user makes no more snapshots of a directory that has this many.
+const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
+
+impl Health {
+    /// As [`Health::request`], for a limited user.
+    ///
+    /// # Errors
+    /// If the table fails.
+    pub fn limited_request<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        op: &Op,
+        caller: &Caller,
+        now: Time,
+    ) -> Result<Step, TableError> {
+        match (op, refusal(view, op, caller)?) {
+            (_, Some(refusal)) => Ok(Step::Answer(Reply::Error(refusal))),
+            (Op::ListExports(_), _) => Ok(Step::Answer(Reply::Exports(pb::Exports::default()))),
+            (Op::ReportBlocks(op), _) => self.request(view, &Op::ReportBlocks(self.spare_reports(op)), now),
+            (Op::RegisterMount(op), _) => self
+                .register_mount(op, Some(caller.name()), now)
+                .or_else(|stop| stop.reply().map(Step::Answer)),
+            _ => self.request(view, op, now),
+        }
+    }
+}
+
+/// Limited users leave half of the room for snapshots to the cluster's own users and policies.
+fn lack_of_room<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Option<pb::Error>, TableError> {
+    let pins = schema::pins(view)?;
+    let own = pins.iter().filter(|pin| pin.directory == directory).count();
+    let instants = BTreeSet::from_iter(pins.iter().map(|pin| pin.instant)).len();
+    let bytes: usize = pins.iter().map(Message::encoded_len).sum();
+    let is_full = own >= SNAPSHOTS_OF_DIRECTORY_MAX
+        || pins.len() >= SNAPSHOTS_MAX / 2
+        || instants >= PINS_MAX / 2
+        || bytes >= SNAPSHOTS_BYTES_MAX / 2;
+    let message = format!(
+        "the directory has {own} snapshots and the cluster {}, and a grant allows no more: remove some",
+        pins.len()
+    );
+    Ok(is_full.then(|| pb::Error { message, ..RegistryError::Malformed.bare() }))
+}
+
+/// Why a limited user may not make or remove this snapshot: that needs the role on the top of an area.
+fn refusal<T: Table + ?Sized>(view: &T, op: &Op, caller: &Caller) -> Result<Option<pb::Error>, TableError> {
+    let (directory, is_of_export) = match op {
+        Op::PutPin(op) => (op.pin.as_ref().map_or(0, |pin| pin.directory), false),
+        Op::DeletePin(op) => {
+            let pin = schema::pin(view, op.directory, &op.name)?;
+            (op.directory, pin.is_some_and(|pin| pin.is_of_export()))
+        }
+        _ => return Ok(None),
+    };
+    let (area, needed) = (grants::area_of(view, directory)?.map(|area| area.number), op.needs().role);
+    if !is_of_export && caller.role_in(area.as_slice()) >= needed {
+        return if matches!(op, Op::PutPin(_)) { lack_of_room(view, directory) } else { Ok(None) };
+    }
+    let (purpose, needed, name) = (op.purpose(), needed.name(), caller.name());
+    let message = format!(
+        "permission denied: {purpose} needs the role {needed} on this very directory, and {name} has no such grant"
+    );
+    Ok(Some(pb::Error { message, ..RegistryError::Unauthorized.bare() }))
+}
+
+/// Keeps the snapshots of the directories that the caller has grants on.
+///
+/// # Errors
+/// If the table fails.
+pub fn snapshots<T: Table + ?Sized>(
+    view: &T,
+    mut all: pb::ListPinsReply,
+    caller: &Caller,
+) -> Result<pb::ListPinsReply, TableError> {
+    if caller.role_in(&[]) < Role::Reader {
+        let mut areas = schema::areas(view)?;
+        areas.retain(|area| caller.role_in(&[area.number]) >= Role::Reader);
+        all.pins.retain(|pin| areas.iter().any(|area| area.directory == pin.directory));
+    }
+    Ok(all)
+}
+
+/// What clients need to read, write and answer `df`. Jobs, transactions and problems name the paths of others.
+pub fn map(whole: &pb::ClusterMapReply) -> pb::ClusterMapReply {
+    let mut map = routes(whole);
+    for (disk, whole) in map.block_services.iter_mut().zip(&whole.block_services) {
+        (disk.failure_domain, disk.host) = (whole.failure_domain.clone(), whole.host.clone());
+        (disk.capacity_bytes, disk.available_bytes, disk.used_bytes) =
+            (whole.capacity_bytes, whole.available_bytes, whole.used_bytes);
+    }
+    let &pb::ClusterMapReply {
+        now, version, unchanged, listening, keep_ns, grace_ns, collection_paused, ..
+    } = whole;
+    pb::ClusterMapReply { now, version, unchanged, listening, keep_ns, grace_ns, collection_paused, ..map }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use eggs_proto::BlockServiceId;
+    use pb::UserRole;
+    use pb::registry_command::Command;
+
+    use super::*;
+    use crate::grants::tests::{directory, grant, pass, teams};
+    use crate::health::REPORTED_PER_SERVICE_MAX;
+    use crate::machine::tests::{apply, code};
+
+    /// RG-37.
+    #[test]
+    fn a_limited_user_crowds_out_nobody() {
+        let (mut table, mut health) = (teams(), Health::new(Time(0), Duration::ZERO));
+        grant(&mut table, "ann", 1, UserRole::Writer);
+        let ann = pass(&table, "ann").caller();
+        let made = (0..2 * SNAPSHOTS_OF_DIRECTORY_MAX).take_while(|n| {
+            let pin = Some(pb::Pin {
+                name: n.to_string(),
+                directory: directory(1),
+                instant: 9,
+                ..Default::default()
+            });
+            match health.limited_request(&table, &Op::PutPin(pb::PutPin { pin }), &ann, Time(9)).unwrap() {
+                Step::Log(command) => code(&apply(&mut table, 9, command.command.unwrap())) == 0,
+                Step::Answer(_) => false,
+            }
+        });
+        assert_eq!(made.count(), SNAPSHOTS_OF_DIRECTORY_MAX);
+
+        let mount = |process, has_ended| {
+            let (host, mountpoint) = ("h".to_owned(), "/m".to_owned());
+            let mount =
+                pb::Mount { host, mountpoint, process, started_at: process.into(), ..Default::default() };
+            Op::RegisterMount(pb::RegisterMount { mount: Some(mount), has_ended })
+        };
+        // Each report, whether ann sends it, and the process that is listed then.
+        for (op, is_of_ann, listed) in [
+            (mount(5, false), true, 5),
+            (mount(1, false), false, 1),
+            (mount(6, false), true, 1),
+            (mount(6, true), true, 1),
+        ] {
+            let step = match is_of_ann {
+                true => health.limited_request(&table, &op, &ann, Time(9)),
+                false => health.request(&table, &op, Time(9)),
+            };
+            assert!(matches!(step, Ok(Step::Answer(Reply::Registered(_)))), "{step:?}");
+            assert_eq!(health.list_mounts(Time(9)).mounts[0].mount.as_ref().unwrap().process, listed);
+        }
+
+        let disk = pb::BlockServiceReport {
+            id: 1,
+            key: vec![1; 32].into(),
+            storage_class: 2,
+            path: "/d".to_owned(),
+            ..Default::default()
+        };
+        let (address, failure_domain) = ("h:1".to_owned(), "h".to_owned());
+        let disks = pb::PutBlockServices {
+            address,
+            failure_domain,
+            block_services: vec![disk],
+            host: "h".to_owned(),
+        };
+        assert_eq!(code(&apply(&mut table, 9, Command::PutBlockServices(disks))), 0);
+        let report = |count, file| {
+            let kind = pb::BadBlockKind::BadBlockMissing.into();
+            let blocks =
+                (1..=count).map(|block| pb::BadBlock { block_service: 1, block, file, kind }).collect();
+            Op::ReportBlocks(pb::ReportBlocks { blocks })
+        };
+        health.request(&table, &report(1, 7), Time(9)).unwrap();
+        health.limited_request(&table, &report(4096, 8), &ann, Time(9)).unwrap();
+        let files = Vec::from_iter(health.reported(BlockServiceId(1)).map(|(_, reported)| reported.file));
+        assert_eq!((files[0], files.len()), (7, REPORTED_PER_SERVICE_MAX / 4));
+    }
+
+    /// RG-37.
+    #[test]
+    fn snapshots_are_those_of_granted_directories() {
+        let mut table = teams();
+        for (n, role) in [(1, UserRole::Reader), (2, UserRole::Writer), (3, UserRole::Admin)] {
+            grant(&mut table, "ann", n, role);
+        }
+        grant(&mut table, "bob", 4, UserRole::Admin);
+        grant(&mut table, "bob", 0, UserRole::Writer);
+        let pin = |n| pb::Pin { name: "s".to_owned(), directory: directory(n), ..Default::default() };
+        let put = |n| Op::PutPin(pb::PutPin { pin: Some(pin(n)) });
+        let delete = |n| Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory: directory(n) });
+        let rights = |name| {
+            let caller = pass(&table, name).caller();
+            let allowed = |op: &dyn Fn(u64) -> Op| {
+                Vec::from_iter((0..6).filter(|&n| refusal(&table, &op(n), &caller).unwrap().is_none()))
+            };
+            let all = pb::ListPinsReply { pins: (0..6).map(pin).collect(), read_at: 1 };
+            let seen = snapshots(&table, all, &caller).unwrap().pins;
+            [Vec::from_iter((0..6).filter(|&n| seen.contains(&pin(n)))), allowed(&put), allowed(&delete)]
+        };
+        assert_eq!(rights("ann"), [vec![1, 2, 3], vec![2, 3], vec![3]]);
+        assert_eq!(rights("bob"), [(0..6).collect(), (0..6).collect(), vec![4]]);
+    }
+}
