@@ -34,17 +34,21 @@ use parking_lot::Mutex;
 use link::connection::Shared;
 use upkeep::Keepers;
 
+#[doc(hidden)]
+pub use admin::access_keys::OpenAccessKey;
+pub use admin::access_keys::{AccessKey, NewAccessKey};
 pub use admin::activity::{Activity, Load, Program};
 pub use admin::events::{AuditEntry, ClusterEvent, HistoryPage, Problem};
 pub use admin::exports::Export;
 pub use admin::fsck::loans::FsckLoans;
+pub use admin::grants::Grant;
 pub use admin::history::{
     BusyClient, CacheUse, ClusterHistory, DiskUsage, Forecast, HistoryRange, HistorySample,
 };
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
 pub use admin::space::Space;
-pub use admin::users::Identity;
+pub use admin::users::{Account, ClusterRole, Identity};
 pub use builder::ClientBuilder;
 pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
 pub use contents::cached::Cached;
@@ -60,6 +64,8 @@ pub use contents::reader::{Beginning, FileReader, Piece};
 pub use contents::span_reader::{FetchEnd, FetchTold};
 pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
+#[doc(hidden)]
+pub use eggs_client_core::pieces::Limits as PieceLimits;
 #[doc(hidden)]
 pub use eggs_client_core::quota::{Amount, Headroom};
 pub use eggs_proto::{InodeId, Time};
@@ -77,6 +83,8 @@ pub use metrics::{CacheMetrics, Metrics, RequestMetrics};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
 pub use names::publish::{DroppedPolicy, Publication, PublishError};
+#[doc(hidden)]
+pub use names::reach::Reached;
 pub use names::removals::PUBLISH_PAUSE;
 pub use names::view::{DirectoryView, View};
 pub use past::deleted::{Deaths, LastDeaths};
@@ -105,7 +113,7 @@ pub use upkeep::{BlockVerdict, Placement, Rewrite};
 /// | use the past | [`at`](Self::at), [`versions`](Self::versions), [`undelete`](Self::undelete), [`snapshots`](Self::snapshots) |
 /// | measure and limit | [`census`](Self::census), [`set_quota`](Self::set_quota) |
 /// | coordinate | [`lock`](Self::lock), [`key`](Self::key) |
-/// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`fsck`](Self::fsck) |
+/// | administer | [`cluster_map`](Self::cluster_map), [`space`](Self::space), [`users`](Self::users), [`grant`](Self::grant), [`fsck`](Self::fsck) |
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,

@@ -437,7 +437,7 @@ pub enum UserRole {
     Reader,
     Writer,
     Admin,
-    /// A role that only a later version of this library knows. [`Client::add_user`](crate::Client::add_user) refuses it.
+    /// Any other [`ClusterRole`](crate::ClusterRole). [`Client::add_user`](crate::Client::add_user) refuses it.
     Unknown,
 }
 
@@ -457,7 +457,7 @@ impl UserRole {
             pb::UserRole::Reader => UserRole::Reader,
             pb::UserRole::Writer => UserRole::Writer,
             pb::UserRole::Admin => UserRole::Admin,
-            pb::UserRole::Unspecified => UserRole::Unknown,
+            pb::UserRole::Unspecified | pb::UserRole::None | pb::UserRole::Gateway => UserRole::Unknown,
         }
     }
 

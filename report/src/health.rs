@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
-use eggs_client::Client;
+use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
 use eggs_shuckle_core::{State, safety, summarize};
@@ -24,6 +24,16 @@ const LISTEN_PAUSE: Duration = Duration::from_millis(200);
 /// The cluster map. If the leader of the registry was elected a moment ago, this waits until the hosts have sent it heartbeats.
 /// Before that, it cannot know their state.
 pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
+    // The map of such a user lacks the problems, so the cluster would look healthy.
+    if client.is_limited() {
+        let reason = "permission denied: looking at the cluster needs the role reader".to_owned();
+        return Err(ClientError::Refused {
+            kind: Refusal::PermissionDenied,
+            reason,
+            path: "cluster".to_owned(),
+        }
+        .into());
+    }
     let deadline = tokio::time::Instant::now() + SUSPECTING_MAX.min(client.options().timeout) + LISTEN_PAUSE;
     loop {
         let map = client.cluster_map().await?;

@@ -3,7 +3,9 @@
 //! For most of these tests the stranger is another user of this machine: that user runs either some of the programs, or the cluster. This
 //! needs root. Without it the tests say that they skip.
 
+mod areas;
 mod closing;
+mod foreign;
 mod forger;
 mod invited;
 mod languages;
@@ -13,6 +15,7 @@ mod operations;
 mod passes;
 mod plain;
 mod python;
+mod rights;
 mod slow;
 mod web_pages;
 

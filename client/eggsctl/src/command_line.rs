@@ -89,6 +89,10 @@ commands! {
     Logout(logout) = "logout";
     Whoami(whoami) = "whoami";
     User(user) = "user";
+    Grant(grant) = "grant";
+    Revoke(revoke) = "revoke";
+    Grants(grants) = "grants";
+    S3(s3) = "s3";
     Close(close) = "close";
     Host(host) = "host";
     Shard(shard) = "shard";
@@ -202,6 +206,9 @@ mod tests {
             &["bench", "--files", "0"],
             &["top", "--interval", "0"],
             &["user", "add", "ann"],
+            &["user", "add", "ann", "--gateway", "--role", "reader"],
+            &["grant", "ann", "/a", "none"],
+            &["s3", "key"],
             &["user", "add", "ann", "--role", "daemon"],
             &["drain", "a", "--undo", "--no-wait", "b"],
             &["undelete"],

@@ -25,6 +25,7 @@ mod output;
 mod printer;
 mod progress;
 mod prompt;
+mod roles;
 mod spans;
 mod stderr;
 

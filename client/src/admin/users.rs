@@ -19,8 +19,61 @@ use crate::types::{User, UserRole};
 pub struct Identity {
     /// The name of a user. It is `local user` for the one who runs the cluster on this host, and `daemon` with the cluster secret.
     pub name: String,
-    /// `reader`, `writer` or `admin`, or `daemon` with the cluster secret.
+    /// `none`, `reader`, `writer` or `admin`, or `daemon` with the cluster secret.
     pub role: String,
+}
+
+/// What a user may do in the whole cluster. [`UserRole`] has those roles that can also be granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ClusterRole {
+    /// The user has only its [`Grant`](crate::Grant)s.
+    None,
+    /// An S3 gateway. It acts for the users of access keys, and has no rights of its own.
+    Gateway,
+    Everywhere(UserRole),
+}
+
+/// A user of the cluster ([`Client::accounts`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Account {
+    pub name: String,
+    pub role: ClusterRole,
+    pub added_at: Time,
+}
+
+impl ClusterRole {
+    /// The role as people type it, in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            ClusterRole::None => "none",
+            ClusterRole::Gateway => "gateway",
+            ClusterRole::Everywhere(role) => role.name(),
+        }
+    }
+
+    fn from_wire(role: pb::UserRole) -> ClusterRole {
+        match role {
+            pb::UserRole::None => ClusterRole::None,
+            pb::UserRole::Gateway => ClusterRole::Gateway,
+            role => UserRole::from_wire(role).into(),
+        }
+    }
+
+    fn to_wire(self) -> i32 {
+        match self {
+            ClusterRole::None => pb::UserRole::None.into(),
+            ClusterRole::Gateway => pb::UserRole::Gateway.into(),
+            ClusterRole::Everywhere(role) => role.to_wire(),
+        }
+    }
+}
+
+impl From<UserRole> for ClusterRole {
+    fn from(role: UserRole) -> ClusterRole {
+        ClusterRole::Everywhere(role)
+    }
 }
 
 /// # Administration: users
@@ -28,6 +81,11 @@ impl Client {
     /// Adds a user, and returns its login. The cluster keeps only a hash of the login, so it cannot return it again. An open cluster
     /// needs no logins, but you can hand them out before you close it. Needs an admin or [`crate::Options::secret`], as all calls here.
     pub async fn add_user(&self, name: &str, role: UserRole) -> Result<Login> {
+        self.add_user_as(name, role.into()).await
+    }
+
+    /// As [`Client::add_user`], also for gateways and for users without a role.
+    pub async fn add_user_as(&self, name: &str, role: ClusterRole) -> Result<Login> {
         if !user_name(name) {
             let why = format!("'{name}' is not a valid user name: use up to 64 letters, digits and . _ - @");
             return Err(ClientError::Invalid(why));
@@ -39,7 +97,7 @@ impl Client {
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
-    /// Removes a user. The cluster does not accept the login any more, and refuses programs that use it within seconds.
+    /// Removes a user with its grants and access keys. The cluster does not accept the login any more, and refuses programs that use it within seconds.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let op = registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() });
         self.shared.tell_registry(op).await
@@ -48,6 +106,11 @@ impl Client {
     /// Gives a user another role. The login stays valid, and programs that use it have the new role within seconds. Refused until all
     /// hosts run a later version than 0.2.0.
     pub async fn set_role(&self, name: &str, role: UserRole) -> Result<()> {
+        self.set_cluster_role(name, role.into()).await
+    }
+
+    /// As [`Client::set_role`], also to take the role away. Grants stay as they are.
+    pub async fn set_cluster_role(&self, name: &str, role: ClusterRole) -> Result<()> {
         let set = pb::SetRole { name: name.to_owned(), role: role.to_wire() };
         self.shared.ask_new_of_registry(set, "changing a role").await.map(drop)
     }
@@ -62,6 +125,15 @@ impl Client {
     /// All users, by name.
     pub async fn users(&self) -> Result<Vec<User>> {
         Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(user).collect())
+    }
+
+    /// As [`Client::users`], but gateways and users without a role are told apart.
+    pub async fn accounts(&self) -> Result<Vec<Account>> {
+        let account = |user: pb::User| {
+            let role = ClusterRole::from_wire(user.role());
+            Account { name: user.name, role, added_at: Time(user.added_at) }
+        };
+        Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(account).collect())
     }
 
     /// Makes an invitation, with which one new host can get the cluster secret within an hour. Refused if no other host can reach the
@@ -100,7 +172,20 @@ impl Client {
 
     /// The role of this client's login. `None` if the client has no login, or if the cluster does not accept it.
     pub fn role(&self) -> Option<UserRole> {
-        self.shared.role()
+        self.shared.role().map(UserRole::from_wire)
+    }
+
+    /// Whether this client's user has no role in a closed cluster. It gets only a part of the cluster's map.
+    #[doc(hidden)]
+    pub fn is_limited(&self) -> bool {
+        self.is_closed() && self.shared.role() == Some(pb::UserRole::None)
+    }
+
+    /// Whether the cluster refuses every change of this client, in any directory.
+    #[doc(hidden)]
+    pub async fn may_only_read(&self) -> bool {
+        let (shown, only_reads) = (self.shared.shown(), || self.is_closed() && self.shared.only_reads());
+        only_reads() && (!self.shared.has_new_rights(shown).await || only_reads())
     }
 
     /// The addresses at which other hosts reach the registry's replicas. Those that this client uses may work on this host only.
@@ -124,7 +209,7 @@ fn user(user: pb::User) -> User {
 }
 
 /// A random secret.
-fn random() -> Result<[u8; 32]> {
+pub(super) fn random() -> Result<[u8; 32]> {
     let mut bytes = [0; 32];
     let no_entropy = |error: getrandom::Error| {
         ClientError::local("random numbers", std::io::Error::other(error.to_string()))

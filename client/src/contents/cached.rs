@@ -47,10 +47,10 @@ impl Client {
     }
 
     pub(crate) fn shelf_in(&self, cache: &Cache) -> Shelf {
-        let user = self.shared.passes.as_ref().map_or_else(
+        let user = self.shared.login().map_or_else(
             || "no-login".to_owned(),
-            |passes| {
-                let digest = blake3::derive_key("EggsFS 2026-12-28 folder of a cache", &passes.login.secret);
+            |login| {
+                let digest = blake3::derive_key("EggsFS 2026-12-28 folder of a cache", &login.secret);
                 data_encoding::HEXLOWER.encode(&digest[..8])
             },
         );

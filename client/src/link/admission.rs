@@ -21,9 +21,8 @@ use crate::error::{ClientError, Result};
 use crate::link::ask::Patience;
 use crate::link::connection::Shared;
 use crate::link::login::{Login, registry_addresses};
-use crate::link::passes::Passes;
+use crate::link::passes::{Passes, Source};
 use crate::link::peer::Peer;
-use crate::types::UserRole;
 
 /// A request that was refused late still leaves this much time for a new pass.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -32,7 +31,7 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Shared {
     pub fn login(&self) -> Option<&Login> {
-        self.passes.as_ref().map(|passes| &passes.login)
+        self.passes.as_ref()?.source.login()
     }
 
     /// From the next map on, the file gets the addresses of new replicas of the registry.
@@ -46,7 +45,7 @@ impl Shared {
     /// there.
     pub fn keep_addresses(&self, map: &pb::ClusterMapReply) {
         let Some(passes) = &self.passes else { return };
-        let Some(file) = passes.file.get() else { return };
+        let Some((file, login)) = passes.file.get().zip(self.login()) else { return };
         // A cluster that lets this client in for another reason is not the one that the login is for.
         if self.role().is_none() {
             return;
@@ -57,7 +56,7 @@ impl Shared {
             return;
         }
         kept.clone_from(&seen);
-        let (login, file) = (passes.login.clone(), file.clone());
+        let (login, file) = (login.clone(), file.clone());
         self.tasks.spawn_blocking(move || {
             if let Err(error) = login.add_addresses(&file, &seen) {
                 tracing::debug!(%error, "login file not updated");
@@ -65,8 +64,17 @@ impl Shared {
         });
     }
 
-    pub fn role(&self) -> Option<UserRole> {
-        self.passes.as_ref().and_then(|passes| passes.asked.lock().role)
+    pub fn role(&self) -> Option<pb::UserRole> {
+        self.passes.as_ref()?.asked.lock().rights.as_ref().map(|(role, _)| *role)
+    }
+
+    /// Whether the last pass lets its user write nowhere.
+    pub fn only_reads(&self) -> bool {
+        let writes = |role| matches!(role, pb::UserRole::Writer | pb::UserRole::Admin);
+        let only_reads = |(role, grants): &(_, Vec<pb::Grant>)| {
+            !writes(*role) && !grants.iter().any(|grant| writes(grant.role()))
+        };
+        self.passes.as_ref().is_some_and(|passes| passes.asked.lock().rights.as_ref().is_some_and(only_reads))
     }
 
     /// Takes in whether the cluster is closed.
@@ -111,7 +119,7 @@ impl Shared {
             return Ok(self.shown() != shown);
         };
         let _one = passes.asking.lock().await;
-        let (timeout, name) = (patience.left().max(GET_TIMEOUT_MIN), &passes.login.name);
+        let (timeout, name) = (patience.left().max(GET_TIMEOUT_MIN), passes.source.user());
         if self.shown() != shown {
             return Ok(true);
         }
@@ -140,40 +148,96 @@ impl Shared {
         });
     }
 
-    /// Returns false if the registry does not accept the login.
+    /// Called when a service has denied a request; `shown` is what had been shown before it. Returns whether this client's user has other
+    /// rights by now. A new grant ends no pass, so only asking finds it.
+    pub async fn has_new_rights(self: &Arc<Self>, shown: u64) -> bool {
+        let Some(passes) = &self.passes else { return false };
+        let _one = passes.asking.lock().await;
+        let is_new = || passes.asked.lock().rights_since > shown;
+        if !is_new()
+            && passes.asked.lock().may_ask_after_denial(Instant::now())
+            && let Err(error) = self.get_pass(passes, GET_TIMEOUT_MIN).await
+        {
+            tracing::debug!(%error, "pass not renewed; keeping the old one");
+        }
+        is_new()
+    }
+
+    /// Sends a request, and again if it was denied and the user has other rights by now.
+    pub async fn with_new_rights<T, F: Future<Output = T>>(
+        self: &Arc<Self>,
+        send: impl Fn() -> F,
+        is_denied: impl Fn(&T) -> bool,
+    ) -> T {
+        let mut shown = Some(self.shown());
+        loop {
+            let answer = send().await;
+            match shown.take() {
+                Some(shown) if is_denied(&answer) && Box::pin(self.has_new_rights(shown)).await => {}
+                _ => return answer,
+            }
+        }
+    }
+
+    /// Shows this pass from now on.
+    pub fn take_pass(&self, pass: &pb::Pass) {
+        if let Some((passes, trust)) = self.passes.as_ref().zip(self.trust.as_ref()) {
+            let mut asked = passes.asked.lock();
+            trust.show(&pass.text);
+            asked.take(pass);
+        }
+    }
+
+    /// Asks for an access key, with the login of a gateway or with the cluster secret.
+    pub async fn get_access_key(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<pb::OpenAccessKey> {
+        let get = pb::GetAccessKey { id: id.to_owned(), login: self.login().map(shown) };
+        match self.registry(registry_request::Op::GetAccessKey(get), timeout).await? {
+            registry_reply::Result::AccessKey(key) => Ok(key),
+            _ => Err(ClientError::other_reply("an access key")),
+        }
+    }
+
+    /// Returns false if the registry does not accept the login, or the key is gone.
     fn get_pass<'a>(
         self: &'a Arc<Self>,
         passes: &'a Passes,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let Login { name, secret, .. } = &passes.login;
-            let get = pb::GetPass { name: name.clone(), secret: secret.to_vec().into() };
-            let attempt = |peer: Peer, pass_on| {
-                let header = Some(pb::RequestHeader { pass_on, ..self.header() });
-                let op = Some(registry_request::Op::GetPass(get.clone()));
-                self.registry_try(peer, pb::RegistryRequest { header, op })
+            let answer = match &passes.source {
+                Source::Login(login) => self.exchange(login, timeout).await,
+                Source::Key { gateway, id, .. } => {
+                    gateway.get_access_key(id, timeout).await.map(|key| key.pass.unwrap_or_default())
+                }
             };
-            let target = Target::Leader(GroupId::SHUCKLE);
-            let answer = self.ask_once(target, Patience::new(timeout), &attempt).await;
-            let mut asked = passes.asked.lock();
-            asked.at = Some(Instant::now());
+            passes.asked.lock().at = Some(Instant::now());
             match answer {
-                Ok(registry_reply::Result::Pass(pass)) => {
-                    if let Some(trust) = &self.trust {
-                        trust.show(&pass.text);
-                    }
-                    asked.passes += 1;
-                    asked.role = Some(UserRole::from_wire(pass.role()));
+                Ok(pass) => {
+                    self.take_pass(&pass);
                     Ok(true)
                 }
-                Ok(_) => Err(ClientError::other_reply("a pass")),
                 Err(ClientError::Refused { .. }) => {
-                    asked.role = None;
+                    passes.asked.lock().rights = None;
                     Ok(false)
                 }
                 Err(error) => Err(error),
             }
         })
     }
+
+    async fn exchange(self: &Arc<Self>, login: &Login, timeout: Duration) -> Result<pb::Pass> {
+        let attempt = |peer: Peer, pass_on| {
+            let header = Some(pb::RequestHeader { pass_on, ..self.header() });
+            let op = Some(registry_request::Op::GetPass(shown(login)));
+            self.registry_try(peer, pb::RegistryRequest { header, op })
+        };
+        match self.ask_once(Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), &attempt).await? {
+            registry_reply::Result::Pass(pass) => Ok(pass),
+            _ => Err(ClientError::other_reply("a pass")),
+        }
+    }
+}
+
+fn shown(login: &Login) -> pb::GetPass {
+    pb::GetPass { name: login.name.clone(), secret: login.secret.to_vec().into() }
 }

@@ -25,6 +25,7 @@ use crate::link::ask::{Patience, hopeless, within};
 use crate::link::connection::Shared;
 use crate::link::login::Login;
 use crate::link::marks;
+use crate::link::passes::Source;
 use crate::link::peer::Peer;
 use crate::link::requests::{CrossdirRequest, RegistryRequest, ShardRead};
 use crate::metrics::Kind;
@@ -59,6 +60,21 @@ fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Patience)
     }
 }
 
+/// Whether a shard or the coordinator has refused because of who asks. All services have the same code for that.
+fn is_denied<T>(answer: &Result<Result<T, pb::Error>>) -> bool {
+    matches!(answer, Ok(Err(error)) if error.code == ShardError::Unauthorized.code())
+}
+
+/// How many operations of a write were denied.
+fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
+    let Ok(shard_reply::Result::Write(reply)) = answer else { return 0 };
+    let is_denied = |result: &&pb::WriteResult| match &result.result {
+        Some(write_result::Result::Error(error)) => error.code == ShardError::Unauthorized.code(),
+        _ => false,
+    };
+    reply.results.iter().filter(is_denied).count()
+}
+
 impl Shared {
     pub fn patience(&self) -> Patience {
         Patience::new(self.options.timeout)
@@ -87,6 +103,11 @@ impl Shared {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }
+    }
+
+    /// Sends a read that this client may be able to answer itself, for the tickets that come with the answer.
+    pub async fn read_past_holds(self: &Arc<Self>, shard: ShardId, request: impl ShardRead) -> Result<()> {
+        self.shard_call(shard, request.op(), READ, self.patience()).await.map(drop)
     }
 
     /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.
@@ -176,19 +197,27 @@ impl Shared {
         patience: Option<Patience>,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         let (count, op) = (write.ops.len(), shard_request::Op::Write(write));
-        let send = move |ids| async move {
-            if let Some(patience) = patience {
-                return self.shard_call(shard, op, ids, patience).await;
-            }
-            loop {
-                match self.shard_call(shard, op.clone(), ids, self.patience()).await {
-                    Err(error) if error.is_unreachable() => {}
-                    answer => return answer,
-                }
-            }
-        };
         Box::pin(async move {
-            match self.in_lane(send).await? {
+            let op = &op;
+            let send = move |ids| async move {
+                loop {
+                    match self
+                        .shard_call(shard, op.clone(), ids, patience.unwrap_or_else(|| self.patience()))
+                        .await
+                    {
+                        Err(error) if error.is_unreachable() && patience.is_none() => {}
+                        answer => return answer,
+                    }
+                }
+            };
+            let shown = self.shown();
+            let mut answer = self.in_lane(send).await?;
+            let denied = count_denied(&answer);
+            // The write is sent again only if none of it was done.
+            if denied > 0 && Box::pin(self.has_new_rights(shown)).await && denied == count {
+                answer = Box::pin(self.in_lane(send)).await?;
+            }
+            match answer {
                 Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
                 Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
                 // The whole request was refused: so was each of its operations.
@@ -211,18 +240,20 @@ impl Shared {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
                 let header = self.authorized(self.header_of(ids, pass_on), op.needs());
-                let (header, op) = (Some(header), Some(op.clone()));
+                let tickets = self.wallet.show(|| eggs_proto::ticket::wanted(&op));
+                let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
                 self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
-            if let shard_request::Op::AwaitChange(waiting) = &op {
+            let patience = patience.kept_for(op.kept_for());
+            let asking = self
+                .with_new_rights(|| self.ask(kind, Target::of(shard, &op), patience, &attempt), is_denied);
+            if let shard_request::Op::AwaitChange(_) = &op {
                 // Its duration is no latency, so it is not measured.
-                let patience = patience.kept_for(waiting.kept_for());
-                return self.ask(kind, Target::of(shard, &op), patience, attempt).await;
+                return asking.await;
             }
-            let span = debug_span!("shard_request", %shard, op = op.name());
-            self.counters.measure(kind, span, self.ask(kind, Target::of(shard, &op), patience, attempt)).await
+            self.counters.measure(kind, debug_span!("shard_request", %shard, op = op.name()), asking).await
         })
     }
 
@@ -241,10 +272,11 @@ impl Shared {
                 ShardServiceClient::new(peer.meta).max_decoding_message_size(2 * MESSAGE_BYTES_MAX);
             Box::pin(client.call(request)).await
         };
-        let reply = match within(TRY_MAX, call).await {
+        let mut reply: pb::ShardReply = match within(TRY_MAX, call).await {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
+        self.wallet.add(std::mem::take(&mut reply.tickets));
         let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("empty reply from a shard"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
@@ -265,7 +297,12 @@ impl Shared {
         let op = request.op();
         self.make_way_for(&op).await?;
         let _changing = self.transacting(&op);
-        match self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await? {
+        let mut answer = self.in_lane(|ids| self.crossdir_call(op.clone(), ids, placing)).await?;
+        // A directory may have been marked while the transaction ran.
+        if answer.as_ref().is_err_and(|error| error.code == eggs_proto::CrossdirError::OtherArea.code()) {
+            answer = self.in_lane(|ids| self.crossdir_call(op, ids, placing)).await?;
+        }
+        match answer {
             Ok(result) => R::reply(result).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }
@@ -288,8 +325,9 @@ impl Shared {
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
-            let asking =
-                self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.patience(), attempt);
+            let ask =
+                || self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.patience(), &attempt);
+            let asking = self.with_new_rights(ask, is_denied);
             self.counters.measure(Kind::Coordinator, debug_span!("coordinator_request"), asking).await
         })
     }
@@ -346,7 +384,13 @@ impl Shared {
         op: registry_request::Op,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<registry_reply::Result>> {
-        Box::pin(async move { Ok(self.in_lane(|ids| self.registry_and_peer(op, ids, timeout)).await?.0) })
+        Box::pin(async move {
+            let send = || self.in_lane(|ids| self.registry_and_peer(op.clone(), ids, timeout));
+            let is_denied = |answer: &Result<_>| {
+                answer.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::PermissionDenied))
+            };
+            Ok(self.with_new_rights(send, is_denied).await?.0)
+        })
     }
 
     /// The same, and also returns the replica that has answered.
@@ -478,7 +522,7 @@ pub(crate) fn find(
         if let Some(trust) = &trust {
             trust.learn_level(hello.level);
         }
-        let shared = Arc::new(Shared::new(options, cluster, trust, login));
+        let shared = Arc::new(Shared::new(options, cluster, trust, login.map(Source::Login)));
         shared.learn_access(hello.access.as_ref());
         Ok(shared)
     })

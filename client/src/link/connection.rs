@@ -25,12 +25,12 @@ use crate::cache::Shelf;
 use crate::error::Result;
 use crate::link::caches::Caches;
 use crate::link::holding::Holding;
-use crate::link::login::Login;
 use crate::link::map::Map;
 use crate::link::offline::Offline;
-use crate::link::passes::Passes;
+use crate::link::passes::{Passes, Source};
 use crate::link::peer::{Peer, Runtimes, connect};
 use crate::link::placings::Placings;
+use crate::link::wallet::Wallet;
 use crate::metrics::Counters;
 use crate::types::Options;
 
@@ -59,7 +59,7 @@ pub(crate) struct Shared {
     pub trust: Option<Trust>,
     /// The cluster has said that it is closed.
     pub is_closed: AtomicBool,
-    /// Of a client with a login.
+    /// Of a client with a login or an access key.
     pub passes: Option<Passes>,
     peers: Mutex<BTreeMap<String, Peer>>,
     map: RwLock<Arc<Map>>,
@@ -69,6 +69,7 @@ pub(crate) struct Shared {
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub awaits: tokio::sync::Semaphore,
+    pub wallet: Wallet,
     turn: AtomicUsize,
     reported: Mutex<BTreeSet<(u64, u64)>>,
     /// Block services that a read has waited for in vain, and that have not answered since, and when that was.
@@ -100,7 +101,7 @@ pub(crate) fn wall() -> Time {
 }
 
 impl Shared {
-    pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, login: Option<Login>) -> Shared {
+    pub fn new(options: Options, cluster: ClusterId, trust: Option<Trust>, source: Option<Source>) -> Shared {
         let leaders = Leaders::new(&options.shuckle, entropy() as usize);
         Shared {
             options,
@@ -111,7 +112,7 @@ impl Shared {
             clock: Mutex::default(),
             trust,
             is_closed: AtomicBool::new(false),
-            passes: login.map(Passes::new),
+            passes: source.map(Passes::new),
             peers: Mutex::default(),
             map: RwLock::new(Arc::new(Map::new(&pb::ClusterMapReply::default(), |_| None))),
             asker: Asker::new(leaders),
@@ -119,6 +120,7 @@ impl Shared {
             lanes: Mutex::default(),
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
+            wallet: Wallet::default(),
             reported: Mutex::default(),
             given_up: Mutex::default(),
             latencies: Mutex::default(),
@@ -167,6 +169,11 @@ impl Shared {
             cluster_id: self.cluster_bytes.clone(),
             ..pb::RequestHeader::default()
         }
+    }
+
+    /// That of a request which reads these blocks.
+    pub fn header_for(&self, blocks: impl IntoIterator<Item = u64>) -> pb::RequestHeader {
+        pb::RequestHeader { tickets: self.wallet.for_blocks(blocks), ..self.header() }
     }
 
     /// A counter that spreads readers over mirrors.

@@ -1,19 +1,36 @@
-//! What a client with a login remembers of its passes. `admission` asks for them.
+//! What a client remembers of its passes. `admission` asks for them.
 
 use std::path::PathBuf;
-use std::sync::OnceLock;
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use eggs_proto::limits::EPOCH;
+use eggs_proto::pb;
 use parking_lot::Mutex;
 
+use crate::link::connection::Shared;
 use crate::link::login::Login;
-use crate::types::UserRole;
 
-/// A login, and the results of asking for passes.
+/// A client that is refused again and again asks for a new pass this often, after a first burst.
+const DENIED_EVERY: Duration = Duration::from_millis(500);
+const DENIED_BURST: u32 = 8;
+
+/// By what a client gets its passes.
+#[derive(Debug)]
+pub(crate) enum Source {
+    Login(Login),
+    /// An access key, which the client of a gateway asks for.
+    Key {
+        gateway: Arc<Shared>,
+        id: String,
+        user: String,
+    },
+}
+
+/// The results of asking for passes.
 #[derive(Debug)]
 pub(crate) struct Passes {
-    pub login: Login,
+    pub source: Source,
     /// The file that the login was read from. Unset if a program has given it.
     pub file: OnceLock<PathBuf>,
     /// Addresses of the registry that are in the file, or that this client has tried to add.
@@ -29,15 +46,35 @@ pub(crate) struct Asked {
     pub at: Option<Instant>,
     /// How many passes have come.
     pub passes: u64,
-    /// That of the last pass. `None`: the registry does not accept the login.
-    pub role: Option<UserRole>,
+    /// The role and the grants of the last pass. `None`: the registry does not accept the login.
+    pub rights: Option<(pb::UserRole, Vec<pb::Grant>)>,
+    /// The count of the first pass with these rights.
+    pub rights_since: u64,
+    /// When the whole of `DENIED_BURST` is free again.
+    rested_at: Option<Instant>,
+}
+
+impl Source {
+    pub fn login(&self) -> Option<&Login> {
+        match self {
+            Source::Login(login) => Some(login),
+            Source::Key { .. } => None,
+        }
+    }
+
+    pub fn user(&self) -> &str {
+        match self {
+            Source::Login(login) => &login.name,
+            Source::Key { user, .. } => user,
+        }
+    }
 }
 
 impl Passes {
-    pub fn new(login: Login) -> Passes {
-        let kept = Mutex::new(login.addresses.clone());
+    pub fn new(source: Source) -> Passes {
+        let kept = Mutex::new(source.login().map(|login| login.addresses.clone()).unwrap_or_default());
         Passes {
-            login,
+            source,
             file: OnceLock::new(),
             kept,
             asked: Mutex::default(),
@@ -47,5 +84,39 @@ impl Passes {
 
     pub fn is_due(&self) -> bool {
         self.asked.lock().at.is_some_and(|at| at.elapsed() > EPOCH)
+    }
+}
+
+impl Asked {
+    pub fn take(&mut self, pass: &pb::Pass) {
+        let rights = Some((pass.role(), pass.grants.clone()));
+        (self.at, self.passes) = (Some(Instant::now()), self.passes + 1);
+        if self.rights != rights {
+            (self.rights, self.rights_since) = (rights, self.passes);
+        }
+    }
+
+    /// Whether a request that was denied is a reason to ask for a pass now.
+    pub fn may_ask_after_denial(&mut self, now: Instant) -> bool {
+        let rested_at = self.rested_at.map_or(now, |at| at.max(now)) + DENIED_EVERY;
+        let may = rested_at <= now + DENIED_EVERY * DENIED_BURST;
+        if may {
+            self.rested_at = Some(rested_at);
+        }
+        may
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denials_cause_few_requests() {
+        let (mut asked, start) = (Asked::default(), Instant::now());
+        let mut count = |now| (0..100).filter(|_| asked.may_ask_after_denial(now)).count();
+        assert_eq!(count(start), DENIED_BURST as usize);
+        assert_eq!(count(start + DENIED_EVERY), 1);
+        assert_eq!(count(start + DENIED_EVERY * 100), DENIED_BURST as usize);
     }
 }

@@ -90,6 +90,13 @@ requests! {
     ListAudit(ListAudit) => AuditEntries(AuditEntries), "the audit log";
     NoteChange(NoteChange) => Registered(Registered), "the audit log";
     SetRole(SetRole) => Registered(Registered), "a role";
+    SetGrant(SetGrant) => Registered(Registered), "a grant";
+    ListGrants(ListGrants) => Grants(Grants), "grants";
+    ListAreas(ListAreas) => Areas(AreaList), "areas";
+    FinishArea(FinishArea) => Registered(Registered), "an area";
+    AddAccessKey(AddAccessKey) => AccessKey(OpenAccessKey), "an access key";
+    RemoveAccessKey(RemoveAccessKey) => Registered(Registered), "an access key";
+    ListAccessKeys(ListAccessKeys) => AccessKeys(AccessKeys), "access keys";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";
     Join(Join) => Join(JoinReply), "the cluster secret";

@@ -140,7 +140,7 @@ impl ShardService for FakeHost {
         };
         let header =
             Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: header.time, ..Default::default() });
-        Ok(Response::new(pb::ShardReply { header, result: Some(result) }))
+        Ok(Response::new(pb::ShardReply { header, result: Some(result), tickets: Vec::new() }))
     }
 }
 
@@ -205,9 +205,11 @@ impl RegistryService for FakeHost {
             Some(registry_request::Op::GetPass(get)) => {
                 let pass = self.world.pass.lock().unwrap().clone().filter(|_| get.name == "ann");
                 match pass {
-                    Some(text) => {
-                        registry_reply::Result::Pass(pb::Pass { text, role: pb::UserRole::Reader.into() })
-                    }
+                    Some(text) => registry_reply::Result::Pass(pb::Pass {
+                        text,
+                        role: pb::UserRole::Reader.into(),
+                        grants: Vec::new(),
+                    }),
                     None => registry_reply::Result::Error(RegistryError::Unauthorized.bare()),
                 }
             }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use eggs_client::{Client, ListOptions, OtherName, Result};
+use eggs_client::{Client, Grant, ListOptions, OtherName, Result};
 use eggs_proto::InodeId;
 
 use crate::error::unless_missing;
@@ -40,6 +40,33 @@ impl DirectoryPaths {
         Ok(Some([self.above(*directory).await?, &b"/"[..], &name[..]].concat()))
     }
 
+    /// Brings a path that a directory had up to date. Returns false, and leaves the path, if the directory is gone or this client may not
+    /// search for it.
+    pub async fn update(&self, directory: InodeId, path: &mut Vec<u8>) -> Result<bool> {
+        let found = match self.client.directory(&*path).await {
+            Ok(found) if found.inode() == directory => return Ok(true),
+            Err(error) if error.is_unreachable() => return Err(error),
+            _ => self.search(directory).await,
+        };
+        let found = found.or_else(|error| if error.refusal().is_some() { Ok(None) } else { Err(error) })?;
+        Ok(found.map(|found| *path = if found.is_empty() { b"/".to_vec() } else { found }).is_some())
+    }
+
+    /// The grants with their present paths, each with whether that was found.
+    pub async fn of_grants(&self, grants: Vec<Grant>) -> Result<Vec<(Grant, bool)>> {
+        let (mut all, mut known) = (Vec::new(), BTreeMap::new());
+        for mut grant in grants {
+            let (is_found, path) = match known.remove(&grant.directory) {
+                Some(known) => known,
+                None => (self.update(grant.directory, &mut grant.path).await?, grant.path),
+            };
+            grant.path = path.clone();
+            known.insert(grant.directory, (is_found, path));
+            all.push((grant, is_found));
+        }
+        Ok(all)
+    }
+
     /// The path before the slash of a name. That of the root is empty.
     async fn above(&mut self, directory: InodeId) -> Result<&[u8]> {
         if !self.found.contains_key(&directory) {
@@ -61,7 +88,18 @@ impl DirectoryPaths {
             }
             let parent = unless_missing(self.client.stat_inode(here).await)?.and_then(|found| found.parent);
             let Some(parent) = parent.filter(|parent| !parent.is_null()) else { break };
-            let Some(name) = self.name_in(parent, here).await? else { break };
+                        let name = match self.name_in(parent, here).await {
+                Err(error) if error.is_outside_grants() => {
+                    // The registry knows the path of an area, and the user may walk it.
+                    let grant = self.client.own_grants().await?.into_iter().find(|grant| grant.directory == here);
+                    let Some(top) = grant.map(|grant| grant.path) else { break };
+                    let is_there = self.client.resolve(&top).await.is_ok_and(|found| found == here);
+                    return Ok(is_there.then(|| [top, path].concat()));
+                }
+                name => name?,
+            };
+            let Some(name) = name else { break };
+
             path = [&b"/"[..], &name[..], &path[..]].concat();
             here = parent;
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountWarnings, Policies, UserRole};
+use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountWarnings, Policies};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
@@ -178,8 +178,7 @@ impl Shared {
         if self.is_read_only {
             return Err(Errno::ROFS);
         }
-        // An open cluster lets everybody write.
-        if self.client.is_closed() && self.client.role() == Some(UserRole::Reader) {
+        if self.client.may_only_read().await {
             return Err(Errno::ACCESS);
         }
         let begun = Instant::now();

@@ -45,16 +45,16 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
         [
             &[],
             &[41],
-            &[5, 9, 10, 13, 14, 16, 18, 22, 23, 24, 25, 27, 171, 173, 176, 193, 194],
+            &[5, 9, 10, 13, 14, 16, 18, 22, 23, 24, 25, 27, 171, 173, 176, 193, 194, 200, 201, 204, 205, 206],
             &[13, 41, 80, 82, 83, 180],
         ],
     ),
 ];
 /// No operation has a higher number.
-const NUMBER_MAX: u32 = 200;
+pub const NUMBER_MAX: u32 = 220;
 
 /// A message with an empty operation of that number, or without one if there is none.
-fn with_operation<M: Message + Default>(number: u32) -> M {
+pub fn with_operation<M: Message + Default>(number: u32) -> M {
     let mut bytes = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut bytes);
     bytes.push(0);

@@ -74,7 +74,13 @@ impl Plain {
     /// A pass as the registry gives it to a user of this role.
     pub fn pass(&self, up: &Up, role: Role) -> Pass {
         assert!(self.access.closed, "the cluster of {} is open", up.address());
-        Pass { name: format!("a-{}", role.name()), role, number: 1_000_000, epoch: self.access.epoch }
+        Pass {
+            name: format!("a-{}", role.name()),
+            role,
+            number: 1_000_000,
+            epoch: self.access.epoch,
+            grants: Vec::new(),
+        }
     }
 
     /// The same connection, with a good pass of this role. A stranger has none.
@@ -110,6 +116,40 @@ impl Plain {
         let message = pb::ShardRequest { header, shard: ROOT_SHARD, op: Some(op) };
         let reply = ShardServiceClient::new(self.channel.clone()).call(self.request(message)).await?;
         Ok(reply.into_inner().result.expect("a result"))
+    }
+
+    /// The same caller, showing these tickets.
+    pub fn with_tickets(&self, tickets: Vec<pb::Ticket>) -> Plain {
+        Plain { header: pb::RequestHeader { tickets, ..self.header.clone() }, ..self.clone() }
+    }
+
+    /// Asks the shard of an inode.
+    pub async fn about(&self, inode: u64, op: shard_request::Op) -> pb::ShardReply {
+        let (header, shard) = (Some(self.header.clone()), InodeId(inode).shard().0.into());
+        let request = self.request(pb::ShardRequest { header, shard, op: Some(op) });
+        ShardServiceClient::new(self.channel.clone()).call(request).await.expect("an answer").into_inner()
+    }
+
+    /// Whether `Fetch`, `FetchMany` and `Check` are answered for a block.
+    pub async fn reads(&self, of: &pb::Block) -> [bool; 3] {
+        let (mut client, header) = (BlockServiceClient::new(self.channel.clone()), Some(self.header.clone()));
+        let pb::Block { block_service, block, crc, .. } = *of;
+        let one =
+            pb::FetchBlockRequest { header: header.clone(), block_service, block, offset: 0, length: 1 };
+        let first = client.fetch(self.request(one)).await.expect("a stream").into_inner().message().await;
+        let ranges = vec![pb::BlockRange { block_service, block, length: 1, ..Default::default() }];
+        let many =
+            client.fetch_many(self.request(pb::FetchBlocksRequest { header: header.clone(), ranges })).await;
+        let blocks = vec![pb::ExpectedBlock { block_service, block, size: 1, crc }];
+        let checked = client.check(self.request(pb::CheckBlocksRequest { header, blocks })).await;
+        [
+            matches!(
+                first.expect("a part").and_then(|reply| reply.part),
+                Some(pb::fetch_block_reply::Part::Data(_))
+            ),
+            !many.expect("an answer").into_inner().results.is_empty(),
+            !checked.expect("an answer").into_inner().results.is_empty(),
+        ]
     }
 
     /// What comes of reading the attributes of the root directory. A refusal must be that of the port.

@@ -97,6 +97,7 @@ async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> R
             let snapshots = connect().await?.snapshots().await?;
             names.extend(snapshots.iter().map(|snapshot| word(&snapshot.name)).collect::<BTreeSet<String>>());
         }
+        Kind::User => names.extend(connect().await?.accounts().await?.into_iter().map(|user| user.name)),
         Kind::Group => names.extend(groups(&asked.typed)),
     }
     Ok(true)

@@ -53,18 +53,24 @@ impl Login {
         };
         login.save(&file)?;
         let addresses = login.addresses.join(", ");
-        context.out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role.name()))
+        context.out.line(format_args!("logged in as {} ({}) at {addresses}", login.name, role))
     }
 }
 
 /// Tries the login at these addresses.
-async fn role_at(context: &Context, login: &eggs_client::Login, addresses: &[String]) -> Outcome<UserRole> {
+async fn role_at(
+    context: &Context,
+    login: &eggs_client::Login,
+    addresses: &[String],
+) -> Outcome<&'static str> {
     let (mut login, timeout) = (login.clone(), context.global.timeout());
     login.addresses = addresses.to_vec();
     let connecting = Client::builder().login(login).timeout(timeout).connect();
     let client = context.patiently(addresses, timeout, connecting).await;
     // An open cluster answers everybody.
-    client?.role().ok_or_else(|| {
+    let client = client?;
+    let name = |role: UserRole| if role == UserRole::Unknown { "none" } else { role.name() };
+    client.role().map(name).ok_or_else(|| {
         let why = "permission denied: the cluster does not accept this login; ask an admin for a new one";
         Failure::refused("", why)
     })

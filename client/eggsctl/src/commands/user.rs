@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal as _;
 
-use clap::{Args, Subcommand, ValueEnum};
-use eggs_client::UserRole;
+use clap::{Args, Subcommand};
+use eggs_client::{Account, ClusterRole};
 use eggs_trees::{About, times};
 use serde::Serialize;
 
@@ -11,6 +11,7 @@ use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{complain, json_time, table};
+use crate::roles::TypedRole;
 
 /// Manage the users of a closed cluster
 ///
@@ -30,7 +31,7 @@ enum UserCommand {
     /// People type `eggsctl login` and paste the line. For a program, write it into a file that only the program can read, and name the
     /// file in EGGS_LOGIN_FILE. The line cannot be printed again. Example: eggsctl user add ann --role writer
     Add(UserAdd),
-    /// Remove a user: the login ends, and programs that use it are refused within seconds
+    /// Remove a user with its grants and access keys: the login ends, and programs that use it are refused within seconds
     Rm {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
@@ -59,8 +60,11 @@ struct UserAdd {
     #[arg(value_name = "NAME")]
     name: String,
     /// What the user may do
-    #[arg(long, value_name = "ROLE", value_enum)]
-    role: TypedRole,
+    #[arg(long, value_name = "ROLE", value_enum, required_unless_present = "gateway")]
+    role: Option<TypedRole>,
+    /// The login is for `eggs-s3`, which can act as every user that has an access key
+    #[arg(long, conflicts_with = "role")]
+    gateway: bool,
     #[command(flatten)]
     secret: SecretArgs,
 }
@@ -71,26 +75,6 @@ struct UserList {
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum TypedRole {
-    /// Reads files, names and the past
-    Reader,
-    /// Also changes and deletes files
-    Writer,
-    /// Also purges, and changes the cluster and what is kept of the past
-    Admin,
-}
-
-impl From<TypedRole> for UserRole {
-    fn from(typed: TypedRole) -> UserRole {
-        match typed {
-            TypedRole::Reader => UserRole::Reader,
-            TypedRole::Writer => UserRole::Writer,
-            TypedRole::Admin => UserRole::Admin,
-        }
-    }
 }
 
 #[derive(Debug, Serialize)]
@@ -111,7 +95,7 @@ impl User {
             }
             UserCommand::Role { name, role, secret } => {
                 let client = context.admin(&secret).await?;
-                client.set_role(&name, role.into()).await.map_err(|error| failure(&name, error))
+                client.set_cluster_role(&name, role.into()).await.map_err(|error| failure(&name, error))
             }
             UserCommand::Ls(list) => list.run(context).await,
         }
@@ -121,13 +105,17 @@ impl User {
 impl UserAdd {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let login = client.add_user(&self.name, self.role.into()).await.about(&self.name)?;
+        let login = client
+            .add_user_as(&self.name, self.role.map_or(ClusterRole::Gateway, Into::into))
+            .await
+            .about(&self.name)?;
         context.out.line(login.to_line())?;
         context.out.flush()?;
         if std::io::stdout().is_terminal() {
+            let (name, taker) =
+                (&self.name, if self.gateway { "eggs-s3 --login-file" } else { "eggsctl login" });
             complain(&format!(
-                "This line is the login of {}: send it as you would a password. `eggsctl login` takes it.",
-                self.name
+                "This line is the login of {name}: send it as you would a password. `{taker}` takes it."
             ));
         }
         Ok(())
@@ -137,9 +125,9 @@ impl UserAdd {
 impl UserList {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let users = client.users().await?;
+        let users = client.accounts().await?;
         if self.json.json {
-            let json = |user: &eggs_client::User| JsonUser {
+            let json = |user: &Account| JsonUser {
                 name: user.name.clone(),
                 role: user.role.name(),
                 added_at_ns: user.added_at.0,

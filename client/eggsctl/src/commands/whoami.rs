@@ -26,6 +26,9 @@ impl Whoami {
                 .out
                 .json(&json!({ "name": name, "role": role, "closed": role.is_some(), "cluster": cluster }));
         }
+        if client.is_limited() {
+            context.out.remark("you have no role in the cluster; `eggsctl grants` lists your directories");
+        }
         let at = client.options().shuckle.join(", ");
         context.out.line(match identity {
             Some(known) => format!("{} ({}) at {at}", known.name, known.role),

@@ -33,6 +33,7 @@ pub enum Kind {
     Snapshot,
     /// The same in the place of a time.
     Moment,
+    User,
 }
 
 /// Returns `None` if nothing in a cluster fits there. `root` must be built.
@@ -79,7 +80,8 @@ pub fn asked(root: &Command, line: &str) -> Option<Asked> {
             return None;
         }
         Kind::Group => lead += last[lead..].rfind(',').map_or(0, |comma| comma + 1),
-        Kind::Path | Kind::Deleted | Kind::Host | Kind::Disk | Kind::Snapshot | Kind::Moment => {}
+        Kind::Path | Kind::Deleted | Kind::Host | Kind::Disk | Kind::Snapshot | Kind::Moment | Kind::User => {
+        }
     }
     let (lead, typed) = last.split_at(lead);
     Some(Asked { kind, lead: lead.to_owned(), typed: typed.to_owned(), files, shuckle })
@@ -120,6 +122,7 @@ fn kind_of(command: &Command, argument: &Arg, at: usize) -> Option<Kind> {
         | ("SRC", "get") => Some(Kind::Path),
         ("HOST" | "FROM" | "TO", _) => Some(Kind::Host),
         ("DISK", _) => Some(Kind::Disk),
+        ("USER", "grant" | "revoke" | "grants" | "add" | "list") => Some(Kind::User),
         ("SHARD", _) => Some(Kind::Group),
         ("SNAPSHOT", _) => Some(Kind::Snapshot),
         _ if argument.get_value_parser().type_id() == TypeId::of::<Moment>() => Some(Kind::Moment),

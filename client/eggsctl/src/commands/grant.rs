@@ -1,0 +1,73 @@
+//! `grant`: gives a user a role in a directory.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use eggs_client::Client;
+use eggs_proto::InodeId;
+use eggs_trees::{About, ClusterPath};
+
+use crate::cli::SecretArgs;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::progress::Line;
+use crate::roles::GrantedRole;
+
+/// The first pause between two looks at the grant. It doubles up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A shorter wait is not mentioned.
+const SHOWN_AFTER: Duration = Duration::from_secs(3);
+
+/// Give a user a role in a directory and everything below it
+///
+/// Grants add to the user's role in the cluster, and stay with a directory that is moved. After the first grant on a directory, the
+/// janitor marks all that is in it, and this command waits for that. From then on, what is moved into or out of the directory is copied.
+/// Unsigned requests of S3 have the grants of the user `anonymous`. Example: eggsctl grant ann /team/x writer
+#[derive(Debug, Args)]
+pub struct Grant {
+    /// The name, as `eggsctl user ls` prints it
+    #[arg(value_name = "USER")]
+    user: String,
+    /// The directory
+    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    path: ClusterPath,
+    /// What the user may do there. It replaces an earlier grant on this directory
+    #[arg(value_name = "ROLE", value_enum)]
+    role: GrantedRole,
+    /// Do not wait until the tree is marked
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+impl Grant {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let client = context.admin(&self.secret).await?;
+        let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path)?;
+        if grant.is_ready || self.no_wait { Ok(()) } else { self.wait(client, grant.directory).await }
+    }
+
+    async fn wait(&self, client: &Client, directory: InodeId) -> Outcome {
+        let (began, mut pause, mut line) = (Instant::now(), PAUSE_MIN, None);
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+            let grants = client.grants(Some(&self.user)).await?;
+            let grant = grants.iter().find(|grant| grant.directory == directory);
+            if grant.ok_or_else(|| Failure::refused(&self.path, "the grant was revoked meanwhile"))?.is_ready
+            {
+                return Ok(());
+            }
+            if began.elapsed() >= SHOWN_AFTER {
+                let is_alive = client.cluster_map().await?.janitor.is_some_and(|janitor| janitor.alive);
+                let what = if is_alive { "the janitor is marking" } else { "waiting for a janitor to mark" };
+                let (path, seconds) = (&self.path, began.elapsed().as_secs());
+                let text =
+                    format!("{what} {path}, for {seconds} s now; the grant stays if you stop this command");
+                line.get_or_insert_with(Line::start).say(&text);
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! `grants`: who has which role in which directory.
+
+use clap::Args;
+use eggs_trees::DirectoryPaths;
+use eggs_trees::path::escape;
+use serde_json::{Value, json};
+
+use crate::cli::{JsonFlag, SecretArgs};
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::{table, with_path};
+
+/// List the roles that users have in directories
+///
+/// Admins see those of all users, and others their own.
+#[derive(Debug, Args)]
+pub struct Grants {
+    /// Only those of this user
+    #[arg(value_name = "USER")]
+    user: Option<String>,
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+impl Grants {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let client = context.admin(&self.secret).await?;
+        let is_own = |name: &str| self.user.as_deref().is_none_or(|user| user == name);
+        let grants = match client.login() {
+            Some(login) if is_own(&login.name) && client.role() != Some(eggs_client::UserRole::Admin) => {
+                client.own_grants().await?
+            }
+            _ => client.grants(self.user.as_deref()).await?,
+        };
+        let grants = DirectoryPaths::new(client).of_grants(grants).await?;
+        if self.json.json {
+            context.out.json(&Value::from_iter(grants.iter().map(document)))
+        } else if grants.is_empty() {
+            context.out.line("no grants")
+        } else {
+            context.out.line(table(["USER", "PATH", "ROLE", "STATE"], &[], grants.iter().map(row)))
+        }
+    }
+}
+
+fn row((grant, is_found): &(eggs_client::Grant, bool)) -> [String; 4] {
+    let state = match (is_found, grant.is_ready) {
+        (false, _) => "moved or deleted",
+        (true, false) => "being marked",
+        (true, true) => "ready",
+    };
+    [grant.user.clone(), escape(&grant.path), grant.role.name().to_owned(), state.to_owned()]
+}
+
+fn document((grant, is_found): &(eggs_client::Grant, bool)) -> Value {
+    let (user, inode, role) = (&grant.user, grant.directory.to_string(), grant.role.name());
+    let fields =
+        json!({ "user": user, "inode": inode, "role": role, "ready": grant.is_ready, "found": is_found });
+    with_path(&grant.path, fields)
+}

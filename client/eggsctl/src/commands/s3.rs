@@ -1,0 +1,204 @@
+//! `s3`: access keys, with which programs use the cluster through a gateway.
+
+use clap::{Args, Subcommand};
+use eggs_client::{AccessKey, Client, ClusterRole, NewAccessKey, UserRole};
+use eggs_trees::path::escape;
+use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
+use rustix::process::{getgid, getuid};
+use serde_json::{Value, json};
+
+use crate::cli::{JsonFlag, SecretArgs};
+use crate::context::{Context, failure};
+use crate::failure::{Failure, Outcome};
+use crate::output::{extend, json_time, table};
+use crate::roles::TypedRole;
+
+/// Manage access through S3
+///
+/// `eggsctl up --s3` and `eggs-s3` serve it. Buckets are directories, and keys of objects are paths.
+#[derive(Debug, Args)]
+pub struct S3 {
+    #[command(subcommand)]
+    command: S3Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum S3Command {
+    /// Manage access keys. A key has the rights of its user in directories
+    #[command(subcommand)]
+    Key(KeyCommand),
+}
+
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Make an access key, and print it as a profile for ~/.aws/config
+    ///
+    /// The secret cannot be printed again. In a cluster without users, the user is added as a writer. Example: eggsctl s3 key add ann >>
+    /// ~/.aws/config
+    Add(KeyAdd),
+    /// List access keys, without their secrets
+    #[command(visible_alias = "ls")]
+    List(KeyList),
+    /// Remove an access key: gateways refuse it within ten seconds
+    Rm {
+        /// The id, as `eggsctl s3 key list` prints it
+        #[arg(value_name = "ID")]
+        id: String,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct KeyAdd {
+    /// The user whose rights the key has
+    #[arg(value_name = "USER")]
+    user: String,
+    /// Add the user with this role, and without a login, if there is no such user
+    #[arg(long, value_name = "ROLE", value_enum)]
+    role: Option<TypedRole>,
+    /// The directory whose children are the buckets
+    #[arg(long, value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
+    root: ClusterPath,
+    /// Only read, whatever the user may do
+    #[arg(long)]
+    read_only: bool,
+    /// The owner of new files [default: you]
+    #[arg(long, value_name = "NUMBER")]
+    uid: Option<u32>,
+    /// Their group [default: yours]
+    #[arg(long, value_name = "NUMBER")]
+    gid: Option<u32>,
+    /// The address of the gateway, for the profile
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9000")]
+    endpoint: String,
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+#[derive(Debug, Args)]
+struct KeyList {
+    /// Only those of this user
+    #[arg(value_name = "USER")]
+    user: Option<String>,
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+impl S3 {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let S3Command::Key(command) = self.command;
+        match command {
+            KeyCommand::Add(add) => add.run(context).await,
+            KeyCommand::List(list) => list.run(context).await,
+            KeyCommand::Rm { id, secret } => context
+                .admin(&secret)
+                .await?
+                .remove_access_key(&id)
+                .await
+                .map_err(|error| failure(&id, error)),
+        }
+    }
+}
+
+impl KeyAdd {
+    async fn run(self, context: &Context) -> Outcome {
+        let (client, out, user) = (context.admin(&self.secret).await?, &context.out, &self.user);
+        // A wrong root is found before a user is added.
+        let policies = client.policies(&self.root).await.about(&self.root)?.effective;
+        self.ensure_user(context, client).await?;
+        let (uid, gid) = (self.uid.unwrap_or(getuid().as_raw()), self.gid.unwrap_or(getgid().as_raw()));
+        let new = NewAccessKey::default().root(&self.root).owner(uid, gid).read_only(self.read_only);
+        let (key, secret) = client.add_access_key(user, &new).await.about(user)?;
+        if self.json.json {
+            let mut document = document(&key);
+            extend(&mut document, json!({ "secret_access_key": secret }));
+            return out.json(&document);
+        }
+        // Without `s3v4`, boto3 signs URLs in a way that the gateway refuses.
+        out.line(format_args!(
+            "[profile {user}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
+             s3 =\n  signature_version = s3v4\n  addressing_style = path",
+            key.id, self.endpoint
+        ))?;
+        out.flush()?;
+        out.remark(format_args!(
+            "put this into ~/.aws/config, and set AWS_PROFILE={user}; the secret cannot be printed again"
+        ));
+        let keep = policies.retention.and_then(|retention| retention.kept?.keep_ns);
+        if keep != Some(0) && !self.read_only {
+            let keep = keep
+                .filter(|&keep| keep != eggs_proto::retention::ALL_TIME)
+                .map_or("good".to_owned(), |keep| {
+                    humantime::format_duration(std::time::Duration::from_nanos(keep)).to_string()
+                });
+            out.remark(format_args!(
+                "deleted and replaced objects are kept for {keep}, and take space; `eggsctl policy set PATH keep=…` changes that"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds the user if it is missing, and its role is clear. A mistyped name must not get the right to write everywhere.
+    async fn ensure_user(&self, context: &Context, client: &Client) -> Outcome {
+        let (users, name, typed) = (client.accounts().await?, &self.user, self.role.map(ClusterRole::from));
+        let role = match (users.iter().find(|user| user.name == *name), typed) {
+            (Some(user), Some(role)) if user.role != role => {
+                let why =
+                    format!("the user has the role {}; `eggsctl user role` changes it", user.role.name());
+                return Err(Failure::refused(name, why));
+            }
+            (Some(_), _) => return Ok(()),
+            (None, Some(role)) => role,
+            (None, None) if users.is_empty() => UserRole::Writer.into(),
+            (None, None) => {
+                return Err(Failure::refused(name, "there is no such user; add one with --role ROLE"));
+            }
+        };
+        client.add_user_as(name, role).await.about(name)?;
+        if !self.json.json {
+            context.out.remark(format_args!("added the user {name} with the role {}", role.name()));
+        }
+        Ok(())
+    }
+}
+
+impl KeyList {
+    async fn run(self, context: &Context) -> Outcome {
+        let client = context.admin(&self.secret).await?;
+        let (mut keys, paths) =
+            (client.access_keys(self.user.as_deref()).await?, DirectoryPaths::new(client));
+        for key in &mut keys {
+            paths.update(key.root, &mut key.root_path).await?;
+        }
+        if self.json.json {
+            return context.out.json(&Value::from_iter(keys.iter().map(document)));
+        }
+        if keys.is_empty() {
+            return context.out.line("no access keys");
+        }
+        let rows = keys.into_iter().map(|key| {
+            let access = if key.read_only { "read-only" } else { "as the user" }.to_owned();
+            let (owner, added) = (format!("{}:{}", key.uid, key.gid), times::age(key.added_at, client.now()));
+            [key.id, key.user, escape(&key.root_path), access, owner, added]
+        });
+        context.out.line(table(["ID", "USER", "ROOT", "ACCESS", "OWNER", "ADDED"], &[], rows))
+    }
+}
+
+fn document(key: &AccessKey) -> Value {
+    json!({
+        "access_key_id": key.id,
+        "user": key.user,
+        "root": String::from_utf8_lossy(&key.root_path),
+        "uid": key.uid,
+        "gid": key.gid,
+        "read_only": key.read_only,
+        "added_at_ns": key.added_at.0,
+        "added_at": json_time(key.added_at),
+    })
+}

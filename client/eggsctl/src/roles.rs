@@ -1,0 +1,49 @@
+//! Roles as people type them.
+
+use clap::ValueEnum;
+use eggs_client::{ClusterRole, UserRole};
+
+/// In the cluster.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum TypedRole {
+    /// Has only what `eggsctl grant` gives it
+    None,
+    /// Reads files, names and the past
+    Reader,
+    /// Also changes and deletes files
+    Writer,
+    /// Also purges, and changes the cluster and what is kept of the past
+    Admin,
+}
+
+/// In a directory.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub enum GrantedRole {
+    /// Reads files, names and the past
+    Reader,
+    /// Also changes and deletes files
+    Writer,
+    /// Also purges, and changes what is kept of the past
+    Admin,
+}
+
+impl From<TypedRole> for ClusterRole {
+    fn from(typed: TypedRole) -> ClusterRole {
+        match typed {
+            TypedRole::None => ClusterRole::None,
+            TypedRole::Reader => UserRole::Reader.into(),
+            TypedRole::Writer => UserRole::Writer.into(),
+            TypedRole::Admin => UserRole::Admin.into(),
+        }
+    }
+}
+
+impl From<GrantedRole> for UserRole {
+    fn from(typed: GrantedRole) -> UserRole {
+        match typed {
+            GrantedRole::Reader => UserRole::Reader,
+            GrantedRole::Writer => UserRole::Writer,
+            GrantedRole::Admin => UserRole::Admin,
+        }
+    }
+}

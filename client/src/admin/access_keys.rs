@@ -1,0 +1,175 @@
+//! Access keys of S3: what admins do with them, and what a gateway does.
+
+use std::fmt;
+use std::sync::Arc;
+
+use eggs_proto::names::{ACCESS_KEY_BYTES, ACCESS_KEY_PREFIX, access_key_id};
+use eggs_proto::{InodeId, Time, pb};
+use eggs_wire::Trust;
+use futures_util::future::BoxFuture;
+
+use crate::Client;
+use crate::admin::grants::{self, Grant, stored_path};
+use crate::admin::users::random;
+use crate::error::{ClientError, Result, if_found};
+use crate::link::connection::Shared;
+use crate::link::passes::Source;
+use crate::types::{Options, UserRole};
+
+/// With it, programs act as a user through S3.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AccessKey {
+    pub id: String,
+    pub user: String,
+    /// The directory whose children are the key's buckets.
+    pub root: InodeId,
+    /// Its path when the key was made. Empty if it has more than 1,024 bytes.
+    pub root_path: Vec<u8>,
+    /// The owner and the group of new files.
+    pub uid: u32,
+    pub gid: u32,
+    pub read_only: bool,
+    pub added_at: Time,
+}
+
+/// The settings of a new [`AccessKey`].
+#[derive(Debug, Clone, Default)]
+#[must_use]
+pub struct NewAccessKey {
+    root: Option<Vec<u8>>,
+    owner: (u32, u32),
+    read_only: bool,
+}
+
+impl NewAccessKey {
+    /// The directory whose children are the buckets. Default: `/`.
+    pub fn root(self, path: impl AsRef<[u8]>) -> Self {
+        NewAccessKey { root: Some(path.as_ref().to_vec()), ..self }
+    }
+
+    /// The owner and the group of new files. Default: 0 and 0.
+    pub fn owner(self, uid: u32, gid: u32) -> Self {
+        NewAccessKey { owner: (uid, gid), ..self }
+    }
+
+    /// Whether the key only reads, whatever its user may do. Default: false.
+    pub fn read_only(self, read_only: bool) -> Self {
+        NewAccessKey { read_only, ..self }
+    }
+}
+
+/// What a gateway knows of a key.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct OpenAccessKey {
+    pub key: AccessKey,
+    pub secret: String,
+    /// A role in the cluster is a grant on `/` here.
+    pub grants: Vec<Grant>,
+    pass: pb::Pass,
+}
+
+/// An open cluster looks at no pass, so the gateway must ask these.
+impl OpenAccessKey {
+    pub fn may_read(&self) -> bool {
+        !self.grants.is_empty()
+    }
+
+    pub fn may_write(&self) -> bool {
+        self.grants.iter().any(|grant| matches!(grant.role, UserRole::Writer | UserRole::Admin))
+    }
+}
+
+/// Without the secret and the pass.
+impl fmt::Debug for OpenAccessKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenAccessKey")
+            .field("key", &self.key)
+            .field("grants", &self.grants)
+            .finish_non_exhaustive()
+    }
+}
+
+/// # Administration: access keys
+impl Client {
+    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Only admins may use the calls here.
+    pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
+        let path = new.root.as_deref().unwrap_or(b"/");
+        let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
+        id.truncate(ACCESS_KEY_BYTES);
+        let key = pb::AccessKey {
+            id,
+            user: user.to_owned(),
+            root: self.directory(path).await?.inode().0,
+            root_path: stored_path(path).into(),
+            uid: new.owner.0,
+            gid: new.owner.1,
+            read_only: new.read_only,
+            added_at: 0,
+        };
+        let added =
+            self.shared.ask_new_of_registry(pb::AddAccessKey { key: Some(key) }, "adding a key").await?;
+        Ok((from_wire(added.key.unwrap_or_default()), added.secret))
+    }
+
+    /// Removes a key. Gateways refuse it within ten seconds.
+    pub async fn remove_access_key(&self, id: &str) -> Result<()> {
+        self.shared
+            .ask_new_of_registry(pb::RemoveAccessKey { id: id.to_owned() }, "removing a key")
+            .await
+            .map(drop)
+    }
+
+    /// The keys of one user or of all, by user and age.
+    pub async fn access_keys(&self, user: Option<&str>) -> Result<Vec<AccessKey>> {
+        let list = pb::ListAccessKeys { user: user.unwrap_or_default().to_owned() };
+        let mut keys = self.shared.ask_new_of_registry(list, "listing keys").await?.keys;
+        keys.sort_by(|one, other| (&one.user, one.added_at).cmp(&(&other.user, other.added_at)));
+        Ok(keys.into_iter().map(from_wire).collect())
+    }
+
+    /// For a client with the login of a gateway, or with the cluster secret. The empty id stands for unsigned requests. `None`: there is no
+    /// such key.
+    #[doc(hidden)]
+    pub async fn open_access_key(&self, id: &str) -> Result<Option<OpenAccessKey>> {
+        if !id.is_empty() && !access_key_id(id) {
+            return Ok(None);
+        }
+        let open = if_found(self.shared.get_access_key(id, self.options().timeout).await)?;
+        Ok(open.map(|pb::OpenAccessKey { key, secret, pass, grants }| OpenAccessKey {
+            key: from_wire(key.unwrap_or_default()),
+            secret,
+            grants: grants::from_wire(grants.unwrap_or_default()),
+            pass: pass.unwrap_or_default(),
+        }))
+    }
+
+    /// A new client that acts as the user of a key. It gets further passes through this one.
+    #[doc(hidden)]
+    pub fn connect_with_key<'a>(&'a self, key: &'a OpenAccessKey) -> BoxFuture<'a, Result<Client>> {
+        Box::pin(async move {
+            let gateway = Arc::clone(&self.shared);
+            let trust = gateway.trust.as_ref().map(|trust| Trust::of_login(trust.authority()));
+            let trust = trust.ok_or_else(|| ClientError::Invalid("a gateway needs a login".to_owned()))?;
+            let options = Options { secret: None, ..gateway.options.clone() };
+            let source = Source::Key { gateway, id: key.key.id.clone(), user: key.key.user.clone() };
+            let shared = Arc::new(Shared::new(options, self.cluster_id(), Some(trust), Some(source)));
+            shared.take_pass(&key.pass);
+            shared.renew_routes(&mut *shared.routes.lock().await, shared.options.timeout).await?;
+            Ok(Client::new(shared))
+        })
+    }
+
+    /// Has a client of [`connect_with_key`](Self::connect_with_key) show the pass of its key, which was opened again.
+    #[doc(hidden)]
+    pub fn renew_pass(&self, key: &OpenAccessKey) {
+        self.shared.take_pass(&key.pass);
+    }
+}
+
+fn from_wire(key: pb::AccessKey) -> AccessKey {
+    let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at } = key;
+    let (root, root_path, added_at) = (InodeId(root), root_path.to_vec(), Time(added_at));
+    AccessKey { id, user, root, root_path, uid, gid, read_only, added_at }
+}

@@ -1,0 +1,227 @@
+//! Grants and access keys, as the registry keeps them and as commands and running clients use them.
+
+use std::path::Path;
+
+use eggs_client::{Client, ClientError, ClusterRole, ClusterSecret, Login, NewAccessKey, Refusal, UserRole};
+use eggs_proto::access::Role;
+use eggs_proto::errors::{RegistryError, ServiceError as _};
+use eggs_proto::pass::Pass;
+use eggs_proto::pb::{self, registry_reply, registry_request};
+use eggs_tests::{Ctl, Daemons, TOO_LONG, Up, runtime, scratch, until, write_private};
+use serde_json::{Value, json};
+
+use super::operations::{NUMBER_MAX, with_operation};
+use super::plain::{Plain, key};
+
+/// `eggsctl` as a new user without a role.
+pub fn limited(ctl: &Ctl, folder: &Path, name: &str) -> Ctl {
+    write_private(&folder.join(name), &ctl.add_user(name, "none"));
+    ctl.with_login(folder.join(name))
+}
+
+/// Some fields of each row of a list, joined by blanks.
+fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
+    let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let row = |row: &Value| Vec::from_iter(fields.iter().map(|field| word(&row[field]))).join(" ");
+    list.as_array().unwrap().iter().map(row).collect()
+}
+
+fn is_denied<T>(result: Result<T, ClientError>) -> bool {
+    result.is_err_and(|error| error.refusal() == Some(Refusal::PermissionDenied))
+}
+
+#[test]
+fn admins_grant_and_revoke_and_users_see_their_own() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let (ann, bob) = (limited(&ctl, folder.path(), "ann"), limited(&ctl, folder.path(), "bob"));
+    ctl.ok("mkdir -p /team/x /team/y");
+    assert_eq!(ann.ok("whoami --json").json()["role"], "none");
+    assert_eq!(ann.ok("grants").text(), "no grants\n");
+    ctl.refused("grant eve /team/x reader", &["there is no user eve"]);
+    ctl.refused("grant ann /team/z reader", &["no such file"]);
+    for grant in ["ann /team/x admin", "ann /team/y reader", "bob /team/y writer", "anonymous /team/y reader"]
+    {
+        ctl.ok(&format!("grant {grant}"));
+    }
+    let grants = |ctl: &Ctl, user: &str| {
+        rows(
+            &ctl.ok(format!("grants --json {user}").trim()).json(),
+            &["user", "path", "role", "ready", "found"],
+        )
+    };
+    assert_eq!(grants(&ctl, "").len(), 4);
+    assert_eq!(grants(&ann, ""), ["ann /team/x admin true true", "ann /team/y reader true true"]);
+    assert_eq!(grants(&ann, "ann"), grants(&ctl, "ann"));
+    for command in
+        ["grants bob", "grant bob /team/x reader", "revoke bob /team/y", "s3 key list", "status", "events"]
+    {
+        let refused = ann.run(command.split(' ')).code(1);
+        assert!(refused.stderr.contains("permission denied"), "{command}: {refused:?}");
+    }
+
+    ctl.ok("mv /team/y /team/w");
+    assert_eq!(grants(&ctl, "bob"), ["bob /team/w writer true true"]);
+    assert_eq!(grants(&bob, ""), ["bob /team/y writer true false"], "bob cannot list /team");
+    ctl.ok("revoke bob /team/w");
+    ctl.refused("revoke bob /team/w", &["bob has no grant"]);
+    ctl.ok("rmdir /team/w");
+    ctl.ok("revoke anonymous /team/y");
+    ctl.ok("user rm ann");
+    assert_eq!(grants(&ctl, ""), [""; 0]);
+    let audit = ctl.ok("events --audit").text();
+    for words in ["ann with the role admin in /team/x", "bob in /team/w"] {
+        assert!(audit.contains(words), "{words}: {audit}");
+    }
+    up.stop();
+}
+
+/// RG-37.
+#[test]
+fn the_registry_shows_a_limited_user_nothing_of_others() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, runtime) = (up.ctl(), runtime());
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("mkdir -p /own/below /secret");
+    ctl.ok("grant ann /own writer");
+    for command in ["snapshot create hidden /secret", "snapshot create all /", "restripe /secret"] {
+        let _ = ctl.run(command.split(' ')).code(0);
+    }
+    ann.ok("snapshot create mine /own");
+    for command in ["snapshot create no /own/below", "snapshot create no /secret", "snapshot rm mine /own"] {
+        ann.refused(command, &["permission denied"]);
+    }
+    assert_eq!(rows(&ann.ok("snapshot ls --json").json(), &["name"]), ["mine"]);
+
+    let stranger = runtime.block_on(Plain::connect(up.address()));
+    let answers = |grants: &[pb::Grant]| {
+        let pass =
+            Pass { name: "ann".to_owned(), grants: grants.to_vec(), ..stranger.pass(&up, Role::Stranger) };
+        let (caller, mut allowed) = (stranger.with_pass(&pass.sign(&key(&up))), Vec::new());
+        for number in 1..=NUMBER_MAX {
+            let Some(op) = with_operation::<pb::RegistryRequest>(number).op else { continue };
+            match runtime.block_on(caller.registry(op)).unwrap() {
+                registry_reply::Result::Error(error) if error.code == RegistryError::Unauthorized.code() => {}
+                answer => {
+                    let text = format!("{answer:?}");
+                    assert!(
+                        grants.iter().any(|grant| grant.area == 0) || !text.contains("/secret"),
+                        "{text}"
+                    );
+                    allowed.push(number);
+                }
+            }
+        }
+        allowed
+    };
+    let grant = |area, role: pb::UserRole| [pb::Grant { area, role: role.into() }];
+    assert_eq!(answers(&[]), [2, 3, 174, 175]);
+    assert_eq!(answers(&grant(1, pb::UserRole::Admin)), [2, 3, 4, 17, 19, 170, 172, 174, 175]);
+    // That of an admin's access key.
+    assert_eq!(answers(&grant(0, pb::UserRole::Admin)), [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175]);
+    let map = stranger.in_role(&up, Role::Reader);
+    let map = runtime.block_on(map.registry(registry_request::Op::Map(pb::ClusterMap::default())));
+    assert!(format!("{map:?}").contains("/secret"), "a reader sees the job");
+    up.stop();
+}
+
+/// RG-25.
+#[test]
+fn a_running_client_follows_its_grants() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, runtime) = (up.ctl(), runtime());
+    ctl.ok("mkdir /x /y");
+    let login = Login::parse(&ctl.add_user("ann", "none")).unwrap();
+    let ann = runtime.block_on(Client::builder().login(login).connect()).unwrap();
+    let put = |path: &str| runtime.block_on(ann.make(path).file(vec![7; 100_000]));
+    assert!(is_denied(put("/x/f")));
+    ctl.ok("grant ann /x writer");
+    put("/x/f").unwrap();
+    ctl.ok("grant ann /y writer");
+    runtime.block_on(ann.make("/y/d").directory()).unwrap();
+
+    ctl.ok("grant ann /x reader");
+    until("ann only reads", TOO_LONG, || is_denied(put("/x/g")).then_some(()));
+    runtime.block_on(ann.stat("/x/f")).unwrap();
+    ctl.ok("revoke ann /x");
+    until("the grant has ended", TOO_LONG, || is_denied(runtime.block_on(ann.stat("/x/f"))).then_some(()));
+    put("/y/f").unwrap();
+    up.stop();
+}
+
+/// RG-36.
+#[test]
+fn a_gateway_acts_as_the_user_of_a_key() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, runtime) = (up.ctl(), runtime());
+    ctl.ok("mkdir /x /y");
+    let profile = ctl.run(["s3", "key", "add", "first"]).code(0);
+    assert!(profile.text().starts_with("[profile first]\naws_access_key_id = EG"), "{profile:?}");
+    assert!(
+        profile.stderr.contains("role writer") && profile.stderr.contains("kept for 30days"),
+        "{profile:?}"
+    );
+    ctl.refused("s3 key add ann", &["--role"]);
+    let added = ctl.ok("s3 key add ann --role none --root /x --uid 7 --gid 8 --json").json();
+    let read_only = ctl.ok("s3 key add first --read-only --json").json();
+    let listed = ctl.ok("s3 key list ann --json").json();
+    assert_eq!(rows(&listed, &["root", "uid", "gid", "secret_access_key"]), ["/x 7 8 null"]);
+
+    let connect =
+        |line: &str| runtime.block_on(Client::builder().login(Login::parse(line).unwrap()).connect());
+    let gateway = connect(ctl.ok("user add gate --gateway").text().trim()).unwrap();
+    let open =
+        |key: &Value| runtime.block_on(gateway.open_access_key(key["access_key_id"].as_str().unwrap()));
+    let put = |client: &Client, path: &str| runtime.block_on(client.make(path).file(vec![7; 100_000]));
+    assert!(is_denied(put(&gateway, "/x/f")) && is_denied(runtime.block_on(gateway.access_keys(None))));
+    assert!(open(&json!({ "access_key_id": "" })).unwrap().is_none());
+    let admin = connect(&ctl.add_user("root", "admin")).unwrap();
+    assert!(is_denied(runtime.block_on(admin.open_access_key(added["access_key_id"].as_str().unwrap()))));
+
+    let key = open(&added).unwrap().unwrap();
+    assert_eq!((key.secret.as_str(), key.may_read()), (added["secret_access_key"].as_str().unwrap(), false));
+    let ann = runtime.block_on(gateway.connect_with_key(&key)).unwrap();
+    ctl.ok("grant ann /x writer");
+    put(&ann, "/x/f").unwrap();
+    assert!(is_denied(put(&ann, "/y/f")));
+    let reader = runtime.block_on(gateway.connect_with_key(&open(&read_only).unwrap().unwrap())).unwrap();
+    assert_eq!(runtime.block_on(reader.stat("/x/f")).unwrap().size, 100_000);
+    assert!(is_denied(put(&reader, "/x/g")));
+
+    ctl.ok(&format!("s3 key rm {}", read_only["access_key_id"].as_str().unwrap()));
+    ctl.ok("user rm ann");
+    assert!(open(&read_only).unwrap().is_none() && open(&added).unwrap().is_none());
+    until("the key has ended", TOO_LONG, || is_denied(put(&ann, "/x/f")).then_some(()));
+    up.stop();
+}
+
+#[test]
+fn an_open_cluster_has_keys_but_no_grants() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    runtime().block_on(async {
+        let builder = || Client::builder().address(daemons.shuckle());
+        let secret = ClusterSecret::new(eggs_daemon::Secret::load(&daemons.secret()).unwrap().to_bytes());
+        let (anybody, admin) =
+            (builder().connect().await.unwrap(), builder().secret(secret).connect().await.unwrap());
+        admin.mkdir_all("/x").await.unwrap();
+        let login = admin.add_user_as("gate", ClusterRole::Gateway).await.unwrap();
+        let user = admin.add_user("ann", UserRole::Writer).await.unwrap();
+        let refusal = admin.grant("ann", "/x", UserRole::Admin).await.unwrap_err();
+        assert!(refusal.to_string().contains("eggsctl close"), "{refusal}");
+        assert!(is_denied(anybody.add_access_key("ann", &NewAccessKey::default()).await));
+        let (key, secret) = admin.add_access_key("ann", &NewAccessKey::default()).await.unwrap();
+        for other in [anybody, builder().login(user).connect().await.unwrap()] {
+            assert!(is_denied(other.open_access_key(&key.id).await));
+        }
+        for gateway in [admin, builder().login(login).connect().await.unwrap()] {
+            let open = gateway.open_access_key(&key.id).await.unwrap().unwrap();
+            assert!(open.secret == secret && open.may_write());
+            gateway.connect_with_key(&open).await.unwrap().make("/x/f").file(vec![7; 100_000]).await.unwrap();
+        }
+    });
+}
