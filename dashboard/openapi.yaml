@@ -3,14 +3,14 @@ info:
   title: EggsFS dashboard
   version: '1'
   description: 'Served on the port of the registry. Requests other than GET need the header `X-Eggs-Request: 1`. `x-role` is the least role that a route
-    needs in a closed cluster. Later versions may add fields.'
+    needs in a closed cluster. With `x-grant`, a grant of that role on the directory is enough. Later versions may add fields.'
 servers:
 - url: /api/v1
 paths:
   /session:
     get:
       summary: Who the caller is. 401 if a login is needed.
-      x-role: reader
+      x-role: none
       responses:
         '200':
           description: OK
@@ -44,7 +44,7 @@ paths:
   /links:
     post:
       summary: Makes the token of a link, as `eggsctl dashboard` does. A session cannot.
-      x-role: reader
+      x-role: none
       requestBody:
         required: true
         content:
@@ -82,6 +82,7 @@ paths:
     get:
       summary: A page of a directory.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
@@ -97,6 +98,7 @@ paths:
     delete:
       summary: Deletes a name, or a directory with all in it.
       x-role: writer
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: recursive, in: query, schema: {type: boolean}}
@@ -116,6 +118,7 @@ paths:
     get:
       summary: When a directory has changed, and its snapshots.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
@@ -128,6 +131,7 @@ paths:
     get:
       summary: The versions of a name.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: Finds a directory that was deleted since., schema: {$ref: '#/components/schemas/Instant'}}
@@ -141,6 +145,7 @@ paths:
     get:
       summary: The bytes of a file. Honours one `Range`.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
@@ -159,6 +164,7 @@ paths:
     put:
       summary: Stores the body as a file, whole or not at all. Over HTTP/2, 411 without `Content-Length`.
       x-role: writer
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: replace, in: query, description: Otherwise 409 if the name exists., schema: {type: boolean}}
@@ -183,6 +189,7 @@ paths:
     post:
       summary: Makes a directory.
       x-role: writer
+      x-grant: true
       requestBody:
         required: true
         content:
@@ -201,6 +208,7 @@ paths:
     post:
       summary: Brings back a deleted name, a tree or an old version. What it replaces stays in the past.
       x-role: writer
+      x-grant: true
       requestBody:
         required: true
         content:
@@ -223,6 +231,7 @@ paths:
     get:
       summary: What has changed below a directory between two instants.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: from, in: query, required: true, schema: {$ref: '#/components/schemas/Instant'}}
@@ -237,6 +246,7 @@ paths:
     post:
       summary: Makes a snapshot of a directory.
       x-role: writer
+      x-grant: true
       requestBody:
         required: true
         content:
@@ -257,6 +267,7 @@ paths:
     get:
       summary: The totals of a directory and of its subdirectories.
       x-role: reader
+      x-grant: true
       parameters:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: limit, in: query, description: 'Default 100, at most 1000.', schema: {type: integer}}
@@ -380,6 +391,105 @@ paths:
       x-role: admin
       parameters:
       - {name: name, in: query, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /grants:
+    get:
+      summary: The grants of all users for an admin, and else those of the caller.
+      x-role: none
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [grants, now]
+                properties:
+                  grants: {type: array, items: {$ref: '#/components/schemas/Grant'}}
+                  now: {$ref: '#/components/schemas/Instant'}
+        default: {$ref: '#/components/responses/Error'}
+    put:
+      summary: Gives a user a role in a directory. It does not wait until the tree is marked.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [user, path, role]
+              properties:
+                user: {type: string}
+                path: {$ref: '#/components/schemas/Path'}
+                role: {$ref: '#/components/schemas/GrantedRole'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Revokes a grant.
+      x-role: admin
+      parameters:
+      - {name: user, in: query, required: true, schema: {type: string}}
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /access-keys:
+    get:
+      summary: All access keys of S3, without their secrets.
+      x-role: admin
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [keys]
+                properties:
+                  keys: {type: array, items: {$ref: '#/components/schemas/AccessKey'}}
+        default: {$ref: '#/components/responses/Error'}
+    post:
+      summary: Makes an access key. Its secret is shown only here.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [user, root]
+              properties:
+                user: {type: string}
+                root: {$ref: '#/components/schemas/Path'}
+                read_only: {type: boolean}
+                uid: {type: integer, description: 'The owner of new files. Default: 0.'}
+                gid: {type: integer, description: 'Their group. Default: 0.'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [id, secret]
+                properties:
+                  id: {type: string}
+                  secret: {type: string}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Removes an access key.
+      x-role: admin
+      parameters:
+      - {name: id, in: query, required: true, schema: {type: string}}
       responses:
         '200':
           description: OK
@@ -601,7 +711,7 @@ paths:
   /health:
     get:
       summary: For load balancers.
-      x-role: reader
+      x-role: none
       responses:
         '200':
           description: OK
@@ -625,7 +735,7 @@ paths:
   /version:
     get:
       summary: The versions of the program and of this API.
-      x-role: reader
+      x-role: none
       responses:
         '200':
           description: OK
@@ -641,7 +751,7 @@ paths:
   /openapi.yaml:
     get:
       summary: This description.
-      x-role: reader
+      x-role: none
       responses:
         '200':
           description: OK
@@ -656,7 +766,8 @@ components:
   schemas:
     Instant: {type: string, pattern: '^[0-9]+$', description: 'Nanoseconds since 1970, as text.'}
     Path: {type: string, description: An absolute path. `%` and bytes that are not UTF-8 are written as `%XX`.}
-    Role: {type: string, enum: [reader, writer, admin]}
+    Role: {type: string, enum: [none, reader, writer, admin], description: In the cluster.}
+    GrantedRole: {type: string, enum: [reader, writer, admin]}
     Kind: {type: string, enum: [file, directory, symlink, special]}
     Error:
       type: object
@@ -896,6 +1007,24 @@ components:
       properties:
         name: {type: string}
         role: {type: string}
+        added_at: {$ref: '#/components/schemas/Instant'}
+    Grant:
+      type: object
+      required: [user, path, role, ready, found]
+      properties:
+        user: {type: string}
+        path: {$ref: '#/components/schemas/Path'}
+        role: {$ref: '#/components/schemas/GrantedRole'}
+        ready: {type: boolean, description: The whole tree is marked.}
+        found: {type: boolean, description: 'False: the directory was moved or deleted, and `path` is its former one.'}
+    AccessKey:
+      type: object
+      required: [id, user, root, read_only, added_at]
+      properties:
+        id: {type: string}
+        user: {type: string}
+        root: {$ref: '#/components/schemas/Path'}
+        read_only: {type: boolean}
         added_at: {$ref: '#/components/schemas/Instant'}
     Series: {type: array, items: {type: [number, 'null']}, description: 'Point i begins at `start` + i * `step_seconds`. Null: nothing was recorded.'}
     Activity:

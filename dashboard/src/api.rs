@@ -8,6 +8,7 @@ mod diff;
 mod history;
 mod listing;
 mod past;
+mod rights;
 mod session;
 mod space;
 mod surveys;
@@ -58,6 +59,7 @@ pub(crate) fn router(state: &Arc<State>) -> Router {
         .merge(space::routes())
         .merge(actions::routes())
         .merge(users::routes())
+        .merge(rights::routes())
         .merge(history::routes())
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .route_layer(from_fn_with_state(Arc::clone(state), guard))

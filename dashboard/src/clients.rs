@@ -31,8 +31,8 @@ pub(crate) struct Clients {
     all: Mutex<BTreeMap<User, (Arc<Connection>, Instant)>>,
 }
 
-/// Name, role and number of a pass. `None` is anybody in an open cluster.
-type User = Option<(String, Role, u64)>;
+/// Name, role, number and grants of a pass. `None` is anybody in an open cluster.
+type User = Option<(String, Role, u64, Vec<(u64, i32)>)>;
 
 /// The client of one visitor. Its pass is renewed while a request holds this.
 #[derive(Debug)]
@@ -66,7 +66,9 @@ impl Clients {
     }
 
     fn connection(&self, pass: Option<&Pass>) -> Result<Arc<Connection>> {
-        let (user, mut all) = (pass.map(|pass| (pass.name.clone(), pass.role, pass.number)), self.all.lock());
+        let grants = |pass: &Pass| pass.grants.iter().map(|grant| (grant.area, grant.role)).collect();
+        let user = pass.map(|pass| (pass.name.clone(), pass.role, pass.number, grants(pass)));
+        let mut all = self.all.lock();
         if all.len() >= CLIENTS_MAX && !all.contains_key(&user) {
             let idle = all.iter().filter(|(_, (connection, _))| Arc::strong_count(connection) == 1);
             let oldest = idle.min_by_key(|(_, (_, used))| *used).map(|(user, _)| user.clone());

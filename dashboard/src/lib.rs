@@ -113,8 +113,13 @@ impl Pages for Dashboard {
     fn visitor(&self, headers: &HeaderMap) -> Option<Caller> {
         let State { sessions, secret, .. } = &*self.state;
         Some(match sessions.find(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
-            Some(pass) => Caller::Known { name: pass.name.into(), role: pass.role },
-            None => Caller::Known { name: "browser whose session has ended".into(), role: Role::Stranger },
+            Some(pass) => pass.caller(),
+            None => Caller::Known {
+                name: "browser whose session has ended".into(),
+                role: Role::Stranger,
+                number: 0,
+                grants: Arc::default(),
+            },
         })
     }
 }

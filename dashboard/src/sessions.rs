@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     fn pass(name: &str, number: u64) -> Pass {
-        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0 }
+        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0, grants: Vec::new() }
     }
 
     fn session(sessions: &Sessions, pass: Pass, gate: &Gate, now: Instant) -> String {

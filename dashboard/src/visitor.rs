@@ -109,6 +109,7 @@ impl Who {
             role: Role::Admin,
             number: 0,
             epoch: gate.access().epoch,
+            grants: Vec::new(),
         };
         let shown = shown_pass(headers).filter(|_| is_private);
         let cookie = state.sessions.cookie_in(headers).filter(|_| is_private);
@@ -119,7 +120,7 @@ impl Who {
                 pass => (Login::Pass, pass.filter(|_| gate.is_closed())),
             },
             (None, Some(token), _) => (Login::Link, state.sessions.find(token, gate, Instant::now())),
-            (None, None, Caller::Known { name, role: Role::Admin }) => (Login::Local, Some(admin(&name))),
+            (None, None, Caller::Known { name, role: Role::Admin, .. }) => (Login::Local, Some(admin(&name))),
             (None, None, _) => (Login::None, None),
         };
         match pass {
@@ -154,8 +155,14 @@ impl Who {
         }
     }
 
+    /// In the cluster.
     pub fn role(&self) -> Role {
         self.pass.as_ref().map_or(Role::Writer, |pass| pass.role)
+    }
+
+    /// In any directory.
+    pub fn highest_role(&self) -> Role {
+        self.pass.as_ref().map_or(Role::Writer, Pass::highest_role)
     }
 
     pub fn name(&self) -> Option<&str> {
@@ -163,7 +170,12 @@ impl Who {
     }
 
     pub fn caller(&self) -> Caller {
-        self.name().map_or(Caller::Anybody, |name| Caller::Known { name: name.into(), role: self.role() })
+        self.pass.as_ref().map_or(Caller::Anybody, Pass::caller)
+    }
+
+    /// As [`Who::need`], for what a grant allows, too. The cluster decides whether it is one for the right directory.
+    pub fn need_anywhere(&self, role: Role, purpose: &str) -> Result<()> {
+        if self.highest_role() >= role { Ok(()) } else { self.need(role, purpose) }
     }
 
     /// Refuses early and in plain words what the cluster would refuse later. `purpose` is as in "uploading".

@@ -72,6 +72,7 @@ impl Verb {
 }
 
 async fn preview(visitor: Visitor, Params(action): Params<Action>) -> Result<Json<Effect>> {
+    visitor.who.need(Role::Reader, "looking at the cluster")?;
     Ok(Json(look(&visitor, &action).await?.0))
 }
 

@@ -12,6 +12,7 @@ use axum::Json;
 use axum::extract::State as With;
 use axum::routing::get;
 use eggs_client::{Export, ListOptions};
+use eggs_proto::access::Role;
 use eggs_proto::limits::LEVEL_TIERS;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
@@ -74,6 +75,7 @@ pub(super) fn is_root_served(map: &ClusterMapReply) -> bool {
 }
 
 async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> {
+    who.need(Role::Reader, "looking at the cluster")?;
     let mut last = state.api.answer.0.lock().await;
     if let Some((_, answer)) = last.answer.as_ref().filter(|(made, _)| made.elapsed() < FRESH_FOR) {
         return Ok(Json(answer.clone()));

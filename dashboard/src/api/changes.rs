@@ -103,7 +103,7 @@ impl Refusals {
 }
 
 async fn make_directory(visitor: Visitor, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Writer, "making a directory")?;
+    visitor.who.need_anywhere(Role::Writer, "making a directory")?;
     new_entry(&visitor, &new.path).await?.directory().await?;
     Ok(DONE)
 }
@@ -113,7 +113,7 @@ async fn remove(
     visitor: Visitor,
     Params(asked): Params<Removal>,
 ) -> Result<Json<Value>> {
-    visitor.who.need(Role::Writer, "deleting")?;
+    visitor.who.need_anywhere(Role::Writer, "deleting")?;
     let sender = (visitor.who.clone(), state.secret.clone());
     let work = async move {
         let (visitor, refusals) = (visitor, Refusals::default());
@@ -130,7 +130,7 @@ async fn restore(
     visitor: Visitor,
     Input(asked): Input<Restore>,
 ) -> Result<Json<Value>> {
-    visitor.who.need(Role::Writer, "restoring")?;
+    visitor.who.need_anywhere(Role::Writer, "restoring")?;
     let sender = (visitor.who.clone(), state.secret.clone());
     let work = async move {
         let (visitor, refusals) = (visitor, Refusals::default());

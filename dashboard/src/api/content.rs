@@ -190,7 +190,7 @@ async fn upload(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<Value>> {
-    visitor.who.need(Role::Writer, "uploading")?;
+    visitor.who.need_anywhere(Role::Writer, "uploading")?;
     if headers.contains_key(header::CONTENT_RANGE) || path.0.means_directory() {
         return Err(Code::Invalid.with("PUT stores one whole file"));
     }

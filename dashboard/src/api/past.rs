@@ -151,7 +151,7 @@ fn json_snapshot(snapshot: &Snapshot) -> Value {
 }
 
 async fn snapshot(visitor: Visitor, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
-    visitor.who.need(Role::Writer, "making a snapshot")?;
+    visitor.who.need_anywhere(Role::Writer, "making a snapshot")?;
     let made_by = visitor.who.name().unwrap_or("dashboard").to_owned();
     let options = eggs_trees::SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by));
     let trees = eggs_trees::Trees::new(&visitor.client);

@@ -11,7 +11,7 @@ use axum::routing::{get, post};
 use eggs_daemon::audit;
 use eggs_daemon::server::is_private;
 use eggs_proto::access::Role;
-use eggs_proto::pass::Pass;
+use eggs_proto::pass::role_name;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -42,10 +42,10 @@ async fn show(With(state): With<Arc<State>>, who: Who) -> Json<Value> {
     Json(json!({
         "closed": closed,
         "user": who.name(),
-        "role": role.name(),
+        "role": role_name(role),
         "login": who.login,
         "can": {
-            "write": role >= Role::Writer && who.misnamed.is_none(),
+            "write": who.highest_role() >= Role::Writer && who.misnamed.is_none(),
             "set_quota": role >= Role::Admin || who.login == Login::None && who.misnamed.is_none(),
             "administer": role >= Role::Admin,
         },
@@ -61,16 +61,16 @@ async fn link(With(state): With<Arc<State>>, who: Who, Input(new): Input<NewLink
     if who.login == Login::Link {
         return Err(Code::Forbidden.with("a browser cannot make links: run `eggsctl dashboard`"));
     }
-    let role = new.role.map_or(who.role(), TypedRole::role);
-    who.need(role, "such a link")?;
+    let role = new.role.map_or(who.highest_role(), TypedRole::role);
+    who.need_anywhere(role, "such a link")?;
     if role < who.role() && !state.secret.gate().is_closed() {
         return Err(Code::Refused.with("this cluster is open, so no link can limit what a browser may do"));
     }
-    let token = who.pass.clone().map(|pass| state.sessions.link(Pass { role, ..pass }, Instant::now()));
+    let token = who.pass.clone().map(|pass| state.sessions.link(pass.at_most(role), Instant::now()));
     Ok(Json(Link {
         token: token.transpose()?,
         user: who.name().map(str::to_owned),
-        role: role.name().to_owned(),
+        role: role_name(role.min(who.role())).to_owned(),
         seconds: LINK_LIFETIME.as_secs(),
         fingerprint: state.certificate.fingerprint().map_err(|why| Code::Unavailable.with(why))?,
         self_signed: state.certificate.is_own(),

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::routing::get;
-use eggs_client::UserRole;
+use eggs_client::{ClusterRole, UserRole};
 use eggs_proto::access::Role;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ pub(super) fn routes() -> Routes {
     Routes::new().route("/users", get(list).post(add).put(set_role).delete(remove))
 }
 
-/// A role that a user can have.
+/// A role that a grant or a link can have.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum TypedRole {
@@ -28,7 +28,24 @@ pub(super) enum TypedRole {
 #[derive(Deserialize)]
 struct User {
     name: String,
-    role: TypedRole,
+    role: RoleInCluster,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RoleInCluster {
+    None,
+    #[serde(untagged)]
+    Everywhere(TypedRole),
+}
+
+impl From<RoleInCluster> for ClusterRole {
+    fn from(role: RoleInCluster) -> ClusterRole {
+        match role {
+            RoleInCluster::None => ClusterRole::None,
+            RoleInCluster::Everywhere(role) => role.of_user().into(),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -45,7 +62,7 @@ impl TypedRole {
         }
     }
 
-    fn of_user(self) -> UserRole {
+    pub fn of_user(self) -> UserRole {
         match self {
             TypedRole::Reader => UserRole::Reader,
             TypedRole::Writer => UserRole::Writer,
@@ -56,7 +73,7 @@ impl TypedRole {
 
 async fn list(visitor: Visitor) -> Result<Json<Value>> {
     visitor.who.need(Role::Admin, "seeing who has a login")?;
-    let users = visitor.client.users().await?.into_iter();
+    let users = visitor.client.accounts().await?.into_iter();
     let users = users.map(
         |user| json!({ "name": user.name, "role": user.role.name(), "added_at": Instant(user.added_at) }),
     );
@@ -65,13 +82,13 @@ async fn list(visitor: Visitor) -> Result<Json<Value>> {
 
 async fn add(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Value>> {
     visitor.who.need(Role::Admin, "adding a user")?;
-    let login = visitor.client.add_user(&user.name, user.role.of_user()).await?;
+    let login = visitor.client.add_user_as(&user.name, user.role.into()).await?;
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
 async fn set_role(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Done>> {
     visitor.who.need(Role::Admin, "changing a role")?;
-    visitor.client.set_role(&user.name, user.role.of_user()).await?;
+    visitor.client.set_cluster_role(&user.name, user.role.into()).await?;
     Ok(DONE)
 }
 

@@ -196,6 +196,38 @@ await run(browser, faults, {
     await assertAccessible(page);
   },
 
+  async "an admin grants a folder and makes a key, and the user starts at that folder"() {
+    const tom = addUser("tom", "none");
+    await open(page, "#/users");
+    await button("Grant a folder").click();
+    await dialog.getByLabel("User").selectOption("tom");
+    await dialog.getByLabel("Folder").fill("/docs");
+    await button("Grant", dialog).click();
+    await page.getByRole("table", { name: "Grants" }).getByText("ready").waitFor();
+    await button("Make a key").click();
+    await dialog.getByLabel("User").selectOption("tom");
+    await button("Make key", dialog).click();
+    await dialog.getByText(/^[0-9a-f]{40}$/).waitFor();
+    await page.keyboard.press("Escape");
+    await page.getByRole("table", { name: "Access keys" }).getByText(/^EG/).waitFor();
+    await assertAccessible(page);
+
+    const own = [];
+    const limited = await visit(browser, tom(["dashboard"]), own);
+    await limited.getByRole("heading", { name: "Your folders" }).waitFor();
+    assert.deepEqual(await limited.getByRole("navigation", { name: "Tabs" }).getByRole("link").allInnerTexts(), ["Files", "Space"]);
+    await assertAccessible(limited);
+    await limited.getByRole("link", { name: "/docs" }).click();
+    await limited.locator(".row.deleted").first().waitFor();
+    await open(limited, "#/space?path=/docs");
+    await limited.getByText("Includes all changes").waitFor();
+    assert.deepEqual(own, []);
+    await button("Revoke /docs from tom").click();
+    await button("Revoke", dialog).click();
+    await limited.getByRole("heading", { name: "Your session has ended" }).waitFor();
+    await limited.context().close();
+  },
+
   async "a reader is offered no change, and learns when the session ends"() {
     const own = [];
     const reader = await visit(browser, addUser("eve", "reader")(["dashboard"]), own);

@@ -80,6 +80,37 @@ fn a_session_ends_with_the_role_of_its_user() {
     up.stop();
 }
 
+/// DB-2.
+#[test]
+fn a_user_without_a_role_sees_only_what_is_granted() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ann = user(&up.ctl(), folder.path(), "ann", "none");
+    user(&up.ctl(), folder.path(), "bob", "none");
+    for command in ["mkdir /x /y", "grant ann /x writer", "grant bob /y writer"] {
+        up.ctl().ok(command);
+    }
+    let (writer, reader) = (Browser::logged_in(&ann, ""), Browser::logged_in(&ann, "--role reader"));
+    let own = json!([{ "user": "ann", "path": "/x", "role": "writer", "ready": true, "found": true }]);
+    assert_eq!(writer.get("/grants").ok()["grants"], own);
+    let put = |browser: &Browser, path| {
+        browser.send("PUT", &format!("/files/content?path={path}"), Some(&[7; 100_000]))
+    };
+    put(&writer, "/x/f").ok();
+    assert_eq!([put(&writer, "/y/f").status, put(&reader, "/x/g").status], [403; 2]);
+    assert_eq!(reader.get("/files/content?path=/x/f").body, [7; 100_000]);
+    for route in ["/files?path=", "/files/timeline?path=", "/space?path="] {
+        let status = |path| reader.get(&format!("{route}{path}")).status;
+        assert_eq!(["/x", "/y", "/"].map(status), [200, 403, 403], "{route}");
+    }
+    for route in ["/answer", "/cluster", "/mounts", "/events"] {
+        writer.get(route).json(403);
+    }
+    up.ctl().ok("revoke ann /x");
+    until("the session ends", TOO_LONG, || (writer.get("/session").status == 401).then_some(()));
+    up.stop();
+}
+
 /// DB-3.
 #[test]
 fn other_sites_trigger_nothing() {

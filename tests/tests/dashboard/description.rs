@@ -10,7 +10,7 @@ use super::browser::Browser;
 use super::files::text;
 
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "DELETE", "PATCH"];
-const ROLES: [&str; 3] = ["reader", "writer", "admin"];
+const ROLES: [&str; 4] = ["none", "reader", "writer", "admin"];
 
 struct Description(Value);
 
@@ -88,6 +88,7 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     }
     up.ctl().ok("rm /d/gone.txt");
     let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
+    let key = up.ctl().ok("s3 key add reader --json").json()["access_key_id"].clone();
     let (none, route) = (Value::Null, str::to_owned);
     vec![
         ("GET", route("/files?path=/d&deleted=true&limit=2"), none.clone()),
@@ -107,6 +108,11 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
         ("POST", route("/users"), json!({ "name": "new", "role": "reader" })),
         ("PUT", route("/users"), json!({ "name": "new", "role": "writer" })),
         ("GET", route("/users"), none.clone()),
+        ("PUT", route("/grants"), json!({ "user": "new", "path": "/e", "role": "reader" })),
+        ("POST", route("/access-keys"), json!({ "user": "new", "root": "/", "read_only": true })),
+        ("GET", route("/access-keys"), none.clone()),
+        ("DELETE", format!("/access-keys?id={}", text(&key)), none.clone()),
+        ("DELETE", route("/grants?user=new&path=/e"), none.clone()),
         ("DELETE", route("/users?name=new"), none),
     ]
 }

@@ -4,12 +4,14 @@ import type { components, paths } from "./schema";
 
 type Schemas = components["schemas"];
 
+export type AccessKey = Schemas["AccessKey"];
 export type Action = Schemas["Action"];
 export type Answer = Schemas["Answer"];
 export type Change = Schemas["Change"];
 export type Cluster = Schemas["Cluster"];
 export type Disk = Schemas["Disk"];
 export type Entry = Schemas["Entry"];
+export type Grant = Schemas["Grant"];
 export type Group = Schemas["Group"];
 export type Host = Schemas["Host"];
 export type Mount = Schemas["Mount"];

@@ -11,11 +11,12 @@ export const visible = (name: string) =>
     return hex.length <= 2 ? `\\x${hex.padStart(2, "0")}` : `\\u{${hex}}`;
   });
 
-/** The last name of a path, written as the server writes names. */
-export function nameOf(path: string): string {
-  const name = path.slice(path.lastIndexOf("/") + 1);
-  return visible(name.replace(/%([0-9a-f]{2})/gi, (_, hex) => (hex === "25" ? "%" : `\\x${hex.toLowerCase()}`))) || "/";
-}
+/** A path, written as the server writes names. */
+export const pathText = (path: string) =>
+  visible(path.replace(/%([0-9a-f]{2})/gi, (_, hex) => (hex === "25" ? "%" : `\\x${hex.toLowerCase()}`)));
+
+/** The last name of a path, likewise. */
+export const nameOf = (path: string) => pathText(path.slice(path.lastIndexOf("/") + 1)) || "/";
 
 /** A link to each directory on the way. */
 export function Crumbs({ path, to }: { path: string; to: (path: string) => string }) {

@@ -1,7 +1,7 @@
 // The users of the cluster, for its admins.
 
 import { useState } from "preact/hooks";
-import { useGet } from "../api/load";
+import { type Loaded, useGet } from "../api/load";
 import { send } from "../api/request";
 import type { Role, User } from "../api/types";
 import { Ask } from "../ui/ask";
@@ -11,10 +11,12 @@ import { Card, Command, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
 import { Table } from "../ui/table";
 import { SECOND } from "../words";
+import { AccessKeys, Grants } from "./rights";
 
 const REFRESH_MS = 10 * SECOND;
 
 const ROLES: Record<Role, string> = {
+  none: "has only the folders that are granted",
   reader: "reads all files and their past",
   writer: "also writes, deletes and restores",
   admin: "also manages users, hosts, disks and quotas",
@@ -77,20 +79,21 @@ function UserDialog({
     </Ask>
   ) : (
     <Ask title={`Remove ${name}`} verb="Remove" isRisky act={remove} onClose={onClose}>
-      <p>The login of {name} stops working, also in mounts and programs that use it now. No file is deleted.</p>
+      <p>The login, the grants and the access keys of {name} end, also for mounts and programs that use them now. No file is deleted.</p>
     </Ask>
   );
 }
 
-export function Users() {
-  const users = useGet("/users", undefined, REFRESH_MS);
+function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
   const [step, setStep] = useState<Step>();
   const [added, setAdded] = useState<{ name: string; login: string }>();
   const buttons = (user: User) => (
     <span class="tools end">
-      <button type="button" class="small" aria-label={`Change role of ${user.name}`} onClick={() => setStep({ to: "change", user })}>
-        Change role
-      </button>
+      {user.role !== "gateway" && (
+        <button type="button" class="small" aria-label={`Change role of ${user.name}`} onClick={() => setStep({ to: "change", user })}>
+          Change role
+        </button>
+      )}
       <button type="button" class="small" aria-label={`Remove ${user.name}`} onClick={() => setStep({ to: "remove", user })}>
         Remove
       </button>
@@ -132,5 +135,16 @@ export function Users() {
         </Dialog>
       )}
     </Card>
+  );
+}
+
+export function Users() {
+  const users = useGet("/users", undefined, REFRESH_MS);
+  return (
+    <>
+      <Logins users={users} />
+      <Grants users={users.data?.users ?? []} />
+      <AccessKeys users={users.data?.users ?? []} />
+    </>
   );
 }

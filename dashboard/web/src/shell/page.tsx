@@ -8,6 +8,7 @@ import { failure, get, send } from "../api/request";
 import { learnTime } from "../api/time";
 import type { Cluster, Session } from "../api/types";
 import { Files } from "../files/files";
+import { Granted } from "../files/granted";
 import { Hosts } from "../hosts/hosts";
 import { Internals } from "../internals/internals";
 import { Events } from "../records/events";
@@ -42,6 +43,10 @@ const TABS: Record<string, (params: Params) => ComponentChildren> = {
 /** These tabs need only the map of the cluster, which is shown under any name of the host. */
 const MAP_TABS = ["hosts", "internals"];
 
+/** The tabs of a user who has only grants. */
+const FOLDER_TABS = ["files", "space"];
+const neverAnswered = () => new Promise<never>(() => {});
+
 /** A fault in one tab leaves the answer and the other tabs working. */
 function Tab({ children }: { children: ComponentChildren }) {
   const [error, reset] = useErrorBoundary((error) => console.error(error));
@@ -55,7 +60,7 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
     <div class="who">
       {session.user && (
         <span class="user">
-          <b>{session.user}</b> <span class="quiet">{session.role}</span>
+          <b>{session.user}</b> {session.role !== "none" && <span class="quiet">{session.role}</span>}
         </span>
       )}
       {session.login === "link" && (
@@ -72,7 +77,8 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
 
 export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; wasLinkRefused: boolean; onLogOut: () => void }) {
   const route = useRoute();
-  const tabs = Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
+  const isLimited = session.role === "none";
+  const tabs = isLimited ? FOLDER_TABS : Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
   const tab = tabs.includes(route.tab) ? route.tab : "files";
   const whyNot = !MAP_TABS.includes(tab) && session.why_no_files;
   const ask = async () => {
@@ -80,7 +86,15 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
     learnTime(answer.now);
     return answer;
   };
-  const answer = useLoad("", ask, REFRESH_MS);
+  const answer = useLoad("", isLimited ? neverAnswered : ask, REFRESH_MS);
+  const shown = TABS[tab]?.(route.params);
+  const allowed = isLimited ? (
+    <Granted tab={tab} path={route.params.path ?? "/"}>
+      {shown}
+    </Granted>
+  ) : (
+    shown
+  );
   const alarm = answer.error ? "No connection" : answer.data?.state !== "safe" && answer.data?.headline;
   useEffect(() => {
     document.title = joined([alarm, capital(tab), "EggsFS"], " · ");
@@ -114,7 +128,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         <Who session={session} onLogOut={onLogOut} />
       </header>
       <main>
-        <TheAnswer of={answer} />
+        {!isLimited && <TheAnswer of={answer} />}
         {wasLinkRefused && (
           <p class="notice warn" role="alert">
             This link was used already, or has expired. You are here {session.user ? `as ${session.user}` : "without a login"}.
@@ -123,7 +137,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         {!session.closed && <OpenCluster />}
         <div class="tab" ref={content} tabIndex={-1}>
           {tab === "files" && !whyNot && answer.data?.is_empty && <FirstSteps />}
-          <Tab key={tab}>{whyNot ? <Trouble text={`${whyNot}.`} /> : TABS[tab]?.(route.params)}</Tab>
+          <Tab key={tab}>{whyNot ? <Trouble text={`${whyNot}.`} /> : allowed}</Tab>
         </div>
       </main>
       <footer>
@@ -132,7 +146,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         </span>
         <nav aria-label="For programs">
           <a href="/api/v1/openapi.yaml">API</a>
-          <a href="/api/v1/status">Status as JSON</a>
+          {!isLimited && <a href="/api/v1/status">Status as JSON</a>}
           <a href="/metrics">Metrics</a>
         </nav>
         <Said />

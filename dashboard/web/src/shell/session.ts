@@ -7,3 +7,6 @@ import type { Session } from "../api/types";
 export const SessionContext = createContext<Session | null>(null);
 
 export const useCan = (): Session["can"] => useContext(SessionContext)?.can ?? { write: false, set_quota: false, administer: false };
+
+/** Whether the user has only grants, and so sees nothing of the cluster itself. */
+export const useIsLimited = () => useContext(SessionContext)?.role === "none";

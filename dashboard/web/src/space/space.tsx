@@ -7,7 +7,7 @@ import type { Reply, Usage } from "../api/types";
 import { Crumbs, visible } from "../files/paths";
 import { Capacity } from "../hosts/capacity";
 import { link, type Params } from "../route";
-import { useCan } from "../shell/session";
+import { useCan, useIsLimited } from "../shell/session";
 import { Icon } from "../ui/icon";
 import { Bar, Empty, Figure, type Mark, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
@@ -130,11 +130,21 @@ function Totals({ usage }: { usage: Usage }) {
   );
 }
 
+function WholeCluster() {
+  const cluster = useGet("/cluster", undefined, REFRESH_MS);
+  return (
+    <div class="columns">
+      <Growth />
+      <Await of={cluster}>{(cluster) => <Capacity cluster={cluster} />}</Await>
+    </div>
+  );
+}
+
 export function Space({ params }: { params: Params }) {
   const path = params.path ?? "/";
   const can = useCan();
   const space = useGet("/space", { path }, (space, tookMs) => (tookMs > SLOW_MS || space?.more ? LARGE_REFRESH_MS : REFRESH_MS));
-  const cluster = useGet("/cluster", undefined, REFRESH_MS);
+  const isLimited = useIsLimited();
   const [isSetting, setSetting] = useState(false);
   return (
     <>
@@ -166,10 +176,7 @@ export function Space({ params }: { params: Params }) {
           )}
         </Await>
       </section>
-      <div class="columns">
-        <Growth />
-        <Await of={cluster}>{(cluster) => <Capacity cluster={cluster} />}</Await>
-      </div>
+      {!isLimited && <WholeCluster />}
     </>
   );
 }

@@ -1,0 +1,102 @@
+//! The grants of users, and their access keys.
+
+use axum::Json;
+use axum::routing::get;
+use eggs_client::{AccessKey, NewAccessKey};
+use eggs_proto::access::Role;
+use eggs_trees::DirectoryPaths;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::users::TypedRole;
+use super::{DONE, Done, Input, Params, Routes};
+use crate::error::Result;
+use crate::text::{Instant, Name, Path};
+use crate::visitor::Visitor;
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .route("/grants", get(grants).put(grant).delete(revoke))
+        .route("/access-keys", get(keys).post(add_key).delete(remove_key))
+}
+
+#[derive(Deserialize)]
+struct NewGrant {
+    user: String,
+    path: Path,
+    role: TypedRole,
+}
+
+#[derive(Deserialize)]
+struct OldGrant {
+    user: String,
+    path: Path,
+}
+
+#[derive(Deserialize)]
+struct NewKey {
+    user: String,
+    root: Path,
+    #[serde(default)]
+    read_only: bool,
+    #[serde(default)]
+    uid: u32,
+    #[serde(default)]
+    gid: u32,
+}
+
+#[derive(Deserialize)]
+struct OldKey {
+    id: String,
+}
+
+async fn grants(visitor: Visitor) -> Result<Json<Value>> {
+    let client = &visitor.client;
+    let grants = match visitor.who.role() {
+        Role::Admin => client.grants(None).await?,
+        _ => client.own_grants().await?,
+    };
+    let grants = DirectoryPaths::new(client).of_grants(grants).await?.into_iter().map(|(grant, is_found)| {
+        let (path, role) = (Name(grant.path.into()), grant.role.name());
+        json!({ "user": grant.user, "path": path, "role": role, "ready": grant.is_ready, "found": is_found })
+    });
+    Ok(Json(json!({ "grants": Value::from_iter(grants), "now": Instant(client.now()) })))
+}
+
+async fn grant(visitor: Visitor, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "granting")?;
+    visitor.client.grant(&new.user, &new.path.0, new.role.of_user()).await?;
+    Ok(DONE)
+}
+
+async fn revoke(visitor: Visitor, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "revoking")?;
+    visitor.client.revoke(&old.user, &old.path.0).await?;
+    Ok(DONE)
+}
+
+async fn keys(visitor: Visitor) -> Result<Json<Value>> {
+    visitor.who.need(Role::Admin, "seeing access keys")?;
+    let (mut keys, paths) = (visitor.client.access_keys(None).await?, DirectoryPaths::new(&visitor.client));
+    for key in &mut keys {
+        paths.update(key.root, &mut key.root_path).await?;
+    }
+    let json = |key: AccessKey| {
+        let (root, added_at) = (Name(key.root_path.into()), Instant(key.added_at));
+        json!({ "id": key.id, "user": key.user, "root": root, "read_only": key.read_only, "added_at": added_at })
+    };
+    Ok(Json(json!({ "keys": Value::from_iter(keys.into_iter().map(json)) })))
+}
+
+async fn add_key(visitor: Visitor, Input(new): Input<NewKey>) -> Result<Json<Value>> {
+    visitor.who.need(Role::Admin, "making an access key")?;
+    let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
+    let (key, secret) = visitor.client.add_access_key(&new.user, &settings).await?;
+    Ok(Json(json!({ "id": key.id, "secret": secret })))
+}
+
+async fn remove_key(visitor: Visitor, Params(old): Params<OldKey>) -> Result<Json<Done>> {
+    visitor.who.need(Role::Admin, "removing an access key")?;
+    visitor.client.remove_access_key(&old.id).await?;
+    Ok(DONE)
+}

@@ -1,0 +1,55 @@
+// A user without a role in the cluster starts at the folders that were granted, and cannot list those above them.
+
+import type { ComponentChildren } from "preact";
+import { useLoad } from "../api/load";
+import { get } from "../api/request";
+import { learnTime } from "../api/time";
+import type { Grant } from "../api/types";
+import { link } from "../route";
+import { Card, type Mark, Tag } from "../ui/parts";
+import { Await } from "../ui/states";
+import { Table } from "../ui/table";
+import { SECOND } from "../words";
+import { pathText } from "./paths";
+
+const REFRESH_MS = 10 * SECOND;
+
+export function GrantState({ grant }: { grant: Grant }) {
+  const mark: Mark = !grant.found ? ["warn", "moved or deleted"] : grant.ready ? ["good", "ready"] : ["warn", "being marked"];
+  return <Tag mark={mark} />;
+}
+
+const covers = (grant: Grant, path: string) => grant.found && `${path}/`.startsWith(grant.path.replace(/\/?$/, "/"));
+
+async function load() {
+  const { grants, now } = await get("/grants");
+  learnTime(now);
+  return grants;
+}
+
+/** Shows `children` if a grant covers the path, and else the granted folders. */
+export function Granted({ tab, path, children }: { tab: string; path: string; children: ComponentChildren }) {
+  const folder = (grant: Grant) => {
+    const name = <bdi>{pathText(grant.path)}</bdi>;
+    return grant.found ? <a href={link(tab, { path: grant.path })}>{name}</a> : name;
+  };
+  const list = (grants: Grant[]) => (
+    <Card title="Your folders" note="A grant that is newer than this session needs a new link from eggsctl dashboard.">
+      <Table
+        label="Your folders"
+        rows={grants}
+        first={50}
+        isPlain
+        id={(_, index) => index}
+        empty="No folder was granted to you yet."
+        columns={[
+          ["Folder", folder, "wide"],
+          ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
+          ["State", (grant) => <GrantState grant={grant} />],
+        ]}
+      />
+    </Card>
+  );
+  const grants = useLoad("", load, REFRESH_MS);
+  return <Await of={grants}>{(grants) => (grants.some((grant) => covers(grant, path)) ? children : list(grants))}</Await>;
+}
