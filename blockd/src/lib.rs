@@ -18,6 +18,7 @@ mod rpc;
 pub mod service;
 pub mod store;
 mod telemetry;
+mod tickets;
 mod transfer;
 
 pub use disk::{DiskConfig, Vacant};

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::limits::{BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX};
 use crate::service::Service;
+use crate::tickets::Tickets;
 
 impl Service {
     /// Its routes, to be merged with others on one port.
@@ -53,7 +54,9 @@ async fn admitted(
         return Status::unimplemented("the block services have no such call").into_http();
     };
     let caller = caller_of(request.extensions());
-    if !caller.may(needs, false) {
+    // The other calls are about single blocks, for which they need tickets or certificates.
+    let may_by_grant = caller.has_grant(needs.role) && !matches!(call, "Stats" | "List");
+    if !caller.may(needs, false) && !may_by_grant {
         audit::refused(&caller, call, "");
         return Status::permission_denied(caller.refusal(pb::Error::default(), purpose, needs).message)
             .into_http();
@@ -93,13 +96,34 @@ impl tower::Service<axum::extract::Request> for WithoutCopies {
                 Ok(bulk::respond(stream::iter([reply])))
             }),
             bulk::FETCH => Box::pin(async move {
-                Ok(match bulk::only(bulk::parts(Body::new(request.into_body()))).await {
-                    Ok(request) => bulk::respond(ReceiverStream::new(service.fetch(request))),
-                    Err(status) => status.into_http(),
+                let tickets = Tickets::of(request.extensions());
+                let request: pb::FetchBlockRequest =
+                    match bulk::only(bulk::parts(Body::new(request.into_body()))).await {
+                        Ok(request) => request,
+                        Err(status) => return Ok(status.into_http()),
+                    };
+                Ok(match tickets.refusal("Fetch", request.header.as_ref(), [request.block].into_iter()) {
+                    None => bulk::respond(ReceiverStream::new(service.fetch(request))),
+                    Some(error) => {
+                        let part = Some(pb::fetch_block_reply::Part::Error(error));
+                        bulk::respond(stream::iter([pb::FetchBlockReply { part }]))
+                    }
                 })
             }),
             _ => self.1.call(request),
         }
+    }
+}
+
+async fn fetch_many(
+    service: &Service,
+    tickets: &Tickets,
+    request: pb::FetchBlocksRequest,
+) -> pb::FetchBlocksReply {
+    let blocks = request.ranges.iter().map(|range| range.block);
+    match tickets.refusal("FetchMany", request.header.as_ref(), blocks) {
+        None => service.fetch_many(request).await,
+        error => pb::FetchBlocksReply { error, ..Default::default() },
     }
 }
 
@@ -111,11 +135,11 @@ impl BlockCalls for Rpc {
     type OpenStream = Replies;
 
     async fn open(&self, request: Request<Streaming<pb::Envelope>>) -> Result<Response<Replies>, Status> {
-        let service = self.0.clone();
+        let (service, tickets) = (self.0.clone(), Tickets::of(request.extensions()));
         calls(request, move |request: pb::FetchBlocksRequest| {
-            let service = service.clone();
+            let (service, tickets) = (service.clone(), tickets.clone());
             let is_short = matches!(&request.ranges[..], [range] if range.length <= CELL_PART_BYTES_MAX);
-            async move { if is_short { Some(service.fetch_many(request).await) } else { None } }
+            async move { if is_short { Some(fetch_many(&service, &tickets, request).await) } else { None } }
         })
     }
 }
@@ -153,14 +177,20 @@ impl BlockService for Rpc {
         &self,
         request: Request<pb::FetchBlocksRequest>,
     ) -> Result<Response<pb::FetchBlocksReply>, Status> {
-        Ok(Response::new(self.0.fetch_many(request.into_inner()).await))
+        let tickets = Tickets::of(request.extensions());
+        Ok(Response::new(fetch_many(&self.0, &tickets, request.into_inner()).await))
     }
 
     async fn check(
         &self,
         request: Request<pb::CheckBlocksRequest>,
     ) -> Result<Response<pb::CheckBlocksReply>, Status> {
-        Ok(Response::new(self.0.check(request.into_inner()).await))
+        let (tickets, request) = (Tickets::of(request.extensions()), request.into_inner());
+        let blocks = request.blocks.iter().map(|block| block.block);
+        Ok(Response::new(match tickets.refusal("Check", request.header.as_ref(), blocks) {
+            None => self.0.check(request).await,
+            error => pb::CheckBlocksReply { error, ..Default::default() },
+        }))
     }
 
     async fn list(

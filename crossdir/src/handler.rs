@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId};
-use eggs_crossdir_core::driver::QUEUE_MAX;
-use eggs_crossdir_core::{Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, operation, prepare};
+use eggs_crossdir_core::driver::{QUEUE_MAX, Received};
+use eggs_crossdir_core::{
+    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare,
+};
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
 use eggs_machine::Table;
@@ -17,7 +19,8 @@ use eggs_proto::pb::begin_transaction::Op as Intent;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
 use eggs_proto::{
-    ClusterId, CrossdirError, Message, ServiceError, SessionId, ShardId, Time, TransactionId, pb,
+    ClusterId, CrossdirError, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time,
+    TransactionId, pb,
 };
 use eggs_replica::{Measured, Reported, Shell, ShellOptions, Unanswered};
 use tokio::sync::oneshot;
@@ -83,7 +86,9 @@ impl Handler {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
-                self.transaction(op, session, sequence, (shards.level(), shard), room, caller.name()).await
+                let areas = areas_of(&op, caller, shards).await;
+                self.transaction(op, session, sequence, (shards.level(), shard), room, (caller.name(), areas))
+                    .await
             }
         }
     }
@@ -116,7 +121,7 @@ impl Handler {
         sequence: u64,
         (level, shard): (u32, Option<ShardId>),
         room: Room,
-        by: Arc<str>,
+        (by, areas): (Arc<str>, Result<Vec<u64>, pb::Error>),
     ) -> Result<Answer, pb::Error> {
         // No queue can be longer than the number of unfinished transactions, so asking is necessary only if that is
         // high.
@@ -128,11 +133,18 @@ impl Handler {
             let has_room = room.check(view, session, sequence);
             match has_room.and_then(|()| prepare(view, &op, session, sequence, level, shard)) {
                 Ok(mut command) => {
+                    // The directories may have changed since a repeated request was accepted.
+                    let is_new =
+                        || matches!(eggs_crossdir_core::answer(view, session, sequence), Ok(Known::Unknown));
+                    if let Some(error) = areas.as_ref().err().filter(|_| is_new()) {
+                        return Err(Bytes::from(error.encode_to_vec()));
+                    }
                     // The rows of older replicas would lack it.
                     if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command
                         && level >= eggs_proto::limits::LEVEL_TOTALS
                     {
-                        begin.by = by.to_string();
+                        // No directory has areas below that level.
+                        (begin.by, begin.areas) = (by.to_string(), areas.unwrap_or_default());
                     }
                     Ok(Bytes::from(command.encode_to_vec()))
                 }
@@ -191,6 +203,35 @@ impl Handler {
                 Err(CrossdirError::Busy.with("the coordinator takes up what is unfinished"))
             }
             Err(_) => Err(self.shell.not_leader(GROUP).await),
+        }
+    }
+}
+
+/// Reads the areas of the directories of a request. An open cluster has none.
+async fn areas_of(op: &Op, caller: &Caller, shards: &Shards) -> Result<Vec<u64>, pb::Error> {
+    let mut lists = Vec::new();
+    for directory in areas::directories(op).into_iter().filter(|_| *caller != Caller::Anybody) {
+        lists.push(list_of(directory, shards).await?);
+    }
+    if let Some(target) = areas::target(op).filter(|_| areas::check_role(op, caller, &[]).is_err())
+        && let Some(list) = list_of(target, shards).await?
+    {
+        areas::check_role(op, caller, &list)?;
+    }
+    areas::agreed(op, caller, lists)
+}
+
+async fn list_of(directory: InodeId, shards: &Shards) -> Result<Option<Vec<u64>>, pb::Error> {
+    match shards.stat(directory).await {
+        Received::Answer(stat) => Ok(stat.attributes.map(|attributes| attributes.areas)),
+        // What is wrong with an invalid id is said by `prepare`.
+        Received::Refused(error)
+            if error.code == ShardError::NotFound.code() || !directory.is_directory() =>
+        {
+            Ok(None)
+        }
+        Received::Refused(pb::Error { message: why, .. }) | Received::Lost(why) => {
+            Err(CrossdirError::Busy.with(format_args!("shard {}: {why}", directory.shard())))
         }
     }
 }

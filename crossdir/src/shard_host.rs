@@ -122,7 +122,7 @@ mod tests {
         async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
             let header =
                 pb::ReplyHeader { version: 0, time: request.into_inner().shard.into(), ..Default::default() };
-            Ok(Response::new(pb::ShardReply { header: Some(header), result: None }))
+            Ok(Response::new(pb::ShardReply { header: Some(header), result: None, tickets: Vec::new() }))
         }
     }
 

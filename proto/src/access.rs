@@ -1,8 +1,8 @@
 //! Who may do what.
 //!
 //! An open cluster answers everybody, and some operations need the cluster secret. A closed one knows who asks, and each operation
-//! needs a [`Role`]. Servers decide by this before they log anything (WI-9), and clients know by it when to show the secret. The
-//! operations themselves are in [`operations`](crate::operations) and [`permission`](crate::permission).
+//! needs a [`Role`], in the cluster or by a grant in an area (ADR 0055). Servers decide by this (WI-9), and clients know by it when to show
+//! the secret. The operations themselves are in [`operations`](crate::operations) and [`permission`](crate::permission).
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::pb::{self, UserRole};
 /// What a caller of a closed cluster may do. Each role may also do what those before it may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// The cluster does not know the caller. It may ask for its way in.
+    /// The cluster does not know the caller, who may ask for its way in. Or it is a user who has only grants.
     Stranger,
     Reader,
     Writer,
@@ -35,6 +35,7 @@ impl Role {
     pub fn of_user(role: UserRole) -> Option<Role> {
         match role {
             UserRole::Unspecified => None,
+            UserRole::None | UserRole::Gateway => Some(Role::Stranger),
             UserRole::Reader => Some(Role::Reader),
             UserRole::Writer => Some(Role::Writer),
             UserRole::Admin => Some(Role::Admin),
@@ -56,6 +57,9 @@ pub(crate) mod purpose {
     pub const CHANGE_CLUSTER: &str = "changing the cluster";
     pub const MAINTAIN: &str = "the cluster's own work";
 }
+
+/// How the refusal ends if a caller's grants are for other areas.
+pub const IN_AREA: &str = "has no such grant here";
 
 /// What an operation needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,12 +95,62 @@ pub enum Caller {
     Known {
         /// For the audit log: the name of a user, or what else is known.
         name: Arc<str>,
+        /// In the cluster.
         role: Role,
+        /// That of the user, as its pass says. 0 without a pass.
+        number: u64,
+        grants: Arc<[pb::Grant]>,
     },
 }
 
+/// The highest role that grants give in an inode that lists `areas`.
+pub fn granted(grants: &[pb::Grant], areas: &[u64]) -> Role {
+    let covering = grants.iter().filter(|grant| grant.area == 0 || areas.contains(&grant.area));
+    covering.map(role_of).max().unwrap_or(Role::Stranger)
+}
+
+fn role_of(grant: &pb::Grant) -> Role {
+    Role::of_user(grant.role()).unwrap_or(Role::Stranger)
+}
+
 impl Caller {
-    /// Whether it may do what needs this. `has_secret`: the request has the cluster secret in its header.
+    /// One that has a role in the cluster, and no pass of a user.
+    pub fn known(name: &str, role: Role) -> Caller {
+        Caller::Known { name: name.into(), role, number: 0, grants: Arc::default() }
+    }
+
+    /// Whether the cluster is closed and does not know it.
+    pub fn is_stranger(&self) -> bool {
+        matches!(self, Caller::Known { role: Role::Stranger, number: 0, .. })
+    }
+
+    pub fn grants(&self) -> &[pb::Grant] {
+        match self {
+            Caller::Anybody => &[],
+            Caller::Known { grants, .. } => grants,
+        }
+    }
+
+    /// Whether a grant gives it this role in some area.
+    pub fn has_grant(&self, role: Role) -> bool {
+        self.grants().iter().any(|grant| role_of(grant) >= role)
+    }
+
+    /// Its role in an inode that lists `areas`. With an empty list: the role that it has everywhere.
+    pub fn role_in(&self, areas: &[u64]) -> Role {
+        match self {
+            Caller::Anybody => Role::Admin,
+            Caller::Known { role, grants, .. } => granted(grants, areas).max(*role),
+        }
+    }
+
+    /// The answer if it lacks `role` in an inode.
+    pub fn refusal_in_area(name: &str, error: pb::Error, role: Role) -> pb::Error {
+        let message = format!("permission denied: this needs the role {}, and {name} {IN_AREA}", role.name());
+        pb::Error { message, ..error }
+    }
+
+    /// Whether it may do what needs this in the whole cluster. `has_secret`: the request has the cluster secret in its header.
     pub fn may(&self, needs: Needs, has_secret: bool) -> bool {
         has_secret
             || match self {
@@ -121,14 +175,17 @@ impl Caller {
     /// The answer if it may not do this: the service's `error`, with the role that is missing. In an open cluster it is the secret that
     /// is missing, as `error` says already. `purpose`: what the operation is for, as in "writing files".
     pub fn refusal(&self, error: pb::Error, purpose: &str, needs: Needs) -> pb::Error {
-        let Caller::Known { name, role } = self else { return error };
+        let Caller::Known { name, role, number, .. } = self else { return error };
         let needed = match needs.role {
             Role::Daemon => "the cluster secret".to_owned(),
             role => format!("the role {}", role.name()),
         };
-        let article = if *role == Role::Admin { "an" } else { "a" };
-        let role = role.name();
-        let message = format!("permission denied: {purpose} needs {needed}, and {name} is {article} {role}");
+        let has = match role {
+            Role::Stranger if *number != 0 => "has no role in the cluster".to_owned(),
+            Role::Admin => "is an admin".to_owned(),
+            role => format!("is a {}", role.name()),
+        };
+        let message = format!("permission denied: {purpose} needs {needed}, and {name} {has}");
         pb::Error { message, ..error }
     }
 }
@@ -139,7 +196,7 @@ mod tests {
 
     #[test]
     fn an_open_cluster_asks_for_the_secret_and_a_closed_one_for_a_role() {
-        let known = |role| Caller::Known { name: "x".into(), role };
+        let known = |role| Caller::known("x", role);
         for needs in [Needs::READER, Needs::WRITER, Needs::ADMIN] {
             assert!(Caller::Anybody.may(needs, false), "{needs:?}");
             assert!(!known(Role::Stranger).may(needs, false), "{needs:?}");
@@ -159,7 +216,7 @@ mod tests {
     #[test]
     fn a_refusal_says_what_is_missing() {
         let words = |role, needs| {
-            let caller = Caller::Known { name: "rita".into(), role };
+            let caller = Caller::known("rita", role);
             caller.refusal(pb::Error::default(), purpose::WRITE, needs).message
         };
         assert_eq!(

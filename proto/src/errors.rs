@@ -128,6 +128,8 @@ service_error! {
         Fenced = 81, Never, "the lock may have another holder by now";
         /// A bound of [`crate::lease`].
         TooMany = 82, Never, "limit reached";
+        /// An inode would get a name in a directory that is in other areas than its own.
+        OtherArea = 90, Never, "the directories are in different areas";
     }
 }
 
@@ -162,6 +164,8 @@ service_error! {
         NoSpace = 34, Never, "no space left on device";
         /// A dead entry that does not own its inode: this one lives elsewhere, or died later.
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
+        /// As [`ShardError::OtherArea`].
+        OtherArea = 90, Never, "the directories are in different areas";
     }
 }
 

@@ -26,6 +26,7 @@ pub mod retention;
 pub mod room;
 pub mod special_file;
 pub mod spread;
+pub mod ticket;
 pub mod tiers;
 pub mod time;
 pub mod totals;

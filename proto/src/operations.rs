@@ -123,6 +123,7 @@ macro_rules! shard_writes {
                 TellTotals          tell_totals::apply(op);
                 Told                tell_totals::told(&op);
                 CountEntries        count_entries::apply(&op);
+                MarkArea            mark_area::apply(&op);
                 // Of the coordinator.
                 ForgetTransactions  forget_transactions::apply(&op);
                 // Of the shard's own leader. No caller may ask for it.
@@ -162,6 +163,22 @@ macro_rules! shard_writes {
 }
 
 impl shard_request::Op {
+    /// Whether a grant can stand in for a role in the cluster. The other operations show or change more than an area has.
+    pub fn is_open_to_grants(&self) -> bool {
+        use write_op::Op as Write;
+        match self {
+            Self::ListEden(_) | Self::Check(_) | Self::GetLoanStates(_) | Self::Status(_) => false,
+            Self::Write(write)
+                if write.ops.iter().any(|op| {
+                    matches!(op.op, Some(Write::ReturnLoans(_) | Write::TrustLoans(_) | Write::ExpireEden(_)))
+                }) =>
+            {
+                false
+            }
+            _ => !self.needs().secret,
+        }
+    }
+
     /// Whether it may go over a stream of calls: its reply is short, and the leader does not keep it.
     pub fn is_short(&self) -> bool {
         matches!(self, Self::Walk(_) | Self::Stat(_) | Self::Write(_))

@@ -59,7 +59,7 @@ fn object(op: &write_op::Op) -> Object {
 }
 
 /// What the log names after this answer: the changes that only admins may make, or what was refused. One operation of a `Write` may fail
-/// while others do not, but a caller is refused for the whole request.
+/// while others do not. A caller without the role is refused for the whole request, and one with grants for single operations.
 pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
     match answer {
         Answer::Write(write) => {
@@ -76,6 +76,16 @@ pub(crate) fn made(asked: Vec<Asked>, answer: &Answer) -> Vec<Object> {
         }
         _ => Vec::new(),
     }
+}
+
+/// The object of the first operation of a `Write` that the caller's grants do not allow.
+pub(crate) fn beyond_grants(asked: &[Asked], answer: &Answer) -> Option<String> {
+    let Answer::Write(write) = answer else { return None };
+    let is_refused = |asked: &&Asked| {
+        let result = write.results.get(asked.at).and_then(|result| result.result.as_ref());
+        matches!(result, Some(write_result::Result::Error(error)) if audit::is_refusal(error))
+    };
+    asked.iter().find(is_refused).map(|asked| asked.object.to_string())
 }
 
 fn objects(asked: Vec<Asked>, is_named: impl Fn(&Asked) -> bool) -> Vec<Object> {

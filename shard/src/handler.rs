@@ -13,7 +13,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, reports};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, reports, sight};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -25,6 +25,9 @@ const LOOKS_MAX: usize = 8;
 /// How the service answers when consensus does not.
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
+
+/// What limits a caller that has only grants for its request.
+type Reach = Option<Arc<pb::Reach>>;
 
 /// Everything that requests need. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -54,9 +57,13 @@ impl Handler {
         let error = if let Answer::Error(error) = &result { Some(error) } else { None };
         measured.end(error.is_some());
         if let Some((name, tried)) = asked {
+            if let Some(object) = changes::beyond_grants(&tried, &result) {
+                audit::refused(caller, name, &object);
+            }
             audit::answered(caller, name, &changes::made(tried, &result), error);
         }
-        pb::ShardReply { header: self.shell.header(), result: Some(result) }
+        let tickets = self.secret.gate().ticket_key().office(caller).issue(&result);
+        pb::ShardReply { header: self.shell.header(), result: Some(result), tickets }
     }
 
     async fn answer(&self, request: pb::ShardRequest, caller: &Caller) -> Result<Answer, pb::Error> {
@@ -64,13 +71,15 @@ impl Handler {
         let (observe, is_secret) =
             (|time| self.shell.consensus.observe(time), |secret: &Bytes| self.secret.matches(secret));
         let Admitted { header, shard, op, authorized } = admit(request, cluster, observe, caller, is_secret)?;
+        let office = self.secret.gate().ticket_key().office(caller);
+        let reach = office.reach(op.needs().role, &header.tickets).filter(|_| !authorized).map(Arc::new);
         match op {
-            Op::Write(write) => self.write(shard, &header, (caller.name(), authorized), write).await,
+            Op::Write(write) => self.write(shard, &header, (caller.name(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
-            Op::AwaitChange(op) => Box::pin(self.await_change(shard, op)).await,
+            Op::AwaitChange(op) => Box::pin(self.await_change(shard, op, reach)).await,
             read => match eggs_shard_core::read_kind(&read) {
-                ReadKind::Present(present) => self.read(shard, read, present).await,
-                ReadKind::Past => self.look_back(shard, read).await,
+                ReadKind::Present(present) => self.read(shard, read, present, reach).await,
+                ReadKind::Past => self.look_back(shard, read, reach).await,
             },
         }
     }
@@ -79,7 +88,7 @@ impl Handler {
         &self,
         shard: ShardId,
         header: &pb::RequestHeader,
-        (by, authorized): (Arc<str>, bool),
+        (by, authorized, reach): (Arc<str>, bool, Reach),
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
@@ -93,7 +102,8 @@ impl Handler {
                     room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
                 match command {
                     Ok(command) => {
-                        Ok(pb::ShardCommand { by: by.to_string(), ..command }.encode_to_vec().into())
+                        let (by, reach) = (by.to_string(), reach.map(Arc::unwrap_or_clone));
+                        Ok(pb::ShardCommand { by, reach, ..command }.encode_to_vec().into())
                     }
                     Err(error) => Err(Bytes::from(error.encode_to_vec())),
                 }
@@ -126,15 +136,22 @@ impl Handler {
     }
 
     /// A read of the present.
-    async fn read(&self, shard: ShardId, op: Op, present: Present) -> Result<Answer, pb::Error> {
+    async fn read(
+        &self,
+        shard: ShardId,
+        op: Op,
+        present: Present,
+        reach: Reach,
+    ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
         let look = move |views: &Views<'_>, now| {
             let led = |shard: ShardId| views.get(shard.into());
-            let Op::ListUntold(op) = &op else {
-                return eggs_shard_core::look(led, shard, &op, &cluster, now);
+            let Op::ListUntold(untold) = &op else {
+                return eggs_shard_core::look(led, shard, (&op, reach.as_deref()), &cluster, now);
             };
             let is_idle = |shard: ShardId| views.is_idle(shard.into());
-            led(shard).map(|_| reports::list_untold(led, is_idle, op, now).map(Answer::ListUntold))
+            let list = || reports::list_untold(led, is_idle, untold, now).map(Answer::ListUntold);
+            sight::within(reach.as_deref(), led, shard, &op, list)
         };
         let (shell, group) = (&self.shell, GroupId::from(shard));
         let answer: Option<Result<Answer, TableError>> = match present {
@@ -149,12 +166,17 @@ impl Handler {
     }
 
     /// While it waits, it takes no place in the queues of consensus, and the group may sleep.
-    async fn await_change(&self, shard: ShardId, op: pb::AwaitChange) -> Result<Answer, pb::Error> {
+    async fn await_change(
+        &self,
+        shard: ShardId,
+        op: pb::AwaitChange,
+        reach: Reach,
+    ) -> Result<Answer, pb::Error> {
         let waiter = self.leases.listen(shard, leases::subject(&op));
-        let answer = self.read(shard, Op::AwaitChange(op.clone()), Present::Long).await?;
+        let answer = self.read(shard, Op::AwaitChange(op.clone()), Present::Long, reach.clone()).await?;
         let Some((waiter, longest)) = waiter.zip(leases::keeps(&op, &answer)) else { return Ok(answer) };
         waiter.wait(longest).await;
-        self.read(shard, Op::AwaitChange(op), Present::Long).await
+        self.read(shard, Op::AwaitChange(op), Present::Long, reach).await
     }
 
     fn signed(&self, mut answer: Answer) -> Answer {
@@ -169,14 +191,14 @@ impl Handler {
     }
 
     /// A read of the past. Each look says what must happen before the next one.
-    async fn look_back(&self, shard: ShardId, op: Op) -> Result<Answer, pb::Error> {
+    async fn look_back(&self, shard: ShardId, op: Op, reach: Reach) -> Result<Answer, pb::Error> {
         let at = eggs_shard_core::instant(&op);
         for _ in 0..LOOKS_MAX {
-            let (op, cluster) = (op.clone(), Arc::clone(&self.cluster.borrow()));
+            let (op, reach, cluster) = (op.clone(), reach.clone(), Arc::clone(&self.cluster.borrow()));
             let look = self.shell.consensus.local(move |views, now| {
                 let local = |shard: ShardId| views.local(shard.into());
                 let led = |shard: ShardId| views.get(shard.into());
-                eggs_shard_core::look_back(local, led, shard, &op, &cluster, now)
+                eggs_shard_core::look_back(local, led, shard, (&op, reach.as_deref()), &cluster, now)
             });
             match self.shell.agreed(shard.into(), look).await?.map_err(|error| internal(shard, &error))? {
                 Next::Answer(answer) => return Ok(*answer),

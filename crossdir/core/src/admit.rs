@@ -44,7 +44,9 @@ pub fn admit(
     }
     let op = request.op.ok_or_else(|| CrossdirError::Malformed.with("a request without operation"))?;
     let needs = op.needs();
-    if !caller.may(needs, false) && !is_secret(&header.secret) {
+    // The list of transactions has names of all directories.
+    let may_by_grant = caller.has_grant(needs.role) && !matches!(op, Op::ListTransactions(_));
+    if !caller.may(needs, false) && !may_by_grant && !is_secret(&header.secret) {
         return Err(caller.refusal(CrossdirError::Unauthorized.bare(), op.purpose(), needs));
     }
     Ok(Admitted { header, op, placing })

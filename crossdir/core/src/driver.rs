@@ -177,6 +177,8 @@ struct Running {
     steps: Box<dyn Steps + Send>,
     /// The login of its caller.
     by: String,
+    /// Those of its directories.
+    areas: Vec<u64>,
     started_at: Time,
     shards: BTreeSet<ShardId>,
     answer: Option<pb::CrossdirReply>,
@@ -421,6 +423,7 @@ impl Driver {
         let running = Running {
             steps,
             by: begin.by,
+            areas: begin.areas,
             started_at,
             shards,
             answer: None,
@@ -454,7 +457,7 @@ impl Driver {
 
     fn ask(&mut self, transaction: TransactionId, mut request: Request, now: Time, out: &mut Vec<Output>) {
         if let Some(running) = self.running.get(&transaction) {
-            request.sign(&running.by);
+            request.sign(&running.by, &running.areas);
         }
         let tag = self.tag(Asked::Transaction(transaction));
         let timer = now.saturating_add(STEP_TIMEOUT);
@@ -666,6 +669,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
             Wire::Eden(_)
             | Wire::Lend(_)
             | Wire::Totals(_)
+            | Wire::MarkArea(_)
             | Wire::HardLink(_)
             | Wire::Numbers(_)
             | Wire::Hold(_)

@@ -54,6 +54,7 @@
 //!   transaction began.
 
 mod admit;
+pub mod areas;
 mod callers;
 pub mod driver;
 pub mod locks;

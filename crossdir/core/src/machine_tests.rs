@@ -25,7 +25,14 @@ fn apply_bytes(table: &mut MemoryTable, time: u64, command: &[u8]) -> Outcome<Ef
 fn begin(session: u64, sequence: u64) -> Command {
     let op = pb::Mkdir { parent: 7, name: Bytes::from_static(b"n"), attributes: None, ..Default::default() };
     let op = pb::begin_transaction::Op::Mkdir(op);
-    Command::Begin(pb::BeginTransaction { op: Some(op), shard: 3, session, sequence, by: String::new() })
+    Command::Begin(pb::BeginTransaction {
+        op: Some(op),
+        shard: 3,
+        session,
+        sequence,
+        by: String::new(),
+        areas: Vec::new(),
+    })
 }
 
 fn begun(table: &mut MemoryTable, time: u64, session: u64, sequence: u64) -> Result<u64, u32> {

@@ -85,6 +85,7 @@ pub fn prepare<T: Table + ?Sized>(
         session: session.0,
         sequence,
         by: String::new(),
+        areas: Vec::new(),
     };
     Ok(pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) })
 }

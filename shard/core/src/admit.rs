@@ -46,7 +46,7 @@ pub fn admit(
         .map_err(|shard| ShardError::Malformed.with(format_args!("shard {shard}")))?;
     let op = request.op.ok_or_else(|| ShardError::Malformed.with("a request without operation"))?;
     let (needs, authorized) = (op.needs(), is_secret(&header.secret) || caller.is_daemon());
-    if !caller.may(needs, authorized) {
+    if !caller.may(needs, authorized) && !(caller.has_grant(needs.role) && op.is_open_to_grants()) {
         return Err(caller.refusal(ShardError::Unauthorized.bare(), op.purpose(), needs));
     }
     Ok(Admitted { header, shard, op, authorized })
@@ -80,7 +80,7 @@ mod tests {
     /// WI-9: what is refused here is never proposed.
     #[test]
     fn a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret() {
-        let known = |role| Caller::Known { name: "ann".into(), role };
+        let known = |role| Caller::known("ann", role);
         let purge = || write(WriteOp::Purge(pb::Purge::default()));
         let collect = || write(WriteOp::Collect(pb::Collect::default()));
         assert_eq!(ask(purge(), &Caller::Anybody, b""), Ok(false));

@@ -71,6 +71,8 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub queued: Option<pb::Queued>,
     /// The login that has asked for this operation.
     pub by: String,
+    /// The number of a user who asks by a grant.
+    pub user: u64,
     /// The tallies that this command has read, as they are now ([`crate::tally`]).
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
@@ -97,6 +99,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             token: 0,
             queued: None,
             by: String::new(),
+            user: 0,
             tallies: BTreeMap::new(),
         })
     }

@@ -62,7 +62,11 @@ pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::
     // If the state cannot be read, the next request reports that.
     to_recall(view, directory).ok()??;
     let op = Some(pb::WriteOp { op: Some(Op::RecallHold(pb::RecallHold { directory: directory.0 })) });
-    Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() })
+    Some(pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, ..Default::default() }],
+        by: String::new(),
+        reach: None,
+    })
 }
 
 fn to_recall<T: Table + ?Sized>(

@@ -132,7 +132,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         }
         bounded(self.meta().leases + 1, LEASES_MAX, "leases on one shard")?;
         self.change_meta().leases += 1;
-        self.extend_lease(self.time.0, row)
+        self.extend_lease(self.time.0, pb::LeaseRow { user: self.user, ..row })
     }
 
     fn extend_lease(&mut self, lease: u64, mut row: pb::LeaseRow) -> Answer {

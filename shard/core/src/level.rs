@@ -8,7 +8,9 @@
 use std::mem::take;
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS};
+use eggs_proto::limits::{
+    LEVEL, LEVEL_AREAS, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS,
+};
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
 
@@ -27,7 +29,11 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }
     let raise = pb::SetLevel { level, root_keep_ns: cluster.keep_ns };
     let op = Some(pb::WriteOp { op: Some(Op::SetLevel(raise)) });
-    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() }))
+    Ok(Some(pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, ..Default::default() }],
+        by: String::new(),
+        reach: None,
+    }))
 }
 
 /// Stops a replica whose group does what this program does not know, before it does something else.
@@ -61,13 +67,14 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 6] = [
+    const STEPS: [(u32, Take); 7] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
         (LEVEL_PLACEHOLDERS, take_leases),
         (LEVEL_TIERS, take_tiers),
         (LEVEL_TOTALS, take_totals),
+        (LEVEL_AREAS, take_areas),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -156,6 +163,21 @@ fn take_totals(op: &mut Op) -> Addition {
     }
 }
 
+/// The part of level 3 that is about areas and S3. No row lists an area below it.
+fn take_areas(op: &mut Op) -> Addition {
+    match op {
+        Op::MarkArea(_) => return Addition::All("areas"),
+        Op::LinkEden(op) => {
+            return Addition::Parts((!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"));
+        }
+        Op::LocalMkdir(pb::LocalMkdir { more: Some(more), .. })
+        | Op::CreateDirectory(pb::CreateDirectory { more: Some(more), .. })
+        | Op::StartEden(pb::StartEden { more: Some(more), .. }) => more.scratch = false,
+        _ => {}
+    }
+    Addition::Parts(None)
+}
+
 /// Takes out of an operation the fields that 0.2.0 knew, and 0.1.0 did not.
 fn take_level_2(op: &mut Op) -> Addition {
     Addition::Parts(match op {
@@ -221,6 +243,7 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::CountEntries(_)
         | Op::TellTotals(_)
         | Op::Told(_)
+        | Op::MarkArea(_)
         | Op::SetSharing(_)
         | Op::Lend(_)
         | Op::ReturnLoans(_)

@@ -70,6 +70,11 @@
 //!   awaited. So a reader that has listed H knows which totals it can believe.
 //! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
 //!
+//! Of areas (`areas`, `rights`, [`sight`]):
+//!
+//! - **AR-1** No row lists an area that its inode is not in. A file with hard links is in the areas of all its names.
+//! - **AR-2** Without a grant, a caller gets no listing, no attributes of a file and no contents, and changes nothing.
+//!
 //! Of [`leases`]:
 //!
 //! - **LE-1** Unless it is given back or its key is changed, a lease ends only a whole lifetime after its last renewal was sent, and after
@@ -86,6 +91,7 @@
 //! (`removal`, `ops/collect`).
 
 mod admit;
+mod areas;
 pub mod check;
 pub mod cluster;
 mod context;
@@ -113,9 +119,11 @@ mod publish;
 pub mod read;
 mod removal;
 pub mod reports;
+mod rights;
 mod room;
 pub mod schema;
 pub mod shapes;
+pub mod sight;
 mod sign;
 mod span;
 mod stored;

@@ -12,10 +12,11 @@ use eggs_machine::{Table, TableError, group};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::{ServiceError, ShardError, ShardId, Time};
+use eggs_proto::{ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::cluster::Cluster;
 use crate::read::read;
+use crate::sight;
 use crate::visits::list_due;
 use crate::walk::walk;
 
@@ -114,19 +115,19 @@ pub fn instant(op: &Op) -> Time {
 }
 
 /// Answers a read of one shard, a walk that begins there, or what is due on all shards. `views` gives the shards that may be read
-/// here. Returns `None` if the shard is not among them.
+/// here. Returns `None` if the shard is not among them. `reach` limits a caller with grants.
 ///
 /// # Errors
 /// The state cannot be read. Everything else is an answer.
 pub fn look<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     shard: ShardId,
-    op: &Op,
+    (op, reach): (&Op, Option<&pb::Reach>),
     cluster: &Cluster,
     now: Time,
 ) -> Option<Result<Reply, TableError>> {
-    let view = views(shard)?;
-    Some(match op {
+    let (view, views) = (views(shard)?, &views);
+    sight::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
         Op::ListUntold(op) => crate::reports::list_untold(views, |_| false, op, now).map(Reply::ListUntold),
@@ -143,7 +144,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
     local: impl Fn(ShardId) -> Option<&'a T>,
     led: impl Fn(ShardId) -> Option<&'a T>,
     shard: ShardId,
-    op: &Op,
+    (op, reach): (&Op, Option<&pb::Reach>),
     cluster: &Cluster,
     now: Time,
 ) -> Result<Next, TableError> {
@@ -157,7 +158,7 @@ pub fn look_back<'a, T: Table + ?Sized + 'a>(
         return Ok(Next::Wait(ahead));
     }
     let settled = |shard| local(shard).filter(|view| is_settled(*view, at));
-    if let Some(answer) = look(settled, shard, op, cluster, now) {
+    if let Some(answer) = look(settled, shard, (op, reach), cluster, now) {
         return answer.map(|answer| Next::Answer(Box::new(answer)));
     }
     if led(shard).is_none() {
@@ -232,7 +233,7 @@ mod tests {
             let table = replica(root.shard(), clock);
             let op = Op::Stat(pb::Stat { inode: root.0, at });
             let (local, led) = (|_: ShardId| Some(&table), |_: ShardId| leads.then_some(&table));
-            look_back(local, led, root.shard(), &op, &Cluster::default(), NOW).unwrap()
+            look_back(local, led, root.shard(), (&op, None), &Cluster::default(), NOW).unwrap()
         };
         for leads in [false, true] {
             let next = next(LATER, leads, AT);
@@ -264,7 +265,7 @@ mod tests {
             if as_second {
                 walk = pb::Walk { second: Some(Box::new(walk)), ..nowhere };
             }
-            look_back(views, views, here, &Op::Walk(walk), &Cluster::default(), NOW).unwrap()
+            look_back(views, views, here, (&Op::Walk(walk), None), &Cluster::default(), NOW).unwrap()
         };
         for as_second in [false, true] {
             assert_eq!(next(EARLIER, as_second), Next::Settle(BTreeSet::from([here, there])));

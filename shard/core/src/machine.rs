@@ -54,10 +54,10 @@ impl ShardMachine {
         &self,
         tx: &mut Tx<'_, T>,
         time: Time,
-        pb::ShardCommand { ops, by }: pb::ShardCommand,
+        pb::ShardCommand { ops, by, reach }: pb::ShardCommand,
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
-        context.by = by;
+        (context.by, context.user) = (by, reach.as_ref().map_or(0, |reach| reach.number));
         let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
         for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);
@@ -66,7 +66,7 @@ impl ShardMachine {
             if op.queued.is_some() && results.last().is_some_and(is_refusal) {
                 op.refused = Some(ShardError::Changed.with("an earlier operation of the queue was refused"));
             }
-            results.push(apply_one(&mut context, op)?);
+            results.push(apply_one(&mut context, op, reach.as_ref())?);
         }
         Ok((results, context.finish()?))
     }
@@ -75,10 +75,12 @@ impl ShardMachine {
 fn apply_one<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     mut chosen: pb::ChosenOp,
+    reach: Option<&pb::Reach>,
 ) -> Result<pb::WriteResult, TableError> {
-    let op = chosen.op.take().and_then(|op| level::as_at(context.meta().level, op.op?));
-    let outcome = match (chosen.refused.take(), op) {
-        (Some(error), _) => settle(context.time, Err(Stop::Refused(error))),
+    let mut op = chosen.op.take().and_then(|op| level::as_at(context.meta().level, op.op?));
+    let beyond = reach.zip(op.as_mut()).and_then(|(reach, op)| context.check_reach(reach, op).err());
+    let outcome = match (beyond.or(chosen.refused.take().map(Stop::Refused)), op) {
+        (Some(stop), _) => settle(context.time, Err(stop)),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
         (None, Some(op)) => match chosen.queued.map(|queued| context.own_lease(queued.lease)) {
             Some(Err(ended)) => settle(context.time, Err(ended)),

@@ -19,7 +19,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// The row of a file that now gets the name that `replaced` has had.
     pub fn published(
         &self,
-        (file, directory): (InodeId, InodeId),
+        (file, directory, areas): (InodeId, InodeId, &[u64]),
         created_at: u64,
         (size, crc): (u64, u32),
         attributes: pb::NewAttributes,
@@ -44,6 +44,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             changed_at: self.changed_at(),
             born_at: more.born_at.or(continued).or(self.queued.map(|_| shown_at)).unwrap_or(0),
             anchor: line.anchor,
+            areas: areas.to_vec(),
             counted_in: if self.has_totals() { directory.0 } else { 0 },
             ..Default::default()
         })

@@ -79,7 +79,11 @@ pub fn expiry<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Shard
     }
     let expire = pb::write_op::Op::ExpireEden(pb::ExpireEden { limit: EXPIRE_PER_COMMAND });
     let op = Some(pb::WriteOp { op: Some(expire) });
-    Ok(Some(pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() }))
+    Ok(Some(pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, ..Default::default() }],
+        by: String::new(),
+        reach: None,
+    }))
 }
 
 /// Whether an [`pb::ExpireEden`] is due.
@@ -151,6 +155,7 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         device: 0,
         linked: None,
         later: false,
+        areas: row.areas,
     }
 }
 
@@ -178,6 +183,7 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         device: row.device,
         linked: (row.anchor != 0).then_some(pb::Linked { version: inode.0, anchor: row.anchor, names: 0 }),
         later: false,
+        areas: row.areas,
     }
 }
 

@@ -163,7 +163,7 @@ pub fn due<T: Table + ?Sized>(view: &T, cluster: &Cluster) -> Result<Option<pb::
     }
     let op = Some(pb::WriteOp { op: Some(Op::CountSpans(pb::CountSpans {})) });
     let step = pb::ChosenOp { op, domains: new_domains(&meta, cluster), ..Default::default() };
-    Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new() }))
+    Ok(Some(pb::ShardCommand { ops: vec![step], by: String::new(), reach: None }))
 }
 
 /// The counts for the leader's heartbeat. `None` unless they include all files, by the failure domains of `cluster` (SH-25).

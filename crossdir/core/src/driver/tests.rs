@@ -57,6 +57,7 @@ impl Rig {
             session: 0,
             sequence: 0,
             by: String::new(),
+            areas: Vec::new(),
         }))
     }
 

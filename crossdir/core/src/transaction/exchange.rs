@@ -151,6 +151,7 @@ impl Exchange {
             new_target: self.op.target,
             other: other_name(self.op.directory, &self.op.name),
             by: String::new(),
+            areas: Vec::new(),
         };
         Request::Write(self.other_directory().shard(), Op::ExchangeEdge(step))
     }

@@ -103,7 +103,13 @@ impl Steps for Mkdir {
         let step = match &self.new {
             New::One(op) => {
                 let (attributes, more) = (op.attributes, op.more.clone());
-                Op::CreateDirectory(pb::CreateDirectory { transaction, owner, attributes, more })
+                Op::CreateDirectory(pb::CreateDirectory {
+                    transaction,
+                    owner,
+                    attributes,
+                    more,
+                    areas: Vec::new(),
+                })
             }
             New::Path(op) => Op::CreateDirectories(pb::CreateDirectories {
                 transaction,
@@ -111,6 +117,7 @@ impl Steps for Mkdir {
                 names: below(op),
                 on_the_way: op.on_the_way,
                 attributes: op.attributes,
+                areas: Vec::new(),
             }),
         };
         Request::Write(self.shard, step)

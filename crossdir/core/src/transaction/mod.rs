@@ -30,8 +30,20 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    /// Names the caller in a step that can end an entry.
-    pub fn sign(&mut self, login: &str) {
+    /// Names the caller in a step that can end an entry, and the areas in one that depends on them.
+    pub fn sign(&mut self, login: &str, of_directories: &[u64]) {
+        if let Request::Write(
+            _,
+            Op::CreateDirectory(pb::CreateDirectory { areas, .. })
+            | Op::CreateDirectories(pb::CreateDirectories { areas, .. })
+            | Op::LinkEdge(pb::LinkEdge { areas, .. })
+            | Op::LockEdge(pb::LockEdge { areas, .. })
+            | Op::LockDeadEdge(pb::LockDeadEdge { areas, .. })
+            | Op::ExchangeEdge(pb::ExchangeEdge { areas, .. }),
+        ) = self
+        {
+            of_directories.clone_into(areas);
+        }
         if let Request::Write(
             _,
             Op::LinkEdge(pb::LinkEdge { by, .. })
@@ -146,14 +158,20 @@ fn link_edge(
         came_from,
         replaced_directory: 0,
         by: String::new(),
+        areas: Vec::new(),
     };
     Request::Write(directory.shard(), Op::LinkEdge(step))
 }
 
 /// The step that keeps a name leading to `target`, until the transaction changes or unlocks it.
 fn lock_edge(transaction: TransactionId, directory: InodeId, name: &Bytes, target: u64) -> Request {
-    let step =
-        pb::LockEdge { transaction: transaction.0, directory: directory.0, name: name.clone(), target };
+    let step = pb::LockEdge {
+        transaction: transaction.0,
+        directory: directory.0,
+        name: name.clone(),
+        target,
+        areas: Vec::new(),
+    };
     Request::Write(directory.shard(), Op::LockEdge(step))
 }
 
@@ -199,6 +217,7 @@ fn crossdir_error(error: ShardError) -> CrossdirError {
         ShardError::IsRoot => CrossdirError::IsRoot,
         ShardError::NoSpace => CrossdirError::NoSpace,
         ShardError::NotOwned => CrossdirError::NotOwned,
+        ShardError::OtherArea => CrossdirError::OtherArea,
         // The lock belongs to a transaction that this coordinator does not know. A later call may find it gone.
         ShardError::Locked => CrossdirError::Busy,
         // These are retried, so they are never an outcome (see `waits`).

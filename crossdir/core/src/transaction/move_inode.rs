@@ -138,6 +138,7 @@ impl Move {
             came_from: other_name(self.op.old_directory, &self.op.old_name),
             replaced_directory: self.op.replaced_directory,
             by: String::new(),
+            areas: Vec::new(),
         };
         self.state = State::Linking;
         Next::Step(Request::Write(self.new_directory().shard(), Op::LinkEdge(step)))

@@ -84,6 +84,7 @@ impl Undelete {
             name: self.op.name.clone(),
             died_at: self.op.died_at,
             target: self.op.target,
+            areas: Vec::new(),
         };
         Request::Write(self.old_directory().shard(), Op::LockDeadEdge(step))
     }

@@ -396,6 +396,7 @@ fn a_step_that_comes_after_the_end_does_not_run() {
         directory: tree.a,
         name: bytes::Bytes::from_static(b"f"),
         target: tree.f,
+        areas: Vec::new(),
     };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::LockEdge(late)) };
     let result = world.write(InodeId(tree.a).shard(), op);

@@ -132,7 +132,7 @@ impl World {
         self.shard(shard).write(now, op, &mut || entropy.next())
     }
 
-    fn stat(&mut self, inode: InodeId) -> Received<pb::StatReply> {
+    pub fn stat(&mut self, inode: InodeId) -> Received<pb::StatReply> {
         let now = self.now;
         self.shard(inode.shard()).stat(inode, now)
     }
@@ -144,11 +144,24 @@ impl World {
         session: u64,
         sequence: u64,
     ) -> Result<TransactionId, pb::Error> {
+        self.begin_in(Vec::new(), op, (session, sequence))
+    }
+
+    /// The same, with the areas that were read of its directories.
+    pub fn begin_in(
+        &mut self,
+        areas: Vec<u64>,
+        op: &pb::crossdir_request::Op,
+        (session, sequence): (u64, u64),
+    ) -> Result<TransactionId, pb::Error> {
         // Any of four, so that most transactions are of several shards.
         let shard = ShardId((self.rng.next() % 4) as u8);
         let table = &self.coordinator.table;
         let session = SessionId(session);
-        let command = eggs_crossdir_core::prepare(table, op, session, sequence, LEVEL, Some(shard))?;
+        let mut command = eggs_crossdir_core::prepare(table, op, session, sequence, LEVEL, Some(shard))?;
+        if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command {
+            begin.areas = areas;
+        }
         self.now += 1;
         let now = self.now;
         match self.coordinator.apply(now, session.0, sequence, command.encode_to_vec()) {

@@ -97,7 +97,9 @@ impl Timers {
         let batches =
             ends.iter().flat_map(|(&shard, ops)| ops.chunks(LOCK_OPS_MAX).map(move |ops| (shard, ops)));
         batches
-            .map(|(shard, ops)| (shard, pb::ShardCommand { ops: ops.to_vec(), by: String::new() }))
+            .map(|(shard, ops)| {
+                (shard, pb::ShardCommand { ops: ops.to_vec(), by: String::new(), reach: None })
+            })
             .collect()
     }
 

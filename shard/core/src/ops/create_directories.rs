@@ -22,7 +22,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         return Err(ShardError::Malformed.with(format_args!("{} names", op.names.len())).into());
     }
     let last = Last { attributes: op.attributes, more: pb::MoreAttributes::default() };
-    let first = make_all(context, op.owner, &op.names, op.on_the_way, last)?;
+    let first = make_all(context, (op.owner, &op.areas), &op.names, op.on_the_way, last)?;
     linked(first.0, 0, context.time.0)
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Last {
 /// Makes a directory, in it the directory of the first name, and so on. Returns the first; no name leads to it yet.
 pub(crate) fn make_all<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
-    owner: u64,
+    (owner, areas): (u64, &[u64]),
     names: &[Bytes],
     on_the_way: Option<pb::NewAttributes>,
     last: Last,
@@ -50,12 +50,12 @@ pub(crate) fn make_all<T: Table + ?Sized>(
     let first = context.new_inode(InodeType::Directory)?;
     let (mut directory, mut owner) = (first, owner);
     for name in names {
-        make(context, directory, owner, on_the_way, pb::MoreAttributes::default())?;
+        make(context, directory, (owner, areas), on_the_way, pb::MoreAttributes::default())?;
         let next = context.new_inode(InodeType::Directory)?;
         context.link(directory, name, next, None, None)?;
         (directory, owner) = (next, directory.0);
     }
-    make(context, directory, owner, last.attributes, last.more)?;
+    make(context, directory, (owner, areas), last.attributes, last.more)?;
     Ok(first)
 }
 

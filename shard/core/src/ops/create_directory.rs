@@ -14,7 +14,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     let more = xattrs::of_new(op.more.clone().unwrap_or_default())?;
     let directory = context.new_inode(InodeType::Directory)?;
-    make(context, directory, op.owner, op.attributes, more)?;
+    make(context, directory, (op.owner, &op.areas), op.attributes, more)?;
     linked(directory.0, 0, context.time.0)
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
 pub(crate) fn make<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     directory: InodeId,
-    owner: u64,
+    (owner, areas): (u64, &[u64]),
     attributes: Option<pb::NewAttributes>,
     more: pb::MoreAttributes,
 ) -> Result<(), TableError> {
@@ -40,9 +40,19 @@ pub(crate) fn make<T: Table + ?Sized>(
         changed_at: context.changed_at(),
         held_by: context.queued.map_or(0, |queued| queued.lease),
         tally: context.new_tally(),
+        areas: areas.to_vec(),
+        policies: more.scratch.then(keeping_nothing),
         ..Default::default()
     };
+    if more.scratch {
+        context.note_policies(directory, &row)?;
+    }
     context.put(schema::directory_key(directory), &row)
+}
+
+fn keeping_nothing() -> pb::Policies {
+    let kept = Some(pb::Kept { keep_ns: Some(0), ..Default::default() });
+    pb::Policies { retention: Some(pb::Retention { kept, ..Default::default() }), ..Default::default() }
 }
 
 pub(crate) fn undo<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::DiscardDirectory) -> Answer {

@@ -5,11 +5,13 @@ use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
 use super::link_edge::target;
+use crate::areas;
 use crate::context::{Answer, Context, linked};
 use crate::edges::quoted;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExchangeEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
+    areas::check_same(&op.areas, &row.areas)?;
     let new = target(context, op.new_target, TransactionId(op.transaction))?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
     if edge.target != op.target || edge.target == new.0 {

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, Transaction
 use crate::context::{Answer, Context, Stop, check_name, done};
 use crate::edges::quoted;
 use crate::publish::expect;
-use crate::schema;
+use crate::{areas, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::HardLink) -> Answer {
     let (file, to) = (context.local(op.file)?, InodeId(op.new_directory));
@@ -23,7 +23,12 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     check_name(&op.new_name)?;
     let mut replaced = None;
     if to.shard() == context.shard {
-        context.directory(to.0)?;
+        let (_, new) = context.directory(to.0)?;
+        // The coordinator compares the same two lists for a directory of another shard.
+        let from = context.anchored(file)?.map_or(op.directory, |version| version.anchor);
+        if let Some(old) = areas::of(&*context.tx, InodeId(from))? {
+            areas::check_same(&old, &new.areas)?;
+        }
         replaced = context.replaceable(to, &op.new_name, file, op.replace, TransactionId(0))?;
     }
     if replaced.as_ref().is_some_and(|replaced| replaced.target == file.0) {
@@ -65,8 +70,12 @@ fn first_link<T: Table + ?Sized>(
     let anchor = context.new_inode(InodeType::Directory)?.for_links();
     // It does not weigh as a directory does.
     context.count_gone(anchor);
-    let mut row =
-        pb::DirectoryRow { created_at: context.time.0, tally: context.new_tally(), ..Default::default() };
+    let mut row = pb::DirectoryRow {
+        created_at: context.time.0,
+        tally: context.new_tally(),
+        areas: directory_row.areas.clone(),
+        ..Default::default()
+    };
     let link = new_link(context, file, anchor, &mut row)?;
     context.put(schema::file_key(file), &pb::FileRow { anchor: anchor.0, ..version })?;
     let (came_from, went_to) =
@@ -92,8 +101,14 @@ fn new_link<T: Table + ?Sized>(
     let (link, now) =
         (context.new_inode(file.kind().unwrap_or(InodeType::File))?.for_links(), context.time.0);
     (row.links, row.named_links, row.changed_at) = (links, row.named_links.saturating_add(1), now);
-    let own =
-        pb::FileRow { anchor: anchor.0, named: true, created_at: now, changed_at: now, ..Default::default() };
+    let own = pb::FileRow {
+        anchor: anchor.0,
+        named: true,
+        created_at: now,
+        changed_at: now,
+        areas: row.areas.clone(),
+        ..Default::default()
+    };
     context.put_new(schema::file_key(link), &own);
     context.put_new(schema::child_key(anchor, link), &pb::ChildRow::default());
     if row.named_links == 1 {

@@ -6,7 +6,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb
 use crate::context::{Answer, Context, Stop};
 use crate::eden::sums;
 use crate::publish::expect;
-use crate::schema;
+use crate::{schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -30,13 +30,17 @@ pub(crate) fn apply<T: Table + ?Sized>(
         );
         return Err(ShardError::BadSpan.with(what).into());
     }
+    let mut more = row.more.take().unwrap_or_default();
+    more.xattrs.extend_from_slice(&op.xattrs);
+    let more = xattrs::of_new(more)?;
+
     keep_garbage(context, file, &mut row)?;
     if let Some(span) = certified {
         context.append(file, &mut row, span)?;
     }
-    let (attributes, more) = (row.attributes.unwrap_or_default(), row.more.take().unwrap_or_default());
-    let mut published =
-        context.published((file, directory), row.created_at, own, attributes, more, old.as_ref())?;
+    let attributes = row.attributes.unwrap_or_default();
+    let place = (file, directory, &directory_row.areas[..]);
+    let mut published = context.published(place, row.created_at, own, attributes, more, old.as_ref())?;
     context.add_pieces(file, &pieces)?;
     context.publish_pieces(file, &mut published, row, (directory, &name))?;
     if op.appends {

@@ -5,10 +5,11 @@ use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop};
 use crate::publish::expect;
-use crate::schema;
+use crate::{areas, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LinkEdge) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
+    areas::check_same(&op.areas, &row.areas)?;
     let transaction = TransactionId(op.transaction);
     let target = target(context, op.target, transaction)?;
     let old = match op.replaced_directory {

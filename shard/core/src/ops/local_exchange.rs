@@ -4,6 +4,7 @@ use eggs_machine::Table;
 use eggs_proto::{TransactionId, pb};
 
 use super::local_move::{different, movable};
+use crate::areas;
 use crate::context::{Answer, Context, linked};
 use crate::publish::expect;
 
@@ -14,6 +15,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(op.target, Some(&edge), &op.name)?;
     let (other_directory, other_row) = context.directory(op.other_directory)?;
+    areas::check_same(&row.areas, &other_row.areas)?;
     let other_edge = context.free_edge(other_directory, &op.other_name, TransactionId(0))?;
     expect(op.other_target, Some(&other_edge), &op.other_name)?;
     let now = context.time;

@@ -20,7 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     context.replaceable(parent, name, parent, pb::Replace::Refuse.into(), TransactionId(0))?;
     let spreads = trees::spreads(parent, &row);
     let last = Last { attributes: op.attributes, more };
-    let first = make_all(context, parent.0, below, op.on_the_way, last)?;
+    let first = make_all(context, (parent.0, &row.areas), below, op.on_the_way, last)?;
     context.link(parent, name, first, None, None)?;
     context.touch(parent, row)?;
     let placing = if spreads { pb::Placing::Spreads } else { pb::Placing::Unknown };

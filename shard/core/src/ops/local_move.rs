@@ -3,6 +3,7 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, TransactionId, pb};
 
+use crate::areas;
 use crate::context::{Answer, Context};
 use crate::publish::expect;
 
@@ -13,6 +14,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let edge = context.free_edge(from, &op.old_name, TransactionId(0))?;
     expect(op.target, Some(&edge), &op.old_name)?;
     let (to, to_row) = context.directory(op.new_directory)?;
+    areas::check_same(&from_row.areas, &to_row.areas)?;
     let replaced = context.replaceable(to, &op.new_name, target, op.replace, TransactionId(0))?;
     // The inode lives on under its new name.
     let came_from = context.other_name(from, &op.old_name);

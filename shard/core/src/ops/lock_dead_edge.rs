@@ -5,6 +5,7 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
+use crate::areas;
 use crate::context::{Answer, Context, check_name, done, local_directory};
 use crate::dead_edges::Death;
 use crate::schema::{self, Step};
@@ -17,6 +18,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if directory.is_anchor() && !InodeId(row.target).is_link() {
         return Err(ShardError::Malformed.with("a version cannot leave its anchor").into());
     }
+    areas::check_same(&op.areas, &areas::of(&*context.tx, directory)?.unwrap_or_default())?;
     context.lock_dead_edge(death, &row, transaction)?;
     done()
 }

@@ -4,12 +4,14 @@
 use eggs_machine::Table;
 use eggs_proto::{ServiceError, ShardError, TransactionId, pb};
 
+use crate::areas;
 use crate::context::{Answer, Context, done, local_directory};
 use crate::edges::quoted;
 use crate::schema::Step;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockEdge) -> Answer {
-    let (directory, _) = context.directory(op.directory)?;
+    let (directory, row) = context.directory(op.directory)?;
+    areas::check_same(&op.areas, &row.areas)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(op.transaction))?;
     if edge.target != op.target {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());

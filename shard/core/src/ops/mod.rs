@@ -27,6 +27,7 @@ pub(crate) mod local_rmdir;
 pub(crate) mod lock_dead_edge;
 pub(crate) mod lock_directory;
 pub(crate) mod lock_edge;
+pub(crate) mod mark_area;
 pub(crate) mod place_replacements;
 pub(crate) mod purge;
 pub(crate) mod purge_directory;

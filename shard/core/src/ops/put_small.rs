@@ -29,8 +29,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     let attributes = op.attributes.unwrap_or_default();
     let crc = crc32fast::hash(&op.bytes);
     let sums = (op.bytes.len() as u64, crc);
-    let mut row =
-        context.published((file, directory), context.time.0, sums, attributes, more, old.as_ref())?;
+    let place = (file, directory, &directory_row.areas[..]);
+    let mut row = context.published(place, context.time.0, sums, attributes, more, old.as_ref())?;
     if special.is_some_and(SpecialFile::is_device) {
         row.device = op.device;
     }

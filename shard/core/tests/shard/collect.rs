@@ -177,6 +177,7 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         name: locked.name.clone(),
         died_at: locked.died_at,
         target: locked.target,
+        areas: Vec::new(),
     }));
     let now = order(&shard, &[], 0);
     // Of what lives again only the old name goes. The directory is locked until its removal has ended.

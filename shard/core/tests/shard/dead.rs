@@ -200,7 +200,14 @@ fn a_file_of_another_shard_comes_back_here_and_is_purged_by_the_coordinator() {
     shard.ok(unlink(ROOT, "f"));
     let death = deaths(&shard, ROOT, "f").remove(1);
     let died_at = death.died_at;
-    let lock = pb::LockDeadEdge { transaction: 2, directory, name: name.clone(), died_at, target };
+    let lock = pb::LockDeadEdge {
+        transaction: 2,
+        directory,
+        name: name.clone(),
+        died_at,
+        target,
+        areas: Vec::new(),
+    };
     shard.ok(Op::LockDeadEdge(lock));
     shard.verify();
     assert_eq!(shard.refused(undelete(ROOT, &death, "")), ShardError::Locked);
@@ -222,7 +229,8 @@ fn freeing_what_was_not_locked_yet_forbids_the_lock() {
     let (transaction, directory, name, died_at) = (5, ROOT, death.name.clone(), death.died_at);
     let free = pb::FreeDeadEdge { transaction, directory, name: name.clone(), died_at, lives: false };
     shard.ok(Op::FreeDeadEdge(free));
-    let lock = pb::LockDeadEdge { transaction, directory, name, died_at, target: death.target };
+    let lock =
+        pb::LockDeadEdge { transaction, directory, name, died_at, target: death.target, areas: Vec::new() };
     assert_eq!(shard.refused(Op::LockDeadEdge(lock)), ShardError::StaleSession);
     shard.ok(undelete(ROOT, &death, ""));
 }

@@ -27,6 +27,7 @@ fn sample() -> Shard {
             ..Default::default()
         }],
         by: String::new(),
+        reach: None,
     };
     let results = shard.apply(&choose(start(directory, Some(blocks_span(0, 10, 1, 1, 1))), &[2, 7], &[]));
     let file = eden(answer(&results[0]).unwrap());
@@ -39,7 +40,13 @@ fn sample() -> Shard {
     });
     let proven: Vec<u64> = file.blocks.iter().map(|block| block.block).collect();
     answer(&shard.apply(&choose(extend, &[7, 2], &proven))[0]).unwrap();
-    let lock = pb::LockEdge { transaction: 4, directory: ROOT, name: "d".into(), target: directory };
+    let lock = pb::LockEdge {
+        transaction: 4,
+        directory: ROOT,
+        name: "d".into(),
+        target: directory,
+        areas: Vec::new(),
+    };
     shard.ok(Op::LockEdge(lock));
     shard.verify();
     shard
@@ -54,6 +61,7 @@ fn sample_of_the_past() -> Shard {
         born_at: Some(2),
         xattrs: vec![pb::ExtendedAttribute { name: "a".into(), value: "b".into() }],
         identity: 3,
+        scratch: false,
     };
     let Op::PutSmall(put) = put_small(ROOT, "f", b"", pb::Replace::File) else { unreachable!() };
     let file = link(shard.ok(Op::PutSmall(pb::PutSmall { more: Some(more()), ..put }))).inode;
@@ -72,6 +80,7 @@ fn sample_of_the_past() -> Shard {
     shard.apply(&pb::ShardCommand {
         ops: vec![pb::ChosenOp { op, cookie: 6, ..Default::default() }],
         by: String::new(),
+        reach: None,
     });
     shard
 }

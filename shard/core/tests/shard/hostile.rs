@@ -91,7 +91,7 @@ fn more() -> impl Strategy<Value = Option<pb::MoreAttributes>> {
     prop::option::of((prop::option::of(times()), times(), xattrs).prop_map(|(atime, identity, xattrs)| {
         let xattr = |(name, value)| pb::ExtendedAttribute { name, value };
         let xattrs = xattrs.into_iter().map(xattr).collect();
-        pb::MoreAttributes { atime, born_at: atime, xattrs, identity }
+        pb::MoreAttributes { atime, born_at: atime, xattrs, identity, scratch: false }
     }))
 }
 
@@ -315,7 +315,7 @@ fn steps() -> impl Strategy<Value = Op> {
             Op::RemoveDirectory(pb::RemoveDirectory { transaction, directory })
         }),
         (transaction(), ids(), names(), ids()).prop_map(|(transaction, directory, name, target)| {
-            Op::LockEdge(pb::LockEdge { transaction, directory, name, target })
+            Op::LockEdge(pb::LockEdge { transaction, directory, name, target, areas: Vec::new() })
         }),
         (transaction(), ids(), names()).prop_map(|(transaction, directory, name)| {
             Op::UnlockEdge(pb::UnlockEdge { transaction, directory, name })
@@ -331,6 +331,7 @@ fn steps() -> impl Strategy<Value = Op> {
                     came_from,
                     replaced_directory: 0,
                     by: String::new(),
+                    areas: Vec::new(),
                 })
             }
         ),
@@ -354,7 +355,14 @@ fn steps() -> impl Strategy<Value = Op> {
         (transaction(), ids(), prop::collection::vec(names(), 0..4), attributes()).prop_map(
             |(transaction, owner, names, attributes)| {
                 let on_the_way = attributes;
-                let create = pb::CreateDirectories { transaction, owner, names, on_the_way, attributes };
+                let create = pb::CreateDirectories {
+                    transaction,
+                    owner,
+                    names,
+                    on_the_way,
+                    attributes,
+                    areas: Vec::new(),
+                };
                 Op::CreateDirectories(create)
             }
         ),
@@ -373,6 +381,7 @@ fn steps() -> impl Strategy<Value = Op> {
                     new_target,
                     other,
                     by: String::new(),
+                    areas: Vec::new(),
                 };
                 Op::ExchangeEdge(step)
             }
@@ -407,7 +416,14 @@ fn steps() -> impl Strategy<Value = Op> {
                     died_at,
                     target,
                 }),
-                1 => Op::LockDeadEdge(pb::LockDeadEdge { transaction, directory, name, died_at, target }),
+                1 => Op::LockDeadEdge(pb::LockDeadEdge {
+                    transaction,
+                    directory,
+                    name,
+                    died_at,
+                    target,
+                    areas: Vec::new()
+                }),
                 2 => Op::PurgeDeadEdge(pb::PurgeDeadEdge {
                     transaction,
                     directory,
@@ -618,7 +634,7 @@ proptest! {
             under_spread: false,
             block_services,
             refused: None, ..Default::default() });
-        shard.apply(&pb::ShardCommand { ops: ops.collect(), by: String::new() });
+        shard.apply(&pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None });
         shard.verify();
     }
 
@@ -638,7 +654,7 @@ fn the_end_of_time_is_survived() {
         op: Some(pb::WriteOp { op: Some(put_small(ROOT, "a", b"", pb::Replace::File)) }),
         ..Default::default()
     };
-    let command = pb::ShardCommand { ops: vec![op; 3], by: String::new() };
+    let command = pb::ShardCommand { ops: vec![op; 3], by: String::new(), reach: None };
     let mut tx = Tx::new(&shard.table, shard.hash);
     eggs_machine::Machine::apply(&machine, &mut tx, Time::MAX, &command.encode_to_vec()).unwrap();
 }
@@ -646,11 +662,20 @@ fn the_end_of_time_is_survived() {
 #[test]
 fn more_operations_than_a_batch_holds_are_refused() {
     let mut shard = peopled(true);
-    let command =
-        pb::ShardCommand { ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1], by: String::new() };
+    let command = pb::ShardCommand {
+        ops: vec![pb::ChosenOp::default(); limits::BATCH_OPS_MAX + 1],
+        by: String::new(),
+        reach: None,
+    };
     assert_eq!(shard.apply(&command).len(), 1);
     assert_eq!(
-        shard.apply(&pb::ShardCommand { ops: vec![pb::ChosenOp::default(); 3], by: String::new() }).len(),
+        shard
+            .apply(&pb::ShardCommand {
+                ops: vec![pb::ChosenOp::default(); 3],
+                by: String::new(),
+                reach: None
+            })
+            .len(),
         3
     );
     shard.verify();

@@ -157,6 +157,7 @@ fn of_a_name_on_another_shard_the_latest_mark_counts() {
         name: name(),
         died_at,
         target: link,
+        areas: Vec::new(),
     }));
     shard.now += HOUR;
     shard.ok(visit(directory));

@@ -48,7 +48,7 @@ fn exchange(
 }
 
 fn lock(transaction: u64, directory: u64, name: &'static str, target: u64) -> Op {
-    Op::LockEdge(pb::LockEdge { transaction, directory, name: name.into(), target })
+    Op::LockEdge(pb::LockEdge { transaction, directory, name: name.into(), target, areas: Vec::new() })
 }
 
 #[test]

@@ -25,6 +25,7 @@ fn more() -> pb::MoreAttributes {
         born_at: Some((-7i64).cast_unsigned()),
         xattrs: vec![xattr("user.b"), xattr("user.a")],
         identity: 0,
+        scratch: false,
     }
 }
 
@@ -35,7 +36,11 @@ fn other(name: &'static str) -> pb::OtherName {
 /// As a log may have it: nothing was refused before.
 fn logged(op: Option<Op>) -> pb::ShardCommand {
     let op = Some(pb::WriteOp { op });
-    pb::ShardCommand { ops: vec![pb::ChosenOp { op, cookie: 7, ..Default::default() }], by: String::new() }
+    pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, cookie: 7, ..Default::default() }],
+        by: String::new(),
+        reach: None,
+    }
 }
 
 fn put(name: &str, change: impl FnOnce(&mut pb::PutSmall)) -> Op {

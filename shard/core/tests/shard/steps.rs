@@ -8,7 +8,7 @@ use crate::support::*;
 
 fn lock(transaction: u64, name: &str, target: u64) -> Op {
     let name = name.to_owned().into();
-    Op::LockEdge(pb::LockEdge { transaction, directory: ROOT, name, target })
+    Op::LockEdge(pb::LockEdge { transaction, directory: ROOT, name, target, areas: Vec::new() })
 }
 
 fn unlock(transaction: u64, name: &str) -> Op {
@@ -471,7 +471,14 @@ fn directories_are_made_in_each_other_and_discarded_whole() {
     let create = |transaction, names: Vec<bytes::Bytes>| {
         let mode = |mode| Some(pb::NewAttributes { mode, ..Default::default() });
         let (on_the_way, attributes) = (mode(0o755), mode(0o700));
-        let op = pb::CreateDirectories { transaction, owner: ROOT, names, on_the_way, attributes };
+        let op = pb::CreateDirectories {
+            transaction,
+            owner: ROOT,
+            names,
+            on_the_way,
+            attributes,
+            areas: Vec::new(),
+        };
         Op::CreateDirectories(op)
     };
     let discard = |transaction, directory| {

@@ -235,8 +235,11 @@ fn replacements_that_cross_each_other_stay_apart() {
         let op = Some(pb::WriteOp { op: Some(Op::ReplaceBlocks(replace)) });
         pb::ChosenOp { op, block_services: vec![unused[0]], ..Default::default() }
     };
-    let results =
-        shard.apply(&pb::ShardCommand { ops: vec![replace(0), replace(1), replace(0)], by: String::new() });
+    let results = shard.apply(&pb::ShardCommand {
+        ops: vec![replace(0), replace(1), replace(0)],
+        by: String::new(),
+        reach: None,
+    });
     assert!(answer(&results[0]).is_ok());
     assert_eq!(answer(&results[1]), Err(ShardError::Changed));
     assert!(answer(&results[2]).is_ok());

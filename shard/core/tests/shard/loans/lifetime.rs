@@ -110,8 +110,11 @@ fn a_recovered_shard_keeps_purged_files_until_its_loans_are_made_again() {
     let mut shard = Shard::raised();
     let [lent, other] = ["a", "b"].map(|name| shard.put(ROOT, name, b"x"));
     let op = Some(pb::WriteOp { op: Some(Op::SkipNumbers(pb::SkipNumbers {})) });
-    shard
-        .apply(&pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..Default::default() }], by: String::new() });
+    shard.apply(&pb::ShardCommand {
+        ops: vec![pb::ChosenOp { op, ..Default::default() }],
+        by: String::new(),
+        reach: None,
+    });
     shard.destroy(ROOT, "a");
     shard.destroy(ROOT, "b");
     shard.ok(give_back(lent, far(7)));

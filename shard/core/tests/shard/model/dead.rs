@@ -76,7 +76,14 @@ impl World {
         new: &'static str,
     ) -> Result<u64, ShardError> {
         let (transaction, name) = (self.transaction, bytes::Bytes::from_static(name.as_bytes()));
-        let lock = pb::LockDeadEdge { transaction, directory, name: name.clone(), died_at, target };
+        let lock = pb::LockDeadEdge {
+            transaction,
+            directory,
+            name: name.clone(),
+            died_at,
+            target,
+            areas: Vec::new(),
+        };
         let (_, answer) = self.shard.one(Op::LockDeadEdge(lock));
         assert_eq!(answer.is_ok(), owned);
         answer?;

@@ -106,6 +106,7 @@ impl World {
             directory: old.0,
             name: old.1.into(),
             target,
+            areas: Vec::new(),
         }));
         assert_eq!(self.shard.refused(rename(old.0, old.1, "b!", pb::Replace::File)), ShardError::Locked);
         let expected = self

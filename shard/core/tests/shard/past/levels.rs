@@ -66,6 +66,7 @@ fn below_its_level_a_group_does_not_know_new_fields() {
             came_from,
             replaced_directory: 0,
             by: String::new(),
+            areas: Vec::new(),
         };
         Some(Op::LinkEdge(link))
     };

@@ -44,6 +44,7 @@ fn what_takes_its_name_leaves_nothing_of_it() {
         came_from: None,
         replaced_directory: 0,
         by: String::new(),
+        areas: Vec::new(),
     };
     let renamed_here = rename(ROOT, "g", "f", pb::Replace::File);
     for op in [put("f", |_| {}), placeholder("f"), unlink(ROOT, "f"), renamed_here, Op::LinkEdge(moved_here)]
@@ -97,7 +98,13 @@ fn under_another_name_it_is_an_ordinary_file() {
 fn while_it_is_locked_only_an_exchange_shows_its_name() {
     let mut shard = Shard::raised();
     let target = link(shard.ok(placeholder("f"))).inode;
-    shard.ok(Op::LockEdge(pb::LockEdge { transaction: 7, directory: ROOT, name: "f".into(), target }));
+    shard.ok(Op::LockEdge(pb::LockEdge {
+        transaction: 7,
+        directory: ROOT,
+        name: "f".into(),
+        target,
+        areas: Vec::new(),
+    }));
     let (at, other) = (shard.now, InodeId::new(InodeType::File, ShardId(9), 1).0);
     assert!(matches!(&list_at(&shard, at)[..], [entry] if entry.placeholder && entry.locked_by == 7));
     assert_eq!(shard.walk(&walk_to_f(at)).unwrap().locked_by, 7);

@@ -1,0 +1,39 @@
+//! Which blocks a caller with grants may read: those for which a shard has given it tickets (AR-2, ADR 0055).
+
+use axum::http::Extensions;
+use eggs_daemon::audit;
+use eggs_daemon::server::caller_of;
+use eggs_proto::access::{Caller, Role};
+use eggs_proto::{BlockError, ServiceError, pb, ticket};
+
+/// The caller of a request, and what checks its tickets.
+#[derive(Debug, Clone)]
+pub(crate) struct Tickets {
+    caller: Caller,
+    key: Option<ticket::Key>,
+}
+
+impl Tickets {
+    pub fn of(extensions: &Extensions) -> Tickets {
+        Tickets { caller: caller_of(extensions), key: extensions.get().copied() }
+    }
+
+    /// The answer to the whole request, unless the caller may read all of these blocks. It does not say whether they exist.
+    pub fn refusal(
+        &self,
+        call: &str,
+        header: Option<&pb::RequestHeader>,
+        mut blocks: impl Iterator<Item = u64>,
+    ) -> Option<pb::Error> {
+        if self.caller.role_in(&[]) >= Role::Reader {
+            return None;
+        }
+        let accept = |(key, header): (ticket::Key, &pb::RequestHeader)| {
+            key.office(&self.caller).accept(pb::TicketKind::TicketBlock, &header.tickets)
+        };
+        let good = self.key.zip(header).map(accept).unwrap_or_default();
+        let block = blocks.find(|block| good.binary_search(block).is_err())?;
+        audit::refused(&self.caller, call, "");
+        Some(BlockError::BadCertificate.with(format_args!("ticket for block {block:#x}")))
+    }
+}

@@ -1,0 +1,133 @@
+//! MarkArea: one step in marking a tree as an area, or in taking the marks off again (ADR 0055).
+//!
+//! A directory is marked before its entries are looked at. From then on nothing leaves it for a directory without the mark, so what it has
+//! may be marked at any later time (AR-1). Only a locked entry may be on its way out already.
+//!
+//! It is cleared after all that is below it, because from then on its entries can leave the tree, with whatever marks they have.
+
+use bytes::Bytes;
+use eggs_machine::table::{after, prefix_end};
+use eggs_machine::{Row, Table, TableError};
+use eggs_proto::limits::MARK_ITSELF;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+
+use crate::context::{Answer, Context, Stop};
+use crate::{holds, schema};
+
+/// The entries of one step, for which all shards of a host wait.
+const ROWS: usize = 256;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::MarkArea) -> Answer {
+    let (inode, mut reply) = (context.local(op.inode)?, pb::MarkAreaReply::default());
+    if op.area == 0 {
+        return Err(ShardError::Malformed.with("area 0").into());
+    }
+    if inode.is_directory() {
+        mark_directory(context, inode, op, &mut reply)?;
+    } else {
+        mark_file(context, inode, op, &mut reply)?;
+    }
+    Ok(pb::write_result::Result::MarkArea(reply))
+}
+
+/// Returns whether that has changed the list.
+fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
+    match (areas.binary_search(&op.area), op.clears) {
+        (Err(at), false) => areas.insert(at, op.area),
+        (Ok(at), true) => drop(areas.remove(at)),
+        _ => return false,
+    }
+    true
+}
+
+fn mark_file<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    op: &pb::MarkArea,
+    reply: &mut pb::MarkAreaReply,
+) -> Result<(), TableError> {
+    let key = schema::file_key(file);
+    let Some(mut row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else { return Ok(()) };
+    if file.is_link() {
+        // A name that was deleted does not open a file that lives on elsewhere.
+        let anchor: Option<pb::DirectoryRow> =
+            schema::get(&*context.tx, &schema::directory_key(InodeId(row.anchor)))?;
+        let is_here = anchor.is_some_and(|anchor| op.clears || row.named || anchor.named_links == 0);
+        reply.below.extend(is_here.then_some(row.anchor));
+    }
+    if mark(&mut row.areas, op) {
+        reply.changed += 1;
+        context.put(key, &row)?;
+    }
+    Ok(())
+}
+
+fn mark_directory<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    directory: InodeId,
+    op: &pb::MarkArea,
+    reply: &mut pb::MarkAreaReply,
+) -> Result<(), Stop> {
+    let key = schema::directory_key(directory);
+    let Some(mut row) = schema::get::<pb::DirectoryRow, _>(&*context.tx, &key)? else { return Ok(()) };
+    let is_new = mark(&mut row.areas, op);
+    if is_new {
+        // Its holder may have told programs of moves that the new list would refuse.
+        holds::check(&*context.tx, (directory, &row), context.token)?;
+    }
+    let (rows, cursor) = page(&*context.tx, directory, &op.cursor)?;
+    let mut owned = Vec::new();
+    for (key, value) in rows {
+        let (target, transaction, owns) = match key[0] {
+            schema::LIVING => {
+                schema::decode(value).map(|edge: pb::EdgeRow| (edge.target, edge.transaction, true))?
+            }
+            _ => schema::decode(value)
+                .map(|edge: pb::DeadEdgeRow| (edge.target, edge.transaction, edge.owned))?,
+        };
+        if transaction != 0 && !op.clears {
+            return Err(ShardError::Locked.with(format_args!("an entry of directory {directory}")).into());
+        }
+        owned.extend(owns.then_some(InodeId(target)));
+    }
+
+    for target in owned {
+        if target.is_directory() || target.shard() != context.shard {
+            reply.below.push(target.0);
+        } else if !(directory.is_anchor() && target.is_link()) {
+            // That leaves out stubs, which are on their way to some directory.
+            mark_file(context, target, op, reply)?;
+        }
+    }
+    let is_last =
+        op.cursor == MARK_ITSELF || (op.cursor.is_empty() && cursor.is_empty() && reply.below.is_empty());
+    reply.cursor = cursor;
+    if is_new && op.clears && !is_last {
+        if reply.cursor.is_empty() {
+            reply.cursor = MARK_ITSELF.into();
+        }
+    } else if is_new {
+        reply.changed += 1;
+        row.marked_at = if op.clears { row.marked_at } else { context.time.0 };
+        context.put(key, &row)?;
+    }
+    Ok(())
+}
+
+/// The next entries, first the living ones and then the dead, and the cursor after them.
+fn page<T: Table + ?Sized>(
+    view: &T,
+    directory: InodeId,
+    cursor: &[u8],
+) -> Result<(Vec<Row>, Bytes), TableError> {
+    let mut rows = Vec::new();
+    for tag in [schema::LIVING, schema::DEAD] {
+        let first = schema::id_key(tag, directory.0);
+        let (to, from) = (prefix_end(&first), after(cursor).max(first));
+        if from < to && rows.len() < ROWS {
+            rows.extend(view.page(&from, &to, ROWS - rows.len())?);
+        }
+    }
+    let cursor = rows.get(ROWS - 1).map(|(key, _)| key.clone());
+    Ok((rows, cursor.unwrap_or_default()))
+}

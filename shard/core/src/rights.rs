@@ -1,0 +1,173 @@
+//! What a caller with grants may change (AR-2, ADR 0055). [`crate::sight`] has what it may read.
+//!
+//! Its [`pb::Reach`] is in the command, and is compared with the rows when the command is applied. A leader that prepares may not have the
+//! rows yet. An inode without a row is left to the operation, which finds nothing to change.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::access::{Caller, Role, granted};
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+
+use crate::context::{Context, Stop};
+use crate::{areas, schema};
+
+/// A caller's reach, and the role that it needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Rights<'a> {
+    pub reach: &'a pb::Reach,
+    pub role: Role,
+}
+
+impl Rights<'_> {
+    pub fn covers(self, areas: &[u64]) -> bool {
+        granted(&self.reach.grants, areas) >= self.role
+    }
+
+    /// Whether this shard has the inode, and the caller lacks the role in it.
+    pub fn is_foreign<T: Table + ?Sized>(self, view: &T, inode: u64) -> Result<bool, TableError> {
+        Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| !self.covers(&areas)))
+    }
+
+    pub fn refusal(self) -> pb::Error {
+        Caller::refusal_in_area(&self.reach.user, ShardError::Unauthorized.bare(), self.role)
+    }
+
+    pub fn check<T: Table + ?Sized>(self, view: &T, inodes: &[u64]) -> Result<(), Stop> {
+        for &inode in inodes {
+            if self.is_foreign(view, inode)? {
+                return Err(self.refusal().into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the caller may have the contents of a file of any shard.
+    pub fn may_borrow<T: Table + ?Sized>(self, view: &T, file: u64) -> Result<bool, TableError> {
+        let reading = Rights { role: Role::Reader, ..self };
+        Ok(self.reach.lenders.binary_search(&file).is_ok()
+            || reading.covers(&areas::of(view, InodeId(file))?.unwrap_or_default()))
+    }
+
+    /// Whether the caller may act on the file of an identity.
+    pub fn has_identity<T: Table + ?Sized>(self, view: &T, identity: u64) -> Result<bool, TableError> {
+        Ok(self.reach.identities.binary_search(&identity).is_ok()
+            || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
+    }
+
+    /// For all but the user who has taken it, a lease has ended. That includes the same user after a revoke.
+    pub fn check_lease<T: Table + ?Sized>(self, view: &T, lease: u64) -> Result<(), Stop> {
+        let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
+        match row.is_some_and(|row| row.user == self.reach.number) {
+            true => Ok(()),
+            false => Err(ShardError::LeaseEnded.into()),
+        }
+    }
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Refuses what the caller may not do, and takes out what it may not claim.
+    pub fn check_reach(&self, reach: &pb::Reach, op: &mut Op) -> Result<(), Stop> {
+        let (rights, view) = (Rights { reach, role: op.needs().role }, &*self.tx);
+        match op {
+            Op::Rename(pb::Rename { directory, .. })
+            | Op::Exchange(pb::Exchange { directory, .. })
+            | Op::Unlink(pb::Unlink { directory, .. })
+            | Op::SetAttributes(pb::SetAttributes { inode: directory, .. })
+            | Op::SetPolicy(pb::SetPolicy { directory, .. })
+            | Op::SetRetention(pb::SetRetention { directory, .. })
+            | Op::SetSharing(pb::SetSharing { directory, .. })
+            | Op::SetTiers(pb::SetTiers { directory, .. })
+            | Op::Undelete(pb::Undelete { directory, .. })
+            | Op::Purge(pb::Purge { directory, .. })
+            | Op::LocalMkdir(pb::LocalMkdir { parent: directory, .. })
+            | Op::LocalRmdir(pb::LocalRmdir { parent: directory, .. })
+            | Op::MarkLink(pb::MarkLink { link: directory, .. })
+            | Op::TakeHold(pb::TakeHold { directory, .. })
+            | Op::PutKey(pb::PutKey { directory, .. })
+            | Op::RemoveKey(pb::RemoveKey { directory, .. }) => rights.check(view, &[*directory]),
+            Op::LocalMove(op) => rights.check(view, &[op.old_directory, op.new_directory]),
+            Op::LocalExchange(op) => rights.check(view, &[op.directory, op.other_directory]),
+            Op::HardLink(op) => rights.check(view, &[op.file, op.directory, op.new_directory]),
+            Op::HoldFiles(op) => rights.check(view, &op.files),
+            Op::StartEden(op) => {
+                rights.check(view, &[op.directory])?;
+                Ok(self.check_identity(rights, op.more.as_mut(), 0)?)
+            }
+            Op::ExtendEden(op) => self.check_lenders(rights, op.pieces.as_ref()),
+            Op::LinkEden(op) => {
+                self.check_destination(rights, op.directory, op.expected)?;
+                self.check_lenders(rights, op.pieces.as_ref())
+            }
+            Op::PutSmall(op) => {
+                self.check_destination(rights, op.directory, op.expected)?;
+                self.check_identity(rights, op.more.as_mut(), op.expected)?;
+                self.check_lenders(rights, op.pieces.as_ref())
+            }
+            Op::Lend(op) => {
+                // To the caller, the others are gone.
+                for loan in std::mem::take(&mut op.loans) {
+                    op.loans.extend(rights.may_borrow(view, loan.lender)?.then_some(loan));
+                }
+                Ok(())
+            }
+            Op::RenewLease(pb::RenewLease { lease }) | Op::EndLease(pb::EndLease { lease }) => {
+                rights.check_lease(view, *lease)
+            }
+            Op::SetLock(op) => {
+                rights.check_lease(view, op.lease)?;
+                let takes =
+                    matches!(op.action(), pb::LockAction::Try | pb::LockAction::Wait | pb::LockAction::Keep);
+                match takes && !rights.has_identity(view, op.lock.unwrap_or_default().identity)? {
+                    true => Err(rights.refusal().into()),
+                    false => Ok(()),
+                }
+            }
+            // These need the cookie of a file or the token of a lease, or name nothing.
+            Op::CertifyEarly(_)
+            | Op::ReplaceBlocks(_)
+            | Op::AbandonEden(_)
+            | Op::ReleaseHolds(_)
+            | Op::ReserveInodes(_)
+            | Op::TakeLease(_)
+            | Op::TakeNumbers(_) => Ok(()),
+            // This includes `SetQuota`, since a quota must limit the admins of an area, and any operation that is added later.
+            _ => Err(rights.refusal().into()),
+        }
+    }
+
+    /// A version of a file with hard links goes to its anchor, whatever directory is named.
+    fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), Stop> {
+        let anchor = if expected == 0 { None } else { self.anchored(InodeId(expected))? };
+        rights.check(&*self.tx, &[directory, anchor.map_or(directory, |version| version.anchor)])
+    }
+
+    /// A file with the identity of another one would give the right to lock that. Without the claim, a file continues what it replaces.
+    fn check_identity(
+        &self,
+        rights: Rights<'_>,
+        more: Option<&mut pb::MoreAttributes>,
+        expected: u64,
+    ) -> Result<(), TableError> {
+        let Some(more) = more.filter(|more| more.identity != 0) else { return Ok(()) };
+        let before: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(InodeId(expected)))?;
+        let continues = before.is_some_and(|row| row.identity == more.identity && rights.covers(&row.areas));
+        // Numbers that are no inodes come from `TakeNumbers`, and nothing records who has taken them.
+        let is_number = InodeId(more.identity).kind().is_none();
+        if !(continues || is_number || rights.has_identity(&*self.tx, more.identity)?) {
+            more.identity = 0;
+        }
+        Ok(())
+    }
+
+    /// A piece gives its readers the lender's contents.
+    fn check_lenders(&self, rights: Rights<'_>, new: Option<&pb::NewPieces>) -> Result<(), Stop> {
+        for piece in new.iter().flat_map(|new| &new.pieces).filter(|piece| piece.lender != 0) {
+            if !rights.may_borrow(&*self.tx, piece.lender)? {
+                return Err(ShardError::NoLender
+                    .with(format_args!("inode {}", InodeId(piece.lender)))
+                    .into());
+            }
+        }
+        Ok(())
+    }
+}

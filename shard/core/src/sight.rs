@@ -1,0 +1,195 @@
+//! What a caller with grants may read (AR-2, ADR 0055). Today's lists of areas decide, whatever instant is read.
+//!
+//! A read of one inode is refused before it runs. From the answers of the others, all that is foreign is taken out.
+//!
+//! Everybody may walk through foreign directories, as with the mode 0711. That shows their ids, their parents and their policies, and how
+//! much of a quota is used. It shows no file, and not whether there is one.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::access::Role;
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::{InodeId, ShardId, pb};
+
+use crate::context::Stop;
+use crate::rights::Rights;
+use crate::{areas, schema};
+
+/// The mode that foreign directories show.
+const WALK_ONLY: u32 = 0o711;
+
+/// Answers a read of `shard` with `read`, as far as `reach` allows. `views` gives the shards that `read` uses.
+///
+/// # Errors
+/// The state cannot be read. Everything else is an answer.
+pub fn within<'a, T: Table + ?Sized + 'a>(
+    reach: Option<&pb::Reach>,
+    views: impl Fn(ShardId) -> Option<&'a T>,
+    shard: ShardId,
+    op: &Op,
+    read: impl FnOnce() -> Result<Reply, TableError>,
+) -> Option<Result<Reply, TableError>> {
+    let view = views(shard)?;
+    let Some(reach) = reach else { return Some(read()) };
+    let sight = Sight { rights: Rights { reach, role: Role::Reader }, views, view };
+    Some(match sight.check(op).and_then(|()| sight.show(op, read()?)) {
+        Ok(reply) => Ok(reply),
+        Err(Stop::Refused(error)) => Ok(Reply::Error(error)),
+        Err(Stop::Failed(error)) => Err(error),
+    })
+}
+
+struct Sight<'a, 'r, T: ?Sized, V> {
+    rights: Rights<'r>,
+    views: V,
+    /// Of the shard that is asked.
+    view: &'a T,
+}
+
+impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, T, V> {
+    fn refuse_if(&self, is_foreign: bool) -> Result<(), Stop> {
+        if is_foreign { Err(self.rights.refusal().into()) } else { Ok(()) }
+    }
+
+    /// Whether the inode is known here, and the caller may not read it.
+    fn is_foreign(&self, inode: u64) -> Result<bool, TableError> {
+        (self.views)(InodeId(inode).shard()).map_or(Ok(false), |view| self.rights.is_foreign(view, inode))
+    }
+
+    /// Whether the inode is known here, and the caller may read it.
+    fn is_own(&self, inode: u64) -> Result<bool, TableError> {
+        let Some(view) = (self.views)(InodeId(inode).shard()) else { return Ok(false) };
+        Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| self.rights.covers(&areas)))
+    }
+
+    fn check(&self, op: &Op) -> Result<(), Stop> {
+        let (rights, view) = (self.rights, self.view);
+        match op {
+            Op::List(pb::List { directory, .. })
+            | Op::ListKeys(pb::ListKeys { directory, .. })
+            | Op::ListChildren(pb::ListChildren { directory, .. })
+            | Op::AwaitChange(pb::AwaitChange { lease: 0, directory, .. }) => {
+                rights.check(view, &[*directory])
+            }
+            Op::AwaitChange(op) => rights.check_lease(view, op.lease),
+            Op::ListLoans(op) => rights.check(view, &[op.lender]),
+            Op::GetSpans(pb::GetSpans { file, .. }) | Op::GetPieces(pb::GetPieces { file, .. }) => {
+                self.refuse_if(self.is_foreign(*file)? && !rights.may_borrow(view, *file)?)
+            }
+            Op::TestLock(op) => {
+                self.refuse_if(!rights.has_identity(view, op.lock.unwrap_or_default().identity)?)
+            }
+            // `StatEden` needs the cookie, and `GetPlaces` shows what a walk does.
+            Op::StatEden(_) | Op::GetPlaces(_) => Ok(()),
+            Op::Walk(_) | Op::Stat(_) | Op::OpenMany(_) | Op::GetTotals(_) | Op::ListUntold(_) => Ok(()),
+            // So an operation that is added later is refused until it has a line here.
+            _ => self.refuse_if(true),
+        }
+    }
+
+    fn show(&self, op: &Op, mut reply: Reply) -> Result<Reply, Stop> {
+        match (&mut reply, op) {
+            (Reply::Walk(walk), _) => self.walk(walk)?,
+            (Reply::Stat(stat), _) => self.attributes(&mut stat.attributes)?,
+            (Reply::OpenMany(many), _) => many.inodes.iter_mut().for_each(|opened| self.opened(opened)),
+            (Reply::List(list), Op::List(op)) => {
+                self.entries(op.directory, &mut list.entries)?;
+                keep(&mut list.ahead, |listed| self.is_own(listed.directory))?;
+                for listed in &mut list.ahead {
+                    self.entries(listed.directory, &mut listed.entries)?;
+                }
+            }
+            (Reply::GetTotals(totals), _) => {
+                for report in std::mem::take(&mut totals.reports) {
+                    totals.reports.extend(if self.is_own(report.inode)? {
+                        Some(report)
+                    } else {
+                        of_quota(report)
+                    });
+                }
+            }
+            (Reply::ListUntold(untold), _) => {
+                keep(&mut untold.untold, |report| self.is_own(report.inode))?;
+                keep(&mut untold.awaited, |child| self.is_own(child.directory))?;
+            }
+            _ => {}
+        }
+        Ok(reply)
+    }
+
+    fn walk(&self, walk: &mut pb::WalkReply) -> Result<(), Stop> {
+        if let Some(mut second) = walk.second.take() {
+            match self.walk(&mut second) {
+                Ok(()) => walk.second = Some(second),
+                Err(Stop::Refused(_)) => {}
+                Err(failed) => return Err(failed),
+            }
+        }
+        if InodeId(walk.inode).is_directory() {
+            self.refuse_if(walk.stopped.is_some() && self.is_foreign(walk.inode)?)?;
+        } else {
+            self.refuse_if(self.is_foreign(walk.directory)? || self.is_foreign(walk.inode)?)?;
+        }
+        self.attributes(&mut walk.attributes)
+    }
+
+    fn attributes(&self, attributes: &mut Option<pb::Attributes>) -> Result<(), Stop> {
+        let Some(foreign) = attributes.take_if(|found| !self.rights.covers(&found.areas)) else {
+            return Ok(());
+        };
+        let pb::Attributes { inode, parent, policies, areas, .. } = foreign;
+        *attributes =
+            Some(pb::Attributes { inode, parent, policies, areas, mode: WALK_ONLY, ..Default::default() });
+        self.refuse_if(!InodeId(inode).is_directory())
+    }
+
+    /// Of a lender, a ticket shows only the contents.
+    fn opened(&self, opened: &mut pb::Opened) {
+        let Some(foreign) = opened.attributes.take_if(|found| !self.rights.covers(&found.areas)) else {
+            return;
+        };
+        let pb::Attributes { inode, size, crc, own_size, .. } = foreign;
+        if self.rights.reach.lenders.binary_search(&inode).is_ok() {
+            opened.attributes = Some(pb::Attributes { inode, size, crc, own_size, ..Default::default() });
+        } else {
+            *opened = pb::Opened { error: Some(self.rights.refusal()), ..Default::default() };
+        }
+    }
+
+    /// Before the directory was marked, inodes could leave it for foreign ones, and come from there.
+    fn entries(&self, directory: u64, entries: &mut [pb::Entry]) -> Result<(), TableError> {
+        let row: Option<pb::DirectoryRow> =
+            schema::get(self.view, &schema::directory_key(InodeId(directory)))?;
+        let marked_at = row.map_or(0, |row| row.marked_at);
+        for entry in entries {
+            entry.attributes.take_if(|found| !self.rights.covers(&found.areas));
+            for (other, at) in [(&mut entry.came_from, entry.created_at), (&mut entry.went_to, entry.died_at)]
+            {
+                if let Some(name) = other.as_ref().filter(|_| at <= marked_at)
+                    && !self.is_own(name.directory)?
+                {
+                    *other = None;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What writers below a foreign directory must know of it.
+fn of_quota(report: pb::TotalsReport) -> Option<pb::TotalsReport> {
+    let pb::Totals { files, symlinks, directories, bytes, .. } = report.totals.unwrap_or_default();
+    let totals = Some(pb::Totals { files, symlinks, directories, bytes, ..Default::default() });
+    let pb::TotalsReport { inode, version, quota, .. } = report;
+    quota.map(|_| pb::TotalsReport { inode, totals, version, quota, ..Default::default() })
+}
+
+/// `Vec::retain`, for a question that can fail.
+fn keep<I>(items: &mut Vec<I>, is_kept: impl Fn(&I) -> Result<bool, TableError>) -> Result<(), TableError> {
+    for item in std::mem::take(items) {
+        if is_kept(&item)? {
+            items.push(item);
+        }
+    }
+    Ok(())
+}
