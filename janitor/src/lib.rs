@@ -11,6 +11,7 @@
 //! progress of jobs. So a killed janitor continues where it was, or another one takes its place. If two of them work at
 //! the same time, some work is at worst done twice, because every change of the metadata is conditional.
 
+mod areas;
 pub mod args;
 mod board;
 mod budget;

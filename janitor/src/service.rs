@@ -13,8 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    collect, exports, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub, snapshots,
-    spread, tiers, totals,
+    areas, collect, exports, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub,
+    snapshots, spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -104,7 +104,7 @@ impl Service {
                 || tracing::info!("registered"),
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 17] = [
+            let kinds: [BoxFuture<'_, ()>; 18] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -121,6 +121,7 @@ impl Service {
                 Box::pin(snapshots::run(&context)),
                 Box::pin(tiers::run(&context)),
                 Box::pin(totals::run(&context)),
+                Box::pin(areas::run(&context)),
                 Box::pin(exports::run(&context)),
             ];
             // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one

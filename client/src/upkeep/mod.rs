@@ -1,6 +1,7 @@
 //! What the janitor asks for, and tools that judge a cluster as the janitor does: files by shard and by disk, single
 //! blocks, trial files, and the dead entries that nothing keeps any more. Other programs need nothing of it.
 
+mod areas;
 mod collecting;
 mod keepers;
 mod loans;

@@ -7,7 +7,7 @@
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
 //! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes); [`garbage`] (which loans
-//! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root).
+//! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root); [`areas`] (how a tree is marked).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -71,6 +71,7 @@
 //! - **GC-11** The round that finds the name of a deleted directory due also removes all that is due below it, from the bottom up, and
 //!   then that name if the directory is empty.
 
+pub mod areas;
 pub mod backlog;
 pub mod collect;
 pub mod descent;

@@ -83,7 +83,7 @@ impl Cluster {
         let pass =
             parts.get(1).and_then(|text| Pass::open(std::str::from_utf8(text).ok()?, &self.pass_key()));
         match pass.filter(|_| self.bug != Some(Bug::IgnoreRoles)) {
-            Some(Pass { name, role, .. }) => Caller::Known { name: name.into(), role },
+            Some(pass) => pass.caller(),
             None => Caller::Anybody,
         }
     }

@@ -86,7 +86,7 @@ impl Readable<Reading> for Groups<'_> {
             Some(view)
         };
         read.found = match now {
-            Ok(now) => eggs_shard_core::look(view, read.shard, &read.op, self.services, now),
+            Ok(now) => eggs_shard_core::look(view, read.shard, (&read.op, None), self.services, now),
             Err(error) => Some(Err(TableError(error))),
         };
         seen.into_inner()
@@ -179,7 +179,7 @@ impl ShardStore {
         }
         self.recall(kernel, &result);
         let time = self.store.clock.now(self.me.wall(kernel));
-        let reply = pb::ShardReply { header: reply_header(time), result: Some(result) };
+        let reply = pb::ShardReply { header: reply_header(time), result: Some(result), tickets: Vec::new() };
         self.me.reply(kernel, waiter.from, waiter.tag, Rpc::Shard, vec![encode(&reply)]);
     }
 
@@ -279,7 +279,7 @@ impl ShardStore {
         let now = self.store.clock.now(self.me.wall(kernel));
         let local = |shard: ShardId| self.store.local_view(shard.into());
         let led = |shard: ShardId| self.view(shard);
-        let next = eggs_shard_core::look_back(local, led, shard, &op, &self.services, now);
+        let next = eggs_shard_core::look_back(local, led, shard, (&op, None), &self.services, now);
         match next.map_err(storage)? {
             Next::Answer(answer) => return Ok(Some(*answer)),
             Next::AskLeader => return Ok(Some(self.not_leader(shard))),

@@ -1,0 +1,72 @@
+//! Marks the trees of new areas, and clears those that have no grants any more.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use eggs_client::{ClientError, Refusal};
+use eggs_janitor_core::areas::Marking;
+use eggs_proto::limits::LEVEL_AREAS;
+use eggs_proto::pb::AreaState;
+
+use crate::context::Context;
+
+/// How often the registry is asked. `eggsctl grant` waits for the result.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// By the number and state of their areas.
+type Markings = BTreeMap<(u64, AreaState), Marking>;
+
+pub(crate) async fn run(context: &Context) {
+    let mut markings = Markings::new();
+    loop {
+        context
+            .until(|map| {
+                context.is_chosen(map)
+                    && map.level >= LEVEL_AREAS
+                    && map.access.as_ref().is_some_and(|access| access.closed)
+            })
+            .await;
+        if let Err(error) = round(context, &mut markings).await {
+            tracing::debug!(%error, "the registry did not answer about areas");
+            tokio::time::sleep(INTERVAL).await;
+        } else if markings.is_empty() {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// The areas take turns, so a small one does not wait for a large one.
+async fn round(context: &Context, markings: &mut Markings) -> Result<(), ClientError> {
+    let mut before = std::mem::take(markings);
+    let areas = context.client.areas().await.inspect_err(|_| *markings = std::mem::take(&mut before))?;
+    for area in areas.iter().filter(|area| area.state() != AreaState::Marked) {
+        let key = (area.number, area.state());
+        markings.insert(key, before.remove(&key).unwrap_or_else(|| Marking::new(area)));
+    }
+    let began = Instant::now();
+    while !markings.is_empty() && began.elapsed() < INTERVAL && context.works() {
+        let mut done = Vec::new();
+        for (&key, marking) in markings.iter_mut() {
+            let wave = marking.next_wave();
+            done.extend(wave.is_empty().then_some(key));
+            let answers = context.upkeep.mark_areas(wave).await;
+            if let Some((_, Err(error))) =
+                answers.first().filter(|_| answers.iter().all(|(_, reply)| reply.is_err()))
+            {
+                // A name that is locked or held is free in a moment.
+                let is_brief = error.refusal() == Some(Refusal::Busy);
+                if !is_brief {
+                    tracing::warn!(area = key.0, %error, "cannot go on with the tree of an area; trying again");
+                }
+                tokio::time::sleep(if is_brief { INTERVAL / 10 } else { INTERVAL * 4 }).await;
+            }
+            answers.into_iter().for_each(|(step, reply)| marking.answered(step, reply.ok()));
+        }
+        for (number, state) in done {
+            context.client.finish_area(number, state).await?;
+            tracing::info!(area = number, ?state, "the tree of an area is done");
+            markings.remove(&(number, state));
+        }
+    }
+    Ok(())
+}
