@@ -13,7 +13,7 @@ use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::link::ask::Patience;
 use crate::link::lease::{Fence, Lease, PAUSE, boot_time, lifetime_ms};
-use crate::types::NewAttributes;
+use crate::types::{Metadata, NewAttributes};
 
 /// How long a request that must not wait gives a mount to say whether it still uses a lock.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
@@ -73,6 +73,18 @@ impl Client {
         // A shard answers for an instant only once its clock has passed it.
         let stat = pb::Stat { inode: directory.0, at: number };
         Box::pin(async move { if_found(self.shared.ask_about(directory, stat).await).map(drop) })
+    }
+
+    /// Asks the shard of a file for the ticket that a user with grants needs to lock it. What was answered from memory has brought none.
+    /// Returns the identity of the file, if the user may read it.
+    #[doc(hidden)]
+    pub fn fetch_lock_ticket(&self, file: InodeId) -> BoxFuture<'_, Result<Option<u64>>> {
+        Box::pin(async move {
+            self.sync().await?;
+            let found = self.shared.read_past_holds(file.shard(), pb::Stat { inode: file.0, at: 0 }).await?;
+            let found = found.and_then(|stat| stat.attributes).map(|found| Metadata::from_wire(file, found));
+            Ok(found.transpose()?.map(|found| found.identity))
+        })
     }
 
     /// A holder of a range that conflicts with `lock`, other than `lease`.

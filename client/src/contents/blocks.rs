@@ -169,7 +169,7 @@ impl Shared {
             .service(fetch.service)
             .ok_or_else(|| FetchFailure::Refused("not in the cluster map".to_owned()))?;
         let request = pb::FetchBlockRequest {
-            header: Some(self.header()),
+            header: Some(self.header_for([fetch.block.0])),
             block_service: fetch.service.0,
             block: fetch.block.0,
             offset: fetch.offset,
@@ -199,7 +199,8 @@ impl Shared {
             length,
             cell_size: part.cell_size,
         };
-        let request = pb::FetchBlocksRequest { header: Some(self.header()), ranges: vec![range] };
+        let request =
+            pb::FetchBlocksRequest { header: Some(self.header_for([block.0])), ranges: vec![range] };
         let peer = self.peer(&self.map().service(service)?.address).ok()?;
         let fetching = async move {
             match peer.block_calls.call(&request).await? {
@@ -312,6 +313,8 @@ pub(crate) fn fetch_failure(error: &pb::Error) -> FetchFailure {
     match BlockError::from_code(error.code) {
         Some(BlockError::UnknownBlock) => FetchFailure::Damaged(Damage::Missing),
         Some(BlockError::Corrupt) => FetchFailure::Damaged(Damage::Corrupt),
+        // The ticket comes again from a shard, which may be away.
+        Some(BlockError::BadCertificate) => FetchFailure::Unreachable(block_error_words(error)),
         Some(code) if code.retry() == Retry::Never => FetchFailure::Refused(block_error_words(error)),
         _ => FetchFailure::Unreachable(block_error_words(error)),
     }

@@ -154,7 +154,8 @@ impl Shared {
             let about = |range: &pb::BlockRange| (range.block_service, range.length as usize);
             let fetch = |peer: Peer, ranges: Vec<pb::BlockRange>| async move {
                 let service = BlockServiceId(ranges.first().map_or(0, |range| range.block_service));
-                let request = pb::FetchBlocksRequest { header: Some(self.header()), ranges };
+                let header = Some(self.header_for(ranges.iter().map(|range| range.block)));
+                let request = pb::FetchBlocksRequest { header, ranges };
                 let mut client = client(peer.bulk.clone());
                 let call = within(self.options.block_timeout, client.fetch_many(request));
                 let reply = self.unless_silent(service, call).await?;
@@ -188,7 +189,8 @@ impl Shared {
                 let mut results: Vec<pb::CheckedBlock> = Vec::new();
                 while results.len() < blocks.len() {
                     let rest = blocks[results.len()..].to_vec();
-                    let request = pb::CheckBlocksRequest { header: Some(self.header()), blocks: rest };
+                    let header = Some(self.header_for(rest.iter().map(|block| block.block)));
+                    let request = pb::CheckBlocksRequest { header, blocks: rest };
                     let mut client = client(peer.bulk.clone());
                     let reply = within(WORK_TIMEOUT, client.check(request)).await?;
                     refused(reply.error)?;

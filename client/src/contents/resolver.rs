@@ -245,9 +245,9 @@ impl Resolver {
         self.catalog.lock().add_spans(file, offset, page).map_err(|error| self.unusable(&error))
     }
 
-    /// A lender can go once its borrower is restriped.
+    /// A lender can go once its borrower is restriped, and its ticket can end.
     fn refused(&self, file: InodeId, error: ClientError) -> Setback {
-        match error.is_not_found() && file != self.reading.file {
+        match (error.is_not_found() || error.is_outside_grants()) && file != self.reading.file {
             true => Setback::Stale(ClientError::of(ShardError::NoLender, &self.reading.what)),
             false => Setback::Failed(error.on(&self.reading.what)),
         }

@@ -155,7 +155,7 @@ impl SpanReader {
             };
             let (started, mut backoff) = (Instant::now(), Backoff::default());
             loop {
-                let seen = shared.map_time();
+                let (seen, shown) = (shared.map_time(), self.tickets(span));
                 let mut attempt = self.read_once(span, &wanted, late.take()).await?;
                 if let (Err(_), Some(copy), Wanted::Bytes(_)) = (&attempt.read, &span.copy, &wanted) {
                     let of_copy = self.read_once(copy, &wanted, None).await?;
@@ -175,6 +175,8 @@ impl SpanReader {
                         return Ok(Some(pieces));
                     }
                     Err(_) if self.find_out(span, &attempt.missing).await? => return Ok(None),
+                    // The question has brought tickets that were missing, or had ended.
+                    Err(_) if self.tickets(span) != shown && started.elapsed() < self.patience => continue,
                     Err(missing) => (missing, attempt.away),
                 };
                 if away.is_empty() {
@@ -205,7 +207,8 @@ impl SpanReader {
         let Body::Blocks { blocks, .. } = &span.body else { return Ok(false) };
         let page = match self.client.span_page(self.file, span.offset).await {
             Ok(page) => page.spans,
-            Err(error) if error.is_not_found() && self.is_lender => Vec::new(),
+            // A ticket for a lender comes again with the pieces that name it.
+            Err(error) if self.is_lender && (error.is_not_found() || error.is_outside_grants()) => Vec::new(),
             Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
                 return Err(error.on(&self.what));
             }
@@ -222,6 +225,11 @@ impl SpanReader {
             missing.iter().for_each(|bad| self.report(bad));
         }
         Ok(moved)
+    }
+
+    fn tickets(&self, span: &StoredSpan) -> Vec<pb::Ticket> {
+        let Body::Blocks { blocks, .. } = &span.body else { return Vec::new() };
+        self.client.shared.wallet.for_blocks(blocks.iter().map(|block| block.block.0))
     }
 
     fn report(&self, bad: &BadBlock) {

@@ -158,6 +158,7 @@ impl Client {
                     None => self.rename(staging, destination, Replace::Refuse).await.map(drop),
                     Some(old) => {
                         check(&new, old)?;
+                        self.check_not_granted(old.inode, &what).await?;
                         // The exchange refuses a tree that is in the other one, and then no policy may have changed.
                         let (one, other) = (&paths.0.names, &paths.1.names);
                         if !one.starts_with(other) && !other.starts_with(one) {

@@ -88,10 +88,11 @@ impl DirectoryPaths {
             }
             let parent = unless_missing(self.client.stat_inode(here).await)?.and_then(|found| found.parent);
             let Some(parent) = parent.filter(|parent| !parent.is_null()) else { break };
-                        let name = match self.name_in(parent, here).await {
+            let name = match self.name_in(parent, here).await {
                 Err(error) if error.is_outside_grants() => {
                     // The registry knows the path of an area, and the user may walk it.
-                    let grant = self.client.own_grants().await?.into_iter().find(|grant| grant.directory == here);
+                    let grant =
+                        self.client.own_grants().await?.into_iter().find(|grant| grant.directory == here);
                     let Some(top) = grant.map(|grant| grant.path) else { break };
                     let is_there = self.client.resolve(&top).await.is_ok_and(|found| found == here);
                     return Ok(is_there.then(|| [top, path].concat()));

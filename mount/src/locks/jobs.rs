@@ -36,6 +36,18 @@ impl Mount {
         self.covered(key).last().map_or_else(|| "a closed file".to_owned(), |node| self.path(*node))
     }
 
+    /// A user with grants locks a file by a ticket, which comes with the attributes of a version. Returns whether one was found.
+    async fn fetch_tickets(&self, key: Key) -> Result<bool, Failure> {
+        let mut is_found = false;
+        for node in self.covered(key) {
+            let file = self.names().lockable(node).filter(|file| file.identity == key.identity);
+            if let Some(file) = file {
+                is_found |= self.cluster.client.fetch_lock_ticket(file.inode).await? == Some(key.identity);
+            }
+        }
+        Ok(is_found)
+    }
+
     async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, Failure> {
         let LockedFile { family, mut lease, is_local, is_exclusive, .. } = self.locked_file(key);
         if lease.is_none() && !is_local && matches!(job, Job::Take(..)) {
@@ -48,7 +60,23 @@ impl Mount {
         let Some(lease) = lease else { return Ok(pb::LockReply { number: 1, ..Default::default() }) };
         match job {
             Job::Take(action, range) | Job::Tell(action, range) => {
-                return Ok(lease.set_lock(action, key.lock(range)).await?);
+                let answer = lease.set_lock(action, key.lock(range)).await;
+                if !answer.as_ref().is_err_and(eggs_client::ClientError::is_outside_grants) {
+                    return Ok(answer?);
+                }
+                let is_found = self.fetch_tickets(key).await?;
+                let answer = lease.set_lock(action, key.lock(range)).await;
+                if !is_found || !answer.as_ref().is_err_and(eggs_client::ClientError::is_outside_grants) {
+                    return Ok(answer?);
+                }
+                // The user may only read this file, so it is locked as in the mount of a reader.
+                self.locks()
+                    .state
+                    .lock()
+                    .files
+                    .entry(key)
+                    .and_modify(|file| (file.is_local, file.lease) = (true, None));
+                return Ok(pb::LockReply { number: 1, ..Default::default() });
             }
             Job::Refresh { node, grant: Some(number) } => {
                 let mut directories: BTreeSet<_> =

@@ -63,7 +63,9 @@ impl Foresight<'_> {
                 self.rename((op.directory, &op.old_name), (op.directory, &op.new_name), 0, &mut op.replace)
             }
             Op::LocalMove(op)
-                if !InodeId(op.target).is_directory() && op.old_directory != op.new_directory =>
+                if !InodeId(op.target).is_directory()
+                    && op.old_directory != op.new_directory
+                    && self.known.areas(op.old_directory) == self.known.areas(op.new_directory) =>
             {
                 let (from, to) = ((op.old_directory, &op.old_name), (op.new_directory, &op.new_name));
                 self.rename(from, to, op.target, &mut op.replace)
@@ -100,6 +102,7 @@ impl Foresight<'_> {
             crc: Some(crc32fast::hash(&op.bytes)),
             identity: if replaced.is_some() { more.identity } else { inode.0 },
             born_at: more.born_at.or(replaced.map(|(_, born_at)| born_at)).unwrap_or(self.at),
+            areas: self.known.areas(op.directory),
             ..self.new_attributes(inode, given, &more)
         });
         self.give(op.directory, &op.name, Some(inode));
@@ -117,7 +120,7 @@ impl Foresight<'_> {
 
     fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Foreseen> {
         let ([name], more) = (&op.names[..], op.more.clone().unwrap_or_default()) else { return None };
-        if !more.xattrs.is_empty() || self.known.name(op.parent, name) != Name::Absent {
+        if !more.xattrs.is_empty() || more.scratch || self.known.name(op.parent, name) != Name::Absent {
             return None;
         }
         let inode = (self.new_inode)(Kind::Directory)?;
@@ -125,9 +128,12 @@ impl Foresight<'_> {
         self.make(pb::Attributes {
             parent: Some(op.parent),
             policies: Some(pb::Policies::default()),
+            areas: self.known.areas(op.parent),
             ..attributes
         });
-        self.known.directories.insert(inode, Directory::new(Listed::All, self.ticket));
+        let mut made = Directory::new(Listed::All, self.ticket);
+        made.areas = self.known.areas(op.parent);
+        self.known.directories.insert(inode, made);
         self.give(op.parent, name, Some(inode));
         self.touch(op.parent);
         let reply = pb::LocalMkdirReply { inode: inode.0, placing: self.placing.into(), weight: 0 };

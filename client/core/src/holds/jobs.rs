@@ -442,6 +442,7 @@ impl Holder {
         };
         directory.listed = Listed::Until(Bytes::new());
         directory.add_page(&reply.entries, reply.more);
+        directory.areas = reply.attributes.as_ref().map(|it| it.areas.clone()).unwrap_or_default();
         directory.policies = reply.attributes.as_ref().and_then(|it| it.policies.clone()).unwrap_or_default();
         self.known.merge(&mut reply.attributes, asked, books);
         self.known.directories.entry(inode).and_modify(|directory| directory.since = books.ticket());

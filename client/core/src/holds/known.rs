@@ -53,13 +53,15 @@ pub(super) struct Directory {
     /// When it was asked for, and then when it was granted.
     pub since: Ticket,
     pub policies: pb::Policies,
+    /// They do not change while it is held.
+    pub areas: Vec<u64>,
     misses: u32,
 }
 
 impl Directory {
     pub fn new(listed: Listed, since: Ticket) -> Directory {
         let policies = pb::Policies::default();
-        Directory { names: BTreeMap::new(), listed, since, policies, misses: 0 }
+        Directory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
     }
 
     fn name(&self, name: &Bytes) -> (Name, Ticket) {
@@ -124,6 +126,11 @@ impl Known {
 
     pub fn changed(&self, inode: InodeId) -> Ticket {
         self.inodes.get(&inode).map_or_else(Ticket::default, |inode| inode.changed)
+    }
+
+    /// Those of a held directory.
+    pub fn areas(&self, directory: u64) -> Vec<u64> {
+        self.directories.get(&InodeId(directory)).map(|held| held.areas.clone()).unwrap_or_default()
     }
 
     /// Answers a read, if all is known that it asks for.

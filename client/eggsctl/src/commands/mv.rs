@@ -7,12 +7,13 @@ use eggs_proto::Time;
 use crate::context::{Context, failure};
 use crate::destination::{inside, into_directory, split};
 use crate::failure::{Failure, Outcome};
-use eggs_trees::{About, ClusterPath, glob};
+use eggs_trees::{About, ClusterPath, Trees, glob};
 
 /// Move or rename files, links and directories
 ///
 /// Moves into DST if that is a directory, else to exactly DST. A file with that name is replaced, and can be
 /// restored. A directory is never replaced. --exchange swaps two names at one instant, so that both exist all the time.
+/// Between directories with different grants, SRC is copied and then deleted.
 #[derive(Debug, Args)]
 pub struct Mv {
     /// Refuse to replace a file
@@ -44,7 +45,7 @@ impl Mv {
         let into = into_directory(client, sources.len(), destination, self.no_target_directory).await?;
         let replace = if self.no_clobber { Replace::Refuse } else { Replace::File };
         for source in &sources {
-            context.out.note(move_one(client, source, destination, into, replace).await)?;
+            context.out.note(move_one((context, client), source, destination, into, replace).await)?;
         }
         Ok(())
     }
@@ -67,7 +68,7 @@ async fn exchange(client: &Client, sources: &[ClusterPath], destination: &Cluste
 }
 
 async fn move_one(
-    client: &Client,
+    (context, client): (&Context, &Client),
     source: &ClusterPath,
     destination: &ClusterPath,
     into: bool,
@@ -83,6 +84,10 @@ async fn move_one(
     }
     let moved = client.rename(source.as_bytes(), to.as_bytes(), replace).await;
     let Err(error) = moved else { return Ok(()) };
+    if error.is_other_area() {
+        context.out.remark(format_args!("{source}: copying, because {to} is in another area"));
+        return Ok(Trees::new(client).move_across(source, &to, replace).await?);
+    }
     Err(match error.refusal() {
         // A file is replaced by a file, not by a directory.
         Some(Refusal::Exists)

@@ -28,6 +28,8 @@ pub(super) struct Locked {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lockable {
     pub identity: u64,
+    /// The version that the node has now.
+    pub inode: InodeId,
     /// Locks on files of the past hold on this host only.
     pub is_present: bool,
     pub family: Option<Family>,
@@ -61,7 +63,12 @@ impl Names {
         // Nodes of the past have numbers that no identity has.
         let identity = if is_present { node.attributes.identity } else { id.0 };
         let name = node.name().or_else(|| node.former_place());
-        Some(Lockable { identity, is_present, family: name.filter(|_| is_present).map(Family::of) })
+        Some(Lockable {
+            identity,
+            inode: node.inode(),
+            is_present,
+            family: name.filter(|_| is_present).map(Family::of),
+        })
     }
 
     /// A file with hard links has the family of the name by which the handle was opened.

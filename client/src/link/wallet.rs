@@ -1,0 +1,55 @@
+//! The tickets that shards have answered (`eggs_proto::ticket`). Only a user with grants gets any.
+//!
+//! A ticket that was dropped here, or has ended, comes again with the metadata that it came with.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use eggs_proto::pb;
+use eggs_proto::ticket::Subject;
+use parking_lot::Mutex;
+
+/// At least this many recent tickets are kept, and at most twice as many: some 10 MiB. No reply has more.
+const RECENT: usize = 1 << 17;
+
+#[derive(Debug, Default)]
+pub(crate) struct Wallet {
+    is_used: AtomicBool,
+    /// The seals that have come or were shown recently, and those before.
+    seals: Mutex<[HashMap<Subject, u64>; 2]>,
+}
+
+fn keep(seals: &mut [HashMap<Subject, u64>; 2], subject: Subject, seal: u64) {
+    if seals[0].len() == RECENT {
+        seals[1] = std::mem::take(&mut seals[0]);
+    }
+    seals[0].insert(subject, seal);
+}
+
+impl Wallet {
+    pub fn add(&self, tickets: Vec<pb::Ticket>) {
+        if !tickets.is_empty() {
+            let mut seals = self.seals.lock();
+            tickets.iter().for_each(|ticket| keep(&mut seals, (ticket.kind(), ticket.subject), ticket.seal));
+            self.is_used.store(true, Ordering::Release);
+        }
+    }
+
+    /// Those of the `wanted` tickets that are here.
+    pub fn show<I: IntoIterator<Item = Subject>>(&self, wanted: impl FnOnce() -> I) -> Vec<pb::Ticket> {
+        if !self.is_used.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let (wanted, mut seals) = (wanted(), self.seals.lock());
+        let ticket = |(kind, subject): Subject| {
+            let seal = *seals.iter().find_map(|seals| seals.get(&(kind, subject)))?;
+            keep(&mut seals, (kind, subject), seal);
+            Some(pb::Ticket { kind: kind.into(), subject, seal })
+        };
+        wanted.into_iter().filter_map(ticket).collect()
+    }
+
+    pub fn for_blocks(&self, blocks: impl IntoIterator<Item = u64>) -> Vec<pb::Ticket> {
+        self.show(|| blocks.into_iter().map(|block| (pb::TicketKind::TicketBlock, block)))
+    }
+}

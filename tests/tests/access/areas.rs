@@ -1,0 +1,239 @@
+//! A user with grants works as any other one: with commands, the library and a mount.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::Path;
+
+use eggs_client::{Client, Login, Replace};
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, runtime, scratch, until};
+
+use super::rights::limited;
+
+const DENIED: [&str; 1] = ["permission denied"];
+
+fn contents(seed: u8) -> Vec<u8> {
+    (0..700_000u32).map(|n| (n % 251) as u8 ^ seed).collect()
+}
+
+fn put(ctl: &Ctl, path: &str, seed: u8) {
+    ctl.run_with(["put", "-", path], &contents(seed)).ok();
+}
+
+fn assert_has(ctl: &Ctl, words: &str, seed: u8) {
+    assert!(ctl.ok(&format!("cat {words}")).stdout == contents(seed), "{words}");
+}
+
+/// A cluster with `/team/x` and `/team/y`, and Ann, who has no grant yet.
+fn start(folder: &Path) -> (Up, Ctl) {
+    let up = Up::start(&folder.join("data"));
+    up.ctl().ok("mkdir -p /team/x/deep /team/y");
+    put(&up.ctl(), "/team/y/theirs", 9);
+    let ann = limited(&up.ctl(), folder, "ann");
+    (up, ann)
+}
+
+#[test]
+fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
+    let folder = scratch();
+    let (up, ann) = start(folder.path());
+    let (ctl, runtime) = (up.ctl(), runtime());
+    put(&ctl, "/team/x/deep/f", 1);
+    put(&ctl, "/team/x/gone", 2);
+    put(&ctl, "/of-another-shard", 3);
+    ctl.ok("mv /of-another-shard /team/x/moved");
+    ctl.ok("cp /team/y/theirs /team/x/borrowed");
+    let before = runtime.block_on(async {
+        let client = up.client().await;
+        assert!(!client.pieces(client.resolve("/team/x/borrowed").await.unwrap()).await.unwrap().is_empty());
+        client.hard_link("/team/x/deep/f", "/team/x/link").await.unwrap();
+        client.hard_link("/team/y/theirs", "/team/x/was-linked").await.unwrap();
+        client.unlink("/team/x/was-linked").await.unwrap();
+        // More entries than one step marks.
+        for n in 0..300 {
+            client.make(format!("/team/x/deep/{n}")).file("small").await.unwrap();
+        }
+        client.now().0
+    });
+    ctl.ok("rm /team/x/gone");
+    ann.refused("ls /team/x", &DENIED);
+    ctl.ok("grant ann /team/x reader");
+    for (words, seed) in
+        [("deep/f", 1), ("link", 1), (&format!("gone --at {before}"), 2), ("moved", 3), ("borrowed", 9)]
+    {
+        assert_has(&ann, &format!("/team/x/{words}"), seed);
+    }
+    ann.with("get -r /team/x", &[folder.path().join("copy").as_os_str()]).ok();
+    assert_eq!(fs::read_dir(folder.path().join("copy/deep")).unwrap().count(), 301);
+    assert_eq!(ann.ok("du --json /team/x").json(), ctl.ok("du --json /team/x").json());
+    for command in [
+        "ls -lR /team/x",
+        "ls --dead /team/x",
+        "stat /team/x/moved",
+        "log /team/x/gone",
+        "verify /team/x/borrowed",
+    ] {
+        ann.ok(command);
+    }
+    for command in [
+        "ls /team",
+        "ls /team/y",
+        "cat /team/y/theirs",
+        "stat /team/y/missing",
+        "rm /team/x/moved",
+        "mkdir /team/x/d",
+    ] {
+        ann.refused(command, &DENIED);
+    }
+
+    ctl.ok("grant ann /team/x writer");
+    put(&ann, "/team/x/new", 4);
+    for command in [
+        "mkdir -p /team/x/a/b",
+        "cp /team/x/borrowed /team/x/a/b/c",
+        "mv /team/x/a /team/x/deep/a",
+        "undelete /team/x/gone",
+        "rm /team/x/new",
+    ] {
+        ann.ok(command);
+    }
+    assert_has(&ann, "/team/x/deep/a/b/c", 9);
+    for command in [
+        "mv /team/x/gone /team/y/gone",
+        "rm -r /team/y",
+        "purge --yes /team/x/new",
+        "policy set /team/x keep=1d",
+    ] {
+        ann.refused(command, &DENIED);
+    }
+    ctl.ok("grant ann /team/x admin");
+    ann.ok("purge --yes /team/x/new");
+    ann.ok("mv /team/x/moved /team/x/deep/moved");
+    assert!(ann.ok("log /team/x/deep/moved").text().contains("/team/x/moved"));
+    ann.ok("undelete /team/x/was-linked");
+    ann.refused("cat /team/x/was-linked", &DENIED);
+    ann.ok("policy set /team/x keep=40d");
+    ann.refused("quota set /team/x --bytes 1G", &DENIED);
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone() {
+    let folder = scratch();
+    let (up, ann) = start(folder.path());
+    let (ctl, runtime) = (up.ctl(), runtime());
+    let client = runtime.block_on(up.client());
+    ctl.ok("grant ann /team/x writer");
+    put(&ann, "/team/x/deep/f", 1);
+    runtime.block_on(async {
+        for (from, to) in
+            [("/team/x/deep/f", "/team/y/f"), ("/team/x/deep", "/deep"), ("/team/y/theirs", "/team/x/f")]
+        {
+            assert!(client.rename(from, to, Replace::Refuse).await.unwrap_err().is_other_area(), "{from}");
+        }
+        for to in ["/team/y/link", "/link"] {
+            assert!(client.hard_link("/team/x/deep/f", to).await.unwrap_err().is_other_area(), "{to}");
+        }
+        assert!(client.exchange("/team/x/deep/f", "/team/y/theirs").await.unwrap_err().is_other_area());
+    });
+    ctl.ok("cp /team/y/theirs /team/x/copy");
+    assert!(
+        runtime
+            .block_on(async { client.pieces(client.resolve("/team/x/copy").await?).await })
+            .unwrap()
+            .is_empty()
+    );
+    ctl.ok("mkdir /team/staged");
+    ctl.refused("publish /team/staged /team/x", &["its grants would end"]);
+    ctl.ok("mv /team/x/deep /team/y");
+    ctl.ok("mv /team/y/theirs /team/x/copy");
+    ctl.ok("cp /team/x/copy /team/y/theirs");
+    assert_has(&ctl, "/team/y/deep/f", 1);
+    ann.refused("cat /team/y/deep/f", &DENIED);
+    assert_eq!(
+        ann.ok("ls /team/x").text(),
+        "copy
+"
+    );
+
+    ctl.ok("revoke ann /team/x");
+    until("the tree is cleared", TOO_LONG, || {
+        runtime.block_on(client.rename("/team/x/copy", "/team/y/copy", Replace::Refuse)).ok().map(drop)
+    });
+
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn open_files_are_read_on_when_another_grant_is_revoked_and_not_when_their_own_is() {
+    let folder = scratch();
+    let (up, _) = start(folder.path());
+    let ctl = up.ctl();
+    put(&ctl, "/elsewhere", 1);
+    ctl.ok("cp /elsewhere /team/x/borrowed");
+    put(&ctl, "/team/x/plain", 2);
+    ctl.ok("grant ann /team/x reader");
+    ctl.ok("grant ann /team/y reader");
+    runtime().block_on(async {
+        let login = Login::parse(fs::read_to_string(folder.path().join("ann")).unwrap().trim()).unwrap();
+        let ann = Client::builder().login(login).connect().await.unwrap();
+        let (borrowed, plain) =
+            (ann.open("/team/x/borrowed").await.unwrap(), ann.open("/team/x/plain").await.unwrap());
+        let theirs = ann.open("/team/y/theirs").await.unwrap();
+        for file in [&borrowed, &plain, &theirs] {
+            file.read_at(0, 10).await.unwrap();
+        }
+        ctl.ok("revoke ann /team/y");
+        let began = std::time::Instant::now();
+        while ann.stat("/team/y/theirs").await.is_ok() {
+            assert!(began.elapsed() < TOO_LONG);
+        }
+        assert!(borrowed.read_at(0, 700_000).await.unwrap() == contents(1));
+        assert!(plain.read_at(0, 700_000).await.unwrap() == contents(2));
+        assert!(theirs.read_at(0, 700_000).await.unwrap_err().is_outside_grants());
+    });
+    up.stop();
+}
+
+#[test]
+fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
+    if !can_mount() {
+        return;
+    }
+    let folder = scratch();
+    let (up, ann) = start(folder.path());
+    let ctl = up.ctl();
+    ctl.ok("mkdir /team/z");
+    ctl.ok("grant ann /team/x writer");
+    ctl.ok("grant ann /team/z writer");
+    ctl.ok("mkdir /team/read");
+    put(&ctl, "/team/read/f", 2);
+    ctl.ok("grant ann /team/read reader");
+    let mount = MountedDirectory::start_by(&ann, &folder.path().join("mnt"), "/", &[]);
+    let at = |path: &str| mount.path().join("team").join(path);
+    assert_eq!(fs::read(at("y/theirs")).unwrap_err().kind(), ErrorKind::PermissionDenied);
+    assert_eq!(fs::write(at("y/new"), "x").unwrap_err().kind(), ErrorKind::PermissionDenied);
+    let listed = fs::read_dir(at("y")).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    assert_eq!(listed.unwrap_err().kind(), ErrorKind::PermissionDenied);
+    File::open(at("read/f")).unwrap().lock_shared().unwrap();
+    // So many that the mount holds both directories, and answers from memory.
+    for (directory, n) in (0..60).flat_map(|n| [("x", n), ("z", n)]) {
+        fs::write(at(&format!("{directory}/{n}")), "small").unwrap();
+    }
+    assert_eq!(fs::rename(at("x/59"), at("z/moved")).unwrap_err().kind(), ErrorKind::CrossesDevices);
+    assert_eq!(fs::hard_link(at("x/59"), at("z/link")).unwrap_err().kind(), ErrorKind::CrossesDevices);
+    fs::rename(at("x/58"), at("x/deep/58")).unwrap();
+    fs::write(at("x/large"), contents(1)).unwrap();
+    for name in ["x/57", "x/large", "x/unpublished"] {
+        let file = File::options().append(true).create(true).open(at(name)).unwrap();
+        file.lock().unwrap();
+        std::io::Write::write_all(&mut &file, b"!").unwrap();
+        let _ = ctl.run(["lock", "--wait", "0s", &format!("/team/{name}"), "--", "true"]).code(1);
+    }
+    assert!(fs::read(at("x/large")).unwrap() == [contents(1), b"!".to_vec()].concat());
+    mount.stop();
+    assert_eq!(ann.ok("cat /team/x/57").text(), "small!");
+    ctl.assert_clean();
+    up.stop();
+}
