@@ -257,7 +257,7 @@ mod tests {
         for n in 0..PATHS_MAX {
             let unfinished = vec!["/f".to_owned(); UNFINISHED_MAX];
             mounts
-                .report(&pb::Mount { unfinished, ..mount("a", &format!("/{n}"), 1) }, false, Time(1))
+                .report(&pb::Mount { unfinished, ..mount("a", &format!("/{n}"), 1) }, false, None, Time(1))
                 .unwrap();
         }
         let listed = mounts.list(Time(1)).mounts;
