@@ -71,16 +71,13 @@ impl Front {
         let body = exchange.body.lock().take();
         let is_read = !has_body || matches!(body, Some(Ok(())));
         let mut response = body.unwrap_or(Ok(())).and(answered).unwrap_or_else(response_of);
-        // `s3s` does this only for GET.
-        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
-            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        }
         if !is_read {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        name(&mut response, id);
-        let (operation, status) = (*exchange.operation.get().unwrap_or(&"other"), response.status().as_u16());
+        let operation = *exchange.operation.get().unwrap_or(&"other");
+        mend(&mut response, operation, id);
+        let status = response.status().as_u16();
         tracing::debug!(id, operation, status, took = ?began.elapsed(), "answered");
         metrics::counter!("eggs_s3_requests_total", "operation" => operation, "status" => status.to_string())
             .increment(1);
@@ -89,12 +86,20 @@ impl Front {
     }
 }
 
-/// Gives an answer the id of its request. The XML of an error has it, too.
-fn name(response: &mut Response<Body>, id: u64) {
+/// Changes what `s3s` writes otherwise than S3.
+fn mend(response: &mut Response<Body>, operation: &str, id: u64) {
     response.headers_mut().insert("x-amz-request-id", id.into());
-    if let Some(error) = response.body().bytes().as_deref().and_then(|xml| xml.strip_suffix(b"</Error>")) {
+    // It does this for GET, but not for HEAD.
+    if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    let xml = response.body().bytes().unwrap_or_default();
+    if let Some(error) = xml.strip_suffix(b"</Error>") {
         *response.body_mut() =
             [error, format!("<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
+    } else if operation == "GetObjectAttributes" {
+        let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
+        *response.body_mut() = xml.into();
     }
 }
 

@@ -73,7 +73,10 @@ async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
 }
 
 pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
-    if !s3s::path::check_bucket_name(&input.bucket) {
+    if !s3s::path::check_bucket_name(&input.bucket)
+        || input.bucket.contains(".-")
+        || input.bucket.contains("-.")
+    {
         return Err(s3_error!(
             InvalidBucketName,
             "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"

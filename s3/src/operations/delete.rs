@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::Call;
+use super::{Call, list};
 use crate::bucket::{Bucket, Found, Object, TRIES_MAX};
 use crate::error::{InS3 as _, is_race};
 
@@ -58,7 +58,10 @@ pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<Delete
     results.sort_by_key(|(number, _)| *number);
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (number, result) in results {
-        let (key, version_id) = (Some(objects[number].key.clone()), objects[number].version_id.clone());
+        let (key, version_id) = (
+            Some(list::shown(&Default::default(), &objects[number].key)),
+            objects[number].version_id.clone(),
+        );
         match result {
             Ok(()) if input.delete.quiet == Some(true) => {}
             Ok(()) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),

@@ -51,6 +51,10 @@ struct Page {
 }
 
 async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) -> S3Result<Page> {
+    // Ceph has this parameter and this rule. Any order will do for it, so also ours.
+    if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
+        return Err(s3_error!(InvalidArgument, "allow-unordered does not go with a delimiter"));
+    }
     let (items, has_more) = call.bucket(bucket).await?.list(query.clone()).await?;
     let next = items.last().filter(|_| has_more).map(|last| last.key().to_owned());
     let mut page = Page { objects: Vec::with_capacity(items.len()), prefixes: Vec::new(), next };
