@@ -58,6 +58,7 @@ mod registry;
 mod repair;
 mod replicas;
 mod resume;
+mod s3;
 mod safety;
 mod settings;
 mod setup;

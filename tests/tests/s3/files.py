@@ -1,0 +1,92 @@
+"""Objects are files: what eggsctl, the disks, and the mount in the working directory show of them."""
+
+import os
+import random
+import re
+from pathlib import Path
+
+import requests
+from conftest import MIB, Bucket, eggsctl, refused, until
+
+DATA = random.Random(2).randbytes(11 * MIB)
+
+
+def blocks_written():
+    metrics = requests.get(f"http://{os.environ['EGGS_SHUCKLE']}/metrics").text
+    return sum(map(int, re.findall(r"^eggs_blocks_written_total\S* (\d+)", metrics, re.MULTILINE)))
+
+
+def test_an_object_is_a_file(bucket):
+    bucket.put("a/small", b"small", Metadata={"colour": "blue"})
+    upload, parts = bucket.start_upload("a/parts", [DATA[: 6 * MIB], DATA[6 * MIB :]])
+    bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    mounted = Path("mount", bucket.name, "a")
+    until(mounted.exists)
+    for name, body in ("small", b"small"), ("parts", DATA):
+        assert eggsctl(f"cat /{bucket.name}/a/{name}") == (mounted / name).read_bytes() == body
+    assert os.getxattr(mounted / "small", "user.colour") == b"blue"
+
+    # A change through the mount must not keep the ETag or the checksum of the old bytes.
+    before = bucket.head_object(Key="a/small")["ETag"]
+    with open(mounted / "small", "r+b") as file:
+        file.write(b"S")
+    assert bucket.get("a/small") == b"Small"
+    assert bucket.head_object(Key="a/small")["ETag"] != before
+
+
+def test_a_file_is_an_object(s3):
+    top = Path("mount/made-by-mount")
+    (top / "empty").mkdir(parents=True)
+    (top / "written").write_bytes(DATA)
+    os.setxattr(top / "written", "user.colour", b"red")
+    (top / "link").symlink_to("written")
+    eggsctl("put - /made-by-mount/put", b"by eggsctl")
+    bucket = Bucket(s3, top.name)
+    assert top.name in [entry["Name"] for entry in s3.list_buckets()["Buckets"]]
+    assert bucket.keys() == ["empty/", "put", "written"]
+    assert (bucket.get("written"), bucket.get("put")) == (DATA, b"by eggsctl")
+    head = bucket.head_object(Key="written")
+    assert head["Metadata"] == {"colour": "red"}
+    with refused("NoSuchKey"):
+        bucket.get("link")
+    bucket.put("written", b"replaced", IfMatch=head["ETag"])
+    assert eggsctl("cat /made-by-mount/written") == b"replaced"
+
+
+def test_copies_and_completions_write_no_block(s3, bucket):
+    at_first = blocks_written()
+    upload, parts = bucket.start_upload("key", [DATA[: 6 * MIB], DATA[6 * MIB :]])
+    written = blocks_written()
+    assert written > at_first
+    bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    other = Bucket(s3, "copies")
+    other.create_bucket()
+    other.copy_object(Key="whole", CopySource=f"{bucket.name}/key")
+    upload, parts = other.start_upload("ranges", [])
+    for number, text in enumerate([f"1-{7 * MIB}", f"0-{MIB - 1}"], 1):
+        part = other.upload_part_copy(PartNumber=number, CopySource="copies/whole", CopySourceRange=f"bytes={text}", **upload)
+        parts["Parts"].append({"PartNumber": number, "ETag": part["CopyPartResult"]["ETag"]})
+    other.complete_multipart_upload(MultipartUpload=parts, **upload)
+    bucket.delete_object(Key="key")
+    assert other.get("whole") == DATA
+    assert other.get("ranges") == DATA[1 : 7 * MIB + 1] + DATA[:MIB]
+    assert blocks_written() == written
+
+
+def test_a_snapshot_is_a_bucket_that_only_reads(s3, bucket):
+    bucket.put("changed", b"old")
+    bucket.put("dir/deleted", DATA[:MIB])
+    eggsctl(f"snapshot create before /{bucket.name}")
+    bucket.put("changed", b"new")
+    bucket.put("added")
+    bucket.delete_object(Key="dir/deleted")
+    past = Bucket(s3, f"{bucket.name}--at--before")
+    assert past.keys() == ["changed", "dir/deleted"]
+    assert (past.get("changed"), past.get("dir/deleted")) == (b"old", DATA[:MIB])
+    for attempt in lambda: past.put("changed"), lambda: past.delete_object(Key="changed"), past.delete_bucket:
+        with refused("AccessDenied", "MethodNotAllowed"):
+            attempt()
+    with refused("NoSuchBucket"):
+        Bucket(s3, f"{bucket.name}--at--never").keys()
+    bucket.copy_object(Key="restored", CopySource=f"{past.name}/dir/deleted")
+    assert (bucket.get("changed"), bucket.get("restored")) == (b"new", DATA[:MIB])

@@ -1,0 +1,135 @@
+//! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no other settings.
+//!
+//! Needs `rclone`, `restic`, `s3s-e2e`, `openssl`, `faketime`, and in `EGGS_TEST_PYTHON` a Python that has the modules of
+//! `requirements.txt`.
+
+mod crowd;
+mod guard;
+mod programs;
+mod sdk;
+mod suites;
+
+use std::ffi::OsStr;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use eggs_testkit::skip;
+use eggs_tests::{
+    Ctl, Process, TOO_LONG, Up, binary, checkout, program, reserve_port, run, scratch, write_private,
+};
+
+/// A whole suite of tests does not take this long on any machine.
+const SUITE_TOO_LONG: Duration = Duration::from_secs(900);
+
+/// The collector and the eraser look often.
+const QUICK: [&str; 2] = ["--collect-interval=200ms", "--garbage-interval=1s"];
+
+/// An access key.
+struct Key {
+    id: String,
+    secret: String,
+}
+
+impl Key {
+    /// `words` follow `eggsctl s3 key add`.
+    fn add(ctl: &Ctl, words: &str) -> Key {
+        let key = ctl.run(format!("s3 key add --json {words}").split(' ')).code(0).json();
+        let field = |name: &str| key[name].as_str().unwrap().to_owned();
+        Key { id: field("access_key_id"), secret: field("secret_access_key") }
+    }
+}
+
+/// A closed cluster of `eggsctl up --s3` that has no buckets. It collects after seconds what no policy keeps.
+struct Cluster {
+    up: Up,
+    /// With the cluster's secret.
+    ctl: Ctl,
+    /// Of the gateway in `up`.
+    address: SocketAddr,
+    /// Of the user `tester`, a writer.
+    key: Key,
+    folder: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start() -> Cluster {
+        let (folder, address) = (scratch(), reserve_port());
+        let s3 = format!("--s3={address}");
+        let options = [["--closed", &s3], QUICK].concat();
+        let up = Up::start_to_collect_with(&folder.path().join("data"), 10, &options);
+        let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());
+        let key = Key::add(&ctl, "tester --role writer");
+        Cluster { up, ctl, address, key, folder }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    /// Starts `eggs-s3` with the login of a gateway, and waits until it is ready.
+    fn gateway(&self, address: SocketAddr, options: &[&str]) -> Process {
+        let login = self.path("gateway.login");
+        if !login.exists() {
+            write_private(&login, &self.ctl.run(["user", "add", "gateway", "--gateway"]).code(0).text());
+        }
+        let mut command = program("eggs-s3");
+        command.current_dir(self.folder.path()).arg("--login-file").arg(login).args(options);
+        command.args([&format!("--listen={address}"), "--metrics-listen=127.0.0.1:0"]);
+        let gateway = Process::spawn("eggs-s3", &mut command);
+        gateway.wait_for("ready", TOO_LONG, |line| line.contains("ready address=").then_some(()));
+        gateway
+    }
+
+    /// A program that finds the gateway in `up` and the key in its environment. If it is not installed, the test is skipped.
+    fn client(&self, name: impl AsRef<OsStr>) -> Option<Command> {
+        let (name, path) = (name.as_ref(), std::env::var_os("PATH").unwrap_or_default());
+        if !std::env::split_paths(&path).any(|folder| folder.join(name).is_file()) {
+            skip(format_args!("{} is not installed", name.display()));
+            return None;
+        }
+        let mut command = Command::new(name);
+        command.current_dir(self.folder.path()).env_clear().env("PATH", path).env("HOME", self.path(""));
+        command.env("AWS_ENDPOINT_URL", format!("http://{}", self.address)).envs([
+            ("AWS_ACCESS_KEY_ID", self.key.id.as_str()),
+            ("AWS_SECRET_ACCESS_KEY", &self.key.secret),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_DEFAULT_REGION", "us-east-1"),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+        ]);
+        Some(command)
+    }
+
+    /// The same for Python. Its scripts can also run `$EGGSCTL`, with the cluster's secret.
+    fn python(&self) -> Option<Command> {
+        let Some(python) = std::env::var_os("EGGS_TEST_PYTHON") else {
+            skip("EGGS_TEST_PYTHON names no Python with the modules of tests/tests/s3/requirements.txt");
+            return None;
+        };
+        let mut python = self.client(python)?;
+        python.arg("-B").env("EGGSCTL", binary("eggsctl")).env("EGGS_SHUCKLE", self.up.address().to_string());
+        python.env("EGGS_SECRET_FILE", self.up.data().join("secret"));
+        Some(python)
+    }
+
+    /// The same for pytest.
+    fn pytest(&self) -> Option<Command> {
+        let mut python = self.python()?;
+        python.args(["-m", "pytest", "--quiet", "--tb=short", "-p", "no:cacheprovider"]);
+        python.arg("--basetemp").arg(self.path("pytest"));
+        Some(python)
+    }
+}
+
+/// A file of this folder.
+fn beside(name: &str) -> PathBuf {
+    checkout().join("tests/tests/s3").join(name)
+}
+
+/// Runs a program that must exit with 0, and returns its output.
+fn passes(command: &mut Command) -> String {
+    let outcome = run(command, b"", SUITE_TOO_LONG);
+    assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.text(), outcome.stderr);
+    outcome.text()
+}
