@@ -218,10 +218,10 @@ fn an_open_cluster_has_keys_but_no_grants() {
         for other in [anybody, builder().login(user).connect().await.unwrap()] {
             assert!(is_denied(other.open_access_key(&key.id).await));
         }
-        for gateway in [admin, builder().login(login).connect().await.unwrap()] {
+        for (gateway, path) in [(admin, "/x/f"), (builder().login(login).connect().await.unwrap(), "/x/g")] {
             let open = gateway.open_access_key(&key.id).await.unwrap().unwrap();
             assert!(open.secret == secret && open.may_write());
-            gateway.connect_with_key(&open).await.unwrap().make("/x/f").file(vec![7; 100_000]).await.unwrap();
+            gateway.connect_with_key(&open).await.unwrap().make(path).file(vec![7; 100_000]).await.unwrap();
         }
     });
 }
