@@ -17,7 +17,7 @@ cargo deb --version >/dev/null 2>&1 || {
 }
 if [[ $build ]]; then
     cargo build --release --locked -p eggsctl -p eggs-shuckle -p eggs-shard -p eggs-crossdir -p eggs-blockd -p eggs-janitor \
-        -p eggs-embedded
+        -p eggs-embedded -p eggs-s3
 fi
 
 # Licences of the libraries in the programs ask that their text comes along. Prints every text once, below the libraries that have it.
@@ -62,6 +62,7 @@ manual eggs-crossdir 'EggsFS service for directory operations' >"$made/man/eggs-
 manual eggs-blockd 'EggsFS service for disks' >"$made/man/eggs-blockd.1"
 manual eggs-janitor 'EggsFS service for repair and checks' >"$made/man/eggs-janitor.1"
 manual eggs-host 'all services of an EggsFS host in one process' >"$made/man/eggs-host.1"
+manual eggs-s3 'S3 gateway of an EggsFS cluster' >"$made/man/eggs-s3.1"
 # mount(8) looks for the type in /etc/fstab. For a remount, it looks for that in the table of mounts, and so does umount(8).
 # Earlier packages made the same links in postinst. No package owns those, so dpkg replaces them.
 for helper in mount.eggsfs mount.fuse.eggsfs umount.fuse.eggsfs; do

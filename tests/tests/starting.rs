@@ -48,12 +48,12 @@ impl Unit {
     /// With what systemd and an administrator provide in `folder`. Returns when it says that it is ready.
     fn start(&self, settings: &str, folder: &Path) -> Process {
         let config = folder.join(format!("{}.toml", self.name));
+        let settings = settings.replace("/etc/eggsfs", &folder.display().to_string());
         fs::write(&config, settings.replace("/disks", &folder.join("disks").display().to_string())).unwrap();
         let mut command = program(&format!("eggs-{}", self.name));
         for flag in &self.flags {
             let flag = flag.replace("%S/eggsfs", &folder.display().to_string());
-            command
-                .arg(flag.replace(&format!("/etc/eggsfs/{}.toml", self.name), &config.display().to_string()));
+            command.arg(flag.replace("/etc/eggsfs", &folder.display().to_string()));
         }
         let socket = folder.join(format!("{}.notify", self.name));
         let notified = UnixDatagram::bind(&socket).unwrap();
@@ -106,6 +106,19 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
         let ctl = Ctl::new("10.77.0.1:5000").with_secret(folder.path().join("eggs1/secret"));
         healthy_and_useful(&ctl);
         write_private(&login, &ctl.add_user("tester", "writer"));
+        write_private(&folder.path().join("s3.login"), &ctl.ok("user add gateway --gateway").text());
+    });
+    // A gateway on another machine. Without a key, it refuses.
+    network.on_client(|| {
+        let tool = |words: &str| {
+            let words = Vec::from_iter(words.split(' '));
+            run(Command::new(words[0]).args(&words[1..]).current_dir(folder.path()), b"", TOO_LONG).code(0)
+        };
+        tool("openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=localhost -keyout s3.key -out s3.crt");
+        let unit = Unit::read("s3");
+        running.push(unit.start(&unit.settings, folder.path()));
+        let answer = tool("curl --noproxy * --cacert s3.crt https://localhost:9000/bucket/key").text();
+        assert!(answer.contains("<Code>AccessDenied</Code>"), "{answer}");
     });
     let ctl = Ctl::new("10.77.0.3:5000,10.77.0.1:5000");
     network.on_client(|| healthy_and_useful(&ctl.with_login(&login)));
