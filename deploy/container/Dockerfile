@@ -1,11 +1,11 @@
-# One image for hosts and clients. Build it at the top of the checkout:
+# One image for hosts, gateways and clients. Build it at the top of the checkout:
 #   docker build -f deploy/container/Dockerfile -t eggsfs:0.3.0-dev .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    cargo build --release --locked --workspace --bin eggs-host --bin eggsctl \
-    && install -D -t /programs target/release/eggs-host target/release/eggsctl
+    cargo build --release --locked --workspace --bin eggs-host --bin eggs-s3 --bin eggsctl \
+    && install -D -t /programs target/release/eggs-host target/release/eggs-s3 target/release/eggsctl
 
 FROM debian:bookworm-slim
 # Buckets need the certificates, health checks need curl, and the chart needs chattr. Debian withdraws old versions, so none is pinned.

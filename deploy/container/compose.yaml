@@ -1,4 +1,4 @@
-# Three hosts of a closed cluster and a mount, all on one machine. See docs/containers.md.
+# Three hosts of a closed cluster, a mount and an S3 gateway, all on one machine. See docs/containers.md.
 #   docker compose build && docker compose up --wait
 name: eggsfs
 
@@ -82,7 +82,7 @@ services:
         source: ${EGGS_MOUNT_PARENT:-/mnt/eggsfs}
         target: /host
         bind: { propagation: rshared, create_host_path: true }
-    depends_on:
+    depends_on: &hosts
       eggs1: { condition: service_healthy }
       eggs2: { condition: service_healthy }
       eggs3: { condition: service_healthy }
@@ -90,6 +90,22 @@ services:
     stop_grace_period: 3m
     healthcheck:
       test: [CMD, curl, --fail, --silent, "http://127.0.0.1:9500/healthz"]
+      interval: 5s
+      start_period: 2m
+
+  # Plain HTTP, so only this machine gets the port.
+  s3:
+    <<: *image
+    hostname: s3
+    command: [eggs-s3, "--listen=0.0.0.0:9000", --plain, "--metrics-listen=0.0.0.0:5007"]
+    environment: *cluster
+    cap_drop: [ALL]
+    ports: ["127.0.0.1:${EGGS_S3_PORT:-9000}:9000"]
+    volumes: ["secret:/etc/eggsfs:ro"]
+    depends_on: *hosts
+    stop_grace_period: 1m
+    healthcheck:
+      test: [CMD, curl, --fail, --silent, "http://127.0.0.1:5007/healthz"]
       interval: 5s
       start_period: 2m
 

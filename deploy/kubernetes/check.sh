@@ -49,10 +49,11 @@ done
 helm lint --quiet --strict chart
 helm lint --quiet --strict chart --values every-switch.yaml
 for value in hosts.replicas=2 hosts.count=2 hosts.disks=null hosts.antiAffinity=none; do refuses "$value"; done
+refuses s3.service.type=LoadBalancer,s3.enabled=true
 
 render >"$scratch/usual.yaml"
 render --values every-switch.yaml >"$scratch/every-switch.yaml"
-render --set mount.enabled=false >"$scratch/hosts.yaml"
+render --set mount.enabled=false,s3.enabled=true >"$scratch/s3.yaml"
 # The oldest version that the chart allows, and the newest. There are no schemas for the two kinds of the Prometheus Operator.
 for kubernetes in 1.25 1.37; do
     kubernetes-validate --strict --quiet --no-warn -k "$kubernetes" manifests/eggsfs.yaml "$scratch"/*.yaml

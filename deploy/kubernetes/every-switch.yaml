@@ -19,6 +19,12 @@ mount:
   loginSecret: login
   extraArgs: [--read-only]
   cache: { serve: false }
+s3:
+  enabled: true
+  loginSecret: gateway
+  tlsSecret: certificate
+  service: { type: LoadBalancer, annotations: { example.com/internal: "true" } }
+  extraArgs: [--memory=512]
 monitoring:
   serviceMonitor: { enabled: true, namespace: monitoring, labels: { release: prometheus } }
   prometheusRule: { enabled: true }

@@ -10,6 +10,7 @@ mod node;
 use std::process::Command;
 
 use eggs_tests::{TOO_LONG, checkout, run};
+use node::{Container, Node};
 
 /// What a tool prints when it runs at the top of the checkout. The test is skipped if the tool is not installed.
 fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Option<Vec<u8>> {
@@ -21,6 +22,20 @@ fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Option<Vec<u8>> {
     let outcome = run(Command::new(tool).args(arguments).current_dir(checkout()), input, TOO_LONG);
     assert_eq!(outcome.code, Some(0), "{}: {}", outcome.command, outcome.stderr);
     Some(outcome.stdout)
+}
+
+/// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl, and then its URL.
+fn store_over_s3(node: &Node, host: &Container, gateway: &str) {
+    let exec = |words: &str| node.exec_ok(host, &Vec::from_iter(words.split(' ')));
+    exec("eggsctl mkdir /bucket");
+    let key: serde_json::Value =
+        serde_json::from_slice(&exec("eggsctl s3 key add ann --role writer --json")).unwrap();
+    let (id, secret) = (text(&key["access_key_id"]), text(&key["secret_access_key"]));
+    exec(&format!(
+        "curl --fail --aws-sigv4 aws:amz:us-east-1:s3 --user {id}:{secret} --header x-amz-content-sha256:UNSIGNED-PAYLOAD \
+         --upload-file /etc/hosts {gateway}/bucket/hosts"
+    ));
+    assert_eq!(exec("eggsctl cat /bucket/hosts"), exec("cat /etc/hosts"));
 }
 
 /// The items of a list, which may be absent.

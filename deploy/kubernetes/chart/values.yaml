@@ -67,6 +67,28 @@ mount:
     resources:
       requests: { cpu: 50m, memory: 128Mi }
 
+# S3 gateways behind one Service, on port 9000. See docs/s3.md.
+s3:
+  enabled: false
+  count: 2
+  # A Secret whose key `login` has the line of `eggsctl user add NAME --gateway`. The pods wait until it exists.
+  # Empty: the name of the Service, such as eggsfs-s3.
+  loginSecret: ""
+  # A Secret of type kubernetes.io/tls. Empty: plain HTTP, for an ingress that encrypts.
+  tlsSecret: ""
+  service:
+    type: ClusterIP
+    annotations: {}
+    # Allows another type without tlsSecret, for a load balancer that encrypts.
+    allowPlain: false
+  # More options of eggs-s3, such as --memory.
+  extraArgs: []
+  resources:
+    requests: { cpu: 500m, memory: 1280Mi }
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
 # The first two need the Prometheus Operator. `labels` are those by which your Prometheus or Grafana selects its objects.
 monitoring:
   serviceMonitor:

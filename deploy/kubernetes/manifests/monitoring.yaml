@@ -170,6 +170,14 @@ spec:
           expr: increase(eggs_client_cache_errors_total[1h]) > 0
           labels: { severity: warning }
           annotations: { summary: "The disk of the cache at {{ $labels.instance }} has errors" }
+        - alert: EggsS3Errors
+          # 501 refuses what the gateway does not support.
+          expr: |
+            sum by (instance) (rate(eggs_s3_requests_total{status=~"5..", status!="501"}[5m]))
+            / sum by (instance) (rate(eggs_s3_requests_total[5m])) > 0.01
+          for: 10m
+          labels: { severity: warning }
+          annotations: { summary: "The S3 gateway at {{ $labels.instance }} fails more than one in a hundred requests" }
 ---
 # Source: eggsfs/templates/monitoring.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -209,4 +217,11 @@ spec:
       relabelings:
         - { targetLabel: job, replacement: eggsfs-mounts }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_node_name] }
+    - port: s3-metrics
+      interval: 15s
+      scrapeTimeout: 10s
+      # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
+      relabelings:
+        - { targetLabel: job, replacement: eggsfs-s3 }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
 

@@ -1,16 +1,17 @@
 //! `deploy/kubernetes/chart`.
 
 use eggs_tests::{Process, checkout};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::node::{Access, Container, Node, image_user, own, stop, until_ready};
-use super::{items, output, text};
+use super::{items, output, store_over_s3, text};
 
 /// Where docs/containers.md says that the files appear.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
-/// The hosts of the network that the mount's pod has, and that no pod has at first.
+/// The hosts of the network that the pods of the mount and the gateway have, and that no pod has at first.
 const MOUNT: usize = 3;
-const SPARE: usize = 4;
+const GATEWAY: usize = 4;
+const SPARE: usize = 5;
 
 /// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded.
 const TO_JSON: &str = "
@@ -46,6 +47,16 @@ impl Release {
         let found =
             self.0.iter().find(|object| object["kind"] == kind && object["metadata"]["name"] == *name);
         found.unwrap_or_else(|| panic!("no {kind} {name}"))
+    }
+
+    fn add_secret(&mut self, name: &str, data: &Value) {
+        self.0.push(json!({ "kind": "Secret", "metadata": { "name": name }, "data": data }));
+    }
+
+    /// Adds a user, and a Secret with its login.
+    fn add_login(&mut self, node: &Node, host: &Container, name: &str, role: &str) {
+        let login = node.exec_ok(host, &["eggsctl", "user", "add", name, role]);
+        self.add_secret(name, &json!({ "login": String::from_utf8(login).unwrap() }));
     }
 
     fn host_name(&self, number: usize) -> String {
@@ -84,6 +95,9 @@ impl Release {
             }
             std::fs::create_dir_all(node.path(path)).unwrap();
             return path.to_owned();
+        }
+        if volume["emptyDir"].is_object() {
+            return node.volume(&own_name, owner, 0o777);
         }
         let (source, folder) = (&volume["secret"], node.volume(&own_name, owner, 0o755));
         let data = &self.named("Secret", &source["secretName"])["data"];
@@ -204,7 +218,7 @@ fn selects(selector: &Value, object: &Value) -> bool {
 }
 
 /// Follows each endpoint of the ServiceMonitor through a Service to the container that has its port, and scrapes that.
-fn scrape(release: &Release, node: &Node, pods: [(&str, &Pod); 2]) {
+fn scrape(release: &Release, node: &Node, pods: [(&str, &Pod); 3]) {
     let monitor = &release.only("ServiceMonitor")["spec"];
     let is_monitored =
         |object: &&Value| object["kind"] == "Service" && selects(&monitor["selector"]["matchLabels"], object);
@@ -230,7 +244,9 @@ fn scrape(release: &Release, node: &Node, pods: [(&str, &Pod); 2]) {
 
 #[test]
 fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
-    let Some(release) = Release::render("monitoring.serviceMonitor.enabled=true") else { return };
+    let Some(mut release) = Release::render("monitoring.serviceMonitor.enabled=true,s3.enabled=true") else {
+        return;
+    };
     let Some(node) = Node::new(SPARE + 1) else { return };
     let (hosts, [first, second, _third]) = release.start_hosts(&node);
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
@@ -239,7 +255,13 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     let path = format!("{MOUNTPOINT}/first");
     let contents = node.store(&path);
     assert!(node.exec_ok(&hosts[1].0[0].0, &["eggsctl", "cat", "/first"]) == contents);
-    scrape(&release, &node, [("StatefulSet", &hosts[0]), ("DaemonSet", &pod)]);
+    release.add_login(&node, &hosts[0].0[0].0, "files-eggsfs-s3", "--gateway");
+    let s3 = release.pod(&node, "Deployment", "s3", GATEWAY);
+    let gateway = s3.start(&node, 0);
+    assert!(s3.passes(&node, 0, "livenessProbe"));
+    store_over_s3(&node, &hosts[0].0[0].0, &format!("http://{}:9000", node.network.address(GATEWAY)));
+    scrape(&release, &node, [("StatefulSet", &hosts[0]), ("DaemonSet", &pod), ("Deployment", &s3)]);
+    stop(gateway);
 
     // The kubelet restarts only the container, which replaces the dead mount.
     mount.kill();
@@ -274,9 +296,7 @@ fn mounts_of_the_chart_work_with_a_login_instead_of_the_secret() {
     let Some(node) = Node::new(MOUNT + 1) else { return };
     let (hosts, _processes) = release.start_hosts(&node);
     let host = &hosts[0].0[0].0;
-    let login = node.exec_ok(host, &["eggsctl", "user", "add", "nodes", "--role", "writer"]);
-    let data = serde_json::json!({ "login": String::from_utf8(login).unwrap() });
-    release.0.push(serde_json::json!({ "kind": "Secret", "metadata": { "name": "nodes" }, "data": data }));
+    release.add_login(&node, host, "nodes", "--role=writer");
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
     let (mount, _cache) = (pod.start(&node, 0), pod.start(&node, 1));
     let contents = node.store(&format!("{MOUNTPOINT}/first"));
@@ -284,6 +304,26 @@ fn mounts_of_the_chart_work_with_a_login_instead_of_the_secret() {
     let volumes = items(&release.only("DaemonSet")["spec"]["template"]["spec"]["volumes"]);
     assert!(volumes.iter().filter_map(|volume| volume["secret"]["secretName"].as_str()).eq(["nodes"]));
     stop(mount);
+}
+
+#[test]
+fn gateways_of_the_chart_encrypt_with_the_certificate_of_a_secret() {
+    let Some(mut release) = Release::render("s3.enabled=true,s3.loginSecret=gateway,s3.tlsSecret=tls") else {
+        return;
+    };
+    let Some(node) = Node::new(GATEWAY + 1) else { return };
+    let (hosts, _processes) = release.start_hosts(&node);
+    let (host, address) = (&hosts[0].0[0].0, node.network.address(GATEWAY));
+    let [key, certificate] = ["/var/lib/eggsfs/tls.key", "/var/lib/eggsfs/tls.crt"];
+    let request = format!(
+        "openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=s3 -addext subjectAltName=IP:{address} -keyout {key} -out {certificate}"
+    );
+    node.exec_ok(host, &Vec::from_iter(request.split(' ')));
+    let read = |file| String::from_utf8(node.exec_ok(host, &["cat", file])).unwrap();
+    release.add_secret("tls", &json!({ "tls.key": read(key), "tls.crt": read(certificate) }));
+    release.add_login(&node, host, "gateway", "--gateway");
+    let _gateway = release.pod(&node, "Deployment", "s3", GATEWAY).start(&node, 0);
+    store_over_s3(&node, host, &format!("--cacert {certificate} https://{address}:9000"));
 }
 
 #[test]

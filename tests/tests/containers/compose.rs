@@ -4,9 +4,9 @@ use eggs_tests::Process;
 use serde_json::Value;
 
 use super::node::{Access, Container, Node, image_user, stop, until_ready};
-use super::{items, output, text};
+use super::{items, output, store_over_s3, text};
 
-const SERVICES: [&str; 4] = ["eggs1", "eggs2", "eggs3", "mount"];
+const SERVICES: [&str; 5] = ["eggs1", "eggs2", "eggs3", "mount", "s3"];
 /// Where docs/containers.md says that the files appear.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 
@@ -50,7 +50,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
     assert!(file["services"].as_object().unwrap().keys().eq(SERVICES));
     let service = |number: usize| &file["services"][SERVICES[number]];
     node.resolve(&SERVICES.iter().map(ToString::to_string).zip(0..).collect::<Vec<_>>());
-    let containers = [0, 1, 2, 3].map(|number| container(&node, service(number), number));
+    let containers = [0, 1, 2, 3, 4].map(|number| container(&node, service(number), number));
     let until_healthy = |number: usize, process: &mut Process| {
         let check: Vec<&str> = items(&service(number)["healthcheck"]["test"]).iter().map(text).collect();
         assert_eq!(check[0], "CMD");
@@ -75,6 +75,11 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
     let stranger = Container { variables: Vec::new(), ..containers[3].clone() };
     let refused = node.exec(&stranger, &["eggsctl", "ls", "/", "--shuckle=eggs1:5000"]);
     assert!(refused.stderr.contains("this cluster is closed"), "{}", refused.stderr);
+
+    let mut gateway = node.start(&containers[4]);
+    until_healthy(4, &mut gateway);
+    store_over_s3(&node, &containers[0], &format!("http://s3:{}", service(4)["ports"][0]["target"]));
+    stop(gateway);
 
     // The mount is killed and stays behind, and then everything starts again.
     mount.kill();

@@ -18,6 +18,15 @@ app.kubernetes.io/component: host
 app.kubernetes.io/component: mount
 {{- end -}}
 
+{{- define "eggsfs.s3Labels" -}}
+{{ include "eggsfs.labels" . }}
+app.kubernetes.io/component: s3
+{{- end -}}
+
+{{- define "eggsfs.s3Login" -}}
+{{ .Values.s3.loginSecret | default (printf "%s-s3" (include "eggsfs.name" .)) }}
+{{- end -}}
+
 {{- define "eggsfs.image" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | toString) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -38,7 +47,7 @@ imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end -}}
 {{- end -}}
 
-{{/* What the pods of hosts and mounts have in common. The arguments are the root, and the values of one of the two. */}}
+{{/* What all pods have in common. The arguments are the root, and the values of hosts, mounts or gateways. */}}
 {{- define "eggsfs.pod" -}}
 automountServiceAccountToken: false
 # A Service named `eggs` would otherwise set variables that the programs read.

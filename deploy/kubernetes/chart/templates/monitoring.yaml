@@ -18,14 +18,14 @@ spec:
       {{- toYaml $labels | nindent 6 }}
   endpoints:
     {{- $monitor := . }}
-    {{- range $port, $job := dict "eggsfs" "eggsfs" "mount" "eggsfs-mounts" "cache" "eggsfs-caches" }}
+    {{- range $port, $job := dict "eggsfs" "eggsfs" "mount" "eggsfs-mounts" "cache" "eggsfs-caches" "s3-metrics" "eggsfs-s3" }}
     - port: {{ $port }}
       interval: {{ $monitor.interval }}
       scrapeTimeout: {{ $monitor.scrapeTimeout }}
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: {{ $job }} }
-        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_{{ if ne $port "eggsfs" }}node_{{ end }}name] }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_{{ if has $port (list "mount" "cache") }}node_{{ end }}name] }
     {{- end }}
 {{- end }}
 {{- end }}
