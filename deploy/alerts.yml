@@ -158,3 +158,11 @@ groups:
         expr: increase(eggs_client_cache_errors_total[1h]) > 0
         labels: { severity: warning }
         annotations: { summary: "The disk of the cache at {{ $labels.instance }} has errors" }
+      - alert: EggsS3Errors
+        # 501 refuses what the gateway does not support.
+        expr: |
+          sum by (instance) (rate(eggs_s3_requests_total{status=~"5..", status!="501"}[5m]))
+          / sum by (instance) (rate(eggs_s3_requests_total[5m])) > 0.01
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The S3 gateway at {{ $labels.instance }} fails more than one in a hundred requests" }

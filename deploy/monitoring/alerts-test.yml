@@ -335,3 +335,15 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The disk of the cache at a has errors" }
       - { alertname: EggsCacheDiskErrors, eval_time: 75m }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_s3_requests_total{instance="a",operation="GetObject",status="200"}', values: 0+100x30 }
+      - { series: 'eggs_s3_requests_total{instance="a",operation="PutBucketAcl",status="501"}', values: 0+100x30 }
+      - { series: 'eggs_s3_requests_total{instance="a",operation="GetObject",status="503"}', values: 0x9 50+50x20 }
+    alert_rule_test:
+      - { alertname: EggsS3Errors, eval_time: 19m }
+      - alertname: EggsS3Errors
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations: { summary: "The S3 gateway at a fails more than one in a hundred requests" }

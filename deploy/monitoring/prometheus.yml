@@ -27,3 +27,8 @@ scrape_configs:
   - job_name: eggsfs-caches
     static_configs:
       - targets: ["client1:5006", "client2:5006"]
+
+  # eggs-s3 --metrics-listen 0.0.0.0:5007
+  - job_name: eggsfs-s3
+    static_configs:
+      - targets: ["gateway1:5007", "gateway2:5007"]

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 
 use eggs_tests::{
-    MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, checkout, get, reserve_port, scratch, until,
+    MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, checkout, get, reserve_port, run, scratch,
+    until,
 };
 
 /// The words of a file in `deploy` that are names of metrics.
@@ -24,7 +26,9 @@ fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
         return;
     }
     let folder = scratch();
-    let up = Up::start_with(&folder.path().join("data"), &["--scrub-period", "10s"]);
+    let of_s3 = reserve_port();
+    let up =
+        Up::start_with(&folder.path().join("data"), &["--scrub-period", "10s", "--s3", &of_s3.to_string()]);
     let ctl = up.ctl().in_folder(folder.path());
     let (of_mount, of_cache) = (reserve_port(), reserve_port());
     let options = ["--metrics", &of_mount.to_string()];
@@ -41,6 +45,15 @@ fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
     assert!(fs::read(mount.path().join("f")).unwrap() == contents);
     fs::write(mount.path().join("new"), &contents).unwrap();
     fs::metadata(mount.path().join("missing")).unwrap_err();
+    let key = ctl.clone().with_secret(up.data().join("secret")).ok("s3 key add tester --json").json();
+    let [id, secret] = ["access_key_id", "secret_access_key"].map(|name| key[name].as_str().unwrap());
+    for transfer in ["--upload-file", "--output"] {
+        let words = format!(
+            "--fail --silent --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 --user {id}:{secret} \
+             --header x-amz-content-sha256:UNSIGNED-PAYLOAD {transfer} f http://{of_s3}/d/f"
+        );
+        run(Command::new("curl").args(words.split(' ')).current_dir(folder.path()), b"", TOO_LONG).ok();
+    }
 
     let mut missing = &named_in("alerts.yml") | &named_in("monitoring/grafana.json");
     until("all metrics are exported", TOO_LONG, || {
