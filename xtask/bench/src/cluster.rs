@@ -1,6 +1,6 @@
 //! The process under test: `eggsctl up` of the release build, in a scratch directory, on a free port.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -113,6 +113,13 @@ impl Cluster {
     ) -> Result<Cluster> {
         Cluster::start_up(eggsctl, data, 1, |command| {
             command.arg(format!("--disk={url}:CLOUD")).envs(variables);
+        })
+    }
+
+    /// Starts a closed cluster that serves S3 at `address`.
+    pub fn start_with_gateway(eggsctl: &Path, data: &Path, address: SocketAddr) -> Result<Cluster> {
+        Cluster::start_up(eggsctl, data, 1, |command| {
+            command.arg("--closed").arg(format!("--s3={address}"));
         })
     }
 

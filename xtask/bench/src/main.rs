@@ -6,7 +6,7 @@
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount` and `tiers`.
+//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -23,6 +23,7 @@ mod mount;
 mod process;
 mod replicated;
 mod report;
+mod s3;
 mod start;
 mod tiers;
 mod time;
@@ -67,13 +68,13 @@ struct Bench {
     /// Measure another filesystem, too, which is mounted at DIR (mount); repeatable
     #[arg(long, value_name = "NAME=DIR", value_parser = mount::Beside::parse)]
     beside: Vec<mount::Beside>,
-    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount and tiers)
+    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, tiers and s3)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
     /// and are loaded in turn. Only in replicated and time, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time and tiers); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -103,6 +104,8 @@ enum Suite {
     Mount,
     /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are taken from PATH)
     Tiers,
+    /// The S3 gateway, beside MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and redis-server are taken from PATH)
+    S3,
 }
 
 impl Suite {
@@ -126,6 +129,7 @@ impl Suite {
             Suite::Time => time::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
             Suite::Tiers => tiers::run(setup, report).await,
+            Suite::S3 => s3::run(setup, report).await,
         }
     }
 }
@@ -198,7 +202,7 @@ impl Bench {
     fn run(&self) -> Result<()> {
         let has_own = matches!(
             self.suite,
-            Suite::Start | Suite::Replicated | Suite::Hosts | Suite::Time | Suite::Tiers
+            Suite::Start | Suite::Replicated | Suite::Hosts | Suite::Time | Suite::Tiers | Suite::S3
         );
         if has_own && self.addr.is_some() {
             bail!("the suite {} measures clusters of its own: leave --addr out", self.suite.name());
@@ -207,15 +211,21 @@ impl Bench {
             bail!("--beside is for the suite mount");
         }
         let takes_turns = !self.programs.is_empty();
-        if matches!(self.suite, Suite::Mount | Suite::Tiers) && takes_turns {
+        if matches!(self.suite, Suite::Mount | Suite::Tiers | Suite::S3) && takes_turns {
             bail!("--programs is not for the suite {}", self.suite.name());
         }
         let has_choice = matches!(
             self.suite,
-            Suite::Start | Suite::Meta | Suite::Crossdir | Suite::Data | Suite::Time | Suite::Tiers
+            Suite::Start
+                | Suite::Meta
+                | Suite::Crossdir
+                | Suite::Data
+                | Suite::Time
+                | Suite::Tiers
+                | Suite::S3
         );
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir, data, time and tiers");
+            bail!("--row is for the suites start, meta, crossdir, data, time, tiers and s3");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");

@@ -19,7 +19,8 @@ use super::Setup;
 use super::measure::machine_cpu_seconds;
 use super::mount::drop_caches;
 use super::report::{Report, Sample};
-use files::{Files, MIB, at_once};
+pub use files::at_once;
+use files::{Files, MIB};
 use stage::{Host, Server, Stage, System, run as run_command};
 
 /// Threads that write or read many small files at a time.
@@ -30,12 +31,15 @@ const WARMINGS_MAX: u32 = 4;
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Sizes {
-    /// The size of the large file (tiers). Hosts share, scan and sync a quarter of it
+    /// The size of the large file (tiers and s3). In tiers, hosts share, scan and sync a quarter of it
     #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = value_parser!(u64).range(32..=1 << 20))]
-    large_mib: u64,
-    /// How many files of 100 KiB are read (tiers). A tenth as many are written, and half as many synced
+    pub large_mib: u64,
+    /// How many small files there are of each size (tiers and s3). In tiers, a tenth as many are written, and half as many synced
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u64).range(10..=1_000_000))]
-    small_files: u64,
+    pub small_files: u64,
+    /// How many keys are listed (s3)
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(1..=10_000_000))]
+    pub keys: u64,
     /// What the bucket sends and takes at most, in MB/s (tiers); 0 is no limit
     #[arg(long, value_name = "MB/S", default_value_t = 125, value_parser = value_parser!(u64).range(..=1_000_000))]
     bucket_rate: u64,
