@@ -36,7 +36,7 @@ impl System {
     /// Those that are in every row. EggsFS is the first.
     pub const USUAL: &[System] =
         &[System::Eggs, System::Minio, System::Garage, System::SeaweedFs, System::JuiceFs];
-    pub const PEERS_THAT_SYNC: &[System] = &[System::Minio, System::Garage, System::SeaweedFs];
+    pub const PEERS_THAT_SYNC: &[System] = &[System::Minio, System::Garage];
 
     pub fn name(self) -> &'static str {
         self.described().0
@@ -57,7 +57,7 @@ impl System {
             System::Minio => ("minio", "one copy; syncs contents and their metadata, but no directory"),
             System::MinioParity => ("minio_parity", "any two of six disks may be lost; syncs as minio"),
             System::Garage => ("garage", "one copy; syncs contents and names"),
-            System::SeaweedFs => ("seaweedfs", "one copy; syncs contents, and names in Redis"),
+            System::SeaweedFs => ("seaweedfs", "one copy; syncs names in Redis, but in 4.18 no contents"),
             System::JuiceFs => ("juicefs", "one copy; syncs names in Redis, but no contents"),
         }
     }
@@ -188,7 +188,7 @@ impl Peer {
         garage(&format!("key allow --create-bucket {KEY_ID}")).map(drop)
     }
 
-    /// Its own store of names never syncs, so they are in Redis.
+    /// Its own store of names never syncs, so they are in Redis. The gateway of 4.18 ignores the setting `fsync` for contents.
     fn seaweedfs(&mut self, address: SocketAddr) -> Result<()> {
         let settings = format!("[redis2]\nenabled = true\naddress = '{}'\n", self.redis()?);
         std::fs::write(self.folder.join("filer.toml"), settings)?;
