@@ -56,9 +56,14 @@ def test_more_parts_than_a_file_has_lenders(bucket):
     for number, body in enumerate(sources):
         bucket.put(str(number), body)
     upload, parts = bucket.start_upload("long", [])
-    for number in range(count):
-        copied = bucket.upload_part_copy(PartNumber=number + 1, CopySource=f"{bucket.name}/{number % 2}", **upload)
-        parts["Parts"].append({"PartNumber": number + 1, "ETag": copied["CopyPartResult"]["ETag"]})
+
+    def work(client, first):
+        for number in range(first, count, CLIENTS):
+            copied = client.upload_part_copy(PartNumber=number + 1, CopySource=f"{bucket.name}/{number % 2}", **upload)
+            parts["Parts"].append({"PartNumber": number + 1, "ETag": copied["CopyPartResult"]["ETag"]})
+
+    together(bucket, work)
+    parts["Parts"].sort(key=lambda part: part["PartNumber"])
     bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
     assert bucket.head_object(Key="long")["ContentLength"] == count * 5 * MIB
     for number in (0, 511, 512, count - 1):
