@@ -400,7 +400,10 @@ mod tests {
         secret.gate().learn(&access);
         for _ in 0..2 {
             let answer = ask_with(&mut stream, "/caller", &shows(&good)).await;
-            assert!(answer.ends_with(r#"Known { name: "ann", role: Reader }"#), "{answer}");
+            assert!(
+                answer.ends_with(r#"Known { name: "ann", role: Reader, number: 3, grants: [] }"#),
+                "{answer}"
+            );
         }
         for shown in [String::new(), shows(&forged), shows("")] {
             let refused = ask_with(&mut stream, "/page", &shown).await;
@@ -427,7 +430,10 @@ mod tests {
         assert!(ask_with(&mut stream, "/caller", "").await.ends_with("Anybody"));
         secret.trust().close();
         let answer = ask_with(&mut stream, "/caller", "").await;
-        assert!(answer.ends_with(r#"Known { name: "local user", role: Admin }"#), "{answer}");
+        assert!(
+            answer.ends_with(r#"Known { name: "local user", role: Admin, number: 0, grants: [] }"#),
+            "{answer}"
+        );
     }
 
     /// The browser of the local user sends them over connections that are that user's.
@@ -438,7 +444,10 @@ mod tests {
         secret.trust().close();
         let (mut stream, _served) = connection(&port, true).await;
         for own in ["host: 127.0.0.1:5000\r\norigin: http://127.0.0.1:5000\r\n", "host: localhost:8080\r\n"] {
-            assert!(ask_with(&mut stream, "/caller", own).await.ends_with("role: Admin }"), "{own}");
+            assert!(
+                ask_with(&mut stream, "/caller", own).await.ends_with("role: Admin, number: 0, grants: [] }"),
+                "{own}"
+            );
         }
         let rebound = "host: evil.example:5000\r\n";
         let named = "host: evil.example:5000\r\norigin: http://evil.example:5000\r\n";
