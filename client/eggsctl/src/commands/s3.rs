@@ -13,6 +13,9 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table};
 use crate::roles::TypedRole;
 
+/// That of `eggsctl up --s3`. The cluster does not know where its gateways are.
+const ENDPOINT: &str = "http://127.0.0.1:9000";
+
 /// Manage access through S3
 ///
 /// `eggsctl up --s3` and `eggs-s3` serve it. Buckets are directories, and keys of objects are paths.
@@ -70,7 +73,7 @@ struct KeyAdd {
     #[arg(long, value_name = "NUMBER")]
     gid: Option<u32>,
     /// The address of the gateway, for the profile
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9000")]
+    #[arg(long, value_name = "URL", default_value = ENDPOINT)]
     endpoint: String,
     #[command(flatten)]
     json: JsonFlag,
@@ -129,6 +132,11 @@ impl KeyAdd {
         out.remark(format_args!(
             "put this into ~/.aws/config, and set AWS_PROFILE={user}; the secret cannot be printed again"
         ));
+        if self.endpoint == ENDPOINT {
+            out.remark(
+                "endpoint_url is the default of `eggsctl up --s3`: change it if your gateway is elsewhere",
+            );
+        }
         let keep = policies.retention.and_then(|retention| retention.kept?.keep_ns);
         if keep != Some(0) && !self.read_only {
             let keep = keep
