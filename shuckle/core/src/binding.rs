@@ -17,7 +17,7 @@ pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
         Op::AddUser(op) => bind_hash(&mut op.secret_hash, authority),
         Op::Invite(op) => bind_hash(&mut op.number_hash, authority),
         Op::GetPass(op) | Op::GetAccessKey(GetAccessKey { login: Some(op), .. }) => {
-            bind_shown(&mut op.secret, authority)
+            bind_shown(&mut op.secret, authority);
         }
         Op::Join(op) => bind_shown(&mut op.number, authority),
         _ => {}
