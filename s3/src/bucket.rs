@@ -14,7 +14,7 @@ use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum};
 use s3s::dto::ETag;
-use s3s::{S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Result, s3_error};
 
 use crate::callers::Caller;
 use crate::error::{InS3 as _, if_found};
@@ -132,9 +132,15 @@ impl Bucket {
     /// A file with its own name takes one request.
     pub async fn find(&self, key: &Key, opens: bool) -> S3Result<Option<Found>> {
         let Some(name) = &key.file else { return self.find_directory(&key.directories).await };
+        let mut is_directory = false;
         for name in [Some(name.clone()), key::beside(name)].into_iter().flatten() {
-            let mut reached =
-                self.reach(&[&key.directories[..], std::slice::from_ref(&name)].concat(), opens).await?;
+            let path = [&key.directories[..], std::slice::from_ref(&name)].concat();
+            let mut reached = match self.reach(&path, opens).await {
+                // The caller may have a grant for that directory, and none for the names beside it.
+                Err(error) if is_directory && *error.code() == S3ErrorCode::AccessDenied => break,
+                reached => reached?,
+            };
+            is_directory = reached.depth == path.len();
             let reader = reached.take_reader().s3()?;
             let Reached { depth, directory, metadata, .. } = reached;
             if depth < key.directories.len() {

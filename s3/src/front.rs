@@ -8,7 +8,8 @@ use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{Head, Signing};
 use eggs_s3_core::key;
-use http::header::{CONNECTION, CONTENT_RANGE};
+use futures_util::TryFutureExt as _;
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
@@ -23,9 +24,10 @@ use crate::body::{Guarded, Outcome};
 use crate::budget::Budget;
 use crate::callers::{ANONYMOUS, Callers, FRESH, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
-use crate::operations::{Operations, Query};
+use crate::operations::{Operations, Query, SourceBucket};
 use crate::sums::{Claims, Hasher, text};
 
+const COPY_SOURCE: &str = "x-amz-copy-source";
 /// Room for a list of 10,000 parts or 1,000 keys.
 const XML_BYTES_MAX: usize = 4 << 20;
 /// Parsed XML takes at most this many times its length.
@@ -61,11 +63,28 @@ impl Front {
         Front { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
     }
 
+    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has checked the signature. So it gets
+    /// such a request twice: as it is, only to find the caller, and then from that caller with another name.
+    async fn call(&self, request: Request<Body>) -> S3Result<Response<Body>> {
+        let call = |request| self.service.call(request).map_err(|_| s3_error!(InternalError));
+        let Some((bucket, stand_in)) = odd_source(request.headers()) else { return call(request).await };
+        let ((mut parts, body), verified) = (request.into_parts(), Verified::default());
+        parts.extensions.insert(verified.clone());
+        let refusal = Box::pin(call(Request::from_parts(parts.clone(), Body::empty()))).await;
+        if verified.0.get().is_none() {
+            return refusal;
+        }
+        parts.headers.remove(AUTHORIZATION);
+        parts.headers.insert(COPY_SOURCE, stand_in);
+        parts.extensions.insert(bucket);
+        Box::pin(call(Request::from_parts(parts, body))).await
+    }
+
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let (began, exchange) = (Instant::now(), Arc::<Exchange>::default());
         let has_body = !request.body().is_end_stream();
         let answered = match guard(request, &exchange) {
-            Ok(request) => self.service.call(request).await.map_err(|_| s3_error!(InternalError)),
+            Ok(request) => self.call(request).await,
             Err(error) => Err(error),
         };
         let body = exchange.body.lock().take();
@@ -84,6 +103,20 @@ impl Front {
         metrics::histogram!("eggs_s3_request_seconds", "operation" => operation).record(began.elapsed());
         response
     }
+}
+
+/// The access key of a request whose signature was right in the first of two passes.
+#[derive(Debug, Clone, Default)]
+struct Verified(Arc<OnceLock<String>>);
+
+/// The bucket of a copy's source if `s3s` would refuse its name, and a header that it takes.
+fn odd_source(headers: &HeaderMap) -> Option<(SourceBucket, HeaderValue)> {
+    let source = text(headers, COPY_SOURCE)?.replace("%2F", "/");
+    let (bucket, rest) = source.strip_prefix('/').unwrap_or(&source).split_once('/')?;
+    if !key::is_bucket(key::bucket(bucket).0) || s3s::path::check_bucket_name(bucket) {
+        return None;
+    }
+    Some((SourceBucket(bucket.into()), format!("source/{rest}").parse().ok()?))
 }
 
 /// Changes what `s3s` writes otherwise than S3.
@@ -170,7 +203,14 @@ impl S3Access for Access {
         let may = |key: &eggs_client::OpenAccessKey| {
             if operation.changes { key.may_write() } else { key.may_read() }
         };
-        let id = cx.credentials().map_or(ANONYMOUS, |credentials| &credentials.access_key);
+        let verified = cx.extensions_mut().get::<Verified>().cloned();
+        let mut id = cx.credentials().map_or(ANONYMOUS, |credentials| &credentials.access_key);
+        if let Some(Verified(first)) = &verified {
+            if first.set(id.to_owned()).is_ok() {
+                return Err(s3_error!(InternalError, "the first pass ends here"));
+            }
+            id = first.get().map_or(id, String::as_str);
+        }
         let mut caller = self.callers.caller(id, FRESH).await?;
         if !may(&caller.key) || operation.name == "ListBuckets" {
             caller = self.callers.caller(id, VERY_FRESH).await?;

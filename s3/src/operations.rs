@@ -25,6 +25,10 @@ use crate::sums::text;
 /// The decoded parameters of a request.
 pub type Query = Arc<[(String, String)]>;
 
+/// The bucket of a copy's source, if the header has another name in its place.
+#[derive(Debug, Clone)]
+pub struct SourceBucket(pub Box<str>);
+
 pub struct Operations {
     pub budget: Budget,
     pub region: Arc<str>,
@@ -40,6 +44,7 @@ struct Call {
     region: Arc<str>,
     headers: HeaderMap,
     query: Query,
+    source_bucket: Option<SourceBucket>,
     trailers: Option<TrailingHeaders>,
     /// Headers of the answer, beside those of the output.
     answer: HeaderMap,
@@ -97,8 +102,9 @@ macro_rules! operations {
                 let S3Request { input, headers, mut extensions, trailing_headers: trailers, .. } = request;
                 let (caller, query) = extensions.remove().zip(extensions.remove()).ok_or_else(|| s3_error!(AccessDenied))?;
                 let (budget, region) = (self.budget.clone(), Arc::clone(&self.region));
-                let (for_xml, answer) = (extensions.remove(), HeaderMap::new());
-                let mut call = Call { caller, budget, for_xml, region, headers, query, trailers, answer };
+                let (for_xml, source_bucket, answer) = (extensions.remove(), extensions.remove(), HeaderMap::new());
+                let mut call =
+                    Call { caller, budget, for_xml, region, headers, query, source_bucket, trailers, answer };
                 let output = $function(&mut call, input).await?;
                 Ok(S3Response::with_headers(output, call.answer))
             })*

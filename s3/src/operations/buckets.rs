@@ -73,17 +73,15 @@ async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
 }
 
 pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
-    if !s3s::path::check_bucket_name(&input.bucket)
-        || input.bucket.contains(".-")
-        || input.bucket.contains("-.")
-    {
+    let (bucket, name) = (call.bucket(&input.bucket).await?, &input.bucket);
+    let made = CreateBucketOutput { location: Some(format!("/{name}")) };
+    let is_valid = s3s::path::check_bucket_name(name) && !name.contains(".-") && !name.contains("-.");
+    if !is_valid && bucket.reach(&[], false).await.is_err() {
         return Err(s3_error!(
             InvalidBucketName,
             "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"
         ));
     }
-    let bucket = call.bucket(&input.bucket).await?;
-    let made = CreateBucketOutput { location: Some(format!("/{}", input.bucket)) };
     match bucket.make(&call.caller.root, &bucket.name).directory().await {
         Ok(_) => Ok(made),
         // Programs make sure that a bucket exists by creating it, also those that may only write in it.

@@ -138,7 +138,7 @@ fn describe(
     parts::check_sizes(&sizes).s3()?;
     let mut crc = crc32fast::Hasher::new();
     parts.iter().for_each(|part| {
-        crc.combine(&crc32fast::Hasher::new_with_initial_len(part.record.of.1, part.record.of.0))
+        crc.combine(&crc32fast::Hasher::new_with_initial_len(part.record.of.1, part.record.of.0));
     });
     let mut record = Record {
         of: (sizes.iter().fold(0, |all, size| size.saturating_add(all)), crc.finalize()),

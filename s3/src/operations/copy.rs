@@ -17,6 +17,10 @@ use crate::budget::Reserved;
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, with_sum};
 
+fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
+    call.source_bucket.as_ref().map_or(named, |real| &real.0)
+}
+
 /// The source, if the conditions about it hold.
 async fn source(call: &Call, source: &CopySource) -> S3Result<Found> {
     let CopySource::Bucket { bucket, key, version_id } = source else {
@@ -25,7 +29,7 @@ async fn source(call: &Call, source: &CopySource) -> S3Result<Found> {
     if version_id.as_deref().is_some_and(|version| version != "null") {
         return Err(s3_error!(NotImplemented, "versions are not supported"));
     }
-    let found = call.bucket(bucket).await?.get(key, true).await?;
+    let found = call.bucket(source_bucket(call, bucket)).await?.get(key, true).await?;
     let object = &found.object;
     match call
         .conditions("x-amz-copy-source-")
@@ -104,7 +108,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     }
     xattrs.push(record.to_xattr());
 
-    let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+    let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if source_bucket(call, bucket) == input.bucket && **key == input.key);
     if is_itself && !has_new_metadata && algorithm.is_none() {
         return Err(s3_error!(InvalidRequest, "a copy of an object onto itself must change its metadata"));
     } else if is_itself {

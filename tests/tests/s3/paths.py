@@ -1,5 +1,6 @@
 """What the gateway does because keys are paths: directories that come and go, objects beside them, and uploads in them."""
 
+import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
@@ -80,3 +81,26 @@ def test_a_new_upload_ends_those_older_than_a_week(bucket):
     new = [bucket.start_upload("new", [])[0]["UploadId"] for _ in range(2)]
     assert eggsctl(f"ls {uploads}").decode().replace("/", "").split() == new
     bucket.delete_bucket()
+
+
+def test_a_directory_with_any_plain_name_is_a_bucket(s3, bucket):
+    eggsctl("mkdir /X")
+    odd = Bucket(s3, "X")
+    odd.create_bucket()
+    odd.put("a b/c", b"bytes")
+    bucket.copy_object(Key="copy", CopySource="X/a b/c")
+    odd.copy_object(Key="a b/c", CopySource="X/a b/c", MetadataDirective="REPLACE", Metadata={"a": "1"})
+    assert (bucket.get("copy"), odd.head_object(Key="a b/c")["Metadata"]) == (b"bytes", {"a": "1"})
+    with refused("SignatureDoesNotMatch"):
+        Bucket(connect(os.environ["AWS_ACCESS_KEY_ID"], "wrong"), "X").copy_object(Key="forged", CopySource="X/a b/c")
+    assert odd.keys() == ["a b/c"]
+
+
+def test_a_granted_directory_is_no_object(bucket):
+    key = json.loads(eggsctl("s3 key add --json ann --role none"))
+    bucket.put("granted/x")
+    eggsctl(f"grant ann /{bucket.name}/granted writer")
+    hers = Bucket(connect(key["access_key_id"], key["secret_access_key"]), bucket.name)
+    with refused("NoSuchKey"):
+        hers.get("granted")
+    assert hers.keys(Prefix="granted/", Delimiter="/") == ["granted/x"]
