@@ -178,7 +178,7 @@ impl Directory {
         attributes: Option<NewAttributes>,
         more: MoreAttributes,
     ) -> Result<Made> {
-        self.new_directory(name.as_ref(), attributes, more).await
+        self.new_directory(name.as_ref(), attributes, more, false).await
     }
 
     pub async fn symlink(

@@ -38,7 +38,14 @@ fn a_log_entry() {
 }
 
 fn begin(op: pb::begin_transaction::Op) -> pb::CrossdirCommand {
-    let begin = pb::BeginTransaction { op: Some(op), shard: 7, session: 8, sequence: 9, by: String::new() };
+    let begin = pb::BeginTransaction {
+        op: Some(op),
+        shard: 7,
+        session: 8,
+        sequence: 9,
+        by: String::new(),
+        areas: Vec::new(),
+    };
     pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) }
 }
 
@@ -80,6 +87,7 @@ fn steps_of_an_exchange_and_of_a_path() {
             names: vec![name.clone()],
             on_the_way: None,
             attributes: None,
+            areas: Vec::new(),
         }),
         Op::DiscardDirectories(pb::DiscardDirectories { transaction, directory, names: vec![] }),
         Op::ExchangeEdge(pb::ExchangeEdge {

@@ -165,7 +165,9 @@ fn help_names_every_key() {
     let founding = ["advertise", "secret-file", "peers", "replicas", "replace-after", "closed", "founded"];
     let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
     let dashboard = ["dashboard-certificate", "dashboard-key"];
-    let keys: [(&str, Vec<&str>); 4] = [
+    let gateway = ["metrics-listen", "login-file", "tls-certificate", "tls-key", "plain", "memory", "region"];
+    let keys: [(&str, Vec<&str>); 5] = [
+        ("eggs-s3", [&common[..], &gateway, &["shuckle", "secret-file"]].concat()),
         ("eggs-shuckle", [&common[..], &replica, &founding, &dashboard].concat()),
         ("eggs-shard", [&common[..], &member, &replica].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),

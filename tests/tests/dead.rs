@@ -332,6 +332,7 @@ fn a_refused_death_does_not_save_the_others() {
             name: first.name.clone(),
             died_at: first.died_at.0,
             target: first.target.0,
+            areas: Vec::new(),
         };
         Vandal::new(&up, &client).step(first.directory.shard(), Op::LockDeadEdge(lock)).await;
 

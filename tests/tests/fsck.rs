@@ -57,7 +57,13 @@ fn each_kind_of_damage_is_found_and_named() {
         vandal.step(c.shard(), Op::LinkEdge(link)).await;
         let set = pb::SetOwner { transaction: unknown + 2, directory: d.0, owner: a.0 };
         vandal.step(d.shard(), Op::SetOwner(set)).await;
-        let lock = pb::LockEdge { transaction: unknown + 3, directory: c.0, name: "f".into(), target: f.0 };
+        let lock = pb::LockEdge {
+            transaction: unknown + 3,
+            directory: c.0,
+            name: "f".into(),
+            target: f.0,
+            areas: Vec::new(),
+        };
         vandal.step(c.shard(), Op::LockEdge(lock)).await;
         let lock = pb::LockDirectory {
             transaction: unknown + 4,

@@ -12,7 +12,8 @@
 //!   the memory (`a_client_that_asks_much_and_reads_nothing_ends`).
 //! - **WI-8** Every operation has one line in the tables of `eggs_proto`, which say who may ask for it. Servers and clients read the same
 //!   tables (`each_role_may_do_what_the_table_says`).
-//! - **WI-9** Whether a caller may do something is decided before it is logged. Replicas never decide it
+//! - **WI-9** Whether a caller may do something is decided before it is logged, or by grants that are logged with it. No replica
+//!   looks at a pass or at the users that it knows
 //!   (`a_closed_cluster_asks_for_a_role_and_an_open_one_for_the_secret`).
 //! - **WI-10** No credential expires because of a wrong clock or an absent registry (`no_clock_makes_a_certificate_invalid`,
 //!   `programs_go_on_while_the_registry_is_away`).

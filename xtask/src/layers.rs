@@ -61,6 +61,8 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-shuckle-core",
         ],
     ),
+    ("eggs-s3-core", &[]),
+    ("eggs-s3", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-wire", "eggs-s3-core"]),
     ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-mount-point", &[]),
     ("eggs-mount", &["eggs-proto", "eggs-client", "eggs-mount-core", "eggs-mount-point"]),
@@ -87,6 +89,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-cloud",
             "eggs-dashboard",
             "eggs-janitor",
+            "eggs-s3",
         ],
     ),
     ("eggs-setup", &["eggs-proto", "eggs-client", "eggs-report", "eggs-daemon", "eggs-blockd"]),
@@ -104,6 +107,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "eggs-cache",
             "eggs-dashboard",
             "eggs-chaos",
+            "eggs-s3",
             "eggs-cloud",
             "eggs-shuckle-core",
         ],
@@ -160,6 +164,7 @@ const PURE: &[&str] = &[
     "eggs-report-core",
     "eggs-mount-core",
     "eggs-chaos-core",
+    "eggs-s3-core",
 ];
 
 /// What brings clocks, chance, threads or devices. Behind a feature it may come: the shells ask for it.

@@ -127,11 +127,13 @@ impl Prepared {
 #[derive(Debug)]
 pub(crate) struct EdenFile {
     client: Client,
-    directory: InodeId,
+    pub directory: InodeId,
     /// The path, for people.
     what: Arc<str>,
     attributes: NewAttributes,
     pub more: More,
+    /// Extended attributes that were not known when it began.
+    pub late_xattrs: Vec<pb::ExtendedAttribute>,
     /// Of a file with pieces: its size and CRC, and the pieces that go with its name.
     pub last_pieces: Option<(Crc, pb::NewPieces)>,
     /// It begins with all of the version that it replaces.
@@ -173,6 +175,7 @@ impl EdenFile {
             what,
             attributes,
             more: More::default(),
+            late_xattrs: Vec::new(),
             last_pieces: None,
             appends: false,
             sum: Crc::default(),
@@ -376,6 +379,7 @@ impl EdenFile {
             expected,
             pieces: self.last_pieces.clone().map(|(_, pieces)| pieces),
             appends: self.appends && expected != 0,
+            xattrs: self.late_xattrs.clone(),
             ..Default::default()
         }))
     }

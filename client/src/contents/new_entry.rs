@@ -36,6 +36,7 @@ pub struct NewEntry<'a> {
     replace: Replace,
     size_hint: Option<u64>,
     fence: Option<Fence>,
+    is_scratch: bool,
     progress: Box<dyn FnMut(u64) + Send + 'a>,
 }
 
@@ -83,6 +84,7 @@ impl<'a> NewEntry<'a> {
             replace,
             size_hint: None,
             fence: None,
+            is_scratch: false,
             progress: Box::new(drop),
         }
     }
@@ -130,6 +132,12 @@ impl<'a> NewEntry<'a> {
     /// and special files are not fenced.
     pub fn fence(self, fence: Fence) -> Self {
         NewEntry { fence: Some(fence), ..self }
+    }
+
+    /// A new directory keeps nothing that is deleted in it, whatever policies say.
+    #[doc(hidden)]
+    pub fn scratch(self) -> Self {
+        NewEntry { is_scratch: true, ..self }
     }
 
     /// The expected size of a file in bytes. It only saves memory.
@@ -239,7 +247,7 @@ impl<'a> NewEntry<'a> {
             }
             let (parent, name) = self.target.find().await?;
             let attributes = self.create_options(DIRECTORY_MODE).attributes;
-            let made = parent.new_directory(&name, attributes, self.more).await?;
+            let made = parent.new_directory(&name, attributes, self.more, self.is_scratch).await?;
             Ok(Directory { inode: made.inode, text: parent.what(&name).into(), ..parent })
         })
     }

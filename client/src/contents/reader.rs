@@ -7,6 +7,7 @@ pub(crate) mod stream;
 
 use futures_util::future::BoxFuture;
 use std::fs::File;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -25,6 +26,7 @@ use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, optional};
 use crate::names::path::Path;
+use crate::names::reach::Reached;
 use crate::names::view::{DirectoryView, View};
 use crate::names::walk::{Start, Want};
 use crate::types::{Metadata, Span};
@@ -44,6 +46,7 @@ pub(crate) struct Open {
     resolver: Resolver,
     pub metadata: Metadata,
     grows_from: InodeId,
+    areas: Vec<u64>,
     ahead: Ahead,
     /// When the file was held for the last time, or opened. `None` if it must be held at once.
     held: Mutex<Option<Instant>>,
@@ -154,7 +157,22 @@ impl Directory {
     }
 }
 
+impl Reached {
+    /// The file at which the walk has ended, if it was to be opened.
+    pub fn take_reader(&mut self) -> Result<Option<FileReader>> {
+        let (client, inode) = (&self.directory.client, self.inode);
+        let open =
+            |(opened, what): (_, String)| FileReader::new(client, inode, opened, &what, Arc::default());
+        self.opened.take().map(open).transpose()
+    }
+}
+
 impl FileReader {
+    /// Whether it was in all of these areas when it was opened.
+    pub(crate) fn is_in(&self, areas: &[u64]) -> bool {
+        areas.iter().all(|area| self.open.areas.contains(area))
+    }
+
     pub(crate) fn new(
         client: &Client,
         inode: InodeId,
@@ -167,6 +185,7 @@ impl FileReader {
         }
         let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
         let grows_from = optional(attributes.grows_from).unwrap_or(inode);
+        let areas = attributes.areas.clone();
         let metadata = Metadata::from_wire(inode, attributes)?;
         if metadata.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, what));
@@ -183,6 +202,7 @@ impl FileReader {
             resolver: Resolver { reading, catalog },
             metadata,
             grows_from,
+            areas,
             ahead: Ahead::default(),
             held,
         };
@@ -285,6 +305,11 @@ impl FileReader {
         FileStream::new(self.open.clone(), offset)
     }
 
+    /// As [`FileReader::stream`], for a range. Nothing after its end is fetched.
+    pub fn stream_part(&self, range: Range<u64>) -> FileStream {
+        self.stream(range.start).until(range.end)
+    }
+
     /// Writes the whole file to `output`, in order. `progress` gets the bytes written so far.
     pub async fn copy_to(
         &self,
@@ -318,6 +343,7 @@ impl Open {
     /// The same file, opened once more.
     pub fn twin(&self) -> Open {
         Open {
+            areas: self.areas.clone(),
             resolver: self.resolver.clone(),
             metadata: self.metadata.clone(),
             grows_from: self.grows_from,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
+use eggs_client_core::layout::Storage;
 use eggs_client_core::pieces::INLINE_CHANGE_BYTES_MAX;
 use eggs_client_core::quota::Amount;
 use eggs_proto::pb::write_op;
@@ -372,6 +373,25 @@ impl Client {
 }
 
 impl Directory {
+    /// A writer sends nothing before it has more bytes than this.
+    #[doc(hidden)]
+    pub fn span_bytes_max(&self) -> u64 {
+        self.rules.span_bytes_max().into()
+    }
+
+    /// The memory that a writer takes for a file of this size: up to two spans with their parity.
+    #[doc(hidden)]
+    pub fn writer_bytes_max(&self, size: u64) -> u64 {
+        let span = size.min(self.span_bytes_max());
+        let held = size.min(2 * span);
+        match self.rules.storage(span as u32) {
+            Ok(Storage::Blocks { layout, .. }) if !layout.is_mirrored() => {
+                held * layout.blocks() as u64 / layout.data() as u64
+            }
+            _ => held,
+        }
+    }
+
     pub(crate) async fn put_inline(
         &self,
         name: Bytes,

@@ -131,12 +131,16 @@ impl Directory {
         name: &'a [u8],
         attributes: Option<NewAttributes>,
         more: MoreAttributes,
+        is_scratch: bool,
     ) -> BoxFuture<'a, Result<Made>> {
         Box::pin(async move {
             let (name, what) = self.checked(name)?;
             let _claim = self.admit(&name, 0).await?;
             let attributes = Some(attributes_or(attributes.as_ref(), DIRECTORY_MODE));
             let More { mut with_name, mut afterwards } = self.client.more(more, false);
+            if is_scratch {
+                with_name.get_or_insert_default().scratch = true;
+            }
             let placing = self.client.placing(self.inode).await?;
             let made = loop {
                 let (parent, name, more) = (self.inode.0, name.clone(), with_name.clone());

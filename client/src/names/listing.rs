@@ -383,8 +383,9 @@ impl Listing {
         let stats = missing.into_iter().map(|(n, target)| async move { (n, then.stat_inode(target).await) });
         let mut stats = stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT);
         while let Some((n, metadata)) = stats.next().await {
-            // Gone since, or collected: listed without.
-            page[n].entry.metadata = if_found(metadata)?;
+            // Gone since, collected, or outside the user's grants: listed without.
+            let is_foreign = metadata.as_ref().is_err_and(ClientError::is_outside_grants);
+            page[n].entry.metadata = if is_foreign { None } else { if_found(metadata)? };
         }
         for Listed { entry, .. } in page.iter_mut().filter(|_| !keeps_links) {
             entry.target = entry.metadata.as_ref().map_or(entry.target, |version| version.inode);

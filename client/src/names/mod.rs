@@ -1,5 +1,6 @@
 //! Names and what they lead to: finding, listing and changing them.
 
+mod areas;
 pub(crate) mod by_path;
 pub(crate) mod directory;
 pub(crate) mod file_time;
@@ -10,6 +11,7 @@ pub(crate) mod locked;
 pub(crate) mod more_attributes;
 pub(crate) mod path;
 pub(crate) mod publish;
+pub(crate) mod reach;
 pub(crate) mod removals;
 pub(crate) mod rename;
 mod rename_over;

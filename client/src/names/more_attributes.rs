@@ -71,5 +71,6 @@ fn to_wire(MoreAttributes { atime, born_at, mut xattrs, identity }: MoreAttribut
         born_at: born_at.map(|time| time.0),
         xattrs: xattrs.into_iter().map(xattr).collect(),
         identity,
+        scratch: false,
     }
 }

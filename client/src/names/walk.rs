@@ -32,6 +32,8 @@ pub(crate) struct Want {
     pub as_far: bool,
     /// With `as_far` and `follow`: the last name of a link's target may be missing too.
     pub last_may_miss: bool,
+    /// With `as_far`: the walk also ends at a file on the way.
+    pub stops: bool,
 }
 
 impl Want {
@@ -225,7 +227,7 @@ impl Client {
     }
 
     /// Walks until the end or the first link; says how many names were consumed.
-    async fn walk_to_link(
+    pub(crate) async fn walk_to_link(
         &self,
         start: &Start,
         path: &Path,
@@ -276,7 +278,7 @@ impl Client {
             }
             if let Some(error) = reply.stopped {
                 let missing = error.code == ShardError::NotFound.code() && walked.inode.is_directory();
-                if want.as_far && missing {
+                if want.as_far && (missing || (want.stops && !walked.inode.is_directory())) {
                     return Ok((walked, consumed));
                 }
                 return Err(ClientError::from_shard(&error, what));

@@ -254,6 +254,20 @@ sections! {
         Counter "eggs_janitor_collected_bytes_total" [] "bytes":
             "Bytes of the files that were removed with these names";
     }
+    "S3: eggs-s3" {
+        Counter "eggs_s3_requests_total" ["operation", "status"] "requests":
+            "Answered requests, by the operation of S3 and the status of HTTP";
+        Histogram "eggs_s3_request_seconds" ["operation"] "seconds":
+            "Time from the headers of a request to those of its answer";
+        Counter "eggs_s3_received_bytes_total" [] "bytes":
+            "Contents of objects and parts that were received";
+        Counter "eggs_s3_sent_bytes_total" [] "bytes":
+            "Contents of objects that were sent";
+        Gauge "eggs_s3_connections" [] "connections":
+            "Open connections of S3 clients";
+        Gauge "eggs_s3_memory_bytes" [] "bytes":
+            "How much of --memory requests have reserved";
+    }
     "Caches: eggsctl cache serve" {
         Gauge "eggs_cache_peer_capacity_bytes" [] "bytes":
             "What this host keeps for its peers at most";

@@ -210,8 +210,12 @@ fn first_command(group: GroupId) -> Option<Bytes> {
     let skip = pb::SkipNumbers {};
     let command = if group.shard().is_some() {
         let op = Some(pb::WriteOp { op: Some(write_op::Op::SkipNumbers(skip)) });
-        pb::ShardCommand { ops: vec![pb::ChosenOp { op, ..pb::ChosenOp::default() }], by: String::new() }
-            .encode_to_vec()
+        pb::ShardCommand {
+            ops: vec![pb::ChosenOp { op, ..pb::ChosenOp::default() }],
+            by: String::new(),
+            reach: None,
+        }
+        .encode_to_vec()
     } else if group == GroupId::CROSSDIR {
         let command = Some(crossdir_command::Command::SkipNumbers(skip));
         pb::CrossdirCommand { command }.encode_to_vec()

@@ -25,6 +25,7 @@ pub struct FileStream {
     open: Arc<Open>,
     /// Bytes before this are in flight, ready, or given out.
     scheduled: u64,
+    end: u64,
     in_flight: VecDeque<(u64, AbortOnDropHandle<Result<Vec<Chunk>>>)>,
     ready: VecDeque<Bytes>,
     /// Fetched ahead; it grows with what is read, when it began small.
@@ -39,6 +40,7 @@ impl FileStream {
     pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
         FileStream {
             scheduled: offset,
+            end: open.metadata.size,
             window: open.resolver.reading.client.shared.options.read_ahead.max(1),
             in_flight: VecDeque::new(),
             ready: VecDeque::new(),
@@ -53,6 +55,10 @@ impl FileStream {
     pub(crate) fn carefully(open: Arc<Open>, offset: u64, window: u64) -> FileStream {
         let stream = FileStream::new(open, offset);
         FileStream { window: window.clamp(1, stream.window), crc: None, ..stream }
+    }
+
+    pub(crate) fn until(self, end: u64) -> FileStream {
+        if end < self.end { FileStream { end, crc: None, ..self } } else { self }
     }
 
     /// For a consumer that looks at the CRC of the whole itself.
@@ -110,8 +116,7 @@ impl FileStream {
     }
 
     async fn schedule(&mut self) -> Result<()> {
-        let size = self.open.metadata.size;
-        while self.scheduled < size
+        while self.scheduled < self.end
             && self.in_flight.iter().map(|(length, _)| length).sum::<u64>() < self.window
         {
             self.open.hold();
@@ -127,7 +132,7 @@ impl FileStream {
 
     /// The length of the next segment. It ends after whole stripes, so that no cell is fetched twice.
     async fn segment_bytes(&self) -> Result<u64> {
-        let (resolver, size) = (&self.open.resolver, self.open.metadata.size);
+        let (resolver, size) = (&self.open.resolver, self.end);
         let wanted = self.window.min(SEGMENT_BYTES);
         let first = resolver.extents(self.scheduled..size, 1).await?.swap_remove(0);
         if first.length() < wanted && resolver.has_pieces().await? {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use eggs_client_core::crc::Crc;
-use eggs_client_core::pieces::{Catalog, LenderGone, Lending, LendingStep, Recipe};
+use eggs_client_core::pieces::{Catalog, LenderGone, Lending, LendingStep, Limits, Recipe};
 use eggs_proto::{InodeId, ShardError, policy};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -43,6 +43,8 @@ pub(super) struct Composer {
     catalog: Option<Arc<Mutex<Catalog>>>,
     /// What was read for the last short range that was copied: a file, an offset and its bytes from there.
     window: (InodeId, u64, Bytes),
+    /// Those of the directory, once they were needed.
+    areas: Option<Vec<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -102,20 +104,28 @@ impl Directory {
         policy::shares(&self.policies)
     }
 
-    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, or stored by other policies.
+    /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, stored by other policies, or outside
+    /// an area of this directory.
     pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
+        Box::pin(async move {
+            Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source, &mut None).await?)
+        })
     }
 
     fn is_in_cluster_of(&self, source: &FileReader) -> bool {
         source.resolver().reading.client.cluster_id() == self.client.cluster_id()
     }
 
-    async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
+    /// The readers of a borrower can fetch all of its lenders' contents. So they must be readers of those already.
+    async fn may_borrow(&self, source: &FileReader, areas: &mut Option<Vec<u64>>) -> Result<bool> {
         let resolver = source.resolver();
-        Ok(self.shares_contents()
-            && source.metadata().is_file()
-            && self.is_in_cluster_of(source)
+        if !(self.shares_contents() && source.metadata().is_file() && self.is_in_cluster_of(source)) {
+            return Ok(false);
+        }
+        if areas.is_none() {
+            *areas = Some(self.client.areas_of(self.inode).await?.0);
+        }
+        Ok(source.is_in(areas.as_deref().unwrap_or_default())
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 }
@@ -189,7 +199,7 @@ impl FileWriter {
         // Inodes of another cluster may have the same ids.
         let is_here = self.directory.is_in_cluster_of(source);
         if ((is_here && self.composer.sources.contains_key(&file))
-            || self.directory.may_borrow(source).await?)
+            || self.directory.may_borrow(source, &mut self.composer.areas).await?)
             && self.note(length, |recipe, own| recipe.borrow(own, file, source.size(), range.clone()))
         {
             self.composer.sources.insert(file, source.clone());
@@ -205,6 +215,30 @@ impl FileWriter {
             }
         }
         Ok(())
+    }
+
+    /// Sets other thresholds for what is copied instead of borrowed. Call this before the first range.
+    #[doc(hidden)]
+    pub fn borrow_within(&mut self, limits: Limits) {
+        if let Stage::Noting(recipe) = &mut self.composer.stage
+            && recipe.is_empty()
+        {
+            **recipe = Recipe::new(limits);
+        }
+    }
+
+    /// The size and CRC-32 with which the file will be published. Nothing can be written afterwards.
+    #[doc(hidden)]
+    pub fn sum(&mut self) -> BoxFuture<'_, Result<(u64, u32)>> {
+        Box::pin(async move {
+            self.send_pieces(&mut || ()).await?;
+            let sum = if let Stage::Lending(lending) = &self.composer.stage {
+                lending.sum()
+            } else {
+                self.own_sum()
+            };
+            Ok((sum.length, sum.value))
+        })
     }
 
     /// Opens the file that this writer has published. The reader knows what the readers of its sources knew, so a line of versions

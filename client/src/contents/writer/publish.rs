@@ -55,6 +55,34 @@ impl FileWriter {
         })
     }
 
+    /// As [`FileWriter::publish`] if `expected` is not null. Otherwise as [`FileWriter::finish`], but the writer stays for another try.
+    #[doc(hidden)]
+    pub fn publish_as(&mut self, replace: Replace, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
+        if expected.is_null() { Box::pin(self.link(replace, expected)) } else { self.publish(expected) }
+    }
+
+    /// Extended attributes that depend on the contents. The file gets them with its name, once no host runs 0.2.0 or earlier.
+    #[doc(hidden)]
+    pub fn add_xattrs(&mut self, xattrs: Vec<(Bytes, Bytes)>) {
+        self.eden
+            .late_xattrs
+            .extend(xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
+    }
+
+    /// Chooses another name, in a directory with the same policies. False: the file is bound to the shard on which it has begun.
+    #[doc(hidden)]
+    pub fn move_to(&mut self, directory: &Directory, name: &[u8]) -> Result<bool> {
+        let is_bound = self.eden.has_begun() || self.composer.is_planned();
+        if is_bound && directory.inode.shard() != self.directory.inode.shard() {
+            return Ok(false);
+        }
+        let (name, what) = directory.checked(name)?;
+        self.claim = directory.claim().for_name(directory.inode, &name);
+        (self.directory, self.eden.directory) = (directory.clone(), directory.inode);
+        (self.name, self.what) = (name, what.into());
+        Ok(true)
+    }
+
     fn publish_over(&mut self, expected: InodeId) -> BoxFuture<'_, Result<Published>> {
         Box::pin(async move {
             if !self.directory.client.shared.map().has_level_past {
@@ -126,7 +154,10 @@ impl FileWriter {
         let (sum, pieces) = self.eden.last_pieces.clone().unzip();
         let file =
             self.directory.put_small(self.name.clone(), Bytes::copy_from_slice(&self.buffer), &self.options);
-        let (more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
+        let (mut more, replace) = (self.eden.more.with_name.clone(), replace.to_wire());
+        if !self.eden.late_xattrs.is_empty() {
+            more.get_or_insert_default().xattrs.extend_from_slice(&self.eden.late_xattrs);
+        }
         let (appends, expected) = (self.eden.appends && !expected.is_null(), expected.0);
         let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected, pieces, appends, ..file });
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
