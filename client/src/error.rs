@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use eggs_proto::access::IN_AREA;
 use eggs_proto::errors::{BlockError, CrossdirError, RegistryError, ServiceError, ShardError};
 use eggs_proto::limits::EDEN_DEADLINE;
 use eggs_proto::{InodeId, pb};
@@ -136,6 +137,16 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::Expired, reason, .. } if *reason == ended)
     }
 
+    /// Whether a name cannot be moved or linked to a directory that is in other areas, as with `EXDEV`. A copy can be made there.
+    pub fn is_other_area(&self) -> bool {
+        matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::OtherArea.to_string())
+    }
+
+    /// Whether the user's grants do not allow this in that inode, although they do elsewhere.
+    pub fn is_outside_grants(&self) -> bool {
+        matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.ends_with(IN_AREA))
+    }
+
     /// Whether a file was purged from which another one takes bytes.
     pub(crate) fn is_lender_gone(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::NoLender.to_string())
@@ -240,7 +251,7 @@ impl ClientError {
             E::TooMany => return ClientError::refused(Refusal::TooLarge, shortened(&error.message), path),
             E::Changed => Refusal::Changed,
             E::Locked | E::Busy => Refusal::Busy,
-            E::NoLender => Refusal::Other,
+            E::NoLender | E::OtherArea => Refusal::Other,
             E::NoAttribute => Refusal::NoAttribute,
             E::NotOwned => Refusal::NotOwned,
             E::IsRoot => Refusal::IsRoot,
@@ -310,6 +321,7 @@ impl ClientError {
             E::IsRoot => Refusal::IsRoot,
             E::Loop => Refusal::Loop,
             E::TooDeep => Refusal::TooDeep,
+            E::OtherArea => Refusal::Other,
             _ => return ClientError::unknown(error, path),
         };
         ClientError::refused(kind, code, path)

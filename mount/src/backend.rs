@@ -16,7 +16,7 @@ use eggs_client::{
     Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
 };
 use eggs_mount_core::attributes::{Changes, Links};
-use eggs_mount_core::names::TRUSTED_FOR;
+use eggs_mount_core::names::{EGGS_NAME, TRUSTED_FOR};
 use eggs_mount_core::request::{Listed, NameInDir, New, Opening, Owner, Page, Renaming, When};
 use eggs_mount_core::{Answer, Attributes, Call, Errno, HandleId, InodeInfo, Question, Request, View};
 use eggs_proto::{InodeId, Time};
@@ -334,14 +334,28 @@ impl Mount {
     /// Makes a call. A file that was opened is kept under its handle.
     pub async fn answer(self: &Arc<Self>, question: &Question) -> Result<Answer, Failure> {
         let (cluster, request) = (&self.cluster, &question.request);
+        let node = request.about().1.map(|(node, _)| node);
         if request.writes() {
             self.writable.check_not_cut_off()?;
             self.writable.shared.wait_for_cluster().await?;
+            let inode = node.and_then(|node| self.names().lockable(node)).map(|file| file.inode);
+            // Otherwise only close would fail.
+            if let Some(inode) = inode
+                && cluster.client.may_only_read_in(inode).await
+            {
+                return Err(Errno::ACCESS.into());
+            }
         }
-        let node = request.about().1.map(|(node, _)| node);
+
         let done = || Answer::Done(cluster.client.now());
         Ok(match &question.call {
-            Call::Lookup { view, place, open } => self.lookup(*view, place, *open).await?,
+            Call::Lookup { view, place, open } => match self.lookup(*view, place, *open).await {
+                // The past of an area is also reached from a root that the user may only pass through.
+                Err(Failure::Cluster(error)) if error.is_outside_grants() && place.name == EGGS_NAME => {
+                    return Err(Errno::NOENT.into());
+                }
+                found => found?,
+            },
             Call::Root { time } => Answer::Root(past::at(cluster, time).await?, cluster.client.now()),
             Call::Snapshot { name } => {
                 Answer::Root(past::snapshot(cluster, name).await?, cluster.client.now())

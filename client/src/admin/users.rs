@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use eggs_proto::names::user_name;
 use eggs_proto::pb::registry_request;
-use eggs_proto::{Time, address, pb};
+use eggs_proto::{InodeId, Time, address, pb};
 
 use crate::Client;
 use crate::admin::invitation::Invitation;
@@ -186,6 +186,20 @@ impl Client {
     pub async fn may_only_read(&self) -> bool {
         let (shown, only_reads) = (self.shared.shown(), || self.is_closed() && self.shared.only_reads());
         only_reads() && (!self.shared.has_new_rights(shown).await || only_reads())
+    }
+
+    /// The same of one inode, for a user who writes in some areas and only reads in others. In doubt, this is false.
+    #[doc(hidden)]
+    pub async fn may_only_read_in(&self, inode: InodeId) -> bool {
+        let (shown, shared) = (self.shared.shown(), &self.shared);
+        if !self.is_closed() || !shared.reads_more_than_it_writes() {
+            return false;
+        }
+        let Ok(stat) = shared.ask_about(inode, pb::Stat { inode: inode.0, at: 0 }).await else {
+            return false;
+        };
+        let areas = stat.attributes.unwrap_or_default().areas;
+        !shared.writes_in(&areas) && (!shared.has_new_rights(shown).await || !shared.writes_in(&areas))
     }
 
     /// The addresses at which other hosts reach the registry's replicas. Those that this client uses may work on this host only.

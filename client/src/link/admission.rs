@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use eggs_proto::access::{Role, granted};
 use eggs_proto::pb::{registry_reply, registry_request};
 use eggs_proto::{GroupId, pb};
 use eggs_wire_core::leaders::Target;
@@ -75,6 +76,25 @@ impl Shared {
             !writes(*role) && !grants.iter().any(|grant| writes(grant.role()))
         };
         self.passes.as_ref().is_some_and(|passes| passes.asked.lock().rights.as_ref().is_some_and(only_reads))
+    }
+
+    fn rights(&self) -> Option<(pb::UserRole, Vec<pb::Grant>)> {
+        self.passes.as_ref()?.asked.lock().rights.clone()
+    }
+
+    /// Whether the last pass lets its user write in an inode that lists these areas.
+    pub fn writes_in(&self, areas: &[u64]) -> bool {
+        self.rights().is_none_or(|(role, grants)| {
+            Role::of_user(role) >= Some(Role::Writer) || granted(&grants, areas) >= Role::Writer
+        })
+    }
+
+    /// Whether the last pass may have a place that its user only reads.
+    pub fn reads_more_than_it_writes(&self) -> bool {
+        let reads = |(role, grants): (_, Vec<pb::Grant>)| {
+            grants.iter().map(pb::Grant::role).chain([role]).any(|role| role == pb::UserRole::Reader)
+        };
+        self.rights().is_some_and(reads) && !self.writes_in(&[])
     }
 
     /// Takes in whether the cluster is closed.

@@ -105,9 +105,13 @@ impl Shared {
         }
     }
 
-    /// Sends a read that this client may be able to answer itself, for the tickets that come with the answer.
-    pub async fn read_past_holds(self: &Arc<Self>, shard: ShardId, request: impl ShardRead) -> Result<()> {
-        self.shard_call(shard, request.op(), READ, self.patience()).await.map(drop)
+    /// Sends a read that this client may be able to answer itself, for the tickets that come with the answer. `None`: it is refused.
+    pub async fn read_past_holds<R: ShardRead>(
+        self: &Arc<Self>,
+        shard: ShardId,
+        request: R,
+    ) -> Result<Option<R::Reply>> {
+        self.shard_call(shard, request.op(), READ, self.patience()).await?.ok().map(R::reply).transpose()
     }
 
     /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.

@@ -20,6 +20,8 @@ pub(crate) struct Map {
     pub has_level_past: bool,
     /// The same for [`LEVEL_PLACEHOLDERS`].
     pub has_level_placeholders: bool,
+    /// Only a closed cluster has areas.
+    pub is_closed: bool,
     /// Whether a bucket takes blocks.
     pub has_bucket: bool,
     /// Whether disks have the storage class of buckets.
@@ -51,6 +53,7 @@ impl Map {
             services,
             has_level_past,
             has_level_placeholders,
+            is_closed: reply.access.as_ref().is_some_and(|access| access.closed),
             has_bucket,
             has_cloud_on_disks,
             fetched: Instant::now(),

@@ -18,3 +18,4 @@ pub(crate) mod peer;
 pub(crate) mod placings;
 pub(crate) mod requests;
 pub(crate) mod token;
+pub(crate) mod wallet;

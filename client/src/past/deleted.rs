@@ -452,7 +452,11 @@ impl Deaths {
 
     pub async fn next(&mut self) -> Result<Option<Death>> {
         // Longer names that begin with it come after it.
-        let entry = self.listing.next().await?.filter(|entry| entry.name == self.name);
+        let entry = match self.listing.next().await {
+            // The name of an area is in a directory that its users only pass through.
+            Err(error) if error.is_outside_grants() => None,
+            entry => entry?.filter(|entry| entry.name == self.name),
+        };
         Ok(entry.and_then(|entry| Death::of(self.listing.directory(), &entry)))
     }
 }

@@ -54,6 +54,7 @@ mod inspect;
 mod list;
 mod local;
 pub mod moment;
+mod move_across;
 mod observer;
 mod options;
 mod overlap;

@@ -18,6 +18,7 @@ use crate::schema;
 pub struct CrossdirMachine;
 
 /// What the driver must learn, in the order the entries were applied.
+#[expect(clippy::large_enum_variant, reason = "nearly every effect is `Begun`, and it is taken at once")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// Run this transaction.

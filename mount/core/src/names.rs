@@ -50,6 +50,7 @@ use crate::request::{
     Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Question, Reply, Request, RequestId, Shown,
 };
 
+pub use dot_eggs::EGGS_NAME;
 pub use following::OpenVersion;
 use kept::Kept;
 use listing::Listing;

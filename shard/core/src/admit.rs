@@ -46,7 +46,8 @@ pub fn admit(
         .map_err(|shard| ShardError::Malformed.with(format_args!("shard {shard}")))?;
     let op = request.op.ok_or_else(|| ShardError::Malformed.with("a request without operation"))?;
     let (needs, authorized) = (op.needs(), is_secret(&header.secret) || caller.is_daemon());
-    if !caller.may(needs, authorized) && !(caller.has_grant(needs.role) && op.is_open_to_grants()) {
+    let may_by_grant = caller.has_grant(needs.role) && op.is_open_to_grants();
+    if !caller.may(needs, authorized) && !may_by_grant {
         return Err(caller.refusal(ShardError::Unauthorized.bare(), op.purpose(), needs));
     }
     Ok(Admitted { header, shard, op, authorized })

@@ -130,7 +130,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             | Op::ReserveInodes(_)
             | Op::TakeLease(_)
             | Op::TakeNumbers(_) => Ok(()),
-            // This includes `SetQuota`, since a quota must limit the admins of an area, and any operation that is added later.
+            // A quota must limit the admins of an area, too.
+            Op::SetQuota(_) => {
+                let message =
+                    "permission denied: setting quotas needs the role admin in the whole cluster".to_owned();
+                Err(pb::Error { message, ..rights.refusal() }.into())
+            }
+            // So an operation that is added later is refused until it has a line here.
             _ => Err(rights.refusal().into()),
         }
     }

@@ -112,6 +112,12 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     ann.ok("undelete /team/x/was-linked");
     ann.refused("cat /team/x/was-linked", &DENIED);
     ann.ok("policy set /team/x keep=40d");
+    // These look at the name of the area itself.
+    fs::create_dir(folder.path().join("source")).unwrap();
+    let _ = ann.with("sync", &[folder.path().join("source").as_os_str(), "eggs:/team/x".as_ref()]).code(0);
+    for command in ["snapshot ls /team/x", "purge --yes --only below /team/x"] {
+        let _ = ann.run(command.split(' ')).code(0);
+    }
     ann.refused("quota set /team/x --bytes 1G", &DENIED);
     ctl.assert_clean();
     up.stop();
@@ -145,8 +151,9 @@ fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone(
     );
     ctl.ok("mkdir /team/staged");
     ctl.refused("publish /team/staged /team/x", &["its grants would end"]);
-    ctl.ok("mv /team/x/deep /team/y");
-    ctl.ok("mv /team/y/theirs /team/x/copy");
+    for paths in [["/team/x/deep", "/team/y"], ["/team/y/theirs", "/team/x/copy"]] {
+        assert!(ctl.run(["mv", paths[0], paths[1]]).code(0).stderr.contains("copying, because"));
+    }
     ctl.ok("cp /team/x/copy /team/y/theirs");
     assert_has(&ctl, "/team/y/deep/f", 1);
     ann.refused("cat /team/y/deep/f", &DENIED);
@@ -217,6 +224,12 @@ fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
     let listed = fs::read_dir(at("y")).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     assert_eq!(listed.unwrap_err().kind(), ErrorKind::PermissionDenied);
     File::open(at("read/f")).unwrap().lock_shared().unwrap();
+    assert_eq!(
+        File::options().append(true).open(at("read/f")).unwrap_err().kind(),
+        ErrorKind::PermissionDenied
+    );
+    ctl.ok("snapshot create first /team/read");
+    assert!(fs::read(mount.path().join(".eggs/at/first/team/read/f")).unwrap() == contents(2));
     // So many that the mount holds both directories, and answers from memory.
     for (directory, n) in (0..60).flat_map(|n| [("x", n), ("z", n)]) {
         fs::write(at(&format!("{directory}/{n}")), "small").unwrap();

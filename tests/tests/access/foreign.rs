@@ -428,7 +428,7 @@ async fn try_reads(scene: &Scene) -> BTreeSet<&'static str> {
             match reply.result {
                 Some(Reply::GetTotals(totals)) => assert_eq!(totals.reports, []),
                 Some(Reply::ListUntold(page)) => {
-                    assert!(page.untold.iter().all(|report| report.inode != foreign.top))
+                    assert!(page.untold.iter().all(|report| report.inode != foreign.top));
                 }
                 _ => {}
             }

@@ -35,6 +35,8 @@ pub(crate) async fn make_or_find(
             true => Err(error),
             false => parent.directory(name).await,
         },
+        // It may be an area, which its users cannot make.
+        Err(error) if error.is_outside_grants() => parent.directory(name).await.or(Err(error)),
         made => made,
     }
 }

@@ -15,7 +15,7 @@ use crate::world::{
 };
 
 const ROOT: u64 = InodeId::ROOT.0;
-const SEEDS: u64 = 120;
+const SEEDS: u64 = 500;
 
 /// A planted bug.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -76,7 +76,9 @@ impl Run {
 
     fn change(&mut self) {
         let edges = Vec::from_iter(self.world.edges());
-        let directories = Vec::from_iter(self.world.owners().into_keys());
+        let named =
+            edges.iter().map(|(_, edge)| edge.target).filter(|&target| InodeId(target).is_directory());
+        let directories = Vec::from_iter(named.chain([ROOT]));
         let ((from, old), edge) = self.world.rng.pick(&edges).clone();
         let (to, new) = (*self.world.rng.pick(&directories), self.name());
         let is_file = !InodeId(edge.target).is_directory();
@@ -84,7 +86,7 @@ impl Run {
             0 => self.begin(&mkdir(to, &new)),
             1 => drop(self.world.write(InodeId(to).shard(), put_small(to, &new))),
             2 if is_file && edges.len() > 8 => {
-                drop(self.world.write(InodeId(from).shard(), unlink(from, &old)))
+                self.world.write(InodeId(from).shard(), unlink(from, &old));
             }
             2 if !self.tops.contains(&edge.target) => self.begin(&rmdir(from, &old, edge.target)),
             3 => {

@@ -19,7 +19,7 @@ const EGGS: InodeId = InodeId(u64::MAX);
 const TIMES: InodeId = InodeId(u64::MAX - 1);
 pub(super) const SNAPSHOTS: InodeId = InodeId(u64::MAX - 2);
 
-pub(super) const EGGS_NAME: &[u8] = b".eggs";
+pub const EGGS_NAME: &[u8] = b".eggs";
 
 pub(super) fn is_special(inode: InodeId) -> bool {
     [EGGS, TIMES, SNAPSHOTS].contains(&inode)
