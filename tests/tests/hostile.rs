@@ -58,6 +58,8 @@ pub fn assert_lives(target: Target, after: &str) {
 /// The cluster does all it should.
 fn assert_serves(ctl: &Ctl, round: &str) {
     let path = |name: &str| format!("/{name}-{round}");
+    // One of the random requests may have been a valid quota.
+    let _ = ctl.run(["quota", "remove", "/"]);
     ctl.ok(&format!("mkdir {}", path("served")));
     ctl.run_with(["put", "-", &path("large")], &bytes(1_000_000, 5)).ok();
     assert!(ctl.ok(&format!("cat {}", path("large"))).stdout == bytes(1_000_000, 5));
@@ -402,7 +404,7 @@ const CLOSED: Operations = [
     OPEN[1],
     &[
         2, 3, 4, 5, 9, 10, 13, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 27, 170, 171, 172, 173, 174, 175,
-        176, 190, 191, 192, 193, 194,
+        176, 190, 191, 192, 193, 194, 200, 201, 204, 205, 206,
     ],
     OPEN[3],
 ];
@@ -433,7 +435,7 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
         });
         let refused = |code: Option<u32>, unauthorized: u32| code == Some(unauthorized);
         let mut found = [const { Vec::new() }; 4];
-        for number in 1..200 {
+        for number in 1..=220 {
             let request = pb::ShardRequest { header: header.clone(), shard: 1, op: None };
             let is_known = |request: pb::ShardRequest| {
                 !matches!(request.op, None | Some(pb::shard_request::Op::Write(_)))

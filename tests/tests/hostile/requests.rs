@@ -117,6 +117,7 @@ impl Requests {
             born_at: this.some(Self::u64),
             xattrs: this.xattrs(),
             identity: this.u64(),
+            scratch: false,
         })
     }
 

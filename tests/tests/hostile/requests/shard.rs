@@ -124,7 +124,7 @@ impl Requests {
         let replace = self.rng.random_range(-1..3);
         let (directory, file, cookie, name) = (self.inode(), self.inode(), self.u64(), self.name());
         let (transaction, owner) = (self.u64(), self.inode());
-        let op = match self.rng.random_range(0..53) {
+        let op = match self.rng.random_range(0..54) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
             0 => WriteOp::StartEden(pb::StartEden {
                 directory,
@@ -199,6 +199,7 @@ impl Requests {
                 owner,
                 attributes: self.attributes(),
                 more: self.more(),
+                areas: Vec::new(),
             }),
             12 => WriteOp::DiscardDirectory(pb::DiscardDirectory { transaction, directory }),
             13 => WriteOp::LockDirectory(pb::LockDirectory {
@@ -208,7 +209,13 @@ impl Requests {
                 removed: self.u64().is_multiple_of(2),
             }),
             14 => WriteOp::UnlockDirectory(pb::UnlockDirectory { transaction, directory }),
-            15 => WriteOp::LockEdge(pb::LockEdge { transaction, directory, name, target: file }),
+            15 => WriteOp::LockEdge(pb::LockEdge {
+                transaction,
+                directory,
+                name,
+                target: file,
+                areas: Vec::new(),
+            }),
             16 => WriteOp::UnlockEdge(pb::UnlockEdge { transaction, directory, name }),
             17 => {
                 let (target, came_from) = (file, self.other_name());
@@ -221,6 +228,7 @@ impl Requests {
                     came_from,
                     replaced_directory: 0,
                     by: String::new(),
+                    areas: Vec::new(),
                 })
             }
             18 => WriteOp::UnlinkEdge(pb::UnlinkEdge {
@@ -252,6 +260,7 @@ impl Requests {
                 names: self.many(Self::name),
                 on_the_way: self.attributes(),
                 attributes: self.attributes(),
+                areas: Vec::new(),
             }),
             24 => WriteOp::DiscardDirectories(pb::DiscardDirectories {
                 transaction,
@@ -266,6 +275,7 @@ impl Requests {
                 new_target: owner,
                 other: self.other_name(),
                 by: String::new(),
+                areas: Vec::new(),
             }),
             26 => WriteOp::SettleEdge(pb::SettleEdge {
                 transaction,
@@ -293,7 +303,14 @@ impl Requests {
             30 => WriteOp::ReviveDirectory(pb::ReviveDirectory { transaction, directory, owner }),
             31 => {
                 let (died_at, target) = (self.u64(), file);
-                WriteOp::LockDeadEdge(pb::LockDeadEdge { transaction, directory, name, died_at, target })
+                WriteOp::LockDeadEdge(pb::LockDeadEdge {
+                    transaction,
+                    directory,
+                    name,
+                    died_at,
+                    target,
+                    areas: Vec::new(),
+                })
             }
             32 => {
                 let (died_at, target, removal) = (self.u64(), file, self.removal());
@@ -381,6 +398,12 @@ impl Requests {
                     version: this.u64(),
                     ..Default::default()
                 }),
+            }),
+            52 => WriteOp::MarkArea(pb::MarkArea {
+                inode: file,
+                area: self.u64(),
+                clears: self.rng.random(),
+                cursor: self.bytes(),
             }),
             _ => return pb::WriteOp::default(),
         };
