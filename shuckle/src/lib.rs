@@ -12,8 +12,9 @@
 //!   whose log has another id is refused.
 //! - **SU-2** Text from daemons reaches the dashboard only as text: the page never makes markup of it, and its content
 //!   security policy allows only its own scripts.
-//! - **SU-3** Answers to callers without the secret contain no keys and no secret. The one exception is a host that joins
-//!   with the number of an invitation (RG-26), on this host or over an encrypted connection.
+//! - **SU-3** Answers to callers without the secret contain no keys and no secret. The exceptions are a host that joins
+//!   with the number of an invitation (RG-26), and the secret of an access key for its admin or a gateway. Both need a local or an
+//!   encrypted connection.
 //! - **SU-4** Of several shuckles, one founds the cluster: the first of the list, and only if all others answer that
 //!   they have no cluster. One that does not answer may have a cluster.
 //! - **SU-5** A map comes from a leader that its replicas have confirmed since the request, and has everything that was

@@ -6,8 +6,16 @@ use std::fmt::Write as _;
 use eggs_daemon::metrics::{Kind, SECTIONS};
 use eggs_tests::{TOO_LONG, checkout, files_below, program, run};
 
-const PROGRAMS: [&str; 7] =
-    ["eggsctl", "eggs-shuckle", "eggs-shard", "eggs-crossdir", "eggs-blockd", "eggs-janitor", "eggs-host"];
+const PROGRAMS: [&str; 8] = [
+    "eggsctl",
+    "eggs-shuckle",
+    "eggs-shard",
+    "eggs-crossdir",
+    "eggs-blockd",
+    "eggs-janitor",
+    "eggs-host",
+    "eggs-s3",
+];
 const TOP: &str = "# Commands and settings
 
 What `--help` says of every program and command. Options of every `eggsctl` command are listed once, under `eggsctl`. Settings of the
@@ -124,7 +132,7 @@ fn metrics_are_as_the_page_says() {
 
 /// The names of metrics in the sources of all services.
 fn exported() -> BTreeSet<String> {
-    const CRATES: [&str; 10] = [
+    const CRATES: [&str; 11] = [
         "cache",
         "daemon",
         "consensus",
@@ -135,6 +143,7 @@ fn exported() -> BTreeSet<String> {
         "blockd",
         "janitor",
         "mount",
+        "s3",
     ];
     let is_metric = |text: &&str| {
         let prefixed = text.starts_with("eggs_") || text.starts_with("process_");
