@@ -11,8 +11,12 @@ const FREE_BYTES: u64 = 128 << 10;
 /// SDKs give up after a minute without an answer, and ask again after `SlowDown`.
 const WAIT_MAX: Duration = Duration::from_secs(45);
 
+/// Lists that are read at the same time. Each holds a few pages of entries, and must not wait for long transfers.
+const LISTS_MAX: usize = 32;
+
 #[derive(Debug, Clone)]
 pub struct Budget {
+    lists: Arc<Semaphore>,
     /// In KiB.
     free: Arc<Semaphore>,
     all_kib: u32,
@@ -24,10 +28,19 @@ pub struct Reserved(Option<OwnedSemaphorePermit>);
 
 impl Budget {
     pub fn new(mib: u32) -> Budget {
-        Budget { free: Arc::new(Semaphore::new((mib as usize) << 10)), all_kib: mib << 10 }
+        Budget {
+            lists: Arc::new(Semaphore::new(LISTS_MAX)),
+            free: Arc::new(Semaphore::new((mib as usize) << 10)),
+            all_kib: mib << 10,
+        }
     }
 
-    /// Waits until so many bytes are free. A request that needs more than the budget gets all of it.
+    pub async fn turn_to_list(&self) -> S3Result<OwnedSemaphorePermit> {
+        let turn = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.lists).acquire_owned()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| s3_error!(SlowDown, "the gateway reads too many lists"))
+    }
+
+    /// Waits until `bytes` are free. A request that needs more than the budget gets all of it.
     pub async fn reserve(&self, bytes: u64) -> S3Result<Reserved> {
         if bytes <= FREE_BYTES {
             return Ok(Reserved(None));

@@ -164,12 +164,15 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
         };
         parts.headers.entry(name).or_insert(value);
     }
-    let chunks =
-        if let Signing::Chunks { are_signed } = signing { Some(Chunks::new(are_signed)) } else { None };
+    let length = text(&parts.headers, "x-amz-decoded-content-length").and_then(|length| length.parse().ok());
+    let chunks = match signing {
+        Signing::Chunks { are_signed } => Some(Chunks::new(are_signed, length.unwrap_or(0))),
+        _ => None,
+    };
     let is_xml = chunks.is_none() && query.iter().any(|(name, _)| name == "delete" || name == "tagging");
     let claims = is_xml.then(|| Claims::of(&parts.headers)).transpose()?;
-    let sums =
-        claims.map(|claims| (Hasher::new(claims.algorithm), claims)).map(|(hasher, claims)| (claims, hasher));
+    let hasher = claims.as_ref().map(|claims| Hasher::new(claims.algorithm));
+    let sums = claims.zip(hasher);
     parts.extensions.insert(query);
     parts.extensions.insert(Arc::clone(exchange));
     let (outcome, ready, silence) = (Arc::clone(&exchange.body), Default::default(), Default::default());

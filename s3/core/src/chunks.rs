@@ -26,6 +26,8 @@ enum State {
 #[derive(Debug)]
 pub struct Chunks {
     is_signed: bool,
+    /// No more memory is reserved for a signed chunk.
+    signed_bytes_max: u64,
     state: State,
     line: Vec<u8>,
     /// A signed chunk is passed on in one piece, since a list of many small ones would take more memory than its bytes.
@@ -33,8 +35,15 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    pub fn new(is_signed: bool) -> Chunks {
-        Chunks { is_signed, state: State::Size, line: Vec::new(), signed: BytesMut::new() }
+    /// `length`: of all chunks together, as the request claims.
+    pub fn new(is_signed: bool, length: u64) -> Chunks {
+        Chunks {
+            is_signed,
+            signed_bytes_max: length.min(SIGNED_BYTES_MAX),
+            state: State::Size,
+            line: Vec::new(),
+            signed: BytesMut::new(),
+        }
     }
 
     /// Takes the next bytes of the body, and appends to `output` what can be passed on.
@@ -84,8 +93,14 @@ impl Chunks {
         let Ok(size) = u64::from_str_radix(size, 16) else {
             refuse!(IncompleteBody, "the body is not in aws-chunked")
         };
-        if self.is_signed && size > SIGNED_BYTES_MAX {
-            refuse!(InvalidRequest, "a signed chunk has at most {SIGNED_BYTES_MAX} bytes");
+        if self.is_signed {
+            if size > self.signed_bytes_max {
+                refuse!(
+                    InvalidRequest,
+                    "a signed chunk has at most {SIGNED_BYTES_MAX} bytes, and no more than its body"
+                );
+            }
+            self.signed.reserve(size as usize);
         }
         // The size is written again, so that `s3s` cannot read another one.
         output.extend((self.is_signed || size == 0).then(|| format!("{size:x}{rest}").into()));
@@ -107,7 +122,7 @@ mod tests {
     use super::*;
 
     fn passed(is_signed: bool, body: &str, step: usize) -> Result<String> {
-        let (mut chunks, mut output) = (Chunks::new(is_signed), VecDeque::new());
+        let (mut chunks, mut output) = (Chunks::new(is_signed, u64::MAX), VecDeque::new());
         for piece in body.as_bytes().chunks(step) {
             chunks.take(Bytes::copy_from_slice(piece), &mut output)?;
         }

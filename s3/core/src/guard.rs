@@ -1,5 +1,7 @@
 //! Which requests the gateway takes. `s3s` 0.14.1 would obey headers that nobody has signed (S3-1), and ignore what it does not know.
 
+use std::collections::BTreeSet;
+
 use crate::refusal::{Result, refuse};
 
 /// How long a presigned URL may last, as in S3.
@@ -142,17 +144,26 @@ impl<'a> Head<'a> {
             (Some(_), true) => refuse!(InvalidArgument, "a request has only one signature"),
         };
         // `s3s` would store the frames of such a body as its contents.
-        let is_chunked = payload.starts_with("STREAMING-") || self.header("x-amz-trailer")?.is_some();
+        let is_chunked = payload.starts_with("STREAMING-")
+            || self.header("x-amz-trailer")?.or(self.header("x-amz-decoded-content-length")?).is_some();
         if is_chunked && !matches!(signing, Signing::Chunks { .. }) {
-            refuse!(NotImplemented, "a body in aws-chunked needs the header Authorization");
+            refuse!(
+                NotImplemented,
+                "a body in aws-chunked needs the header Authorization, and a payload STREAMING-*"
+            );
+        }
+        let Some(signed) = signed else { return Ok(signing) };
+        // `s3s` would copy the value of a header each time that it is listed.
+        let mut listed = BTreeSet::new();
+        if !signed.split(';').all(|name| listed.insert(name)) {
+            refuse!(InvalidRequest, "a signed header is listed twice");
         }
         let names = self.headers.iter().map(|(name, _)| *name);
+
         let mut needed = names
             .filter(|name| name.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(name))
             .chain(["host"]);
-        if let Some(name) =
-            signed.and_then(|signed| needed.find(|name| !signed.split(';').any(|known| known == *name)))
-        {
+        if let Some(name) = needed.find(|name| !listed.contains(name)) {
             refuse!(AccessDenied, "the header {name} is not signed");
         }
         Ok(signing)
@@ -190,10 +201,16 @@ impl<'a> Head<'a> {
                 || [ANY].iter().chain(takes).any(|list| lists(list, what, value))
         };
         for (header, value) in self.headers {
+            // `s3s` would panic when it decodes this word.
+            if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
+                refuse!(InvalidArgument, "the header {header} is not valid by RFC 2047");
+            }
             // Caches add conditions to any read, and may always get the whole answer.
-            if (header.starts_with("x-amz-") || (changes && header.starts_with("if-")))
-                && !is_taken(header, value)
-            {
+            let limits_change = changes && (header.starts_with("if-") || *header == "content-range");
+            if limits_change && value.is_empty() {
+                refuse!(InvalidArgument, "the header {header} is empty");
+            }
+            if (header.starts_with("x-amz-") || limits_change) && !is_taken(header, value) {
                 refuse!(
                     NotImplemented,
                     "{name} does not support the header {header}, or not this value of it"

@@ -71,7 +71,7 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing this key"))
     }
 
-    /// Gives an object other metadata. One that has gone meanwhile was changed just before.
+    /// Gives an object other metadata. If the object is gone, the change counts as made before its deletion.
     pub async fn replace_xattrs(&self, object: &Metadata, set_xattrs: Xattrs) -> S3Result<()> {
         let (remove_xattrs, mtime) =
             (dropped(object, &set_xattrs), Some(eggs_client::file_time(SystemTime::now())));
@@ -84,7 +84,7 @@ impl Bucket {
         let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
             return Ok(());
         };
-        if self.is_empty(&directory).await? && self.remove(names).await? {
+        if self.is_empty(&directory).await? && self.remove(names, &directory).await? {
             self.prune(&names[..names.len() - 1]).await;
         } else if let Shown::Always(metadata) = shown(metadata) {
             self.replace_xattrs(&metadata, implied()).await?;
@@ -115,7 +115,7 @@ impl Bucket {
         };
         if !matches!(shown(metadata), Shown::Never)
             || !self.is_empty(&directory).await?
-            || !self.remove(names).await?
+            || !self.remove(names, &directory).await?
         {
             return Ok(false);
         }
@@ -127,11 +127,13 @@ impl Bucket {
         Ok(true)
     }
 
-    /// Removes an empty directory, unless it is the top of an area, whose grants would go with it.
-    async fn remove(&self, names: &[Bytes]) -> S3Result<bool> {
+    /// Removes an empty directory, unless another one has its name by now, or it is the top of an area, whose grants would go with it.
+    async fn remove(&self, names: &[Bytes], meant: &Directory) -> S3Result<bool> {
         let Some((name, above)) = names.split_last() else { return Ok(false) };
         let (own, parent) = tokio::try_join!(self.directory(names), self.directory(above))?;
-        let Some((_, parent)) = own.zip(parent).filter(|(own, parent)| own.areas == parent.areas) else {
+        let Some((_, parent)) =
+            own.zip(parent).filter(|(own, parent)| own.inode == meant.inode() && own.areas == parent.areas)
+        else {
             return Ok(false);
         };
         match parent.directory.rmdir(name).await {

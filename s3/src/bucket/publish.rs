@@ -85,6 +85,8 @@ impl Bucket {
         mut place: Place,
         writer: &mut FileWriter,
     ) -> S3Result<()> {
+        // While the body came, the key may have got an object under its other name, which the shard would not see.
+        place.is_complete &= place.replace != Replace::Refuse;
         for _ in 0..TRIES_MAX {
             if !place.is_complete {
                 place = self.place(key, conditions, true).await?;

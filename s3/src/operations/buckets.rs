@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use eggs_client::{Directory, ListOptions, Refusal, Time};
 use eggs_s3_core::key::{self, UPLOADS};
 use eggs_s3_core::list::Shown;
-use futures_util::future::BoxFuture;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
@@ -115,12 +115,12 @@ pub async fn versioning(
 
 pub async fn delete(call: &mut Call, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    clear(&bucket.reach(&[], false).await?.directory).await?;
+    Box::pin(clear(bucket.reach(&[], false).await?.directory)).await?;
     remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
 }
 
 fn not_empty() -> S3Error {
-    s3_error!(BucketNotEmpty, "the bucket has objects, or files that are none, such as links")
+    s3_error!(BucketNotEmpty, "the bucket has objects, or files that are not objects, such as links")
 }
 
 async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
@@ -131,26 +131,33 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
 }
 
 /// Removes the implied directories that a killed gateway has left, and at last the uploads. Stops at anything else.
-fn clear(directory: &Directory) -> BoxFuture<'_, S3Result<()>> {
-    Box::pin(async move {
-        let mut listing = directory.list(ListOptions { attributes: true, page: 2, ..Default::default() });
-        let mut uploads = None;
-        while let Some(entry) = listing.next().await.s3()? {
-            let Some(metadata) = entry.metadata.filter(eggs_client::Metadata::is_directory) else {
-                return Err(not_empty());
-            };
-            let below = directory.below(metadata.inode).await.s3()?;
-            match shown(metadata) {
-                _ if entry.name == UPLOADS => uploads = Some(below),
-                Shown::Never => {
-                    clear(&below).await?;
-                    remove(directory, &entry.name).await?;
-                }
-                _ => return Err(not_empty()),
-            }
+async fn clear(top: Directory) -> S3Result<()> {
+    // From the top down to the directory that is being emptied, each with its name.
+    let mut path = vec![(top, Bytes::new())];
+    while let Some((directory, _)) = path.last() {
+        if let Some(below) = first_implied(directory).await? {
+            path.push(below);
+        } else if let Some(((_, name), (parent, _))) = path.pop().zip(path.last()) {
+            remove(parent, &name).await?;
         }
-        let Some(uploads) = uploads else { return Ok(()) };
-        uploads::end_while(&uploads, |_| true).await?;
-        remove(directory, UPLOADS.as_bytes()).await
-    })
+    }
+    Ok(())
+}
+
+/// `None`: the directory is empty, now that its uploads are ended.
+async fn first_implied(directory: &Directory) -> S3Result<Option<(Directory, Bytes)>> {
+    let mut listing = directory.list(ListOptions { attributes: true, page: 2, ..Default::default() });
+    let mut uploads = None;
+    while let Some(entry) = listing.next().await.s3()? {
+        let metadata = entry.metadata.filter(eggs_client::Metadata::is_directory).ok_or_else(not_empty)?;
+        let below = directory.below(metadata.inode).await.s3()?;
+        match shown(metadata) {
+            _ if entry.name == UPLOADS => uploads = Some(below),
+            Shown::Never => return Ok(Some((below, entry.name))),
+            _ => return Err(not_empty()),
+        }
+    }
+    let Some(uploads) = uploads else { return Ok(None) };
+    uploads::end_while(&uploads, |_| true).await?;
+    remove(directory, UPLOADS.as_bytes()).await.map(|()| None)
 }

@@ -30,6 +30,19 @@ pub async fn complete(
     call: &mut Call,
     input: CompleteMultipartUploadInput,
 ) -> S3Result<CompleteMultipartUploadOutput> {
+    let answer = Box::pin(complete_once(call, &input)).await;
+    let Err(error) = answer else { return answer };
+    // The same request may have been sent twice, and the other one has ended the upload.
+    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let found = bucket.find(&key, false).await.ok().flatten();
+    let done = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id));
+    done.map(|done| output(&input, &done.object.record)).ok_or(error)
+}
+
+async fn complete_once(
+    call: &mut Call,
+    input: &CompleteMultipartUploadInput,
+) -> S3Result<CompleteMultipartUploadOutput> {
     let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
     let (upload, found) =
         tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
@@ -37,7 +50,7 @@ pub async fn complete(
         if let Some(upload) = upload {
             upload.end(&bucket).await?;
         }
-        return Ok(output(&input, &done.object.record));
+        return Ok(output(input, &done.object.record));
     }
     let upload = upload.ok_or_else(no_upload)?;
     let parts = chosen(
@@ -45,8 +58,8 @@ pub async fn complete(
         input.multipart_upload.as_ref().and_then(|list| list.parts.as_deref()).unwrap_or_default(),
     )
     .await?;
-    let record = describe(call, &input, &upload, &parts)?;
-    let (ranges, answer) = (open(call, &parts).await?, output(&input, &record));
+    let record = describe(call, input, &upload, &parts)?;
+    let (ranges, answer) = (open(call, &parts).await?, output(input, &record));
     let place = bucket.place(&key, &call.conditions(""), false).await?;
     let largest = ranges.iter().map(|(reader, _)| reader).max_by_key(|reader| reader.size());
     let borrows = copy::borrows(&place.directory, largest).await?;

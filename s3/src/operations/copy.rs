@@ -46,7 +46,7 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
     directory.would_share(source).await.s3()
 }
 
-/// Reserves the memory for a file in `directory` that is made of so many bytes of others.
+/// Reserves the memory for a file in `directory` that is made of `length` bytes of others.
 pub(super) async fn reserve(
     call: &Call,
     directory: &Directory,
@@ -121,6 +121,13 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
         let mut _reserved = None;
         let written = async {
             let borrows = borrows(&place.directory, reader.as_ref()).await?;
+            // It would be silent for so long that SDKs send it again.
+            if !borrows && size > put::BODY_BYTES_MAX {
+                return Err(s3_error!(
+                    InvalidRequest,
+                    "these bytes must be copied, and one request copies at most 5 GiB"
+                ));
+            }
             _reserved = Some(reserve(call, &place.directory, borrows, size).await?);
             let mut writer = bucket.writer(&place, size).await?;
             if let Some(reader) = &reader {
@@ -176,7 +183,7 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     }
     let of = writer.sum().await.s3()?;
     sum = sum.or(algorithm.map(|_| sums::of_file(of.1)));
-    // No byte was read, so its ETag is the MD5 of where they are from.
+    // No byte was read, so its ETag is the MD5 of the source's inode and range.
     let mut origin = Hasher::new(None);
     origin.update(format!("{} {range:?}", object.metadata.inode).as_bytes());
     let source = borrows.then_some((object.metadata.inode.0, range.start));

@@ -132,6 +132,10 @@ async fn delete(bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<()> {
             && let Ok(older) = directory.lookup(&beside).await
             && older.inode != object.metadata.inode
         {
+            // It is newer if the object has lost the first name meanwhile.
+            if !directory.lookup(&name).await.is_ok_and(|first| first.inode == object.metadata.inode) {
+                continue;
+            }
             unless_race(directory.unlink_expected(beside, older.inode).await)?;
         }
         if unless_race(directory.unlink_expected(name, object.metadata.inode).await)? {

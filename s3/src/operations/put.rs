@@ -16,7 +16,7 @@ use crate::error::{InS3 as _, if_found, with_code};
 use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
-const BODY_BYTES_MAX: u64 = 5 << 30;
+pub(super) const BODY_BYTES_MAX: u64 = 5 << 30;
 /// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of an upload.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
@@ -35,14 +35,17 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
     let mut record = Record::with_headers(|name| call.header(name)).s3()?;
     let mut xattrs = given_xattrs(call, input.metadata)?;
     if key.file.is_none() && size == 0 {
-        let _reserved = call.budget.reserve(memory(call, &call.caller.root, 0)).await?;
+        if conditions.limit_writes() {
+            return Err(s3_error!(
+                NotImplemented,
+                "a key that ends with a slash cannot be written on a condition"
+            ));
+        }
+
         let sums = receive(call, input.body, &claims, None).await?;
         (record.etag, record.sum) = (sums.etag(), sums.sum);
         xattrs.push(record.to_xattr());
-        if conditions.limit_writes() {
-            let found = bucket.find(&key, false).await?;
-            conditions.allow_write(found.as_ref().map(|found| found.object.record.etag.as_str())).s3()?;
-        }
+
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
         let mut place = bucket.place(&key, &conditions, false).await?;
@@ -112,14 +115,11 @@ fn size(call: &Call) -> S3Result<u64> {
     }
 }
 
-/// The memory that a body of this size takes. A signed chunk is held whole, whatever size the request has claimed.
+/// The memory that a body of this size takes. A signed chunk is held whole.
 fn memory(call: &Call, directory: &Directory, size: u64) -> u64 {
     let is_signed = payload(call).starts_with("STREAMING-AWS4");
-    let chunk = call
-        .header("content-length")
-        .and_then(|length| length.parse().ok())
-        .unwrap_or(u64::MAX)
-        .min(SIGNED_BYTES_MAX);
+    let chunk = size.min(SIGNED_BYTES_MAX);
+
     directory.writer_bytes_max(size) + size.min(2 * BATCH_BYTES as u64) + if is_signed { chunk } else { 0 }
 }
 

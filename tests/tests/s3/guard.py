@@ -183,3 +183,37 @@ def test_slow_uploads_wait_for_memory_and_small_requests_pass(bucket):
         stream.close()
     until(lambda: metric("eggs_s3_memory_bytes") == 0)
     assert bucket.keys() == ["small"]
+
+
+def test_what_s3s_would_ignore_or_fail_on_is_refused(bucket):
+    bucket.put("old", b"old")
+    target = f"/{bucket.name}/old"
+    for headers, code in [
+        ({"x-amz-meta-a": "=?="}, "InvalidArgument"),
+        ({"x-amz-meta-a": "=?UTF-8?B?YQ==?= =?="}, "InvalidArgument"),
+        ({"If-Match": ""}, "InvalidArgument"),
+        ({"Content-Range": "bytes 0-2/9"}, "NotImplemented"),
+        ({"Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": "3"}, "NotImplemented"),
+    ]:
+        assert send("PUT", target, sign("PUT", target, headers=headers).headers, b"new") == code, headers
+    twice = dict(sign("PUT", target).headers)
+    twice["Authorization"] = twice["Authorization"].replace("SignedHeaders=", "SignedHeaders=host;")
+    assert send("PUT", target, twice, b"new") == "InvalidRequest"
+    # Memory is reserved for the length that the request claims.
+    headers, _ = signed_chunks(target, [b"x"])
+    assert send("PUT", target, headers, b"%x;chunk-signature=%s\r\n" % (MIB, b"0" * 64)) == "InvalidRequest"
+    directory = f"/{bucket.name}/directory/"
+    assert send("PUT", directory, sign("PUT", directory, headers={"If-None-Match": "*"}).headers) == "NotImplemented"
+    assert bucket.get("old") == b"old"
+
+
+def test_of_two_creations_one_wins_while_a_directory_of_that_name_goes(s3, bucket):
+    bucket.put("a/b", b"")
+    target = f"/{bucket.name}/a"
+    slow = begin("PUT", target, {"Content-Length": 4, "Expect": "100-continue", **sign("PUT", target, headers={"If-None-Match": "*"}).headers})
+    assert slow.recv(100).startswith(b"HTTP/1.1 100")
+    s3.delete_object(Bucket=bucket.name, Key="a/b")
+    s3.put_object(Bucket=bucket.name, Key="a", Body=b"fast", IfNoneMatch="*")
+    slow.sendall(b"slow")
+    assert answer(slow) == "PreconditionFailed"
+    assert bucket.get("a") == b"fast"

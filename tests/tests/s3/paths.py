@@ -104,3 +104,11 @@ def test_a_granted_directory_is_no_object(bucket):
     with refused("NoSuchKey"):
         hers.get("granted")
     assert hers.keys(Prefix="granted/", Delimiter="/") == ["granted/x"]
+
+
+def test_a_bucket_with_the_deepest_empty_directories_is_deleted(s3, bucket):
+    key = "d/" * 510 + "f"
+    bucket.put(key, b"")
+    eggsctl(f"rm /{bucket.name}/{key}")
+    s3.delete_bucket(Bucket=bucket.name)
+    assert bucket.name not in [found["Name"] for found in s3.list_buckets()["Buckets"]]
