@@ -12,7 +12,7 @@ use eggs_client_core::quota::Budgets;
 use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
-use eggs_proto::{BlockServiceId, ClusterId, Time, pb};
+use eggs_proto::{BlockServiceId, ClusterId, InodeId, Time, pb};
 use eggs_wire::{Asker, Trust, entropy};
 use eggs_wire_core::ask::Link as _;
 use eggs_wire_core::lanes::Lanes;
@@ -70,6 +70,9 @@ pub(crate) struct Shared {
     pub lanes: Mutex<Lanes>,
     pub awaits: tokio::sync::Semaphore,
     pub wallet: Wallet,
+    /// The areas of directories that files have borrowed into, and when they were read.
+    pub areas: Mutex<BTreeMap<InodeId, (Instant, Vec<u64>)>>,
+
     turn: AtomicUsize,
     reported: Mutex<BTreeSet<(u64, u64)>>,
     /// Block services that a read has waited for in vain, and that have not answered since, and when that was.
@@ -121,6 +124,7 @@ impl Shared {
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
             wallet: Wallet::default(),
+            areas: Mutex::default(),
             reported: Mutex::default(),
             given_up: Mutex::default(),
             latencies: Mutex::default(),

@@ -1,13 +1,35 @@
 //! In which areas a directory is (ADR 0055).
 
+use std::time::{Duration, Instant};
+
 use eggs_proto::{InodeId, pb};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result};
 
+/// For this long after a grant, a running program may still borrow into the area from outside.
+const AREAS_KEPT: Duration = Duration::from_secs(5);
+/// When the areas of this many directories are kept, all are forgotten.
+const DIRECTORIES_MAX: usize = 1024;
+
 impl Client {
+    /// The areas of a directory. A file that is saved again and again does not ask each time.
+    pub(crate) async fn recent_areas_of(&self, directory: InodeId) -> Result<Vec<u64>> {
+        let known = self.shared.areas.lock().get(&directory).cloned();
+        if let Some((_, areas)) = known.filter(|(at, _)| at.elapsed() < AREAS_KEPT) {
+            return Ok(areas);
+        }
+        let (at, (areas, _)) = (Instant::now(), self.areas_of(directory).await?);
+        let mut kept = self.shared.areas.lock();
+        if kept.len() == DIRECTORIES_MAX {
+            kept.clear();
+        }
+        kept.insert(directory, (at, areas.clone()));
+        Ok(areas)
+    }
+
     /// The areas of a directory, and its parent. An open cluster has no areas, and is not asked.
-    pub(crate) async fn areas_of(&self, directory: InodeId) -> Result<(Vec<u64>, InodeId)> {
+    async fn areas_of(&self, directory: InodeId) -> Result<(Vec<u64>, InodeId)> {
         if !self.shared.map().is_closed {
             return Ok((Vec::new(), InodeId::NULL));
         }

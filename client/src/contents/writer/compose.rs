@@ -43,8 +43,6 @@ pub(super) struct Composer {
     catalog: Option<Arc<Mutex<Catalog>>>,
     /// What was read for the last short range that was copied: a file, an offset and its bytes from there.
     window: (InodeId, u64, Bytes),
-    /// Those of the directory, once they were needed.
-    areas: Option<Vec<u64>>,
 }
 
 #[derive(Debug, Default)]
@@ -107,9 +105,7 @@ impl Directory {
     /// Whether a copy of `source` here would borrow its bytes. It does not if `source` is small, stored by other policies, or outside
     /// an area of this directory.
     pub fn would_share<'a>(&'a self, source: &'a FileReader) -> BoxFuture<'a, Result<bool>> {
-        Box::pin(async move {
-            Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source, &mut None).await?)
-        })
+        Box::pin(async move { Ok(source.size() > COPIED_FILE_BYTES_MAX && self.may_borrow(source).await?) })
     }
 
     fn is_in_cluster_of(&self, source: &FileReader) -> bool {
@@ -117,15 +113,12 @@ impl Directory {
     }
 
     /// The readers of a borrower can fetch all of its lenders' contents. So they must be readers of those already.
-    async fn may_borrow(&self, source: &FileReader, areas: &mut Option<Vec<u64>>) -> Result<bool> {
+    async fn may_borrow(&self, source: &FileReader) -> Result<bool> {
         let resolver = source.resolver();
-        if !(self.shares_contents() && source.metadata().is_file() && self.is_in_cluster_of(source)) {
-            return Ok(false);
-        }
-        if areas.is_none() {
-            *areas = Some(self.client.areas_of(self.inode).await?.0);
-        }
-        Ok(source.is_in(areas.as_deref().unwrap_or_default())
+        Ok(self.shares_contents()
+            && source.metadata().is_file()
+            && self.is_in_cluster_of(source)
+            && source.is_in(&self.client.recent_areas_of(self.inode).await?)
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 }
@@ -199,7 +192,7 @@ impl FileWriter {
         // Inodes of another cluster may have the same ids.
         let is_here = self.directory.is_in_cluster_of(source);
         if ((is_here && self.composer.sources.contains_key(&file))
-            || self.directory.may_borrow(source, &mut self.composer.areas).await?)
+            || self.directory.may_borrow(source).await?)
             && self.note(length, |recipe, own| recipe.borrow(own, file, source.size(), range.clone()))
         {
             self.composer.sources.insert(file, source.clone());
