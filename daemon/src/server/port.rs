@@ -414,7 +414,7 @@ mod tests {
         assert!(refused.contains("grpc-status: 16"), "{refused}");
         // The registry knows what strangers may ask.
         let answer = ask_with(&mut stream, "/eggs.v1.RegistryService/Call", grpc).await;
-        assert!(answer.ends_with("role: Stranger }"), "{answer}");
+        assert!(answer.ends_with("role: Stranger, number: 0, grants: [] }"), "{answer}");
 
         secret.gate().learn(&pb::Access { removed: vec![3], ..access });
         let refused = ask_with(&mut stream, "/page", &shows(&good)).await;
@@ -463,7 +463,7 @@ mod tests {
         assert!(refused.contains("grpc-status: 16"), "{refused}");
         // A program with a login may name this host as it likes.
         let answer = ask_with(&mut stream, registry, &format!("{rebound}{grpc}")).await;
-        assert!(answer.ends_with("role: Stranger }"), "{answer}");
+        assert!(answer.ends_with("role: Stranger, number: 0, grants: [] }"), "{answer}");
         let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
         assert!(ask_with(&mut stream, "/page", &format!("{rebound}{daemon}")).await.ends_with("page"));
     }
