@@ -304,7 +304,7 @@ impl Filesystem for Kernel {
             return responder.send(Err(Errno::INVAL));
         };
         let (from, to) = ((node(parent), bytes(name)), (node(new_parent), bytes(new_name)));
-        self.ask(Request::Rename { from, to, how }, responder);
+        self.ask(Request::Rename { from, to, how, thread: header.pid() }, responder);
     }
 
     fn link(&self, header: &fuser::Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {

@@ -239,7 +239,10 @@ impl Names {
                 self.make(*parent, name, what.clone(), *mode, *owner)
             }
             Request::Remove { parent, name, is_directory } => self.remove(*parent, name, *is_directory),
-            Request::Rename { from, to, how } => self.rename(from, to, *how),
+            Request::Rename { from, to, how, thread } => {
+                self.moved.have_passed(*thread);
+                self.rename(from, to, *how)
+            }
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
             Request::Open { node, how } => self.open(*node, *how),
             Request::Create { parent, name, mode, owner, .. } => {

@@ -111,7 +111,7 @@ pub enum Request {
     ReadLink { node: NodeId },
     Make { parent: NodeId, name: Bytes, what: New, mode: u32, owner: Owner },
     Remove { parent: NodeId, name: Bytes, is_directory: bool },
-    Rename { from: (NodeId, Bytes), to: (NodeId, Bytes), how: Renaming },
+    Rename { from: (NodeId, Bytes), to: (NodeId, Bytes), how: Renaming, thread: u32 },
     Xattr { node: NodeId, name: Bytes, room: u32 },
     Xattrs { node: NodeId, room: u32 },
     SetXattr { node: NodeId, name: Bytes, value: Bytes, when: When },
@@ -248,7 +248,7 @@ pub enum Call {
     /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
     /// Whether a thread waits in rename(2), as /proc says. Its look-up of `name` has found `entry`. Answers `IsRenaming`.
-    IsRenaming { thread: u32, name: Bytes, entry: Entry },
+    IsRenaming { thread: u32, entry: Entry },
     /// An identity for a file that the cluster does not know yet. Answers `Number`.
     Number,
     /// Publishes a file that was made without a name under one that is free. Answers `Done`.

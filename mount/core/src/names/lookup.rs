@@ -78,7 +78,7 @@ impl Names {
     ) -> Decision {
         self.walk.forget(place.directory);
         if answer.is_err() {
-            self.moved.have_missed(thread);
+            self.moved.have_passed(thread);
         }
         match answer {
             Ok(Answer::Found(found) | Answer::Opened(found)) => {
@@ -94,7 +94,7 @@ impl Names {
                     self.have_found_file(thread, place, entry.shown.node, open);
                 }
                 Ok(match is_moved {
-                    true => Next::Ask(Call::IsRenaming { thread, name: place.name.clone(), entry }),
+                    true => Next::Ask(Call::IsRenaming { thread, entry }),
                     false => Next::Reply(Reply::Entry(entry)),
                 })
             }

@@ -92,7 +92,6 @@ impl Names {
         (to, new_name): &(NodeId, Bytes),
         how: Renaming,
     ) -> Decision {
-        self.moved.have_passed([name, new_name]);
         let (from, to) = (self.place_to_change(*from, name)?, self.place_to_change(*to, new_name)?);
         let known = self.nodes.at(View::Now, &from).and_then(|node| self.nodes.get(node)).map(Node::inode);
         Ok(Next::Ask(Call::Rename { from, known, to, how }))

@@ -10,8 +10,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{Attributes, View};
 use crate::errno::Errno;
@@ -27,19 +25,14 @@ const NODES_MAX: usize = 1024;
 pub(super) struct Moved {
     /// When nodes were found under a new name that the kernel does not have yet.
     nodes: BTreeMap<NodeId, Duration>,
-    /// By thread: which name was refused, and when. The kernel repeats a rename only once.
-    refused: BTreeMap<u32, (Bytes, Duration)>,
+    /// By thread: when a look-up was refused. The kernel repeats a rename only once.
+    refused: BTreeMap<u32, Duration>,
 }
 
 impl Moved {
-    /// A missing name is the last one that a rename looks up.
-    pub fn have_missed(&mut self, thread: u32) {
+    /// The rename of this thread has got past its look-ups, or has met a missing name, which is the last one that it looks up.
+    pub fn have_passed(&mut self, thread: u32) {
         self.refused.remove(&thread);
-    }
-
-    /// A rename has got past its look-ups.
-    pub fn have_passed(&mut self, names: [&Bytes; 2]) {
-        self.refused.retain(|_, (name, _)| !names.contains(&&*name));
     }
 }
 
@@ -52,7 +45,7 @@ impl Names {
         };
         let (moved, now) = (&mut self.moved, self.now);
         moved.nodes.retain(|_, at| now < *at + CALL_MAX);
-        moved.refused.retain(|_, (_, at)| now < *at + CALL_MAX);
+        moved.refused.retain(|_, at| now < *at + CALL_MAX);
         let former = self.nodes.get(id).and_then(|node| node.place.as_ref());
         if former.is_some_and(|former| former != place) && moved.nodes.len() < NODES_MAX {
             moved.nodes.insert(id, now);
@@ -70,13 +63,13 @@ impl Names {
 
     /// The shell has looked at the thread whose look-up has found a moved node.
     pub(super) fn have_seen_thread(&mut self, call: &Call, answer: &Outcome) -> Decision {
-        let Call::IsRenaming { thread, name, entry } = call else { return Err(Errno::IO) };
+        let Call::IsRenaming { thread, entry } = call else { return Err(Errno::IO) };
         let node = entry.shown.node;
         if *answer != Ok(Answer::IsRenaming(true)) {
             self.moved.nodes.remove(&node);
             return Ok(Next::Reply(Reply::Entry(*entry)));
         }
-        self.moved.refused.insert(*thread, (name.clone(), self.now));
+        self.moved.refused.insert(*thread, self.now);
         self.nodes.forget(node, 1);
         Err(Errno::STALE)
     }

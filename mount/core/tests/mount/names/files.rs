@@ -147,7 +147,7 @@ fn what_is_unlinked_stays_open() {
 fn renames_move_nodes() {
     let mut world = World::new();
     let [a, b] = ["a", "b"].map(|name| world.make(ROOT, name, New::File, 0o644).unwrap().shown.node);
-    let rename = |how| Request::Rename { from: (ROOT, "a".into()), to: (ROOT, "b".into()), how };
+    let rename = |how| Request::Rename { from: (ROOT, "a".into()), to: (ROOT, "b".into()), how, thread: 7 };
     assert_eq!(world.ask(rename(Renaming::Refuse)), Err(Errno::EXIST));
     assert_eq!(world.ask(rename(Renaming::Exchange)), Ok(Reply::Done));
     assert_eq!((world.names.path(a), world.names.path(b)), ("/b".to_owned(), "/a".to_owned()));
@@ -218,7 +218,12 @@ fn the_cluster_is_asked_once_for_what_may_be_believed() {
     assert!(!asks(&mut world, node));
     world.chmod(node, 0o600).unwrap();
     assert!(asks(&mut world, node) && !asks(&mut world, node));
-    let rename = Request::Rename { from: (ROOT, "f".into()), to: (ROOT, "g".into()), how: Renaming::Replace };
+    let rename = Request::Rename {
+        from: (ROOT, "f".into()),
+        to: (ROOT, "g".into()),
+        how: Renaming::Replace,
+        thread: 7,
+    };
     world.ask(rename).unwrap();
     assert!(asks(&mut world, node) && !asks(&mut world, ROOT) && !asks(&mut world, node));
     world.now += BELIEVED;
@@ -251,7 +256,12 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
     assert_eq!(known(&mut world), Some(world.cluster.inodes[&InodeId::ROOT].attributes));
     world.create(ROOT, "f", Opening::default()).unwrap();
     assert_eq!(known(&mut world), Some(world.cluster.inodes[&InodeId::ROOT].attributes));
-    let rename = Request::Rename { from: (ROOT, "f".into()), to: (ROOT, "g".into()), how: Renaming::Replace };
+    let rename = Request::Rename {
+        from: (ROOT, "f".into()),
+        to: (ROOT, "g".into()),
+        how: Renaming::Replace,
+        thread: 7,
+    };
     let id = world.begin(rename);
     let Call::Rename { known: renamed, from, .. } = &world.asked[&id].call else { panic!() };
     assert_eq!(*renamed, world.cluster.names.get(from).copied());

@@ -81,7 +81,7 @@ fn request(world: &World, ask: Ask) -> Option<Request> {
                 return None;
             }
             let how = if swap { Renaming::Exchange } else { Renaming::Replace };
-            Request::Rename { from: (parent, name(from)), to: (parent, name(to)), how }
+            Request::Rename { from: (parent, name(from)), to: (parent, name(to)), how, thread: 7 }
         }
     })
 }
