@@ -6,6 +6,8 @@ use crate::refusal::{Result, refuse};
 
 /// How long a presigned URL may last, as in S3.
 const EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
+/// Some programs send it with every request that has no body.
+const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 /// These can only restrict a request, or mean nothing.
 const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
@@ -152,7 +154,15 @@ impl<'a> Head<'a> {
                 "a body in aws-chunked needs the header Authorization, and a payload STREAMING-*"
             );
         }
-        let Some(signed) = signed else { return Ok(signing) };
+        let Some(signed) = signed else {
+            if !["", "UNSIGNED-PAYLOAD", SHA256_OF_NOTHING].contains(&payload) {
+                refuse!(
+                    NotImplemented,
+                    "x-amz-content-sha256 is verified only with a signature; send a checksum"
+                );
+            }
+            return Ok(signing);
+        };
         // `s3s` would copy the value of a header each time that it is listed.
         let mut listed = BTreeSet::new();
         if !signed.split(';').all(|name| listed.insert(name)) {

@@ -196,6 +196,7 @@ def test_what_s3s_would_ignore_or_fail_on_is_refused(bucket):
         ({"Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": "3"}, "NotImplemented"),
     ]:
         assert send("PUT", target, sign("PUT", target, headers=headers).headers, b"new") == code, headers
+    assert send("PUT", target, {"x-amz-content-sha256": "0" * 64}, b"new") == "NotImplemented"
     twice = dict(sign("PUT", target).headers)
     twice["Authorization"] = twice["Authorization"].replace("SignedHeaders=", "SignedHeaders=host;")
     assert send("PUT", target, twice, b"new") == "InvalidRequest"
