@@ -4,6 +4,7 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
+from botocore.exceptions import ClientError
 from conftest import MIB, Bucket, connect, eggsctl, refused
 
 CLIENTS = 8
@@ -15,11 +16,21 @@ def together(bucket, work):
         list(pool.map(work, clients, range(CLIENTS)))
 
 
+def put_again_if_asked(client, key, body):
+    """An upload whose directory goes at the wrong moment gets 503, which SDKs repeat. No other error is allowed."""
+    for _ in range(2):
+        try:
+            return client.put(key, body)
+        except ClientError as error:
+            assert error.response["Error"]["Code"] == "SlowDown", error.response
+    return client.put(key, body)
+
+
 def test_a_directory_goes_with_its_last_object_while_others_write_into_it(bucket):
     def work(client, number):
         for size in [10, 10_000] * 10:
             key, body = f"a/b/{number}", os.urandom(size)
-            client.put(key, body)
+            put_again_if_asked(client, key, body)
             assert client.get(key) == body
             client.delete_object(Key=key)
 
