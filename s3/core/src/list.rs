@@ -99,7 +99,7 @@ struct Level<T> {
     waiting: BTreeMap<String, Node<T>>,
 }
 
-/// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until there are none.
+/// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until `reads` returns an empty list.
 #[derive(Debug)]
 pub struct Lister<T> {
     /// Its `after` is the last item so far.

@@ -160,7 +160,7 @@ impl Record {
         self.part_sums = if sums.len() <= PART_SUMS_MAX { sums } else { Vec::new() };
     }
 
-    /// The ranges of its parts. There are none if it was put at once, or has forgotten them.
+    /// The ranges of its parts. The list is empty if it was put in one request, or if the sizes were not kept.
     pub fn part_ranges(&self) -> Vec<Range<u64>> {
         let sizes = self.parts.iter().flat_map(|&(size, count)| (0..count).map(move |_| size));
         let range = |end: &mut u64, size| {
