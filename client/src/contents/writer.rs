@@ -56,6 +56,8 @@ pub struct FileWriter {
     eden: EdenFile,
     composer: Composer,
     claim: Claim,
+    /// Quotas under which its bytes count already.
+    counted: Vec<InodeId>,
     failed: bool,
     /// A request to make the file at once was not answered.
     may_be_put: bool,
@@ -66,6 +68,7 @@ impl FileWriter {
         let (name, what) = directory.checked(name)?;
         Ok(FileWriter {
             claim: directory.claim().for_name(directory.inode, &name),
+            counted: Vec::new(),
             name,
             composer: Composer::new(directory),
             ..FileWriter::nameless(directory, what, options)
@@ -86,6 +89,7 @@ impl FileWriter {
             eden,
             composer: Composer::default(),
             claim: Claim::none(&directory.client),
+            counted: Vec::new(),
             failed: false,
             may_be_put: false,
         }

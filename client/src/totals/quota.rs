@@ -174,6 +174,15 @@ impl Directory {
         Claim::new(&self.client, quotas_of(&self.policies).collect())
     }
 
+    pub(crate) fn quotas(&self) -> Vec<InodeId> {
+        quotas_of(&self.policies).collect()
+    }
+
+    /// An empty claim that leaves these quotas out.
+    pub(crate) fn claim_except(&self, counted: &[InodeId]) -> Claim {
+        Claim::new(&self.client, quotas_of(&self.policies).filter(|quota| !counted.contains(quota)).collect())
+    }
+
     /// What the quotas here have left. It includes all changes of more than two seconds ago.
     #[doc(hidden)]
     pub fn headroom(&self) -> BoxFuture<'_, Headroom> {

@@ -72,7 +72,7 @@ async fn complete_once(
         let place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
         let written = async {
             let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
-            let mut writer = compose(bucket.writer(&place, record.of.0).await?, &ranges).await?;
+            let mut writer = compose(bucket.writer(&place, record.of.0).await?, &upload, &ranges).await?;
             if writer.sum().await.s3()? != record.of {
                 return Err(s3_error!(InvalidPart, "the parts do not have the bytes that their records say"));
             }
@@ -236,7 +236,12 @@ async fn open_all(
     Ok(())
 }
 
-async fn compose(mut writer: FileWriter, ranges: &[(FileReader, Range<u64>)]) -> S3Result<FileWriter> {
+async fn compose(
+    mut writer: FileWriter,
+    upload: &Upload,
+    ranges: &[(FileReader, Range<u64>)],
+) -> S3Result<FileWriter> {
+    writer.joins_files_in(&upload.directory);
     // Parts are long enough to be read where they are.
     writer.borrow_within(PieceLimits { copy_bytes_max: 0, ..PieceLimits::default() });
     for (reader, range) in ranges {
@@ -254,7 +259,8 @@ async fn grouped(bucket: &Bucket, upload: &Upload, ranges: Ranges) -> S3Result<R
     for (number, group) in ranges.chunks(GROUP_MAX).enumerate() {
         let name = format!("group-{number}");
         let mut writer =
-            compose(bucket.make(&upload.directory, name.as_bytes()).writer().await.s3()?, group).await?;
+            compose(bucket.make(&upload.directory, name.as_bytes()).writer().await.s3()?, upload, group)
+                .await?;
         let published =
             if_found(writer.publish_as(Replace::File, InodeId::NULL).await)?.ok_or_else(no_upload)?;
         groups.push((writer.reader(&published).await.s3()?, 0..published.size));

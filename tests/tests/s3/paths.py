@@ -123,3 +123,19 @@ def test_a_bucket_with_the_deepest_empty_directories_is_deleted(s3, bucket):
     eggsctl(f"rm /{bucket.name}/{key}")
     s3.delete_bucket(Bucket=bucket.name)
     assert bucket.name not in [found["Name"] for found in s3.list_buckets()["Buckets"]]
+
+
+def test_an_upload_counts_once_under_each_quota(bucket):
+    eggsctl(f"mkdir /{bucket.name}/small")
+    eggsctl(f"quota set /{bucket.name} --bytes 14M")
+    eggsctl(f"quota set /{bucket.name}/small --bytes 1M")
+    bodies = [os.urandom(5 * MIB), os.urandom(5 * MIB)]
+    upload, parts = bucket.start_upload("small/f", bodies[:1])
+    with refused("QuotaExceeded"):
+        bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    bucket.abort_multipart_upload(**upload)
+    upload, parts = bucket.start_upload("new/f", bodies)
+    bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    assert bucket.get("new/f") == b"".join(bodies)
+    with refused("QuotaExceeded"):
+        bucket.start_upload("more", bodies)

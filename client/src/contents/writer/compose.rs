@@ -210,6 +210,14 @@ impl FileWriter {
         Ok(())
     }
 
+    /// Says that this file is joined from files in `directory`, which the caller deletes next. So it needs no more room under the quotas
+    /// there. Call this before the first range.
+    #[doc(hidden)]
+    pub fn joins_files_in(&mut self, directory: &Directory) {
+        self.counted = directory.quotas();
+        self.claim = self.directory.claim_except(&self.counted).for_name(self.directory.inode, &self.name);
+    }
+
     /// Sets other thresholds for what is copied instead of borrowed. Call this before the first range.
     #[doc(hidden)]
     pub fn borrow_within(&mut self, limits: Limits) {

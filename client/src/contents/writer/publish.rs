@@ -77,7 +77,7 @@ impl FileWriter {
             return Ok(false);
         }
         let (name, what) = directory.checked(name)?;
-        self.claim = directory.claim().for_name(directory.inode, &name);
+        self.claim = directory.claim_except(&self.counted).for_name(directory.inode, &name);
         (self.directory, self.eden.directory) = (directory.clone(), directory.inode);
         (self.name, self.what) = (name, what.into());
         Ok(true)
