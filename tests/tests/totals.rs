@@ -290,6 +290,30 @@ fn totals_are_exact_without_a_janitor() {
     assert_totals_are_right(&ctl);
 }
 
+/// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is awaited.
+#[test]
+fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let ctl = daemons.ctl();
+    runtime().block_on(async {
+        let client = daemons.client().await;
+        until_upgraded(&client).await;
+        ctl.ok("mkdir -p /from/directory /file /link /directory");
+        for path in ["/from/file", "/from/link", "/from/directory/f"] {
+            put(&ctl, path, 700);
+        }
+        let census = client.census().await.unwrap();
+        ctl.ok("mv /from/file /file/f");
+        client.hard_link("/from/link", "/link/f").await.unwrap();
+        ctl.ok("mv /from/directory /directory/d");
+        for path in ["/file", "/link", "/directory"] {
+            let usage = census.usage(client.resolve(path).await.unwrap()).await.unwrap();
+            assert_eq!((usage.files, usage.bytes), (1, 700), "{path}");
+        }
+    });
+}
+
 #[test]
 fn the_past_names_the_login_that_has_ended_a_name() {
     let folder = scratch();

@@ -93,14 +93,18 @@ pub(crate) fn list_children<T: Table + ?Sized>(
     scan(view, &from, &prefix_end(&schema::id_key(schema::CHILD, directory.0)), |key, value| {
         let Some(Key::Child(_, inode)) = Key::parse(key) else { return Err(not_a_key()) };
         // Directories have the lowest ids.
-        let is_wanted = inode.is_directory() || !op.directories_only;
-        reply.more = is_wanted && reply.children.len() == ROWS;
-        if is_wanted && !reply.more {
+        if op.directories_only && !inode.is_directory() {
+            let end = prefix_end(&schema::untold_key(directory));
+            reply.more = !view.page(&schema::awaited_key(directory, inode), &end, 1)?.is_empty();
+            return Ok(false);
+        }
+        reply.more = reply.children.len() == ROWS;
+        if !reply.more {
             let pb::ChildRow { name, since, dead, totals, version } = schema::decode(value.clone())?;
             let is_awaited = version == 0;
             reply.children.push(pb::Child { inode: inode.0, name, since, dead, totals, is_awaited });
         }
-        Ok(is_wanted && !reply.more)
+        Ok(!reply.more)
     })?;
     Ok(reply)
 }

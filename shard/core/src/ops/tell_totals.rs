@@ -1,7 +1,8 @@
 //! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
 //!
 //! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that is told does not become
-//! untold: the inode that has changed stays so until the totals of the root include the change (TO-2).
+//! untold: the inode that has changed stays so until the totals of the root include the change (TO-2). The exception is a child that was
+//! awaited, since a reader may have listed the shard of that child before it had a mark.
 
 use eggs_machine::Table;
 use eggs_proto::pb::write_result::Result as Reply;
@@ -53,6 +54,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     let (now, totals) = (context.time.0, report.totals.unwrap_or_default());
     let is_new = |row: &pb::ChildRow| row.since <= report.counted_since && row.version < report.version;
     if let Some(row) = row.filter(is_new) {
+        if row.version == 0 {
+            context.changing(directory)?;
+        }
         let row = pb::ChildRow { totals: Some(totals), version: report.version, ..row };
         context.put_child(directory, child, Some(row))?;
     }
