@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use eggs_client::{Client, Quota, Replace};
-use eggs_tests::{Ctl, TOO_LONG, Up, bytes, runtime, scratch, until, write_private};
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, runtime, scratch, until, until_upgraded, write_private};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -14,6 +14,7 @@ const OVER: &str = "disk quota exceeded";
 /// A cluster with the local files `10k`, `60k` and `3m`, and a directory `/q` with these limits.
 fn limited(folder: &Path, limits: &str) -> (Up, Ctl) {
     let up = Up::start(&folder.join("data"));
+    runtime().block_on(async { until_upgraded(&up.client().await).await });
     let ctl = up.ctl().in_folder(folder);
     for (name, size) in [("10k", 10 << 10), ("60k", 60 << 10), ("3m", 3 << 20)] {
         fs::write(folder.join(name), bytes(size, 1)).unwrap();
