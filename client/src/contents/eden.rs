@@ -138,6 +138,8 @@ pub(crate) struct EdenFile {
     pub last_pieces: Option<(Crc, pb::NewPieces)>,
     /// It begins with all of the version that it replaces.
     pub appends: bool,
+    /// It begins even if its directory has been removed.
+    pub may_move: bool,
     /// Size and CRC of the spans placed.
     sum: Crc,
     avoid: BTreeSet<u64>,
@@ -178,6 +180,7 @@ impl EdenFile {
             late_xattrs: Vec::new(),
             last_pieces: None,
             appends: false,
+            may_move: false,
             sum: Crc::default(),
             avoid: BTreeSet::new(),
             spills: directory.spills(),
@@ -261,6 +264,7 @@ impl EdenFile {
             span: first,
             more: self.more.with_name.clone(),
             lenders,
+            may_move: self.may_move,
         });
         let shard = self.directory.shard();
         let (results, begun) = Unpublished::begin(&self.client.shared, shard, vec![start]).await?;

@@ -252,7 +252,7 @@ impl Directory {
                         note: what.to_string(),
                         span: Some(span),
                         more: more[n].with_name.clone(),
-                        lenders: Vec::new(),
+                        ..Default::default()
                     }));
                     asked.push((n, file, what, prepared, blocks));
                 }

@@ -2099,6 +2099,9 @@ pub struct StartEden {
     /// As in ExtendEden.
     #[prost(fixed64, repeated, tag = "80")]
     pub lenders: ::prost::alloc::vec::Vec<u64>,
+    /// It begins even if `directory` has been removed, because its writer would then link it in another one of this shard.
+    #[prost(bool, tag = "81")]
+    pub may_move: bool,
 }
 /// Every change of an eden file pushes its deadline out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3209,7 +3212,7 @@ pub struct ListChildren {
     pub directory: u64,
     #[prost(fixed64, tag = "2")]
     pub after_inode: u64,
-    /// Leaves out links and files.
+    /// Leaves out links and files. If one of them is awaited, the directory's totals lack its size, and the reply says `more`.
     #[prost(bool, tag = "3")]
     pub directories_only: bool,
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use eggs_client::{Directory, FileWriter, InodeId, Replace};
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::{self, Key};
+use futures_util::future::OptionFuture;
 use s3s::{S3Result, s3_error};
 
 use super::{Bucket, Found, TRIES_MAX};
@@ -45,12 +46,17 @@ impl Bucket {
             }
             replace = Replace::Refuse;
         }
-        let mut reached =
-            self.reach(&[&key.directories[..], std::slice::from_ref(&name)].concat(), false).await?;
-        if reached.depth > key.directories.len() {
-            name =
-                key::beside(&name).ok_or_else(|| s3_error!(KeyTooLongError, "a directory has this name"))?;
-            reached = self.reach(&key.directories, false).await?;
+        let reach = async |name: Bytes| self.reach(&[&key.directories[..], &[name]].concat(), false).await;
+        let beside = key::beside(&name);
+        let (first, second) =
+            tokio::join!(reach(name.clone()), OptionFuture::from(beside.clone().map(reach)));
+        let mut reached = first?;
+        // An object keeps its second name when the directory goes. Otherwise its old version would stay there.
+        let has_second = reached.inode.is_directory()
+            && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == key.directories.len());
+        if reached.depth > key.directories.len() || has_second {
+            let too_long = || s3_error!(KeyTooLongError, "a directory has this name");
+            (name, reached) = (beside.ok_or_else(too_long)?, second.ok_or_else(too_long)??);
         }
         let (mut directory, is_complete) = (reached.directory, reached.depth == key.directories.len());
         if makes && !is_complete {
@@ -60,7 +66,9 @@ impl Bucket {
     }
 
     pub async fn writer(&self, place: &Place, size: u64) -> S3Result<FileWriter> {
-        self.make(&place.directory, &place.name).size_hint(size).writer().await.s3()
+        let mut writer = self.make(&place.directory, &place.name).size_hint(size).writer().await.s3()?;
+        writer.may_move();
+        Ok(writer)
     }
 
     /// Publishes a file that was `written` for this place. If either fails, no directory stays for it.

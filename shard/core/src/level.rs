@@ -171,8 +171,11 @@ fn take_areas(op: &mut Op) -> Addition {
             return Addition::Parts((!take(&mut op.xattrs).is_empty()).then_some("late extended attributes"));
         }
         Op::LocalMkdir(pb::LocalMkdir { more: Some(more), .. })
-        | Op::CreateDirectory(pb::CreateDirectory { more: Some(more), .. })
-        | Op::StartEden(pb::StartEden { more: Some(more), .. }) => more.scratch = false,
+        | Op::CreateDirectory(pb::CreateDirectory { more: Some(more), .. }) => more.scratch = false,
+        Op::StartEden(op) => {
+            op.may_move = false;
+            op.more.iter_mut().for_each(|more| more.scratch = false);
+        }
         _ => {}
     }
     Addition::Parts(None)

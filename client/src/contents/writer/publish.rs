@@ -69,6 +69,12 @@ impl FileWriter {
             .extend(xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
     }
 
+    /// Lets the file begin even if its directory has been removed, since [`FileWriter::move_to`] can give it another one.
+    #[doc(hidden)]
+    pub fn may_move(&mut self) {
+        self.eden.may_move = true;
+    }
+
     /// Chooses another name, in a directory with the same policies. False: the file is bound to the shard on which it has begun.
     #[doc(hidden)]
     pub fn move_to(&mut self, directory: &Directory, name: &[u8]) -> Result<bool> {

@@ -16,7 +16,8 @@ pub(crate) fn apply<T: Table + ?Sized>(
     choices: &pb::ChosenOp,
 ) -> Answer {
     // A holder stores contents ahead of its queue, which may still have to make the directory.
-    if context.queued.is_none() {
+    let has_row = op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
+    if context.queued.is_none() && !has_row {
         beside(context, op.directory)?;
     }
     if choices.cookie == 0 {

@@ -184,6 +184,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
                 span,
                 more,
                 lenders: Vec::new(),
+                may_move: directory % 2 == 0,
             })
         }),
         (ids(), times(), certifications(), new_spans()).prop_map(|(file, cookie, certify, span)| {

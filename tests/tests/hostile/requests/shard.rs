@@ -133,6 +133,7 @@ impl Requests {
                 span: self.span(),
                 more: self.more(),
                 lenders: Vec::new(),
+                may_move: self.rng.random(),
             }),
             1 => WriteOp::ExtendEden(pb::ExtendEden {
                 file,
