@@ -188,6 +188,10 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
     Box::pin(async move {
         let connections_max = CONNECTIONS_MAX.min(descriptors::limit() / 2);
         let limits = Limits::new(connections_max / STRANGERS_SHARE);
+        let advertised = routes.member.as_ref().map(|member| member.advertised.clone());
+        let mut inside = eggs_wire::inside::listen(
+            advertised.into_iter().chain(listener.local_addr().map(|own| own.to_string())),
+        );
         let port = Arc::new(Port::new(routes, Connections::new(limits)));
         let slots = Arc::new(Semaphore::new(connections_max));
         let mut connections = JoinSet::new();
@@ -197,6 +201,10 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
             let accepted = tokio::select! {
                 () = stop.cancelled() => break,
                 accepted = accept(&listener, &slots, &port) => accepted,
+                Some(calls) = inside.recv() => {
+                    connections.spawn(Arc::clone(&port).serve_inside(calls, stop.clone()));
+                    continue;
+                }
                 Some(_) = connections.join_next() => continue,
                 _ = upkeep.tick() => {
                     crate::metrics::upkeep();
@@ -224,7 +232,7 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
                 }
             }
         }
-        drop(listener);
+        drop((listener, inside));
         let drained = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_MAX, drained).await.is_err() {
             tracing::warn!(

@@ -2,24 +2,35 @@
 
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Either};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response};
 use tonic::body::Body;
 use tonic::transport;
 use tower::Service;
 
+use crate::inside::Inside;
 use crate::trust::Trust;
 
 /// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that shows none. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Channel {
     inner: transport::Channel,
+    /// If there is one, it is used instead of `inner`.
+    inside: Option<Inside>,
     trust: Option<Trust>,
 }
 
 impl Channel {
     pub(crate) fn new(inner: transport::Channel, trust: Option<Trust>) -> Channel {
-        Channel { inner, trust }
+        Channel { inner, inside: None, trust }
+    }
+
+    /// Calls the port in memory if it is [in this process](crate::inside).
+    #[must_use]
+    pub fn or_inside(self, address: &str) -> Channel {
+        Channel { inside: Inside::connect(address), ..self }
     }
 
     /// What a request would show now.
@@ -31,16 +42,23 @@ impl Channel {
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;
     type Error = transport::Error;
-    type Future = <transport::Channel as Service<Request<Body>>>::Future;
+    type Future = Either<
+        transport::channel::ResponseFuture,
+        BoxFuture<'static, Result<Response<Body>, transport::Error>>,
+    >;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), transport::Error>> {
-        self.inner.poll_ready(context)
+        self.inside.take_if(|inside| inside.is_closed());
+        if self.inside.is_some() { Poll::Ready(Ok(())) } else { self.inner.poll_ready(context) }
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(pass) = self.pass() {
             request.headers_mut().entry(AUTHORIZATION).or_insert(pass);
         }
-        self.inner.call(request)
+        match self.inside.clone() {
+            Some(inside) => Either::Right(inside.call(request).map(Ok).boxed()),
+            None => Either::Left(self.inner.call(request)),
+        }
     }
 }

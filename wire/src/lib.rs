@@ -39,6 +39,7 @@ mod calls;
 mod channel;
 mod connection;
 mod identity;
+pub mod inside;
 mod owner;
 mod trust;
 

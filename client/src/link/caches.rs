@@ -88,7 +88,7 @@ impl Shared {
             let known = old.listed.caches.binary_search_by(|known| known.address.cmp(&cache.address)).ok();
             let channel = match known.filter(|_| is_same_group) {
                 Some(index) => Some(old.channels[index].clone()),
-                None => connect(&cache.address, Some(&trust), self.runtimes.get()).ok().map(|peer| peer.bulk),
+                None => connect(self, &cache.address, Some(&trust)).ok().map(|peer| peer.bulk),
             };
             channel.map(|channel| channels.push(channel)).is_some()
         });

@@ -220,7 +220,7 @@ impl Shared {
         if let Some(peer) = peers.get(address) {
             return Ok(peer.clone());
         }
-        let peer = connect(address, self.trust.as_ref(), self.runtimes.get())?;
+        let peer = connect(self, address, self.trust.as_ref())?;
         if peers.len() < PEERS_MAX {
             peers.insert(address.to_owned(), peer.clone());
         }
@@ -228,9 +228,9 @@ impl Shared {
     }
 
     pub fn make_calls_on(&self, calls: Handle) {
-        let runtimes = self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
+        self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
         for peer in self.peers.lock().values_mut() {
-            if let Ok(moved) = connect(&peer.dialed, self.trust.as_ref(), Some(runtimes)) {
+            if let Ok(moved) = connect(self, &peer.dialed, self.trust.as_ref()) {
                 *peer = Peer { address: Arc::clone(&peer.address), bulk: peer.bulk.clone(), ..moved };
             }
         }

@@ -7,6 +7,8 @@ use eggs_wire::{Calls, Channel, Purpose, Trust};
 use tokio::runtime::Handle;
 
 use crate::error::{ClientError, Result};
+use crate::link::connection::Shared;
+use crate::link::passes::Source;
 
 /// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
 /// behind it.
@@ -40,9 +42,14 @@ pub(crate) struct Runtimes {
     pub bulk: Handle,
 }
 
-pub(crate) fn connect(address: &str, trust: Option<&Trust>, runtimes: Option<&Runtimes>) -> Result<Peer> {
-    let channel = |purpose: &Purpose, trust: Option<&Trust>| {
-        eggs_wire::connect(address, purpose, trust).map_err(|error| ClientError::Invalid(error.to_string()))
+pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> Result<Peer> {
+    let runtimes = shared.runtimes.get();
+    // Only an S3 gateway has such clients, and it may run in the process of a host.
+    let is_of_key = shared.passes.as_ref().is_some_and(|passes| matches!(passes.source, Source::Key { .. }));
+    let channel = |purpose: &Purpose, trust: Option<&Trust>| match eggs_wire::connect(address, purpose, trust)
+    {
+        Ok(channel) if is_of_key => Ok(channel.or_inside(address)),
+        connected => connected.map_err(|error| ClientError::Invalid(error.to_string())),
     };
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;

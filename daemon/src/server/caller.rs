@@ -25,12 +25,12 @@ use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
 use axum::http::uri::Authority;
 use axum::http::{Extensions, HeaderMap, Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::address;
 use eggs_proto::pass::Pass;
 use eggs_proto::pb::block_service_server::SERVICE_NAME as BLOCKS;
 use eggs_proto::pb::registry_service_server::SERVICE_NAME as REGISTRY;
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -141,19 +141,19 @@ struct Shown {
 
 impl Peer {
     fn new(name: &str, role: Role) -> Peer {
-        Peer {
-            caller: Caller::Known { name: name.into(), role, number: 0, grants: Arc::default() },
-            may_be_ours: false,
-        }
+        Peer { caller: Caller::known(name, role), may_be_ours: false }
     }
 }
 
-impl hyper::service::Service<Request<Incoming>> for Connection {
+impl<B> hyper::service::Service<Request<B>> for Connection
+where
+    B: hyper::body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
+{
     type Response = Response<Answer>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Answer>, Infallible>>;
 
-    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+    fn call(&self, mut request: Request<B>) -> Self::Future {
         if let Some(refusal) = self.refuse(&mut request) {
             return Box::pin(ready(Ok(refusal.map(|body| Answer { body, guest: None }))));
         }

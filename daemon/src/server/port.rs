@@ -12,8 +12,10 @@ use std::time::Duration;
 
 use axum::Router;
 use eggs_proto::ClusterId;
-use eggs_wire::{Identity, Socket, is_local};
+use eggs_wire::{Identity, Socket, inside, is_local};
+use hyper::service::Service as _;
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
@@ -83,6 +85,26 @@ impl Port {
     pub(super) async fn serve(&self, stream: TcpStream, stop: CancellationToken) {
         let is_local = is_local(&stream);
         self.serve_from(is_local, stream, stop).await;
+    }
+
+    /// Serves a connection from this process, until its other end goes or `stop`. Without a pass, that is a stranger like any other.
+    pub(super) async fn serve_inside(self: Arc<Self>, mut calls: inside::Calls, stop: CancellationToken) {
+        let origin = Origin { ends: None, is_local: true, is_exposed: false };
+        let connection =
+            Connection::new(self.router.clone(), self.member.clone(), origin, self.connections.enter(false));
+        let (connection, mut answering) = (connection.until(stop.clone()), JoinSet::new());
+        while let Some(Some((request, mut caller))) = stop.run_until_cancelled(calls.recv()).await {
+            while answering.try_join_next().is_some() {}
+            let answer = connection.call(request);
+            answering.spawn(async move {
+                tokio::select! {
+                    Ok(answer) = answer => drop(caller.send(answer.map(tonic::body::Body::new))),
+                    () = caller.closed() => {}
+                }
+            });
+        }
+        drop(calls);
+        while answering.join_next().await.is_some() {}
     }
 
     async fn serve_from(&self, is_local: bool, stream: TcpStream, stop: CancellationToken) {
@@ -295,6 +317,27 @@ mod tests {
                 return text;
             }
         }
+    }
+
+    /// WI-3, WI-13.
+    #[tokio::test]
+    async fn a_call_from_this_process_needs_a_pass_too() {
+        let (secret, stop) = (Secret::from_bytes([3; 32]), CancellationToken::new());
+        secret.trust().close();
+        let (calls, received) = tokio::sync::mpsc::unbounded_channel();
+        let served = tokio::spawn(port(&secret).serve_inside(received, stop.clone()));
+        let valid = Pass::of_daemon().sign(&pass::key(&secret.to_array()));
+        for (pass, status) in [(None, 401), (Some("forged"), 401), (Some(&valid), 200)] {
+            let request = pass.into_iter().fold(Request::get("/page"), |request, pass| {
+                request.header("authorization", format!("Bearer {pass}"))
+            });
+            let (answer, answered) = tokio::sync::oneshot::channel();
+            calls.send((request.body(tonic::body::Body::empty()).unwrap(), answer)).unwrap();
+            assert_eq!(answered.await.unwrap().status(), status, "{pass:?}");
+        }
+        stop.cancel();
+        served.await.unwrap();
+        assert!(calls.is_closed());
     }
 
     /// WI-3: whoever has not shown a pass is not read for long, and does not stay while others want to connect.

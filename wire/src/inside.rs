@@ -1,0 +1,51 @@
+//! Connections to a port of this process, without socket, HTTP/2 and TLS (ADR 0056). The port checks their requests like all others.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
+use tonic::body::Body;
+
+/// A request, and where its answer goes.
+pub type Call = (Request<Body>, oneshot::Sender<Response<Body>>);
+/// The port's end of a connection. Each caller waits for its answer, which bounds the queue.
+pub type Calls = mpsc::UnboundedReceiver<Call>;
+
+static PORTS: Mutex<BTreeMap<String, mpsc::UnboundedSender<Calls>>> = Mutex::new(BTreeMap::new());
+
+/// Receives the connections that this process makes to any of these addresses, until the receiver is dropped.
+pub fn listen(addresses: impl IntoIterator<Item = String>) -> mpsc::UnboundedReceiver<Calls> {
+    let ((sender, receiver), mut ports) = (mpsc::unbounded_channel(), PORTS.lock());
+    ports.retain(|_, port| !port.is_closed());
+    ports.extend(addresses.into_iter().map(|address| (address, sender.clone())));
+    receiver
+}
+
+/// The caller's end of a connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Inside(mpsc::UnboundedSender<Call>);
+
+impl Inside {
+    /// `None`: no port of this process has the address.
+    pub fn connect(address: &str) -> Option<Inside> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        PORTS.lock().get(address)?.send(receiver).ok().map(|()| Inside(sender))
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    pub async fn call(self, request: Request<Body>) -> Response<Body> {
+        let (answer, answered) = oneshot::channel();
+        // A slice would keep the caller's whole buffer, for as long as a disk hangs.
+        let copy = |frame: Frame<Bytes>| frame.map_data(|data| Bytes::copy_from_slice(&data));
+        let _ = self.0.send((request.map(|body| Body::new(body.map_frame(copy))), answer));
+        answered.await.unwrap_or_else(|_| Status::unavailable("the port is closed").into_http())
+    }
+}
