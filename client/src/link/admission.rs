@@ -27,6 +27,8 @@ use crate::link::peer::Peer;
 
 /// A request that was refused late still leaves this much time for a new pass.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// How long a denial waits for the word of the registry that the user has no new grant. Longer than an election takes.
+const DENIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a new pass is asked for in the background.
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -172,14 +174,17 @@ impl Shared {
     /// rights by now. A new grant ends no pass, so only asking finds it.
     pub async fn has_new_rights(self: &Arc<Self>, shown: u64) -> bool {
         let Some(passes) = &self.passes else { return false };
-        let _one = passes.asking.lock().await;
         let is_new = || passes.asked.lock().rights_since > shown;
-        if !is_new()
-            && passes.asked.lock().may_ask_after_denial(Instant::now())
-            && let Err(error) = self.get_pass(passes, GET_TIMEOUT_MIN).await
-        {
-            tracing::debug!(%error, "pass not renewed; keeping the old one");
-        }
+        let asking = async {
+            let _one = passes.asking.lock().await;
+            if !is_new()
+                && passes.asked.lock().may_ask_after_denial(Instant::now())
+                && let Err(error) = self.get_pass(passes, DENIAL_TIMEOUT).await
+            {
+                tracing::debug!(%error, "pass not renewed; keeping the old one");
+            }
+        };
+        let _ = tokio::time::timeout(DENIAL_TIMEOUT, asking).await;
         is_new()
     }
 
