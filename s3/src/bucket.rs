@@ -13,6 +13,7 @@ use eggs_client::{Directory, FileReader, ListOptions, Metadata, NewEntry, Reache
 use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum};
+use eggs_trees::DirectoryPaths;
 use s3s::dto::ETag;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
@@ -87,19 +88,26 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
+/// That of a snapshot of a bucket. If the root of the key has moved, the snapshot may be of its present or its first place.
+async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
+    let stored = &caller.key.key;
+    let present = DirectoryPaths::new(&caller.client).of_keys(vec![stored.clone()]).await.s3()?;
+    for key in present.iter().map(|(key, _)| key).chain([stored]) {
+        match caller.client.snapshot(snapshot, [&key.root_path[..], b"/", bucket.as_bytes()].concat()).await {
+            Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Other)) => {}
+            found => return Ok(found.s3()?.instant),
+        }
+    }
+    Err(s3_error!(NoSuchBucket, "{bucket} has no snapshot of this name, or several"))
+}
+
 impl Bucket {
     /// Only a snapshot is looked up here. Other buckets are found with the walk to a key.
     pub async fn new(caller: &Arc<Caller>, name: &str) -> S3Result<Bucket> {
         let (name, snapshot) = key::bucket(name);
         let mut at = Time::ZERO;
         if let Some(snapshot) = snapshot {
-            let path = [&caller.key.key.root_path[..], b"/", name.as_bytes()].concat();
-            at = match caller.client.snapshot(snapshot, path).await {
-                Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Other)) => {
-                    return Err(s3_error!(NoSuchBucket, "{name} has no snapshot of this name, or several"));
-                }
-                found => found.s3()?.instant,
-            };
+            at = instant(caller, name, snapshot).await?;
         }
         Ok(Bucket { caller: Arc::clone(caller), name: Bytes::copy_from_slice(name.as_bytes()), at })
     }

@@ -62,7 +62,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
         ],
     ),
     ("eggs-s3-core", &[]),
-    ("eggs-s3", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-wire", "eggs-s3-core"]),
+    ("eggs-s3", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-wire", "eggs-s3-core", "eggs-trees"]),
     ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),
     ("eggs-mount-point", &[]),
     ("eggs-mount", &["eggs-proto", "eggs-client", "eggs-mount-core", "eggs-mount-point"]),

@@ -3,17 +3,24 @@
 //! An inode does not know its name, so the directory above is searched for it, each once.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use eggs_client::{Client, Grant, ListOptions, OtherName, Result};
+use eggs_client::{AccessKey, Client, Grant, ListOptions, OtherName, Result};
 use eggs_proto::InodeId;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
 
-use crate::error::unless_missing;
+use crate::error::{unless_missing, unless_refused};
 
 /// The search gives up after this many names of one directory.
 const NAMES_MAX: usize = 100_000;
 const DEPTH_MAX: usize = 100;
 /// The most paths that are remembered.
 const FOUND_MAX: usize = 1000;
+/// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most this long.
+const CHECK_PATIENCE: Duration = Duration::from_secs(5);
+const CHECKS_AT_ONCE: usize = 64;
 
 /// Finds the present paths of directories by their inodes, and remembers them.
 #[derive(Debug)]
@@ -40,31 +47,70 @@ impl DirectoryPaths {
         Ok(Some([self.above(*directory).await?, &b"/"[..], &name[..]].concat()))
     }
 
-    /// Brings a path that a directory had up to date. Returns false, and leaves the path, if the directory is gone or this client may not
-    /// search for it.
-    pub async fn update(&self, directory: InodeId, path: &mut Vec<u8>) -> Result<bool> {
-        let found = match self.client.directory(&*path).await {
-            Ok(found) if found.inode() == directory => return Ok(true),
-            Err(error) if error.is_unreachable() => return Err(error),
-            _ => self.search(directory).await,
-        };
-        let found = found.or_else(|error| if error.refusal().is_some() { Ok(None) } else { Err(error) })?;
-        Ok(found.map(|found| *path = if found.is_empty() { b"/".to_vec() } else { found }).is_some())
+    /// The grants with their present paths, each with whether its directory was found. Otherwise it keeps its stored path. `Some(false)`:
+    /// the directory is gone, or this client may not search for it. `None`: a shard did not answer within seconds.
+    pub async fn of_grants(&self, grants: Vec<Grant>) -> Result<Vec<(Grant, Option<bool>)>> {
+        self.update(grants, |grant| (grant.directory, &mut grant.path)).await
     }
 
-    /// The grants with their present paths, each with whether that was found.
-    pub async fn of_grants(&self, grants: Vec<Grant>) -> Result<Vec<(Grant, bool)>> {
-        let (mut all, mut known) = (Vec::new(), BTreeMap::new());
-        for mut grant in grants {
-            let (is_found, path) = match known.remove(&grant.directory) {
-                Some(known) => known,
-                None => (self.update(grant.directory, &mut grant.path).await?, grant.path),
-            };
-            grant.path = path.clone();
-            known.insert(grant.directory, (is_found, path));
-            all.push((grant, is_found));
+    /// As [`of_grants`](Self::of_grants), for the roots of access keys.
+    pub async fn of_keys(&self, keys: Vec<AccessKey>) -> Result<Vec<(AccessKey, Option<bool>)>> {
+        self.update(keys, |key| (key.root, &mut key.root_path)).await
+    }
+
+    /// `place` returns the directory of a row, and its stored path. Each directory is looked up once.
+    async fn update<T>(
+        &self,
+        mut rows: Vec<T>,
+        place: fn(&mut T) -> (InodeId, &mut Vec<u8>),
+    ) -> Result<Vec<(T, Option<bool>)>> {
+        let mut stored = BTreeMap::new();
+        for row in &mut rows {
+            let (directory, path) = place(row);
+            stored.insert(directory, path.clone());
         }
-        Ok(all)
+        let present = self.check_all(stored).await?;
+        let updated = |mut row: T| {
+            let (directory, path) = place(&mut row);
+            let found = present.get(&directory);
+            if let Some(Some(found)) = found {
+                path.clone_from(found);
+            }
+            (row, found.map(Option::is_some))
+        };
+        Ok(rows.into_iter().map(updated).collect())
+    }
+
+    /// The present paths. A directory is left out if a shard did not answer in time.
+    async fn check_all(
+        &self,
+        stored: BTreeMap<InodeId, Vec<u8>>,
+    ) -> Result<BTreeMap<InodeId, Option<Vec<u8>>>> {
+        let (deadline, mut present) = (Instant::now() + CHECK_PATIENCE, BTreeMap::new());
+        let (mut waiting, mut running) = (stored.into_iter(), FuturesUnordered::new());
+        loop {
+            for (directory, path) in waiting.by_ref().take(CHECKS_AT_ONCE - running.len()) {
+                running.push(async move { (directory, self.check(directory, path).await) });
+            }
+            match timeout_at(deadline, running.next()).await {
+                Ok(Some((_, Err(error)))) if error.is_unreachable() => {}
+                Ok(Some((directory, found))) => drop(present.insert(directory, found?)),
+                Ok(None) | Err(_) => return Ok(present),
+            }
+        }
+    }
+
+    /// The present path of a directory, which is mostly the stored one.
+    async fn check(&self, directory: InodeId, stored: Vec<u8>) -> Result<Option<Vec<u8>>> {
+        let now = self.client.directory(&stored).await.map(|found| found.inode());
+        match now {
+            Ok(now) if now == directory => Ok(Some(stored)),
+            Err(error) if error.is_unreachable() => Err(error),
+            _ => {
+                let found = unless_refused(self.search(directory).await)?.flatten();
+                Ok(found.map(|found| if found.is_empty() { b"/".to_vec() } else { found }))
+            }
+        }
     }
 
     /// The path before the slash of a name. That of the root is empty.

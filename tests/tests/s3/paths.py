@@ -4,7 +4,6 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from botocore.exceptions import ClientError
 from conftest import MIB, Bucket, connect, eggsctl, refused
 
 CLIENTS = 8
@@ -16,21 +15,11 @@ def together(bucket, work):
         list(pool.map(work, clients, range(CLIENTS)))
 
 
-def put_again_if_asked(client, key, body):
-    """An upload whose directory goes at the wrong moment gets 503, which SDKs repeat. No other error is allowed."""
-    for _ in range(2):
-        try:
-            return client.put(key, body)
-        except ClientError as error:
-            assert error.response["Error"]["Code"] == "SlowDown", error.response
-    return client.put(key, body)
-
-
 def test_a_directory_goes_with_its_last_object_while_others_write_into_it(bucket):
     def work(client, number):
         for size in [10, 10_000] * 10:
             key, body = f"a/b/{number}", os.urandom(size)
-            put_again_if_asked(client, key, body)
+            client.put(key, body)
             assert client.get(key) == body
             client.delete_object(Key=key)
 
@@ -51,6 +40,24 @@ def test_an_object_stays_when_directories_take_its_name(bucket):
     assert (bucket.get("a"), bucket.keys(Prefix="a")) == (b"newer", ["a"])
     bucket.delete_object(Key="a")
     assert bucket.keys(Prefix="a") == []
+
+
+def test_no_old_version_stays_under_a_second_name(bucket):
+    bucket.put("a/b")
+    bucket.put("a", b"old")
+    bucket.delete_object(Key="a/b")
+    bucket.put("a", b"new")
+    assert (bucket.get("a"), len(json.loads(eggsctl(f"ls --json /{bucket.name}")))) == (b"new", 1)
+
+
+def test_a_snapshot_is_a_bucket_after_the_root_of_its_key_has_moved(bucket):
+    eggsctl(f"mkdir -p /{bucket.name}/before/data")
+    key = json.loads(eggsctl(f"s3 key add --json tester --root /{bucket.name}/before"))
+    eggsctl(f"mv /{bucket.name}/before /{bucket.name}/after")
+    bucket.put("after/data/f", b"then")
+    eggsctl(f"snapshot create first /{bucket.name}/after/data")
+    bucket.put("after/data/f", b"now")
+    assert Bucket(connect(key["access_key_id"], key["secret_access_key"]), "data--at--first").get("f") == b"then"
 
 
 def test_a_directory_with_a_grant_or_a_policy_outlives_its_objects(bucket):
