@@ -41,9 +41,12 @@ pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
 pub struct Guarded {
     pub incoming: Incoming,
     pub chunks: Option<Chunks>,
-    /// For XML, which `s3s` parses without a look at its checksums.
-    pub sums: Option<(Claims, Hasher)>,
+    /// Those of [`Claims::unverified`].
+    pub sums: Vec<(Hasher, Claims)>,
     pub outcome: Outcome,
+    /// Received, and not yet cut into chunks.
+    pub unread: Bytes,
+    /// For `s3s`.
     pub ready: VecDeque<Bytes>,
     pub silence: Silence,
 }
@@ -51,12 +54,17 @@ pub struct Guarded {
 impl Guarded {
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, S3Error>> {
         while self.ready.is_empty() {
+            if let Some(chunks) = self.chunks.as_mut().filter(|_| !self.unread.is_empty()) {
+                let step = self.unread.split_to(chunks.bytes_at_once().min(self.unread.len()));
+                chunks.take(step, &mut self.ready).map_err(refused)?;
+                continue;
+            }
             let frame = Pin::new(&mut self.incoming).poll_frame(cx);
             let Some(frame) =
                 ready!(self.silence.watch(cx, frame)).ok_or_else(|| s3_error!(RequestTimeout))?
             else {
                 self.chunks.as_ref().map_or(Ok(()), Chunks::end).map_err(refused)?;
-                if let Some((claims, hasher)) = self.sums.take() {
+                for (hasher, claims) in self.sums.drain(..) {
                     claims.check(&hasher.finish(), None)?;
                 }
                 return Poll::Ready(Ok(None));
@@ -65,11 +73,9 @@ impl Guarded {
                 .map_err(|_| s3_error!(IncompleteBody, "the body was cut"))?
                 .into_data()
                 .unwrap_or_default();
-            if let Some((_, hasher)) = &mut self.sums {
-                hasher.update(&bytes);
-            }
-            match &mut self.chunks {
-                Some(chunks) => chunks.take(bytes, &mut self.ready).map_err(refused)?,
+            self.sums.iter_mut().for_each(|(hasher, _)| hasher.update(&bytes));
+            match self.chunks {
+                Some(_) => self.unread = bytes,
                 None => self.ready.push_back(bytes),
             }
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use bytes::Bytes;
 use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{Head, Signing};
@@ -169,16 +170,22 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
         Signing::Chunks { are_signed } => Some(Chunks::new(are_signed, length.unwrap_or(0))),
         _ => None,
     };
-    let is_xml = chunks.is_none() && query.iter().any(|(name, _)| name == "delete" || name == "tagging");
-    let claims = is_xml.then(|| Claims::of(&parts.headers)).transpose()?;
-    let hasher = claims.as_ref().map(|claims| Hasher::new(claims.algorithm));
-    let sums = claims.zip(hasher);
+    let claims = Claims::unverified(&parts, &query, signing)?;
+    let sums = claims.into_iter().map(|claims| (Hasher::new(claims.algorithm), claims)).collect();
     parts.extensions.insert(query);
     parts.extensions.insert(Arc::clone(exchange));
     let (outcome, ready, silence) = (Arc::clone(&exchange.body), Default::default(), Default::default());
     Ok(Request::from_parts(
         parts,
-        Body::http_body_unsync(Guarded { incoming, chunks, sums, outcome, ready, silence }),
+        Body::http_body_unsync(Guarded {
+            incoming,
+            chunks,
+            sums,
+            outcome,
+            unread: Bytes::new(),
+            ready,
+            silence,
+        }),
     ))
 }
 

@@ -1,20 +1,24 @@
 //! The MD5 and the checksums of a body, and what its request claims about them (S3-4).
 
 use crc_fast::CrcAlgorithm;
-use data_encoding::{BASE64, HEXLOWER};
+use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
+use eggs_s3_core::guard::Signing;
 use eggs_s3_core::record::{Algorithm, Sum};
-use http::HeaderMap;
+use http::request::Parts;
+use http::{HeaderMap, Method};
+use percent_encoding::percent_decode_str;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Result, s3_error};
 
 use crate::error::InS3 as _;
+use crate::operations::Query;
 
 pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Claims {
     md5: Option<Vec<u8>>,
     pub algorithm: Option<Algorithm>,
@@ -43,6 +47,31 @@ impl Claims {
         let algorithm = sent.pop().or(named.map(Algorithm::parse).transpose().s3()?);
         let value = algorithm.and_then(|algorithm| text(headers, algorithm.header())).map(str::to_owned);
         Ok(Claims { md5, algorithm, value, is_trailing: trailer.is_some() })
+    }
+
+    /// What `s3s` and the operations do not verify of a body: the checksums of XML, and a SHA-256 that is not part of a signature.
+    pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
+        let has = |parameter| query.iter().any(|(name, _)| name == parameter);
+        let is_of_bucket = !percent_decode_str(request.uri.path().trim_matches('/')).any(|byte| byte == b'/');
+        let mut all = Vec::new();
+        if has("delete") || has("tagging") {
+            all.push(Claims::of(&request.headers)?);
+        } else if request.method == Method::POST || is_of_bucket {
+            // The other checksums of such a request are those of an object.
+            all.push(Claims { md5: Claims::of(&request.headers)?.md5, ..Claims::default() });
+        }
+        if let (Signing::Anonymous | Signing::Url, Some(hex)) =
+            (signing, text(&request.headers, "x-amz-content-sha256"))
+            && !["", "UNSIGNED-PAYLOAD"].contains(&hex)
+        {
+            let sum = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).ok().filter(|sum| sum.len() == 32);
+            let value = Some(BASE64.encode(
+                &sum.ok_or_else(|| s3_error!(InvalidArgument, "x-amz-content-sha256 is not valid"))?,
+            ));
+            all.push(Claims { algorithm: Some(Algorithm::Sha256), value, ..Claims::default() });
+        }
+        all.retain(|claims| claims.md5.is_some() || claims.value.is_some());
+        Ok(all)
     }
 
     pub fn check(&self, found: &Sums, trailers: Option<&HeaderMap>) -> S3Result<()> {

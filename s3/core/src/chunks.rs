@@ -46,6 +46,14 @@ impl Chunks {
         }
     }
 
+    /// Limits the input of one [`Chunks::take`], because tiny chunks grow twentyfold in its output.
+    pub fn bytes_at_once(&self) -> usize {
+        match self.state {
+            State::Data(left) => usize::try_from(left).unwrap_or(usize::MAX),
+            _ => LINE_BYTES_MAX,
+        }
+    }
+
     /// Takes the next bytes of the body, and appends to `output` what can be passed on.
     pub fn take(&mut self, mut input: Bytes, output: &mut VecDeque<Bytes>) -> Result<()> {
         while !input.is_empty() {

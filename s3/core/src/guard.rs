@@ -6,8 +6,6 @@ use crate::refusal::{Result, refuse};
 
 /// How long a presigned URL may last, as in S3.
 const EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
-/// Some programs send it with every request that has no body.
-const SHA256_OF_NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 /// These can only restrict a request, or mean nothing.
 const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
@@ -16,7 +14,9 @@ const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expi
 /// Headers that every operation takes. A name that ends in `*` is a prefix, and `=` gives the only value that is supported.
 const ANY: &str = "x-amz-content-sha256 x-amz-date x-amz-user-agent x-amz-api-version x-amz-te x-amz-request-payer \
     x-amz-sdk-checksum-algorithm x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
-    x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256 x-amz-trailer x-amz-decoded-content-length";
+    x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";
+/// Of a body in `aws-chunked`. Nothing would verify the trailer of XML.
+const CHUNKS: &str = "x-amz-trailer x-amz-decoded-content-length";
 const PRIVATE: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control";
 const NEW_OBJECT: &str = "x-amz-meta-* x-amz-tagging x-amz-storage-class=STANDARD";
 const WRITE_IF: &str = "if-match if-none-match";
@@ -33,7 +33,7 @@ const PART: &str = "?uploadId x-amz-meta-* x-amz-storage-class=STANDARD";
 /// The operations, whether they change something, and their headers and `?parameters`.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObject", false, &[READ, VERSION]),
-    ("PutObject", true, &[PRIVATE, NEW_OBJECT, WRITE_IF]),
+    ("PutObject", true, &[PRIVATE, NEW_OBJECT, WRITE_IF, CHUNKS]),
     ("HeadObject", false, &[READ, VERSION]),
     (
         "DeleteObject",
@@ -58,7 +58,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("ListObjectsV2", false, &[LIST, "?list-type ?continuation-token ?start-after ?max-keys ?fetch-owner"]),
     ("ListObjectVersions", false, &[LIST, "?versions ?key-marker ?version-id-marker ?max-keys"]),
     ("CreateMultipartUpload", true, &[PRIVATE, NEW_OBJECT, "?uploads"]),
-    ("UploadPart", true, &[PRIVATE, PART, "?partNumber"]),
+    ("UploadPart", true, &[PRIVATE, PART, CHUNKS, "?partNumber"]),
     ("UploadPartCopy", true, &[PRIVATE, PART, SOURCE, "?partNumber x-amz-copy-source-range"]),
     ("CompleteMultipartUpload", true, &[PRIVATE, PART, WRITE_IF, "x-amz-mp-object-size"]),
     ("AbortMultipartUpload", true, &["?uploadId"]),
@@ -154,15 +154,7 @@ impl<'a> Head<'a> {
                 "a body in aws-chunked needs the header Authorization, and a payload STREAMING-*"
             );
         }
-        let Some(signed) = signed else {
-            if !["", "UNSIGNED-PAYLOAD", SHA256_OF_NOTHING].contains(&payload) {
-                refuse!(
-                    NotImplemented,
-                    "x-amz-content-sha256 is verified only with a signature; send a checksum"
-                );
-            }
-            return Ok(signing);
-        };
+        let Some(signed) = signed else { return Ok(signing) };
         // `s3s` would copy the value of a header each time that it is listed.
         let mut listed = BTreeSet::new();
         if !signed.split(';').all(|name| listed.insert(name)) {
