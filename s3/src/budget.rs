@@ -1,8 +1,12 @@
 //! One budget for the memory of all requests (S3-5).
+//!
+//! A transfer waits only for the little that it needs. It gets more, which makes it faster, as long as half of the budget stays free. So a
+//! few slow clients cannot stop the others.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use s3s::{S3Result, s3_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -23,8 +27,8 @@ pub struct Budget {
 }
 
 /// Memory that a request may use while it holds this.
-#[derive(Debug)]
-pub struct Reserved(Option<OwnedSemaphorePermit>);
+#[derive(Debug, Default)]
+pub struct Reserved(Mutex<Vec<OwnedSemaphorePermit>>);
 
 impl Budget {
     pub fn new(mib: u32) -> Budget {
@@ -42,8 +46,9 @@ impl Budget {
 
     /// Waits until `bytes` are free. A request that needs more than the budget gets all of it.
     pub async fn reserve(&self, bytes: u64) -> S3Result<Reserved> {
+        let reserved = Reserved::default();
         if bytes <= FREE_BYTES {
-            return Ok(Reserved(None));
+            return Ok(reserved);
         }
         let kib = bytes.div_ceil(1 << 10).min(self.all_kib.into()) as u32;
         let Ok(Ok(permit)) =
@@ -51,22 +56,32 @@ impl Budget {
         else {
             return Err(s3_error!(SlowDown, "the gateway has no memory for more transfers"));
         };
-        let reserved = Reserved(Some(permit));
-        reserved.count(1.0);
+        reserved.add(permit);
         Ok(reserved)
+    }
+
+    /// Adds `bytes` to a reservation if they can be spared now.
+    pub fn spare(&self, reserved: &Reserved, bytes: u64) -> bool {
+        let (kib, free) = (bytes.div_ceil(1 << 10), self.free.available_permits() as u64);
+        let can_spare = kib <= free.saturating_sub((self.all_kib / 2).into());
+        let permit = can_spare.then(|| Arc::clone(&self.free).try_acquire_many_owned(kib as u32).ok());
+        permit.flatten().map(|permit| reserved.add(permit)).is_some()
     }
 }
 
+fn count(permit: &OwnedSemaphorePermit, sign: f64) {
+    metrics::gauge!("eggs_s3_memory_bytes").increment(sign * 1024.0 * permit.num_permits() as f64);
+}
+
 impl Reserved {
-    fn count(&self, sign: f64) {
-        if let Some(permit) = &self.0 {
-            metrics::gauge!("eggs_s3_memory_bytes").increment(sign * 1024.0 * permit.num_permits() as f64);
-        }
+    fn add(&self, permit: OwnedSemaphorePermit) {
+        count(&permit, 1.0);
+        self.0.lock().push(permit);
     }
 }
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.count(-1.0);
+        self.0.get_mut().iter().for_each(|permit| count(permit, -1.0));
     }
 }

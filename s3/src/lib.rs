@@ -10,7 +10,7 @@
 //!   (`bucket`).
 //! - **S3-3** A list has each key that was there throughout once, in the order of bytes (`pages_are_those_of_a_sorted_map`).
 //! - **S3-4** A body that is cut, or fails a checksum, gets no name (`body`, `sums`).
-//! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `budget`).
+//! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `download`, `budget`).
 //! - **S3-6** A multipart upload gives one whole object or none, and its space returns after that of the object (`operations`).
 
 pub mod args;
@@ -18,6 +18,7 @@ mod body;
 mod bucket;
 mod budget;
 mod callers;
+mod download;
 mod error;
 mod front;
 mod operations;

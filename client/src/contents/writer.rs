@@ -61,6 +61,7 @@ pub struct FileWriter {
     failed: bool,
     /// A request to make the file at once was not answered.
     may_be_put: bool,
+    span_limit: u64,
 }
 
 impl FileWriter {
@@ -92,6 +93,7 @@ impl FileWriter {
             counted: Vec::new(),
             failed: false,
             may_be_put: false,
+            span_limit: u64::MAX,
         }
     }
 
@@ -118,8 +120,14 @@ impl FileWriter {
         })
     }
 
+    /// Makes spans shorter than the policies allow, to save memory. Call it before the first write.
+    #[doc(hidden)]
+    pub fn limit_spans(&mut self, bytes_max: u64) {
+        self.span_limit = bytes_max.max(1);
+    }
+
     fn span_max(&self) -> usize {
-        self.directory.rules.span_bytes_max() as usize
+        self.directory.span_bytes_max().min(self.span_limit) as usize
     }
 
     fn inline_bytes_max(&self) -> usize {
@@ -383,10 +391,25 @@ impl Directory {
         self.rules.span_bytes_max().into()
     }
 
+    /// The shortest spans of at least `bytes` that give a file of this size its usual redundancy and storage class.
+    #[doc(hidden)]
+    pub fn short_span_bytes(&self, size: u64, bytes: u64) -> u64 {
+        let kind = |span: u64| match self.rules.storage(span as u32) {
+            Ok(Storage::Blocks { layout, storage_class }) => {
+                Some((layout.data(), layout.parity(), storage_class))
+            }
+            _ => None,
+        };
+        let usual = size.min(self.span_bytes_max());
+        let mut shorter =
+            std::iter::successors(Some(bytes.max(1)), |span| Some(2 * span)).take_while(|&span| span < usual);
+        shorter.find(|&span| kind(span) == kind(usual)).unwrap_or(self.span_bytes_max())
+    }
+
     /// The memory that a writer takes for a file of this size: up to two spans with their parity.
     #[doc(hidden)]
-    pub fn writer_bytes_max(&self, size: u64) -> u64 {
-        let span = size.min(self.span_bytes_max());
+    pub fn writer_bytes_max(&self, size: u64, span_limit: u64) -> u64 {
+        let span = size.min(self.span_bytes_max()).min(span_limit);
         let held = size.min(2 * span);
         match self.rules.storage(span as u32) {
             Ok(Storage::Blocks { layout, .. }) if !layout.is_mirrored() => {

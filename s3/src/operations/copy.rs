@@ -11,9 +11,10 @@ use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, get, put, tags};
+use super::{Call, put, tags};
 use crate::bucket::{Found, seconds};
 use crate::budget::Reserved;
+use crate::download;
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, with_sum};
 
@@ -46,6 +47,11 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
     directory.would_share(source).await.s3()
 }
 
+/// The memory that reading so many bytes takes.
+fn to_read(call: &Call, length: u64) -> u64 {
+    download::memory(length, call.caller.client.options().read_ahead, 0)
+}
+
 /// Reserves the memory for a file in `directory` that is made of `length` bytes of others.
 pub(super) async fn reserve(
     call: &Call,
@@ -54,7 +60,11 @@ pub(super) async fn reserve(
     length: u64,
 ) -> S3Result<Reserved> {
     call.budget
-        .reserve(if borrows { 0 } else { directory.writer_bytes_max(length) + get::memory(call, length) })
+        .reserve(if borrows {
+            0
+        } else {
+            directory.writer_bytes_max(length, u64::MAX) + to_read(call, length)
+        })
         .await
 }
 
@@ -65,7 +75,7 @@ async fn read_sum(
     range: Range<u64>,
     algorithm: Algorithm,
 ) -> S3Result<Option<Sum>> {
-    let _reserved = call.budget.reserve(get::memory(call, range.end - range.start)).await?;
+    let _reserved = call.budget.reserve(to_read(call, range.end - range.start)).await?;
     let mut hasher = Hasher::new(Some(algorithm));
     if let Some(mut stream) = source.map(|source| source.stream_part(range)) {
         while let Some(bytes) = stream.next().await.s3()? {

@@ -2,38 +2,24 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use eggs_client::FileReader;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::list::ITEMS_MAX;
 use eggs_s3_core::record::{self, HEADERS, Sum};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::{CONTENT_RANGE, CONTENT_TYPE};
-use http_body::Frame;
-use http_body_util::StreamBody;
 use s3s::dto::{self, *};
-use s3s::{Body, S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3Result, s3_error};
 
 use super::{Call, page_size};
 use crate::bucket::{Object, seconds};
+use crate::download;
 use crate::error::InS3 as _;
 use crate::sums::with_sum;
-
-/// A range of up to this length is read at once.
-const AT_ONCE_BYTES_MAX: u64 = 1 << 20;
-/// What a stream holds beyond its read-ahead: a segment that is given out, and one that has just begun.
-const SEGMENTS_BYTES: u64 = 16 << 20;
-
-/// The memory that reading so many bytes takes.
-pub(super) fn memory(call: &Call, length: u64) -> u64 {
-    length.min(call.caller.client.options().read_ahead + SEGMENTS_BYTES)
-}
 
 pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOutput> {
     let found = call.bucket(&input.bucket).await?.get(&input.key, true).await?;
     let (range, metadata) = describe(call, &found.object, input.range, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
-        Some(reader) => Some(body(call, reader, range).await?.into()),
+        Some(reader) => Some(download::body(&call.budget, reader, range).await?.into()),
         None => None,
     };
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
@@ -43,36 +29,6 @@ pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjec
     let found = call.bucket(&input.bucket).await?.get(&input.key, false).await?;
     let (_, metadata) = describe(call, &found.object, input.range, input.part_number)?;
     Ok(HeadObjectOutput { metadata, ..Default::default() })
-}
-
-/// The first bytes are read before the answer begins, so that most failures have a status. A later one cuts the connection.
-async fn body(call: &Call, reader: FileReader, range: Range<u64>) -> S3Result<Body> {
-    let length = range.end - range.start;
-    let reserved = std::sync::Arc::new(call.budget.reserve(memory(call, length)).await?);
-    let (first, rest) = if length <= AT_ONCE_BYTES_MAX {
-        (reader.read_part(range.start, length as usize).await.s3()?, None)
-    } else {
-        let mut rest = reader.stream_part(range);
-        (rest.next().await.s3()?.unwrap_or_default(), Some(rest))
-    };
-    let rest = stream::try_unfold(rest, |mut rest| async {
-        let Some(stream) = &mut rest else { return Ok(None) };
-        stream.next().await.s3().map(|bytes| bytes.map(|bytes| (bytes, rest)))
-    });
-    let frames = stream::iter([Ok::<_, S3Error>(first)]).chain(rest).map_ok(move |bytes| {
-        metrics::counter!("eggs_s3_sent_bytes_total").increment(bytes.len() as u64);
-        Frame::data(Bytes::from_owner(Sent(bytes, reserved.clone())))
-    });
-    Ok(Body::http_body_unsync(StreamBody::new(frames)))
-}
-
-/// Bytes that keep their reservation until the socket has taken them.
-struct Sent<T>(Bytes, T);
-
-impl<T> AsRef<[u8]> for Sent<T> {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
 }
 
 /// Checks the conditions, and sets the headers of the answer. Returns the range that it has, and the object's metadata.

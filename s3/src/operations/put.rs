@@ -12,11 +12,14 @@ use s3s::{S3Error, S3Result, StdError, TrailingHeaders, s3_error};
 
 use super::uploads::{Upload, no_upload};
 use super::{Call, tags};
+use crate::budget::Reserved;
 use crate::error::{InS3 as _, if_found, with_code};
 use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
 pub(super) const BODY_BYTES_MAX: u64 = 5 << 30;
+/// The spans of an upload while memory is scarce.
+const SHORT_SPAN_BYTES: u64 = 8 << 20;
 /// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of an upload.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
@@ -49,13 +52,14 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
         let mut place = bucket.place(&key, &conditions, false).await?;
-        let _reserved = call.budget.reserve(memory(call, &place.directory, size)).await?;
+        let (_reserved, span_limit) = reserve(call, &place.directory, size).await?;
         // A longer file begins on the shard of its directory. Others get their directories when their bodies are known to be right.
-        if !place.is_complete && size > place.directory.span_bytes_max() {
+        if !place.is_complete && size > span_limit {
             place = bucket.place(&key, &conditions, true).await?;
         }
         let written = async {
             let mut writer = bucket.writer(&place, size).await?;
+            writer.limit_spans(span_limit);
             let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
             (record.of, record.etag, record.sum) = (writer.sum().await.s3()?, sums.etag(), sums.sum);
             xattrs.push(record.to_xattr());
@@ -81,8 +85,9 @@ pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPar
     {
         return Err(s3_error!(InvalidRequest, "the parts of this upload have {}", algorithm.header()));
     }
-    let _reserved = call.budget.reserve(memory(call, &upload.directory, size)).await?;
+    let (_reserved, span_limit) = reserve(call, &upload.directory, size).await?;
     let mut writer = bucket.make(&upload.directory, name.as_bytes()).size_hint(size).writer().await.s3()?;
+    writer.limit_spans(span_limit);
     let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
     let record =
         Record { of: writer.sum().await.s3()?, etag: sums.etag(), sum: sums.sum, ..Record::default() };
@@ -115,12 +120,16 @@ fn size(call: &Call) -> S3Result<u64> {
     }
 }
 
-/// The memory that a body of this size takes. A signed chunk is held whole.
-fn memory(call: &Call, directory: &Directory, size: u64) -> u64 {
-    let is_signed = payload(call).starts_with("STREAMING-AWS4");
-    let chunk = size.min(SIGNED_BYTES_MAX);
-
-    directory.writer_bytes_max(size) + size.min(2 * BATCH_BYTES as u64) + if is_signed { chunk } else { 0 }
+/// Reserves the memory for a body of this size, and returns how long its spans may be.
+async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
+    // A signed chunk is held whole.
+    let chunk = if payload(call).starts_with("STREAMING-AWS4") { size.min(SIGNED_BYTES_MAX) } else { 0 };
+    let long = directory.span_bytes_max();
+    let short = directory.short_span_bytes(size, SHORT_SPAN_BYTES);
+    let [least, most] = [short, long].map(|span| directory.writer_bytes_max(size, span));
+    let reserved = call.budget.reserve(least + size.min(2 * BATCH_BYTES as u64) + chunk).await?;
+    let has_all = most <= least || call.budget.spare(&reserved, most - least);
+    Ok((reserved, if has_all { long } else { short }))
 }
 
 /// Passes the body to the writer, and checks all that the request has claimed about it.

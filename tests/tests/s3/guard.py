@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import http.client
+import json
 import os
 import re
 import socket
@@ -15,7 +16,7 @@ import pytest
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import MIB, until
+from conftest import MIB, eggsctl, until
 
 ENDPOINT = urlsplit(os.environ["AWS_ENDPOINT_URL"])
 SIGNER = SigV4Auth(Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"]), "s3", "us-east-1")
@@ -148,7 +149,17 @@ def test_damaged_xml_changes_nothing(bucket):
     headers = sign("POST", target, headers={"x-amz-checksum-crc32": crc32(xml)}).headers
     assert send("POST", target, headers, xml.replace(b">a<", b">b<")) == "BadDigest"
     assert send("POST", target, headers, xml) == 200
+    chunked = {"x-amz-trailer": "x-amz-checksum-crc32", "x-amz-decoded-content-length": str(len(xml))}
+    body = one_chunk(xml.replace(b">a<", b">b<"), f"x-amz-checksum-crc32:{crc32(xml)}\r\n")
+    assert send("POST", target, sign("POST", target, TRAILING, chunked).headers, body) == "NotImplemented"
+
+    upload, parts = bucket.start_upload("whole", [b"part"])
+    target, etag = f"/{bucket.name}/whole?uploadId={upload['UploadId']}", parts["Parts"][0]["ETag"]
+    xml = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>".encode()
+    headers = sign("POST", target, headers={"Content-MD5": base64.b64encode(hashlib.md5(xml).digest()).decode()}).headers
+    assert send("POST", target, headers, xml + b" ") == "BadDigest"
     assert bucket.keys() == ["b"]
+    assert send("POST", target, headers, xml) == 200
 
 
 def test_nothing_large_is_held_before_it_is_checked(bucket):
@@ -185,6 +196,49 @@ def test_slow_uploads_wait_for_memory_and_small_requests_pass(bucket):
     assert bucket.keys() == ["small"]
 
 
+@pytest.mark.skipif(ENDPOINT.scheme == "https", reason="the budget does not depend on TLS")
+def test_slow_transfers_of_large_objects_do_not_stop_others(bucket):
+    """The gateway has 64 MiB. At full speed, each of these downloads would take 40 MiB, and the upload 60."""
+    target, body = f"/{bucket.name}/large", os.urandom(40 * MIB)
+    bucket.put("large", body)
+    slow = [begin("GET", target, sign("GET", target).headers) for _ in range(2)]
+    assert [stream.recv(12) for stream in slow] == [b"HTTP/1.1 200"] * 2
+    upload = begin("PUT", target, {"Content-Length": len(body), "Expect": "100-continue", **sign("PUT", target).headers})
+    assert upload.recv(100).startswith(b"HTTP/1.1 100")
+    assert bucket.get("large") == body
+    upload.sendall(body[::-1])
+    assert answer(upload) == 200
+    assert bucket.get("large") == body[::-1]
+    for stream in slow:
+        stream.close()
+    until(lambda: metric("eggs_s3_memory_bytes") == 0)
+
+
+@pytest.mark.skipif(ENDPOINT.scheme == "https", reason="the budget does not depend on TLS")
+def test_scarce_memory_changes_no_redundancy_and_long_stripes_are_counted(bucket):
+    eggsctl(f"policy set /{bucket.name} span=8M:mirror3,64M:4+2 stripe=4M")
+    target, body = f"/{bucket.name}/large", os.urandom(40 * MIB)
+    bucket.put("large", body)
+    assert json.loads(eggsctl(f"verify --json {target}"))["blocks"] == 3 + 6 + 6
+    with begin("GET", target, sign("GET", target).headers) as slow:
+        assert slow.recv(12) == b"HTTP/1.1 200"
+        assert metric("eggs_s3_memory_bytes") >= 40 * MIB
+    until(lambda: metric("eggs_s3_memory_bytes") == 0)
+
+
+@pytest.mark.parametrize("size", [10, 100_000, 9 * MIB])
+def test_an_upload_outlives_its_directory(bucket, size):
+    bucket.put("a/b/other")
+    target, body = f"/{bucket.name}/a/b/new", os.urandom(size)
+    upload = begin("PUT", target, {"Content-Length": size, "Expect": "100-continue", **sign("PUT", target).headers})
+    assert upload.recv(100).startswith(b"HTTP/1.1 100")
+    bucket.delete_object(Key="a/b/other")
+    assert bucket.keys(Delimiter="/") == []
+    upload.sendall(body)
+    assert answer(upload) == 200
+    assert bucket.get("a/b/new") == body
+
+
 def test_what_s3s_would_ignore_or_fail_on_is_refused(bucket):
     bucket.put("old", b"old")
     target = f"/{bucket.name}/old"
@@ -196,7 +250,6 @@ def test_what_s3s_would_ignore_or_fail_on_is_refused(bucket):
         ({"Content-Encoding": "aws-chunked", "x-amz-decoded-content-length": "3"}, "NotImplemented"),
     ]:
         assert send("PUT", target, sign("PUT", target, headers=headers).headers, b"new") == code, headers
-    assert send("PUT", target, {"x-amz-content-sha256": "0" * 64}, b"new") == "NotImplemented"
     twice = dict(sign("PUT", target).headers)
     twice["Authorization"] = twice["Authorization"].replace("SignedHeaders=", "SignedHeaders=host;")
     assert send("PUT", target, twice, b"new") == "InvalidRequest"
@@ -218,3 +271,15 @@ def test_of_two_creations_one_wins_while_a_directory_of_that_name_goes(s3, bucke
     slow.sendall(b"slow")
     assert answer(slow) == "PreconditionFailed"
     assert bucket.get("a") == b"fast"
+
+
+def test_a_sha256_is_verified_without_a_signature_too(s3, bucket):
+    """This is the last test, because the others need unsigned requests to have no rights."""
+    eggsctl(f"grant anonymous /{bucket.name} writer")
+    right, of_nothing = ({"x-amz-content-sha256": hashlib.sha256(body).hexdigest()} for body in (BODY, b""))
+    for target in (f"/{bucket.name}/new", presign(s3, bucket)):
+        until(lambda target=target: send("PUT", target, of_nothing) == 200)
+        for headers, body in [(right, FLIPPED), (of_nothing, BODY)]:
+            assert send("PUT", target, headers, body) in ("BadDigest", "XAmzContentSHA256Mismatch")
+        assert bucket.get("new") == b""
+        assert send("PUT", target, right, BODY) == 200

@@ -30,6 +30,7 @@ pub struct FileStream {
     ready: VecDeque<Bytes>,
     /// Fetched ahead; it grows with what is read, when it began small.
     window: u64,
+    window_max: u64,
     /// Of everything given out, when that began at 0.
     crc: Option<Crc>,
     failed: Option<ClientError>,
@@ -38,10 +39,12 @@ pub struct FileStream {
 impl FileStream {
     /// From `offset`, which is inside the file or its end.
     pub(crate) fn new(open: Arc<Open>, offset: u64) -> FileStream {
+        let window = open.resolver.reading.client.shared.options.read_ahead.max(1);
         FileStream {
             scheduled: offset,
             end: open.metadata.size,
-            window: open.resolver.reading.client.shared.options.read_ahead.max(1),
+            window,
+            window_max: window,
             in_flight: VecDeque::new(),
             ready: VecDeque::new(),
             crc: (offset == 0).then(Crc::default),
@@ -64,6 +67,23 @@ impl FileStream {
     /// For a consumer that looks at the CRC of the whole itself.
     pub(crate) fn unsummed(self) -> FileStream {
         FileStream { crc: None, ..self }
+    }
+
+    /// The longest stripe in the next few extents. A stream fetches whole stripes, however short its read-ahead is.
+    #[doc(hidden)]
+    pub async fn stripe_bytes(&self) -> Result<u64> {
+        let extents = self.open.resolver.extents(self.scheduled..self.end, 8).await?;
+        let stripes = extents.iter().filter_map(|extent| match &extent.stored()?.span.body {
+            Body::Blocks { layout, .. } => Some(layout.stripe_size() as u64),
+            _ => None,
+        });
+        Ok(stripes.max().unwrap_or(0))
+    }
+
+    /// Fetches this many bytes ahead from now on, in place of [`crate::Options::read_ahead`].
+    #[doc(hidden)]
+    pub fn set_read_ahead(&mut self, bytes: u64) {
+        (self.window, self.window_max) = (bytes.max(1), bytes.max(1));
     }
 
     /// The next bytes; `None` at the end of the file.
@@ -105,8 +125,7 @@ impl FileStream {
         };
         let failed = |error: tokio::task::JoinError| self.open.corrupt(error.to_string());
         let chunks = segment.await.map_err(failed)??;
-        let most = self.open.resolver.reading.client.shared.options.read_ahead.max(1);
-        self.window = self.window.saturating_mul(2).min(most);
+        self.window = self.window.saturating_mul(2).min(self.window_max);
         // Before the consumer works on these, more are on their way.
         self.schedule().await?;
         if let Some(crc) = &mut self.crc {
