@@ -354,7 +354,7 @@ impl Registry {
             let mut health = health.lock();
             let step = match (&op, &limited) {
                 (Op::Join(op), _) => eggs_shuckle_core::let_in(view, op, time),
-                (op, Some(caller)) => health.limited_request(view, op, caller, stopwatch.now()),
+                (op, Some(caller)) => health.limited_request(view, op, caller, stopwatch.now(), time),
                 (op, None) => health.request(view, op, stopwatch.now()),
             };
             match step.map_err(failed)? {

@@ -6,6 +6,7 @@
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role, granted};
 use eggs_proto::pb::write_op::Op;
+use eggs_proto::retention::Word;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Context, Stop};
@@ -74,7 +75,6 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             | Op::Unlink(pb::Unlink { directory, .. })
             | Op::SetAttributes(pb::SetAttributes { inode: directory, .. })
             | Op::SetPolicy(pb::SetPolicy { directory, .. })
-            | Op::SetRetention(pb::SetRetention { directory, .. })
             | Op::SetSharing(pb::SetSharing { directory, .. })
             | Op::SetTiers(pb::SetTiers { directory, .. })
             | Op::Undelete(pb::Undelete { directory, .. })
@@ -85,6 +85,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             | Op::TakeHold(pb::TakeHold { directory, .. })
             | Op::PutKey(pb::PutKey { directory, .. })
             | Op::RemoveKey(pb::RemoveKey { directory, .. }) => rights.check(view, &[*directory]),
+            Op::SetRetention(op) => {
+                rights.check(view, &[op.directory])?;
+                self.check_snapshot_policy(rights, op)
+            }
             Op::LocalMove(op) => rights.check(view, &[op.old_directory, op.new_directory]),
             Op::LocalExchange(op) => rights.check(view, &[op.directory, op.other_directory]),
             Op::HardLink(op) => rights.check(view, &[op.file, op.directory, op.new_directory]),
@@ -139,6 +143,22 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             // So an operation that is added later is refused until it has a line here.
             _ => Err(rights.refusal().into()),
         }
+    }
+
+    /// The janitor makes the snapshots of a policy, so the registry's limit for users with grants would not count them (RG-37).
+    fn check_snapshot_policy(&self, rights: Rights<'_>, op: &pb::SetRetention) -> Result<(), Stop> {
+        let row: Option<pb::DirectoryRow> =
+            schema::get(&*self.tx, &schema::directory_key(InodeId(op.directory)))?;
+        let Some(row) = row else { return Ok(()) };
+        let stored = row.policies.and_then(|policies| policies.retention?.kept).unwrap_or_default();
+        let set = op.set.unwrap_or_default();
+        let is_raised = |word: &Word| word.of(&set).unwrap_or(0) > word.of(&stored).unwrap_or(0);
+        let Some(word) = [Word::Daily, Word::Weekly].into_iter().find(is_raised) else { return Ok(()) };
+        let message = format!(
+            "permission denied: raising `{}` needs the role admin in the whole cluster, because all users share the room for snapshots",
+            word.name()
+        );
+        Err(pb::Error { message, ..rights.refusal() }.into())
     }
 
     /// A version of a file with hard links goes to its anchor, whatever directory is named.

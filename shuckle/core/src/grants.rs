@@ -62,7 +62,7 @@ pub(crate) fn set<T: Table + ?Sized>(
     validate::set_grant(op)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut user = match users::with_rights(tx, &op.user) {
-        // It has no login.
+        // The first grant to `anonymous` adds that user, without a login.
         Err(Stop::Refused(_)) if op.user == ANONYMOUS && schema::user(tx, ANONYMOUS)?.is_none() => {
             meta.users_added += 1;
             let (role, number) = (UserRole::None.into(), meta.users_added);
@@ -139,7 +139,7 @@ fn keep<T: Table + ?Sized>(
     Ok(area.number)
 }
 
-/// Takes in that these grants have ended.
+/// Subtracts ended grants from the counts. The janitor then clears each area that has lost its last grant.
 pub(crate) fn release<T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     meta: &mut pb::RegistryMetaRow,

@@ -12,6 +12,7 @@ use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
 use crate::health::{Health, Step};
+use crate::pins::is_over;
 use crate::shared_map::routes;
 use crate::{grants, schema};
 
@@ -19,7 +20,7 @@ use crate::{grants, schema};
 const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
 
 impl Health {
-    /// As [`Health::request`], for a limited user.
+    /// As [`Health::request`], for a limited user. `now` is of the stopwatch, and `time` is that of the log, by which snapshots end.
     ///
     /// # Errors
     /// If the table fails.
@@ -29,8 +30,9 @@ impl Health {
         op: &Op,
         caller: &Caller,
         now: Time,
+        time: Time,
     ) -> Result<Step, TableError> {
-        match (op, refusal(view, op, caller)?) {
+        match (op, refusal(view, op, caller, time)?) {
             (_, Some(refusal)) => Ok(Step::Answer(Reply::Error(refusal))),
             (Op::ListExports(_), _) => Ok(Step::Answer(Reply::Exports(pb::Exports::default()))),
             (Op::ReportBlocks(op), _) => self.request(view, &Op::ReportBlocks(self.spare_reports(op)), now),
@@ -43,8 +45,14 @@ impl Health {
 }
 
 /// Limited users leave half of the room for snapshots to the cluster's own users and policies.
-fn lack_of_room<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Option<pb::Error>, TableError> {
-    let pins = schema::pins(view)?;
+fn lack_of_room<T: Table + ?Sized>(
+    view: &T,
+    directory: u64,
+    time: Time,
+) -> Result<Option<pb::Error>, TableError> {
+    let mut pins = schema::pins(view)?;
+    // The row of an expired snapshot stays until the next snapshot is made.
+    pins.retain(|pin| !is_over(pin, time));
     let own = pins.iter().filter(|pin| pin.directory == directory).count();
     let instants = BTreeSet::from_iter(pins.iter().map(|pin| pin.instant)).len();
     let bytes: usize = pins.iter().map(Message::encoded_len).sum();
@@ -60,7 +68,12 @@ fn lack_of_room<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Option<pb
 }
 
 /// Why a limited user may not make or remove this snapshot: that needs the role on the top of an area.
-fn refusal<T: Table + ?Sized>(view: &T, op: &Op, caller: &Caller) -> Result<Option<pb::Error>, TableError> {
+fn refusal<T: Table + ?Sized>(
+    view: &T,
+    op: &Op,
+    caller: &Caller,
+    time: Time,
+) -> Result<Option<pb::Error>, TableError> {
     let (directory, is_of_export) = match op {
         Op::PutPin(op) => (op.pin.as_ref().map_or(0, |pin| pin.directory), false),
         Op::DeletePin(op) => {
@@ -71,7 +84,7 @@ fn refusal<T: Table + ?Sized>(view: &T, op: &Op, caller: &Caller) -> Result<Opti
     };
     let (area, needed) = (grants::area_of(view, directory)?.map(|area| area.number), op.needs().role);
     if !is_of_export && caller.role_in(area.as_slice()) >= needed {
-        return if matches!(op, Op::PutPin(_)) { lack_of_room(view, directory) } else { Ok(None) };
+        return if matches!(op, Op::PutPin(_)) { lack_of_room(view, directory, time) } else { Ok(None) };
     }
     let (purpose, needed, name) = (op.purpose(), needed.name(), caller.name());
     let message = format!(
@@ -130,19 +143,28 @@ mod tests {
         let (mut table, mut health) = (teams(), Health::new(Time(0), Duration::ZERO));
         grant(&mut table, "ann", 1, UserRole::Writer);
         let ann = pass(&table, "ann").caller();
-        let made = (0..2 * SNAPSHOTS_OF_DIRECTORY_MAX).take_while(|n| {
+        // The stopwatch stands still, while the log's time passes.
+        let mut make = |n: usize, time: u64| {
             let pin = Some(pb::Pin {
                 name: n.to_string(),
                 directory: directory(1),
-                instant: 9,
+                instant: time,
+                until: time + 1,
                 ..Default::default()
             });
-            match health.limited_request(&table, &Op::PutPin(pb::PutPin { pin }), &ann, Time(9)).unwrap() {
-                Step::Log(command) => code(&apply(&mut table, 9, command.command.unwrap())) == 0,
+            match health
+                .limited_request(&table, &Op::PutPin(pb::PutPin { pin }), &ann, Time(0), Time(time))
+                .unwrap()
+            {
+                Step::Log(command) => code(&apply(&mut table, time, command.command.unwrap())) == 0,
                 Step::Answer(_) => false,
             }
-        });
-        assert_eq!(made.count(), SNAPSHOTS_OF_DIRECTORY_MAX);
+        };
+        // At 9, those of 8 have expired.
+        for time in [8, 9] {
+            let made = (0..2 * SNAPSHOTS_OF_DIRECTORY_MAX).take_while(|&n| make(n, time));
+            assert_eq!(made.count(), SNAPSHOTS_OF_DIRECTORY_MAX);
+        }
 
         let mount = |process, has_ended| {
             let (host, mountpoint) = ("h".to_owned(), "/m".to_owned());
@@ -158,7 +180,7 @@ mod tests {
             (mount(6, true), true, 1),
         ] {
             let step = match is_of_ann {
-                true => health.limited_request(&table, &op, &ann, Time(9)),
+                true => health.limited_request(&table, &op, &ann, Time(9), Time(9)),
                 false => health.request(&table, &op, Time(9)),
             };
             assert!(matches!(step, Ok(Step::Answer(Reply::Registered(_)))), "{step:?}");
@@ -187,7 +209,7 @@ mod tests {
             Op::ReportBlocks(pb::ReportBlocks { blocks })
         };
         health.request(&table, &report(1, 7), Time(9)).unwrap();
-        health.limited_request(&table, &report(4096, 8), &ann, Time(9)).unwrap();
+        health.limited_request(&table, &report(4096, 8), &ann, Time(9), Time(9)).unwrap();
         let files = Vec::from_iter(health.reported(BlockServiceId(1)).map(|(_, reported)| reported.file));
         assert_eq!((files[0], files.len()), (7, REPORTED_PER_SERVICE_MAX / 4));
     }
@@ -207,7 +229,9 @@ mod tests {
         let rights = |name| {
             let caller = pass(&table, name).caller();
             let allowed = |op: &dyn Fn(u64) -> Op| {
-                Vec::from_iter((0..6).filter(|&n| refusal(&table, &op(n), &caller).unwrap().is_none()))
+                Vec::from_iter(
+                    (0..6).filter(|&n| refusal(&table, &op(n), &caller, Time(9)).unwrap().is_none()),
+                )
             };
             let all = pb::ListPinsReply { pins: (0..6).map(pin).collect(), read_at: 1 };
             let seen = snapshots(&table, all, &caller).unwrap().pins;

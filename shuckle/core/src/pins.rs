@@ -34,7 +34,7 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
     Ok(pb::ListPinsReply { pins, read_at: now.0 })
 }
 
-fn is_over(pin: &pb::Pin, now: Time) -> bool {
+pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
     pin.until != 0 && pin.until <= now.0
 }
 
