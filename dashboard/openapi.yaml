@@ -436,7 +436,7 @@ paths:
       x-role: admin
       parameters:
       - {name: user, in: query, required: true, schema: {type: string}}
-      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: inode, in: query, required: true, description: That of the grant. Several grants can have the same path., schema: {type: string}}
       responses:
         '200':
           description: OK
@@ -466,13 +466,13 @@ paths:
           application/json:
             schema:
               type: object
-              required: [user, root]
+              required: [user, root, uid, gid]
               properties:
                 user: {type: string}
                 root: {$ref: '#/components/schemas/Path'}
                 read_only: {type: boolean}
-                uid: {type: integer, description: 'The owner of new files. Default: 0.'}
-                gid: {type: integer, description: 'Their group. Default: 0.'}
+                uid: {type: integer, description: The owner of new files.}
+                gid: {type: integer, description: Their group.}
       responses:
         '200':
           description: OK
@@ -1010,20 +1010,27 @@ components:
         added_at: {$ref: '#/components/schemas/Instant'}
     Grant:
       type: object
-      required: [user, path, role, ready, found]
+      required: [user, inode, path, role, ready, found]
       properties:
         user: {type: string}
+        inode: {type: string}
         path: {$ref: '#/components/schemas/Path'}
         role: {$ref: '#/components/schemas/GrantedRole'}
         ready: {type: boolean, description: The whole tree is marked.}
-        found: {type: boolean, description: 'False: the directory was moved or deleted, and `path` is its former one.'}
+        found: {$ref: '#/components/schemas/PathFound'}
+    PathFound:
+      type: [boolean, 'null']
+      description: 'False: the directory was moved or deleted, and the path is its former one. Null: a shard did not answer, so the path is not checked.'
     AccessKey:
       type: object
-      required: [id, user, root, read_only, added_at]
+      required: [id, user, root, found, uid, gid, read_only, added_at]
       properties:
         id: {type: string}
         user: {type: string}
         root: {$ref: '#/components/schemas/Path'}
+        found: {$ref: '#/components/schemas/PathFound'}
+        uid: {type: integer}
+        gid: {type: integer}
         read_only: {type: boolean}
         added_at: {$ref: '#/components/schemas/Instant'}
     Series: {type: array, items: {type: [number, 'null']}, description: 'Point i begins at `start` + i * `step_seconds`. Null: nothing was recorded.'}

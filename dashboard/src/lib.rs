@@ -114,12 +114,7 @@ impl Pages for Dashboard {
         let State { sessions, secret, .. } = &*self.state;
         Some(match sessions.find(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
             Some(pass) => pass.caller(),
-            None => Caller::Known {
-                name: "browser whose session has ended".into(),
-                role: Role::Stranger,
-                number: 0,
-                grants: Arc::default(),
-            },
+            None => Caller::known("browser whose session has ended", Role::Stranger),
         })
     }
 }

@@ -1,9 +1,9 @@
-//! Paths and instants as the API writes them. JSON has neither bytes nor numbers of 64 bits.
+//! Paths, inodes and instants as the API writes them. JSON has neither bytes nor numbers of 64 bits.
 
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use eggs_proto::Time;
+use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
 use percent_encoding::percent_decode_str;
 use serde::de::Error as _;
@@ -20,6 +20,10 @@ pub(crate) struct Name(pub Bytes);
 /// An absolute path, written like a [`Name`].
 #[derive(Debug, Clone)]
 pub(crate) struct Path(pub ClusterPath);
+
+/// In hexadecimal, with `0x`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Inode(pub InodeId);
 
 impl Instant {
     /// `None` if the time is unset.
@@ -84,6 +88,15 @@ impl Serialize for Path {
 impl<'de> Deserialize<'de> for Path {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Path, D::Error> {
         ClusterPath::parse(&Name::deserialize(deserializer)?.0).map(Path).map_err(D::Error::custom)
+    }
+}
+
+impl<'de> Deserialize<'de> for Inode {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Inode, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map(Inode)
+            .map_err(|_| D::Error::custom("an inode is expected"))
     }
 }
 

@@ -173,7 +173,7 @@ impl Who {
         self.pass.as_ref().map_or(Caller::Anybody, Pass::caller)
     }
 
-    /// As [`Who::need`], for what a grant allows, too. The cluster decides whether it is one for the right directory.
+    /// As [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that the grant covers the path.
     pub fn need_anywhere(&self, role: Role, purpose: &str) -> Result<()> {
         if self.highest_role() >= role { Ok(()) } else { self.need(role, purpose) }
     }

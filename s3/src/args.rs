@@ -30,7 +30,7 @@ pub struct GatewayArgs {
     #[arg(long, value_name = "FILE")]
     pub login_file: Option<PathBuf>,
 
-    /// File with the cluster secret, in place of a login
+    /// File with the cluster secret, which is used if there is no login
     #[arg(long, value_name = "FILE")]
     pub secret_file: Option<PathBuf>,
 

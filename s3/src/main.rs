@@ -19,13 +19,14 @@ fn main() -> ExitCode {
 async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let gateway = Gateway::bind(args.common.listen, &args.settings).await?;
     let builder = match (&args.login_file, &args.secret_file) {
-        (Some(file), None) => Client::builder().login(Login::load(file)?),
+        // The login wins, because hosts often have `EGGS_SECRET_FILE` set for other programs.
+        (Some(file), _) => Client::builder().login(Login::load(file)?),
         (None, Some(file)) => {
             let secret = Secret::load(file)?;
             let secret = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());
             Client::builder().addresses(&args.shuckle).secret(secret)
         }
-        _ => anyhow::bail!(
+        (None, None) => anyhow::bail!(
             "either --login-file or --secret-file is needed; `eggsctl user add NAME --gateway` makes a login"
         ),
     };

@@ -1,13 +1,18 @@
 //! Rights for directories.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_AREAS};
 use eggs_proto::{InodeId, pb};
+use tokio::time::timeout;
 
 use crate::Client;
-use crate::error::{ClientError, Result, if_found};
+use crate::error::{ClientError, Refusal, Result};
 use crate::types::UserRole;
+
+/// A revoke must work while a shard is down. After this time, it goes by the paths that the registry has stored.
+const LOOKUP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A user's role in a directory and everything below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,17 +38,39 @@ impl Client {
         grant.ok_or_else(|| ClientError::not_found(format_args!("the grant of {user}")))
     }
 
-    /// Ends a grant, also for programs that are running, within seconds. If the directory is gone or was moved, `path` can be that of the
-    /// [`Grant`].
+    /// Ends a grant, also for programs that are running, within seconds. It is the grant on the directory that has `path` now. If there is
+    /// no such grant, or a shard does not answer, it is the only [`Grant`] with this path.
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
         let (grants, path) = (self.grants(Some(user)).await?, path.as_ref());
-        let (now, stored) =
-            (if_found(self.directory(path).await)?.map(|found| found.inode()), stored_path(path));
-        let grant = grants.iter().find(|grant| Some(grant.directory) == now);
-        let grant = grant.or_else(|| grants.iter().find(|grant| !stored.is_empty() && grant.path == stored));
-        let directory = grant.map(|grant| grant.directory).or(now);
-        let directory = directory.ok_or_else(|| ClientError::not_found(String::from_utf8_lossy(path)))?;
+        let (stored, what) = (stored_path(path), String::from_utf8_lossy(path));
+        let now = match timeout(LOOKUP_PATIENCE, self.directory(path)).await {
+            Ok(found) => found.map(|found| found.inode()),
+            Err(_) => Err(ClientError::Unreachable {
+                tried: format!("the shards of {what}"),
+                after: LOOKUP_PATIENCE,
+            }),
+        };
+        let former = grants.iter().filter(|grant| !stored.is_empty() && grant.path == stored);
+        let former = Vec::from_iter(former.map(|grant| grant.directory));
+        let directory = match (now, &former[..]) {
+            (Ok(now), _) if grants.iter().any(|grant| grant.directory == now) => now,
+            (now, []) => now?,
+            (_, [only]) => *only,
+            _ => {
+                let why =
+                    format!("{user} has {} grants with this path: revoke one by its inode", former.len());
+                return Err(ClientError::refused(Refusal::Invalid, why, what));
+            }
+        };
         self.set_grant(user, directory, stored, pb::UserRole::None.into()).await
+    }
+
+    /// As [`revoke`](Self::revoke), for the grant with this [`Grant::directory`]. It asks no shard.
+    pub async fn revoke_inode(&self, user: &str, directory: InodeId) -> Result<()> {
+        let grant = self.grants(Some(user)).await?.into_iter().find(|grant| grant.directory == directory);
+        // The path is for the audit log.
+        let path = grant.map(|grant| grant.path).unwrap_or_default();
+        self.set_grant(user, directory, path, pb::UserRole::None.into()).await
     }
 
     /// The grants of one user or of all, by user and path. Only admins may ask.

@@ -2,6 +2,7 @@
 //!
 //! The quotas of a directory come with its policies, so nothing is asked where none applies.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -347,12 +348,33 @@ impl Client {
                 let parent = self.stat_inode(here).await.ok()?.parent?;
                 let after_inode = here.0.saturating_sub(1);
                 let op = pb::ListChildren { directory: parent.0, after_inode, directories_only: true };
-                let children = self.shared.ask_about(parent, op).await.ok()?.children;
+                let children = match self.shared.ask_about(parent, op).await {
+                    Err(error) if error.is_outside_grants() => {
+                        return Some(self.granted_path(here).await? + path.as_str());
+                    }
+                    reply => reply.ok()?.children,
+                };
                 let child = children.into_iter().find(|child| child.inode == here.0)?;
                 (here, path) = (parent, format!("/{}{path}", String::from_utf8_lossy(&child.name)));
             }
             (here == InodeId::ROOT).then(|| if path.is_empty() { "/".to_owned() } else { path })
         };
         timeout(COUNT_PATIENCE, climb).await.ok().flatten().unwrap_or_else(|| format!("inode {directory}"))
+    }
+
+    /// The path of a directory that is granted to this user, or is above such a one. The user cannot list its parent, but may walk to it.
+    async fn granted_path(&self, directory: InodeId) -> Option<String> {
+        let mut paths = BTreeSet::new();
+        for grant in self.own_grants().await.ok()? {
+            let ends =
+                (1..=grant.path.len()).filter(|&end| grant.path.get(end).is_none_or(|&byte| byte == b'/'));
+            paths.extend(ends.map(|end| grant.path[..end].to_vec()));
+        }
+        for path in paths {
+            if self.resolve(&path).await.is_ok_and(|found| found == directory) {
+                return Some(String::from_utf8_lossy(&path).into_owned());
+            }
+        }
+        None
     }
 }

@@ -55,6 +55,13 @@ impl Trees {
                     return Err(Error::refused(path.parent(), "no such file or directory")
                         .with_hint(Hint::LookEarlier));
                 }
+                Err(error) if error.is_outside_grants() => {
+                    let why = format!(
+                        "permission denied: the versions of a name are kept in its directory, and no grant covers {}",
+                        path.parent()
+                    );
+                    return Err(Error::of(path, error).reworded(|_| why));
+                }
                 versions => versions.about(path)?,
             };
             let is_at_newest = at.is_unset() || {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::users::TypedRole;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::error::Result;
-use crate::text::{Instant, Name, Path};
+use crate::text::{Inode, Instant, Name, Path};
 use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Routes {
@@ -30,7 +30,7 @@ struct NewGrant {
 #[derive(Deserialize)]
 struct OldGrant {
     user: String,
-    path: Path,
+    inode: Inode,
 }
 
 #[derive(Deserialize)]
@@ -39,9 +39,7 @@ struct NewKey {
     root: Path,
     #[serde(default)]
     read_only: bool,
-    #[serde(default)]
     uid: u32,
-    #[serde(default)]
     gid: u32,
 }
 
@@ -57,8 +55,14 @@ async fn grants(visitor: Visitor) -> Result<Json<Value>> {
         _ => client.own_grants().await?,
     };
     let grants = DirectoryPaths::new(client).of_grants(grants).await?.into_iter().map(|(grant, is_found)| {
-        let (path, role) = (Name(grant.path.into()), grant.role.name());
-        json!({ "user": grant.user, "path": path, "role": role, "ready": grant.is_ready, "found": is_found })
+        json!({
+            "user": grant.user,
+            "inode": grant.directory.to_string(),
+            "path": Name(grant.path.into()),
+            "role": grant.role.name(),
+            "ready": grant.is_ready,
+            "found": is_found,
+        })
     });
     Ok(Json(json!({ "grants": Value::from_iter(grants), "now": Instant(client.now()) })))
 }
@@ -71,19 +75,25 @@ async fn grant(visitor: Visitor, Input(new): Input<NewGrant>) -> Result<Json<Don
 
 async fn revoke(visitor: Visitor, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
     visitor.who.need(Role::Admin, "revoking")?;
-    visitor.client.revoke(&old.user, &old.path.0).await?;
+    visitor.client.revoke_inode(&old.user, old.inode.0).await?;
     Ok(DONE)
 }
 
 async fn keys(visitor: Visitor) -> Result<Json<Value>> {
     visitor.who.need(Role::Admin, "seeing access keys")?;
-    let (mut keys, paths) = (visitor.client.access_keys(None).await?, DirectoryPaths::new(&visitor.client));
-    for key in &mut keys {
-        paths.update(key.root, &mut key.root_path).await?;
-    }
-    let json = |key: AccessKey| {
-        let (root, added_at) = (Name(key.root_path.into()), Instant(key.added_at));
-        json!({ "id": key.id, "user": key.user, "root": root, "read_only": key.read_only, "added_at": added_at })
+    let keys = visitor.client.access_keys(None).await?;
+    let keys = DirectoryPaths::new(&visitor.client).of_keys(keys).await?;
+    let json = |(key, is_found): (AccessKey, Option<bool>)| {
+        json!({
+            "id": key.id,
+            "user": key.user,
+            "root": Name(key.root_path.into()),
+            "found": is_found,
+            "uid": key.uid,
+            "gid": key.gid,
+            "read_only": key.read_only,
+            "added_at": Instant(key.added_at),
+        })
     };
     Ok(Json(json!({ "keys": Value::from_iter(keys.into_iter().map(json)) })))
 }

@@ -200,16 +200,29 @@ await run(browser, faults, {
     const tom = addUser("tom", "none");
     await open(page, "#/users");
     await button("Grant a folder").click();
+    assert.equal(await dialog.getByLabel("User").inputValue(), "");
     await dialog.getByLabel("User").selectOption("tom");
     await dialog.getByLabel("Folder").fill("/docs");
     await button("Grant", dialog).click();
-    await page.getByRole("table", { name: "Grants" }).getByText("ready").waitFor();
+    const [grants, keys] = ["Grants", "Access keys"].map((name) => page.getByRole("table", { name }));
+    await grants.getByText("ready").waitFor();
+    const team = ["mkdir /team", "grant tom /team reader"];
+    for (const command of [...team, "rmdir /team", ...team, "mkdir /team/plans"]) owner(command.split(" "));
+    await button("Revoke /team from tom", grants.getByRole("row").filter({ hasText: "moved or deleted" })).click();
+    await button("Revoke", dialog).click();
+    await until(async () => {
+      const left = (await api(page, "/grants")).grants.map(({ path, found }) => `${path} ${found}`);
+      assert.deepEqual(left, ["/docs true", "/team true"]);
+    });
     await button("Make a key").click();
     await dialog.getByLabel("User").selectOption("tom");
+    await dialog.getByLabel("uid").fill("1007");
+    await dialog.getByLabel("gid").fill("1008");
     await button("Make key", dialog).click();
     await dialog.getByText(/^[0-9a-f]{40}$/).waitFor();
     await page.keyboard.press("Escape");
-    await page.getByRole("table", { name: "Access keys" }).getByText(/^EG/).waitFor();
+    await keys.getByText(/^EG/).waitFor();
+    await keys.getByText("1007:1008").waitFor();
     await assertAccessible(page);
 
     const own = [];
@@ -222,6 +235,9 @@ await run(browser, faults, {
     await open(limited, "#/space?path=/docs");
     await limited.getByText("Includes all changes").waitFor();
     assert.deepEqual(own, []);
+    owner(["mv", "/team", "/crew"]);
+    await open(limited, "#/files?path=/crew");
+    await limited.locator(".rows").getByText("plans").first().waitFor();
     await button("Revoke /docs from tom").click();
     await button("Revoke", dialog).click();
     await limited.getByRole("heading", { name: "Your session has ended" }).waitFor();

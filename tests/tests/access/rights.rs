@@ -7,7 +7,7 @@ use eggs_proto::access::Role;
 use eggs_proto::errors::{RegistryError, ServiceError as _};
 use eggs_proto::pass::Pass;
 use eggs_proto::pb::{self, registry_reply, registry_request};
-use eggs_tests::{Ctl, Daemons, TOO_LONG, Up, runtime, scratch, until, write_private};
+use eggs_tests::{Ctl, Daemons, Process, TOO_LONG, Up, program, runtime, scratch, until, write_private};
 use serde_json::{Value, json};
 
 use super::operations::{NUMBER_MAX, with_operation};
@@ -74,6 +74,107 @@ fn admins_grant_and_revoke_and_users_see_their_own() {
     for words in ["ann with the role admin in /team/x", "bob in /team/w"] {
         assert!(audit.contains(words), "{words}: {audit}");
     }
+    up.stop();
+}
+
+#[test]
+fn grants_with_the_same_path_are_revoked_by_inode() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.add_user("ann", "none");
+    let grants = |field| rows(&ctl.ok("grants --json").json(), &[field]);
+    for command in ["mkdir /x", "grant ann /x writer", "s3 key add ann --root /x --json"] {
+        ctl.ok(command);
+    }
+    for command in ["rmdir /x", "mkdir /x", "grant ann /x writer"].repeat(2) {
+        ctl.ok(command);
+    }
+    assert_eq!(grants("found"), ["false", "false", "true"]);
+    assert_eq!(rows(&ctl.ok("s3 key list --json").json(), &["root", "found"]), ["/x false"]);
+    assert!(ctl.ok("s3 key list").text().contains("moved or deleted"));
+    let inodes = grants("inode");
+    assert!(ctl.ok("grants").text().contains(&inodes[0]));
+    ctl.ok(&format!("revoke ann --inode {}", inodes[0]));
+    ctl.refused(&format!("revoke ann --inode {}", inodes[0]), &["ann has no grant"]);
+    assert_eq!(grants("inode"), inodes[1..]);
+
+    ctl.ok("rmdir /x");
+    ctl.run_with(["put", "-", "/x"], b"a file").ok();
+    ctl.refused("revoke ann /x", &["2 grants", "inode"]);
+    ctl.ok(&format!("revoke ann --inode {}", inodes[1]));
+    ctl.ok("revoke ann /x");
+    assert_eq!(grants("inode"), [""; 0]);
+    up.stop();
+}
+
+#[test]
+fn grants_and_keys_are_listed_and_ended_while_the_shards_are_down() {
+    let folder = scratch();
+    let mut daemons = Daemons::start_closed(folder.path());
+    let ctl = daemons.ctl().with_secret(daemons.secret());
+    ctl.add_user("ann", "none");
+    for command in ["mkdir /x", "grant ann /x writer --no-wait", "s3 key add ann --root /x --json"] {
+        ctl.ok(command);
+    }
+    daemons.kill("shard");
+    let json = |command: &str| ctl.run(command.split(' ')).code(0).json();
+    assert_eq!(rows(&json("grants --json"), &["path", "found"]), ["/x null"]);
+    assert_eq!(rows(&json("s3 key list --json"), &["root", "found"]), ["/x null"]);
+    let _ = ctl.run(["revoke", "ann", "/x"]).code(0);
+    assert_eq!(json("grants --json"), json!([]));
+}
+
+/// RG-37.
+#[test]
+fn an_admin_of_an_area_lowers_daily_and_weekly_but_does_not_raise_them() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("mkdir -p /x/below");
+    ctl.ok("grant ann /x admin");
+    let set = |ctl: &Ctl, words: &str| ctl.run(format!("policy set {words}").split(' '));
+    let _ = set(&ctl, "/x daily=7").code(0);
+    for words in ["/x daily=7 keep=40d", "/x daily=3", "/x/below weekly=0"] {
+        let _ = set(&ann, words).code(0);
+    }
+    for words in ["/x daily=4", "/x weekly=1", "/x/below daily=1"] {
+        set(&ann, words).refused(&["raising", "in the whole cluster"]);
+    }
+    up.stop();
+}
+
+#[test]
+fn refusals_name_the_directories_that_a_limited_user_cannot_list() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("mkdir -p /team/x/deep");
+    ctl.ok("grant ann /team/x writer");
+    ann.refused("log /team/x", &["kept in its directory", "no grant covers /team"]);
+    for path in ["/team/x/deep", "/team/x", "/team"] {
+        ctl.ok(&format!("quota set {path} --bytes 1K"));
+        ann.run_with(["put", "-", "/team/x/deep/f"], &[7; 2000])
+            .refused(&[&format!("quota exceeded ({path} has")]);
+        ctl.ok(&format!("quota set {path} --bytes none"));
+    }
+    up.stop();
+}
+
+#[test]
+fn the_login_of_a_gateway_wins_over_a_secret_in_its_environment() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let login = folder.path().join("login");
+    write_private(&login, &up.ctl().ok("user add gate --gateway").text());
+    let mut command = program("eggs-s3");
+    command.env("EGGS_SECRET_FILE", folder.path().join("missing")).arg("--login-file").arg(login);
+    let gateway =
+        Process::spawn("eggs-s3", command.args(["--listen=127.0.0.1:0", "--metrics-listen=127.0.0.1:0"]));
+    gateway.wait_for("ready", TOO_LONG, |line| line.contains("ready address=").then_some(()));
+    drop(gateway);
     up.stop();
 }
 
@@ -165,6 +266,12 @@ fn a_gateway_acts_as_the_user_of_a_key() {
         profile.stderr.contains("role writer") && profile.stderr.contains("kept for 30days"),
         "{profile:?}"
     );
+    let further = ctl.run(["s3", "key", "add", "first"]).code(0);
+    assert!(further.text().starts_with("[profile first-EG"), "{further:?}");
+    assert!(further.stderr.contains("AWS_PROFILE=first-EG"), "{further:?}");
+    let named = |name| ctl.run(["s3", "key", "add", "first", "--profile", name]);
+    assert!(named("work").code(0).text().starts_with("[profile work]\n"));
+    let _ = named("a]b").code(2);
     ctl.refused("s3 key add ann", &["--role"]);
     let added = ctl.ok("s3 key add ann --role none --root /x --uid 7 --gid 8 --json").json();
     let read_only = ctl.ok("s3 key add first --read-only --json").json();

@@ -91,7 +91,8 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
         up.ctl().ok(command);
     }
     let (writer, reader) = (Browser::logged_in(&ann, ""), Browser::logged_in(&ann, "--role reader"));
-    let own = json!([{ "user": "ann", "path": "/x", "role": "writer", "ready": true, "found": true }]);
+    let inode = ann.ok("grants --json").json()[0]["inode"].clone();
+    let own = json!([{ "user": "ann", "inode": inode, "path": "/x", "role": "writer", "ready": true, "found": true }]);
     assert_eq!(writer.get("/grants").ok()["grants"], own);
     let put = |browser: &Browser, path| {
         browser.send("PUT", &format!("/files/content?path={path}"), Some(&[7; 100_000]))

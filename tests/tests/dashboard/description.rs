@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use eggs_proto::InodeId;
 use eggs_tests::{Up, bytes, checkout, files_below, scratch};
 use serde_json::{Value, json};
 
@@ -108,11 +109,16 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
         ("POST", route("/users"), json!({ "name": "new", "role": "reader" })),
         ("PUT", route("/users"), json!({ "name": "new", "role": "writer" })),
         ("GET", route("/users"), none.clone()),
-        ("PUT", route("/grants"), json!({ "user": "new", "path": "/e", "role": "reader" })),
-        ("POST", route("/access-keys"), json!({ "user": "new", "root": "/", "read_only": true })),
+        ("PUT", route("/grants"), json!({ "user": "new", "path": "/", "role": "reader" })),
+        ("GET", route("/grants"), none.clone()),
+        (
+            "POST",
+            route("/access-keys"),
+            json!({ "user": "new", "root": "/", "uid": 7, "gid": 8, "read_only": true }),
+        ),
         ("GET", route("/access-keys"), none.clone()),
         ("DELETE", format!("/access-keys?id={}", text(&key)), none.clone()),
-        ("DELETE", route("/grants?user=new&path=/e"), none.clone()),
+        ("DELETE", format!("/grants?user=new&inode={}", InodeId::ROOT), none.clone()),
         ("DELETE", route("/users?name=new"), none),
     ]
 }

@@ -12,7 +12,7 @@ use crate::output::{table, with_path};
 
 /// List the roles that users have in directories
 ///
-/// Admins see those of all users, and others their own.
+/// Admins see those of all users, and others their own. The state is "path not checked" if a shard has not answered within seconds.
 #[derive(Debug, Args)]
 pub struct Grants {
     /// Only those of this user
@@ -40,21 +40,27 @@ impl Grants {
         } else if grants.is_empty() {
             context.out.line("no grants")
         } else {
-            context.out.line(table(["USER", "PATH", "ROLE", "STATE"], &[], grants.iter().map(row)))
+            context.out.line(table(["USER", "PATH", "ROLE", "STATE", "INODE"], &[], grants.iter().map(row)))
         }
     }
 }
 
-fn row((grant, is_found): &(eggs_client::Grant, bool)) -> [String; 4] {
-    let state = match (is_found, grant.is_ready) {
-        (false, _) => "moved or deleted",
-        (true, false) => "being marked",
-        (true, true) => "ready",
-    };
-    [grant.user.clone(), escape(&grant.path), grant.role.name().to_owned(), state.to_owned()]
+/// The column STATE of a grant or an access key.
+pub(super) fn state(is_found: Option<bool>, is_ready: bool) -> &'static str {
+    match (is_found, is_ready) {
+        (None, _) => "path not checked",
+        (Some(false), _) => "moved or deleted",
+        (Some(true), false) => "being marked",
+        (Some(true), true) => "ready",
+    }
 }
 
-fn document((grant, is_found): &(eggs_client::Grant, bool)) -> Value {
+fn row((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> [String; 5] {
+    let (role, state) = (grant.role.name().to_owned(), state(*is_found, grant.is_ready).to_owned());
+    [grant.user.clone(), escape(&grant.path), role, state, grant.directory.to_string()]
+}
+
+fn document((grant, is_found): &(eggs_client::Grant, Option<bool>)) -> Value {
     let (user, inode, role) = (&grant.user, grant.directory.to_string(), grant.role.name());
     let fields =
         json!({ "user": user, "inode": inode, "role": role, "ready": grant.is_ready, "found": is_found });

@@ -1,29 +1,39 @@
 //! `revoke`: ends a grant.
 
 use clap::Args;
+use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
 use crate::cli::SecretArgs;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 
 /// End a user's grant on a directory
 ///
-/// Programs and mounts of the user lose it within seconds. Grants on other directories stay, also on those above and below.
+/// Programs and mounts of the user lose it within seconds. Grants on other directories stay, also on those above and below. If
+/// several grants have the same path, PATH means the directory that is there now, and --inode names any of them.
 #[derive(Debug, Args)]
 pub struct Revoke {
     /// The name, as `eggsctl user ls` prints it
     #[arg(value_name = "USER")]
     user: String,
     /// The directory, as `eggsctl grants` prints it
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
-    path: ClusterPath,
+    #[arg(value_name = "PATH", value_parser = crate::cli::path(), required_unless_present = "inode")]
+    path: Option<ClusterPath>,
+    /// The directory's inode in place of PATH, as `eggsctl grants` prints it
+    #[arg(long, value_name = "INODE", conflicts_with = "path")]
+    inode: Option<InodeId>,
     #[command(flatten)]
     secret: SecretArgs,
 }
 
 impl Revoke {
     pub async fn run(self, context: &Context) -> Outcome {
-        Ok(context.admin(&self.secret).await?.revoke(&self.user, &self.path).await.about(&self.path)?)
+        let client = context.admin(&self.secret).await?;
+        match (self.path, self.inode) {
+            (Some(path), _) => Ok(client.revoke(&self.user, &path).await.about(&path)?),
+            (None, Some(inode)) => Ok(client.revoke_inode(&self.user, inode).await.about(inode)?),
+            (None, None) => Err(Failure::Usage("PATH or --inode is needed".to_owned())),
+        }
     }
 }

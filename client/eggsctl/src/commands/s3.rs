@@ -7,6 +7,7 @@ use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
 use rustix::process::{getgid, getuid};
 use serde_json::{Value, json};
 
+use super::grants::state;
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
@@ -75,6 +76,9 @@ struct KeyAdd {
     /// The address of the gateway, for the profile
     #[arg(long, value_name = "URL", default_value = ENDPOINT)]
     endpoint: String,
+    /// The name of the profile [default: USER; for a further key, USER and the start of the key's id]
+    #[arg(long, value_name = "NAME", value_parser = profile_name)]
+    profile: Option<String>,
     #[command(flatten)]
     json: JsonFlag,
     #[command(flatten)]
@@ -90,6 +94,11 @@ struct KeyList {
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
+}
+
+fn profile_name(typed: &str) -> Result<String, &'static str> {
+    let is_valid = eggs_proto::names::user_name(typed);
+    is_valid.then(|| typed.to_owned()).ok_or("a short name of letters, digits and . _ - @ is expected")
 }
 
 impl S3 {
@@ -116,21 +125,34 @@ impl KeyAdd {
         self.ensure_user(context, client).await?;
         let (uid, gid) = (self.uid.unwrap_or(getuid().as_raw()), self.gid.unwrap_or(getgid().as_raw()));
         let new = NewAccessKey::default().root(&self.root).owner(uid, gid).read_only(self.read_only);
+        let is_first = client.access_keys(Some(user.as_str())).await.about(user)?.is_empty();
         let (key, secret) = client.add_access_key(user, &new).await.about(user)?;
         if self.json.json {
-            let mut document = document(&key);
+            let mut document = document(&key, Some(true));
             extend(&mut document, json!({ "secret_access_key": secret }));
             return out.json(&document);
         }
+        // The AWS tools refuse the whole file if two profiles have the same name.
+        let profile = match &self.profile {
+            Some(profile) => profile.clone(),
+            None if is_first => user.clone(),
+            None => {
+                let profile = format!("{user}-{:.8}", key.id);
+                out.remark(format_args!(
+                    "{user} has a key already, so this profile is called {profile}; --profile chooses a name"
+                ));
+                profile
+            }
+        };
         // Without `s3v4`, boto3 signs URLs in a way that the gateway refuses.
         out.line(format_args!(
-            "[profile {user}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
+            "[profile {profile}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
              s3 =\n  signature_version = s3v4\n  addressing_style = path",
             key.id, self.endpoint
         ))?;
         out.flush()?;
         out.remark(format_args!(
-            "put this into ~/.aws/config, and set AWS_PROFILE={user}; the secret cannot be printed again"
+            "put this into ~/.aws/config, in place of any profile of this name, and set AWS_PROFILE={profile}; the secret cannot be printed again"
         ));
         if self.endpoint == ENDPOINT {
             out.remark(
@@ -178,31 +200,30 @@ impl KeyAdd {
 impl KeyList {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let (mut keys, paths) =
-            (client.access_keys(self.user.as_deref()).await?, DirectoryPaths::new(client));
-        for key in &mut keys {
-            paths.update(key.root, &mut key.root_path).await?;
-        }
+        let keys = client.access_keys(self.user.as_deref()).await?;
+        let keys = DirectoryPaths::new(client).of_keys(keys).await?;
         if self.json.json {
-            return context.out.json(&Value::from_iter(keys.iter().map(document)));
+            let documents = keys.iter().map(|(key, is_found)| document(key, *is_found));
+            return context.out.json(&Value::from_iter(documents));
         }
         if keys.is_empty() {
             return context.out.line("no access keys");
         }
-        let rows = keys.into_iter().map(|key| {
+        let rows = keys.into_iter().map(|(key, is_found)| {
             let access = if key.read_only { "read-only" } else { "as the user" }.to_owned();
             let (owner, added) = (format!("{}:{}", key.uid, key.gid), times::age(key.added_at, client.now()));
-            [key.id, key.user, escape(&key.root_path), access, owner, added]
+            [key.id, key.user, escape(&key.root_path), access, owner, added, state(is_found, true).to_owned()]
         });
-        context.out.line(table(["ID", "USER", "ROOT", "ACCESS", "OWNER", "ADDED"], &[], rows))
+        context.out.line(table(["ID", "USER", "ROOT", "ACCESS", "OWNER", "ADDED", "STATE"], &[], rows))
     }
 }
 
-fn document(key: &AccessKey) -> Value {
+fn document(key: &AccessKey, is_found: Option<bool>) -> Value {
     json!({
         "access_key_id": key.id,
         "user": key.user,
         "root": String::from_utf8_lossy(&key.root_path),
+        "found": is_found,
         "uid": key.uid,
         "gid": key.gid,
         "read_only": key.read_only,

@@ -6,7 +6,7 @@ import { get } from "../api/request";
 import { learnTime } from "../api/time";
 import type { Grant } from "../api/types";
 import { link } from "../route";
-import { Card, type Mark, Tag } from "../ui/parts";
+import { Card, Tag } from "../ui/parts";
 import { Await } from "../ui/states";
 import { Table } from "../ui/table";
 import { SECOND } from "../words";
@@ -14,12 +14,15 @@ import { pathText } from "./paths";
 
 const REFRESH_MS = 10 * SECOND;
 
-export function GrantState({ grant }: { grant: Grant }) {
-  const mark: Mark = !grant.found ? ["warn", "moved or deleted"] : grant.ready ? ["good", "ready"] : ["warn", "being marked"];
-  return <Tag mark={mark} />;
+/** The state of a grant's folder, or of a key's. */
+export function FolderState({ found, ready = true }: { found: Grant["found"]; ready?: boolean }) {
+  if (!found) return <Tag mark={["warn", found === null ? "path not checked" : "moved or deleted"]} />;
+  return <Tag mark={ready ? ["good", "ready"] : ["warn", "being marked"]} />;
 }
 
-const covers = (grant: Grant, path: string) => grant.found && `${path}/`.startsWith(grant.path.replace(/\/?$/, "/"));
+/** A folder that was not found can be anywhere below the root, so the server decides. */
+const mayCover = (grant: Grant, path: string) =>
+  path === "/" ? grant.path === "/" : !grant.found || `${path}/`.startsWith(grant.path.replace(/\/?$/, "/"));
 
 async function load() {
   const { grants, now } = await get("/grants");
@@ -27,11 +30,11 @@ async function load() {
   return grants;
 }
 
-/** Shows `children` if a grant covers the path, and else the granted folders. */
+/** Shows `children` if a grant may cover the path, and else the granted folders. */
 export function Granted({ tab, path, children }: { tab: string; path: string; children: ComponentChildren }) {
   const folder = (grant: Grant) => {
     const name = <bdi>{pathText(grant.path)}</bdi>;
-    return grant.found ? <a href={link(tab, { path: grant.path })}>{name}</a> : name;
+    return grant.found !== false ? <a href={link(tab, { path: grant.path })}>{name}</a> : name;
   };
   const list = (grants: Grant[]) => (
     <Card title="Your folders" note="A grant that is newer than this session needs a new link from eggsctl dashboard.">
@@ -45,11 +48,11 @@ export function Granted({ tab, path, children }: { tab: string; path: string; ch
         columns={[
           ["Folder", folder, "wide"],
           ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
-          ["State", (grant) => <GrantState grant={grant} />],
+          ["State", (grant) => <FolderState found={grant.found} ready={grant.ready} />],
         ]}
       />
     </Card>
   );
   const grants = useLoad("", load, REFRESH_MS);
-  return <Await of={grants}>{(grants) => (grants.some((grant) => covers(grant, path)) ? children : list(grants))}</Await>;
+  return <Await of={grants}>{(grants) => (grants.some((grant) => mayCover(grant, path)) ? children : list(grants))}</Await>;
 }

@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { useGet } from "../api/load";
 import { send } from "../api/request";
 import type { AccessKey, Grant, User } from "../api/types";
-import { GrantState } from "../files/granted";
+import { FolderState } from "../files/granted";
 import { escaped, pathText } from "../files/paths";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
@@ -19,7 +19,8 @@ const REFRESH_MS = 5 * SECOND;
 /** The user whose grants unsigned requests of S3 have. Its first grant adds it. */
 const ANONYMOUS = "anonymous";
 
-const namesOf = (users: User[]) => users.filter((user) => user.role !== "gateway").map((user) => user.name);
+/** The empty name comes first, so that no user is chosen by mistake. */
+const namesOf = (users: User[]) => ["", ...users.filter((user) => user.role !== "gateway").map((user) => user.name)];
 
 function Select({ label, name, of }: { label: string; name: string; of: Iterable<string> }) {
   return (
@@ -39,6 +40,15 @@ function PathInput({ label, first }: { label: string; first?: string }) {
     <label>
       {label}
       <input name="path" required pattern="/.*" title="A path that begins with a slash" autocomplete="off" defaultValue={first} />
+    </label>
+  );
+}
+
+function IdInput({ label, name }: { label: string; name: string }) {
+  return (
+    <label>
+      {label}
+      <input name={name} type="number" required min="0" max={2 ** 32 - 1} />
     </label>
   );
 }
@@ -68,8 +78,8 @@ export function Grants({ users }: { users: User[] }) {
     await send("put", "/grants", { body: { user: field("user"), path: escaped(field("path")), role: field("role") as Grant["role"] } });
     return `${field("user")} has the role ${field("role")} in ${field("path")} now.`;
   };
-  const revoke = async ({ user, path }: Grant) => {
-    await send("delete", "/grants", { query: { user, path } });
+  const revoke = async ({ user, inode }: Grant) => {
+    await send("delete", "/grants", { query: { user, inode } });
     return `Revoked the grant of ${user}.`;
   };
   const what = (grant: Grant) => `${pathText(grant.path)} from ${grant.user}`;
@@ -88,7 +98,7 @@ export function Grants({ users }: { users: User[] }) {
               ["User", (grant) => <b>{grant.user}</b>],
               ["Folder", (grant) => <bdi>{pathText(grant.path)}</bdi>, "wide"],
               ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
-              ["State", (grant) => <GrantState grant={grant} />],
+              ["State", (grant) => <FolderState found={grant.found} ready={grant.ready} />],
               ["Actions", (grant) => <End verb="Revoke" what={what(grant)} onClick={() => setStep(grant)} />, "number"],
             ]}
           />
@@ -117,7 +127,8 @@ export function AccessKeys({ users }: { users: User[] }) {
   const [added, setAdded] = useState<{ id: string; secret: string }>();
   const close = () => setStep(undefined);
   const add = async (field: (name: string) => string) => {
-    const body = { user: field("user"), root: escaped(field("path")), read_only: field("read_only") !== "" };
+    const [uid, gid] = [Number(field("uid")), Number(field("gid"))];
+    const body = { user: field("user"), root: escaped(field("path")), uid, gid, read_only: field("read_only") !== "" };
     setAdded(await send("post", "/access-keys", { body }));
     return "";
   };
@@ -141,6 +152,8 @@ export function AccessKeys({ users }: { users: User[] }) {
               ["Id", (key) => <code>{key.id}</code>],
               ["Buckets in", (key) => <bdi>{pathText(key.root)}</bdi>, "wide"],
               ["Access", (key) => (key.read_only ? "read-only" : "as the user")],
+              ["Owner", (key) => `${key.uid}:${key.gid}`],
+              ["State", (key) => <FolderState found={key.found} />],
               ["Added", (key) => <Since at={key.added_at} />],
               ["Actions", (key) => <End verb="Remove" what={key.id} onClick={() => setStep(key)} />, "number"],
             ]}
@@ -151,6 +164,8 @@ export function AccessKeys({ users }: { users: User[] }) {
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
           <Select label="User" name="user" of={namesOf(users)} />
           <PathInput label="The folder whose subfolders are the buckets" first="/" />
+          <IdInput label="Owner of new files (uid)" name="uid" />
+          <IdInput label="Group of new files (gid)" name="gid" />
           <label class="check">
             <input type="checkbox" name="read_only" />
             Read-only
