@@ -19,7 +19,7 @@ use crate::tiers::at_once;
 pub const BUCKET: &str = "bench";
 pub const OTHER_BUCKET: &str = "copies";
 pub const REGION: &str = "us-east-1";
-/// Requests at a time: for so many objects, or so many parts of one.
+/// Objects, or parts of one, that are sent at a time.
 pub const CLIENTS: u32 = 16;
 /// The parts of a large object, in MiB.
 const PART_SIZE: &str = "--part-size=16";
