@@ -47,3 +47,13 @@ impl From<GrantedRole> for UserRole {
         }
     }
 }
+
+/// The column STATE of a grant or an access key.
+pub fn state(is_found: Option<bool>, is_ready: bool) -> &'static str {
+    match (is_found, is_ready) {
+        (None, _) => "path not checked",
+        (Some(false), _) => "moved or deleted",
+        (Some(true), false) => "being marked",
+        (Some(true), true) => "ready",
+    }
+}

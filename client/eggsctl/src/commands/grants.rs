@@ -9,6 +9,7 @@ use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{table, with_path};
+use crate::roles::state;
 
 /// List the roles that users have in directories
 ///
@@ -42,16 +43,6 @@ impl Grants {
         } else {
             context.out.line(table(["USER", "PATH", "ROLE", "STATE", "INODE"], &[], grants.iter().map(row)))
         }
-    }
-}
-
-/// The column STATE of a grant or an access key.
-pub(super) fn state(is_found: Option<bool>, is_ready: bool) -> &'static str {
-    match (is_found, is_ready) {
-        (None, _) => "path not checked",
-        (Some(false), _) => "moved or deleted",
-        (Some(true), false) => "being marked",
-        (Some(true), true) => "ready",
     }
 }
 

@@ -7,12 +7,12 @@ use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
 use rustix::process::{getgid, getuid};
 use serde_json::{Value, json};
 
-use super::grants::state;
 use crate::cli::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table};
 use crate::roles::TypedRole;
+use crate::roles::state;
 
 /// That of `eggsctl up --s3`. The cluster does not know where its gateways are.
 const ENDPOINT: &str = "http://127.0.0.1:9000";
