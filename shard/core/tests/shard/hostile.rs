@@ -4,7 +4,7 @@ use bytes::Bytes;
 use eggs_machine::Tx;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, InodeType, ShardId, Time, limits, pb};
+use eggs_proto::{InodeId, InodeType, ServiceError as _, ShardError, ShardId, Time, limits, pb};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -635,7 +635,10 @@ proptest! {
             under_spread: false,
             block_services,
             refused: None, ..Default::default() });
-        shard.apply(&pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None });
+        let command = pb::ShardCommand { ops: ops.collect(), by: String::new(), reach: None };
+        // Nobody has the key of a block service that was made up.
+        let signed = eggs_shard_core::sign(&mut shard.apply_unsigned(&command.encode_to_vec()), &shard.cluster);
+        prop_assert!(signed.err().is_none_or(|error| error.code == ShardError::Busy.code()));
         shard.verify();
     }
 

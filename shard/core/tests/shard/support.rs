@@ -124,6 +124,12 @@ impl Shard {
     }
 
     pub fn apply_bytes(&mut self, command: &[u8]) -> Vec<pb::WriteResult> {
+        let mut reply = self.apply_unsigned(command);
+        eggs_shard_core::sign(&mut reply, &self.cluster).unwrap();
+        reply.results
+    }
+
+    pub fn apply_unsigned(&mut self, command: &[u8]) -> pb::WriteReply {
         self.now += SECOND;
         let command = command.to_vec().into();
         let entry = pb::LogEntry { time: self.now, session: 0, sequence: 0, command };
@@ -136,9 +142,7 @@ impl Shard {
         self.table.apply(batch);
         self.hash = hash;
         self.effects = outcome.effects;
-        let mut reply = pb::WriteReply::decode(outcome.reply).unwrap();
-        eggs_shard_core::sign(&mut reply, &self.cluster).unwrap();
-        reply.results
+        pb::WriteReply::decode(outcome.reply).unwrap()
     }
 
     /// Operations as one batch, with the cluster secret.
