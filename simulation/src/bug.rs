@@ -234,7 +234,7 @@ bugs! {
     /// A mount locks the version that a program has opened, not the file.
     LocksByVersion = "locks-by-version", seed 1 of Locks;
     /// The publications of a mount do not carry the end of its lease.
-    MountUnfenced = "mount-unfenced", seed 1 of Locks;
+    MountUnfenced = "mount-unfenced", seed 2 of Locks;
     /// The end of a lease is applied although a renewal came first.
     EndIgnoresRenewal = "end-ignores-renewal", seed 1 of Leases;
     /// A shard takes a publication after the end of its lease.
