@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use eggs_client::Directory;
 use parking_lot::Mutex;
 use s3s::{S3Result, s3_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -14,6 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const FREE_BYTES: u64 = 128 << 10;
 /// SDKs give up after a minute without an answer, and ask again after `SlowDown`.
 const WAIT_MAX: Duration = Duration::from_secs(45);
+/// The spans of a new file while memory is scarce.
+const SHORT_SPAN_BYTES: u64 = 8 << 20;
 
 /// Lists that are read at the same time. Each holds a few pages of entries, and must not wait for long transfers.
 const LISTS_MAX: usize = 32;
@@ -58,6 +61,15 @@ impl Budget {
         };
         reserved.add(permit);
         Ok(reserved)
+    }
+
+    /// Reserves the memory for writing a file of this size, and `more` bytes. Also returns how long its spans may be.
+    pub async fn for_writer(&self, directory: &Directory, size: u64, more: u64) -> S3Result<(Reserved, u64)> {
+        let (short, long) = (directory.short_span_bytes(size, SHORT_SPAN_BYTES), directory.span_bytes_max());
+        let [least, most] = [short, long].map(|span| directory.writer_bytes_max(size, span));
+        let reserved = self.reserve(least + more).await?;
+        let has_all = most <= least || self.spare(&reserved, most - least);
+        Ok((reserved, if has_all { long } else { short }))
     }
 
     /// Adds `bytes` to a reservation if they can be spared now.

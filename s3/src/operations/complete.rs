@@ -65,14 +65,16 @@ async fn complete_once(
     let borrows = copy::borrows(&place.directory, largest).await?;
     // A request that waited for memory while it held some could wait for itself.
     call.for_xml.take_if(|_| !borrows);
-    let reserved = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
+    let (reserved, span_limit) = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
     let (is_quick, call) = (borrows || record.of.0 <= SILENT_COPY_BYTES_MAX, call.clone());
     let work = Box::pin(async move {
         let (_reserved, conditions) = (reserved, call.conditions(""));
         let place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
         let written = async {
             let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
-            let mut writer = compose(bucket.writer(&place, record.of.0).await?, &upload, &ranges).await?;
+            let mut writer = bucket.writer(&place, record.of.0).await?;
+            writer.limit_spans(span_limit);
+            let mut writer = compose(writer, &upload, &ranges).await?;
             if writer.sum().await.s3()? != record.of {
                 return Err(s3_error!(InvalidPart, "the parts do not have the bytes that their records say"));
             }

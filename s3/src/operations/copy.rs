@@ -18,6 +18,9 @@ use crate::download;
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, with_sum};
 
+/// What a writer reads at once when it copies, with the rest of its cells.
+const READ_BYTES: u64 = 16 << 20;
+
 fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
     call.source_bucket.as_ref().map_or(named, |real| &real.0)
 }
@@ -47,25 +50,17 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
     directory.would_share(source).await.s3()
 }
 
-/// The memory that reading so many bytes takes.
-fn to_read(call: &Call, length: u64) -> u64 {
-    download::memory(length, call.caller.client.options().read_ahead, 0)
-}
-
-/// Reserves the memory for a file in `directory` that is made of `length` bytes of others.
+/// Reserves the memory for a file in `directory` that is made of `length` bytes of others. Also returns how long its spans may be.
 pub(super) async fn reserve(
     call: &Call,
     directory: &Directory,
     borrows: bool,
     length: u64,
-) -> S3Result<Reserved> {
-    call.budget
-        .reserve(if borrows {
-            0
-        } else {
-            directory.writer_bytes_max(length, u64::MAX) + to_read(call, length)
-        })
-        .await
+) -> S3Result<(Reserved, u64)> {
+    if borrows {
+        return Ok((Reserved::default(), u64::MAX));
+    }
+    call.budget.for_writer(directory, length, length.min(READ_BYTES)).await
 }
 
 /// Reads a range for a checksum that the cluster does not keep.
@@ -75,9 +70,10 @@ async fn read_sum(
     range: Range<u64>,
     algorithm: Algorithm,
 ) -> S3Result<Option<Sum>> {
-    let _reserved = call.budget.reserve(to_read(call, range.end - range.start)).await?;
+    let _reserved = call.budget.reserve(download::memory(range.end - range.start, READ_BYTES / 2, 0)).await?;
     let mut hasher = Hasher::new(Some(algorithm));
     if let Some(mut stream) = source.map(|source| source.stream_part(range)) {
+        stream.set_read_ahead(READ_BYTES / 2);
         while let Some(bytes) = stream.next().await.s3()? {
             hasher.update(&bytes);
         }
@@ -128,7 +124,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
         let place = bucket.place(&key, &conditions, true).await?;
-        let mut _reserved = None;
+        let mut reserved = None;
         let written = async {
             let borrows = borrows(&place.directory, reader.as_ref()).await?;
             // It would be silent for so long that SDKs send it again.
@@ -138,8 +134,9 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
                     "these bytes must be copied, and one request copies at most 5 GiB"
                 ));
             }
-            _reserved = Some(reserve(call, &place.directory, borrows, size).await?);
+            let (_, span_limit) = reserved.insert(reserve(call, &place.directory, borrows, size).await?);
             let mut writer = bucket.writer(&place, size).await?;
+            writer.limit_spans(*span_limit);
             if let Some(reader) = &reader {
                 writer.write_range(reader, 0..size, &mut drop).await.s3()?;
             }
@@ -175,13 +172,14 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
         None => None,
     };
     let borrows = borrows(&upload.directory, reader.as_ref()).await?;
-    let _reserved = reserve(call, &upload.directory, borrows, range.end - range.start).await?;
+    let (_reserved, span_limit) = reserve(call, &upload.directory, borrows, range.end - range.start).await?;
     let mut writer = bucket
         .make(&upload.directory, name.as_bytes())
         .size_hint(range.end - range.start)
         .writer()
         .await
         .s3()?;
+    writer.limit_spans(span_limit);
     // A part does not last, so it may keep a source of any size.
     writer.borrow_within(PieceLimits {
         keeps_factor: u64::MAX,

@@ -198,7 +198,7 @@ def test_slow_uploads_wait_for_memory_and_small_requests_pass(bucket):
 
 @pytest.mark.skipif(ENDPOINT.scheme == "https", reason="the budget does not depend on TLS")
 def test_slow_transfers_of_large_objects_do_not_stop_others(bucket):
-    """The gateway has 64 MiB. At full speed, each of these downloads would take 40 MiB, and the upload 60."""
+    """The gateway has 64 MiB. At full speed, each of these downloads would take 40 MiB, the upload 60, and the copy more."""
     target, body = f"/{bucket.name}/large", os.urandom(40 * MIB)
     bucket.put("large", body)
     slow = [begin("GET", target, sign("GET", target).headers) for _ in range(2)]
@@ -208,7 +208,10 @@ def test_slow_transfers_of_large_objects_do_not_stop_others(bucket):
     assert bucket.get("large") == body
     upload.sendall(body[::-1])
     assert answer(upload) == 200
-    assert bucket.get("large") == body[::-1]
+    eggsctl(f"policy set /{bucket.name} share=off")
+    slow.pop(0).close()
+    bucket.copy_object(Key="copy", CopySource=target[1:])
+    assert bucket.get("copy") == body[::-1]
     for stream in slow:
         stream.close()
     until(lambda: metric("eggs_s3_memory_bytes") == 0)
