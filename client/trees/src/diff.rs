@@ -286,7 +286,10 @@ impl Side {
             for entry in page.into_iter().rev() {
                 match entry.metadata {
                     Some(_) => self.page.push(entry),
-                    None => run.tolerate(Error::refused(path.join(&entry.name), "it was purged since"))?,
+                    None => run.tolerate(Error::refused(
+                        path.join(&entry.name),
+                        "it was purged since, or has left your grants",
+                    ))?,
                 }
             }
         }

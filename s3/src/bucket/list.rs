@@ -5,7 +5,7 @@ use eggs_s3_core::key;
 use eggs_s3_core::list::{Item, Lister, Node, Page, Query, Read, Shown};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use s3s::S3Result;
+use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use super::{Bucket, shown};
 use crate::error::{InS3 as _, if_found};
@@ -28,16 +28,28 @@ impl Bucket {
             Ok((names, _)) => self.directory(&names).await?,
             Err(_) => self.reach(&[], false).await.map(|_| None)?,
         };
-        let descends = query.delimiter != "/";
+        let (descends, first) = (query.delimiter != "/", top.as_ref().map(|top| top.inode.0));
         let mut lister = Lister::new(query, top.map_or(Node::Other, |top| node(top.inode, top.metadata)));
         loop {
             let reads = lister.reads();
             if reads.is_empty() {
                 return Ok(lister.finish());
             }
-            let pages = try_join_all(reads.iter().map(|read| self.read(read, descends))).await?;
+            let pages = reads.iter().map(async |read| match self.read(read, descends).await {
+                Err(error) if Some(read.directory) != first && self.has_left(&error) => {
+                    Ok(Page { entries: Vec::new(), has_more: false })
+                }
+                page => page,
+            });
+            let pages = try_join_all(pages).await?;
             reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
         }
+    }
+
+    /// A snapshot may have entries that were moved out of the caller's area before it became one. Such a file is left out, and
+    /// a directory is empty.
+    fn has_left(&self, error: &S3Error) -> bool {
+        !self.at.is_unset() && *error.code() == S3ErrorCode::AccessDenied
     }
 
     /// Only a list that `descends` needs the attributes of directories.
@@ -66,7 +78,10 @@ impl Bucket {
         let then = &self.caller.client.at(self.at);
         let far = listed.iter_mut().filter(|entry| entry.metadata.is_none() && entry.target.is_file());
         let stats = Vec::from_iter(far.map(|entry| async move {
-            if_found(then.stat_inode(entry.target).await).map(|found| entry.metadata = found)
+            match if_found(then.stat_inode(entry.target).await) {
+                Err(error) if self.has_left(&error) => Ok(()),
+                found => found.map(|found| entry.metadata = found),
+            }
         }));
         stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect::<()>().await?;
         let listed =
