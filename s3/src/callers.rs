@@ -146,6 +146,20 @@ impl Callers {
     }
 }
 
+/// The key of a request that may take long.
+#[derive(Debug, Clone)]
+pub struct KeyInUse {
+    pub callers: Callers,
+    pub id: String,
+}
+
+impl KeyInUse {
+    /// Fails if the key was removed. Its pass is that of its user, so the cluster would not notice.
+    pub async fn check(&self) -> S3Result<()> {
+        self.callers.key(&self.id, FRESH).await.map(drop)
+    }
+}
+
 #[async_trait::async_trait]
 impl S3Auth for Callers {
     async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {

@@ -13,6 +13,7 @@ use http_body_util::StreamBody;
 use s3s::{Body, S3Result};
 
 use crate::budget::{Budget, Reserved};
+use crate::callers::KeyInUse;
 use crate::error::InS3 as _;
 
 /// The read-ahead at first. A range of up to this length is read at once.
@@ -32,12 +33,14 @@ struct Download {
     ahead: u64,
     stripe: u64,
     budget: Budget,
+    key: KeyInUse,
     reserved: Arc<Reserved>,
 }
 
 impl Download {
     /// Doubles the read-ahead if the client has had to wait for the cluster.
     async fn next(&mut self) -> S3Result<Option<Bytes>> {
+        self.key.check().await?;
         let next = {
             let mut next = pin!(self.stream.next());
             if let Some(ready) = poll_immediate(&mut next).await {
@@ -56,7 +59,7 @@ impl Download {
 }
 
 /// The first bytes are read before the answer begins, so that most failures have a status. A later one cuts the connection.
-pub async fn body(budget: &Budget, reader: FileReader, range: Range<u64>) -> S3Result<Body> {
+pub async fn body(budget: &Budget, key: &KeyInUse, reader: FileReader, range: Range<u64>) -> S3Result<Body> {
     let length = range.end - range.start;
     let (reserved, first, rest) = if length <= AHEAD_BYTES_MIN {
         let reserved = Arc::new(budget.reserve(length).await?);
@@ -67,8 +70,15 @@ pub async fn body(budget: &Budget, reader: FileReader, range: Range<u64>) -> S3R
         let ahead = stripe.max(AHEAD_BYTES_MIN);
         let reserved = Arc::new(budget.reserve(memory(length, ahead, stripe)).await?);
         stream.set_read_ahead(ahead);
-        let mut rest =
-            Download { stream, length, ahead, stripe, budget: budget.clone(), reserved: reserved.clone() };
+        let mut rest = Download {
+            stream,
+            length,
+            ahead,
+            stripe,
+            budget: budget.clone(),
+            key: key.clone(),
+            reserved: reserved.clone(),
+        };
         (reserved, rest.next().await?.unwrap_or_default(), Some(rest))
     };
     let rest = stream::try_unfold(rest, |mut rest| async {

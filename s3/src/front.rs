@@ -23,7 +23,7 @@ use s3s::{Body, S3Error, S3Result, s3_error};
 use crate::args::Settings;
 use crate::body::{Guarded, Outcome};
 use crate::budget::Budget;
-use crate::callers::{ANONYMOUS, Callers, FRESH, VERY_FRESH};
+use crate::callers::{ANONYMOUS, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
 use crate::operations::{Operations, Query, SourceBucket};
 use crate::sums::{Claims, Hasher, text};
@@ -64,8 +64,8 @@ impl Front {
         Front { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
     }
 
-    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has checked the signature. So it gets
-    /// such a request twice: as it is, only to find the caller, and then from that caller with another name.
+    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has checked the signature. So it
+    /// gets such a request twice: as it is, only to find the caller, and then from that caller with another name.
     async fn call(&self, request: Request<Body>) -> S3Result<Response<Body>> {
         let call = |request| self.service.call(request).map_err(|_| s3_error!(InternalError));
         let Some((bucket, stand_in)) = odd_source(request.headers()) else { return call(request).await };
@@ -228,6 +228,7 @@ impl S3Access for Access {
         if !may(&caller.key) {
             return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
         }
+        let key = KeyInUse { callers: self.callers.clone(), id: id.to_owned() };
         if operation.changes && !matches!(operation.name, "PutObject" | "UploadPart") {
             let length = text(cx.headers(), "content-length").and_then(|length| length.parse().ok());
             let length =
@@ -235,7 +236,7 @@ impl S3Access for Access {
             let reserved = self.budget.reserve(length.min(XML_BYTES_MAX as u64) * XML_GROWTH).await?;
             cx.extensions_mut().insert(Arc::new(reserved));
         }
-        cx.extensions_mut().insert(caller);
+        cx.extensions_mut().insert((caller, key));
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 
 use crate::bucket::{Bucket, seconds};
 use crate::budget::{Budget, Reserved};
-use crate::callers::Caller;
+use crate::callers::{Caller, KeyInUse};
 use crate::sums::text;
 
 /// The decoded parameters of a request.
@@ -38,6 +38,7 @@ pub struct Operations {
 #[derive(Clone)]
 struct Call {
     caller: Arc<Caller>,
+    key: KeyInUse,
     budget: Budget,
     /// The memory of the input.
     for_xml: Option<Arc<Reserved>>,
@@ -100,11 +101,11 @@ macro_rules! operations {
         impl S3 for Operations {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 let S3Request { input, headers, mut extensions, trailing_headers: trailers, .. } = request;
-                let (caller, query) = extensions.remove().zip(extensions.remove()).ok_or_else(|| s3_error!(AccessDenied))?;
+                let ((caller, key), query) = extensions.remove().zip(extensions.remove()).ok_or_else(|| s3_error!(AccessDenied))?;
                 let (budget, region) = (self.budget.clone(), Arc::clone(&self.region));
                 let (for_xml, source_bucket, answer) = (extensions.remove(), extensions.remove(), HeaderMap::new());
                 let mut call =
-                    Call { caller, budget, for_xml, region, headers, query, source_bucket, trailers, answer };
+                    Call { caller, key, budget, for_xml, region, headers, query, source_bucket, trailers, answer };
                 let output = $function(&mut call, input).await?;
                 Ok(S3Response::with_headers(output, call.answer))
             })*

@@ -19,7 +19,7 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
     let found = call.bucket(&input.bucket).await?.get(&input.key, true).await?;
     let (range, metadata) = describe(call, &found.object, input.range, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
-        Some(reader) => Some(download::body(&call.budget, reader, range).await?.into()),
+        Some(reader) => Some(download::body(&call.budget, &call.key, reader, range).await?.into()),
         None => None,
     };
     Ok(GetObjectOutput { body, metadata, ..Default::default() })

@@ -18,8 +18,6 @@ use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
 pub(super) const BODY_BYTES_MAX: u64 = 5 << 30;
-/// The spans of an upload while memory is scarce.
-const SHORT_SPAN_BYTES: u64 = 8 << 20;
 /// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of an upload.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
@@ -124,12 +122,7 @@ fn size(call: &Call) -> S3Result<u64> {
 async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
     // A signed chunk is held whole.
     let chunk = if payload(call).starts_with("STREAMING-AWS4") { size.min(SIGNED_BYTES_MAX) } else { 0 };
-    let long = directory.span_bytes_max();
-    let short = directory.short_span_bytes(size, SHORT_SPAN_BYTES);
-    let [least, most] = [short, long].map(|span| directory.writer_bytes_max(size, span));
-    let reserved = call.budget.reserve(least + size.min(2 * BATCH_BYTES as u64) + chunk).await?;
-    let has_all = most <= least || call.budget.spare(&reserved, most - least);
-    Ok((reserved, if has_all { long } else { short }))
+    call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await
 }
 
 /// Passes the body to the writer, and checks all that the request has claimed about it.
@@ -152,6 +145,7 @@ async fn receive(
         batch_bytes += bytes.len();
         batch.push(bytes);
         if batch_bytes >= BATCH_BYTES || batch.len() >= BATCH_PIECES_MAX {
+            call.key.check().await?;
             let (hasher, full) = (hashing.end().await?, std::mem::take(&mut batch));
             (hashing, batch_bytes) =
                 (Hashing::Busy(tokio::task::spawn_blocking(move || hash(hasher, &full))), 0);
@@ -160,6 +154,7 @@ async fn receive(
     if left > 0 {
         return Err(wrong_size());
     }
+    call.key.check().await?;
     let sums = hash(hashing.end().await?, &batch).finish();
     claims.check(&sums, call.trailers.as_ref().and_then(TrailingHeaders::take).as_ref()).map(|()| sums)
 }

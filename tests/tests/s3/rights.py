@@ -1,9 +1,13 @@
 """What the keys of limited users may do."""
 
 import json
+import os
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
 
+import pytest
 from botocore import UNSIGNED
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 from conftest import MIB, Bucket, connect, eggsctl, refused, until
 
 
@@ -116,6 +120,47 @@ def test_wrong_and_removed_keys(bucket):
     assert can_get(removed)
     eggsctl(f"s3 key rm {id}")
     until(lambda: not can_get(removed))
+
+
+def test_transfers_end_with_their_key(bucket):
+    bucket.put("key")
+    bucket.put("large", os.urandom(100 * MIB))
+    id, secret = add_key("tester")
+    client = connect(id, secret)
+    removed = Bucket(client, bucket.name)
+    download = removed.get_object(Key="large")["Body"]
+    url = urlsplit(client.generate_presigned_url("put_object", {"Bucket": bucket.name, "Key": "late"}))
+
+    def body():
+        yield b"a"
+        eggsctl(f"s3 key rm {id}")
+        until(lambda: not can_get(removed))
+        yield b"b"
+
+    upload = HTTPConnection(url.netloc)
+    upload.request("PUT", f"{url.path}?{url.query}", body(), {"Content-Length": "2"})
+    assert upload.getresponse().status == 403
+    assert bucket.keys() == ["key", "large"]
+    with pytest.raises(BotoCoreError):
+        download.read()
+
+
+def test_a_snapshot_is_listed_without_what_left_before_the_grant(bucket):
+    top = f"/{bucket.name}"
+    for key in ("stays/f", "file", "directory/f", "z"):
+        bucket.put(key)
+    eggsctl(f"mkdir {top}-out")
+    eggsctl(f"put - {top}-out/far")
+    eggsctl(f"mv {top}-out/far {top}/far")
+    eggsctl(f"snapshot create old {top}")
+    eggsctl(f"mv {top}/file {top}/far {top}/directory {top}-out")
+    key = add_key("eve --role none")
+    eggsctl(f"grant eve {top} reader")
+    old = Bucket(connect(*key), f"{bucket.name}--at--old")
+    assert old.keys() == ["directory/", "stays/f", "z"]
+    assert old.keys(Delimiter="/") == ["directory/", "stays/", "z"]
+    with refused("AccessDenied"):
+        old.keys(Prefix="directory/")
 
 
 def can_get(bucket):
