@@ -20,4 +20,5 @@ mod shapes;
 mod steps;
 mod support;
 mod tiers;
+mod totals;
 mod writing;

@@ -1,0 +1,51 @@
+//! What readers of totals can see at each step of the janitor.
+
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, InodeType, ShardId, Time, pb};
+use eggs_shard_core::reports;
+
+use crate::support::*;
+
+/// Whether a reader that lists this shard now finds out that the totals above `directory` cannot be believed.
+fn is_stale(shard: &Shard, directory: u64) -> bool {
+    let op = pb::ListUntold { shards: vec![shard.shard.0.into()], ..Default::default() };
+    let page = reports::list_untold(|_| Some(&shard.table), |_| true, &op, Time::ZERO).unwrap();
+    page.untold.iter().any(|report| report.inode == directory)
+        || page.awaited.iter().any(|child| child.directory == directory)
+}
+
+fn have_told(shard: &mut Shard, inode: u64) {
+    let version = reports::report(&shard.table, InodeId(inode)).unwrap().unwrap().version;
+    shard.ok(Op::Told(pb::Told { inode, version }));
+}
+
+/// TO-2. The reader may have listed the shard of the child before that had a mark.
+#[test]
+fn a_directory_stays_stale_when_an_awaited_child_reports() {
+    let mut shard = Shard::raised();
+    let (directory, target) = (shard.mkdir(1, ROOT, "d"), InodeId::new(InodeType::File, ShardId(9), 5));
+    let (name, inode) = ("f".into(), target.0);
+    shard.ok(Op::LinkEdge(pb::LinkEdge {
+        transaction: 2,
+        directory,
+        name,
+        target: inode,
+        ..Default::default()
+    }));
+    have_told(&mut shard, directory);
+    assert!(is_stale(&shard, directory));
+
+    let totals = Some(pb::Totals::of(target, 700));
+    let report = pb::TotalsReport {
+        inode,
+        totals,
+        version: 1,
+        counted_in: directory,
+        counted_since: u64::MAX,
+        ..Default::default()
+    };
+    shard.ok(Op::TellTotals(pb::TellTotals { report: Some(report) }));
+    assert!(is_stale(&shard, directory));
+    have_told(&mut shard, directory);
+    assert!(!is_stale(&shard, directory));
+}
