@@ -49,3 +49,39 @@ impl Inside {
         answered.await.unwrap_or_else(|_| Status::unavailable("the port is closed").into_http())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tower::ServiceExt as _;
+
+    use super::*;
+    use crate::{Purpose, connect};
+
+    #[tokio::test]
+    async fn calls_stay_in_the_process_until_its_port_closes() {
+        // Nothing listens on this socket.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        let mut port = listen([address.clone()]);
+        let ping = [Duration::from_secs(1); 2];
+        let purpose = Purpose {
+            stream_window: 1 << 16,
+            connection_window: 1 << 20,
+            frame_bytes_max: 1 << 14,
+            ping,
+            pings_idle: false,
+        };
+        let channel = connect(&address, &purpose, None).unwrap().or_inside(&address);
+        let call = || channel.clone().oneshot(Request::new(Body::empty()));
+
+        let (mut calls, answered) = (port.try_recv().unwrap(), tokio::spawn(call()));
+        let (_, caller) = calls.recv().await.unwrap();
+        caller.send(Response::builder().status(204).body(Body::empty()).unwrap()).unwrap();
+        assert_eq!(answered.await.unwrap().unwrap().status(), 204);
+        drop(calls);
+        assert!(call().await.is_err(), "it has tried the socket");
+    }
+}
