@@ -2,7 +2,7 @@
 //! [`ask`](eggs_wire_core::ask::ask) the clock of this machine.
 //!
 //! A process with the cluster secret or a login encrypts its connections, also within a host ([`Trust`], [`Identity`]). In a closed
-//! cluster every request shows a pass ([`Channel`]).
+//! cluster every request shows a pass ([`Channel`]). Only calls that stay [`inside`] the process are not encrypted.
 //!
 //! Invariants, each with a test that shows it.
 //!

@@ -406,7 +406,7 @@ impl Directory {
         shorter.find(|&span| kind(span) == kind(usual)).unwrap_or(self.span_bytes_max())
     }
 
-    /// The memory that a writer takes for a file of this size: up to two spans with their parity.
+    /// The memory that a writer takes for a file of this size: up to two spans of at most `span_limit` bytes, with their parity.
     #[doc(hidden)]
     pub fn writer_bytes_max(&self, size: u64, span_limit: u64) -> u64 {
         let span = size.min(self.span_bytes_max()).min(span_limit);

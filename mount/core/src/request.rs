@@ -247,7 +247,7 @@ pub enum Call {
     /// Another mount has published the version `to` over the version `from` of a file that is open for writing here. It moves on if
     /// nothing was changed here. Answers `Done`. Place and handle are those of the [`Call::Open`] that has found the version.
     Follow { node: NodeId, from: InodeId, to: InodeInfo, place: Option<NameInDir>, handle: HandleId },
-    /// Whether a thread waits in rename(2), as /proc says. Its look-up of `name` has found `entry`. Answers `IsRenaming`.
+    /// Whether a thread waits in rename(2), as /proc says. Its look-up has found `entry`. Answers `IsRenaming`.
     IsRenaming { thread: u32, entry: Entry },
     /// An identity for a file that the cluster does not know yet. Answers `Number`.
     Number,

@@ -15,9 +15,11 @@ pub(crate) fn apply<T: Table + ?Sized>(
     op: pb::StartEden,
     choices: &pb::ChosenOp,
 ) -> Answer {
+    // A removed directory keeps its row until it is purged.
+    let may_be_removed =
+        op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
     // A holder stores contents ahead of its queue, which may still have to make the directory.
-    let has_row = op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
-    if context.queued.is_none() && !has_row {
+    if context.queued.is_none() && !may_be_removed {
         beside(context, op.directory)?;
     }
     if choices.cookie == 0 {
