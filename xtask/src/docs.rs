@@ -19,8 +19,8 @@ const EXAMPLES: &[(&str, &str)] = &[("docs/programs.md", "client/examples/first.
 
 /// In reading order.
 const CRATES: &[&str] = &[
-    "consensus/machine",
-    "consensus/core",
+    "base/consensus/machine",
+    "base/consensus/core",
     "consensus",
     "shard/core",
     "shard",
@@ -30,12 +30,12 @@ const CRATES: &[&str] = &[
     "shuckle",
     "blockd/core",
     "blockd",
-    "wire/core",
+    "base/wire/core",
     "wire",
     "client/core",
     "janitor/core",
     "client",
-    "mount/core",
+    "gateways/mount/core",
     "mount",
     "chaos/core",
     "daemon",

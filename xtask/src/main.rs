@@ -2,7 +2,7 @@
 //!
 //! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
 //! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
-//! (simulation/) and `bench` (xtask/bench/).
+//! (tests/simulation/) and `bench` (tests/bench/).
 
 mod api;
 mod ci;

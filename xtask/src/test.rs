@@ -18,7 +18,7 @@ use crate::steps::{Steps, cargo, cargo_has, root, run};
 const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::|_with_0_[0-9]+_[0-9]+$/)";
 /// Where `tests/` finds the programs.
 const BIN_DIR: &str = "EGGS_BIN_DIR";
-/// As `DISK_BYTES` of tests/src/command.rs, for block services that run inside a test's process.
+/// As `DISK_BYTES` of tests/harness/src/command.rs, for block services that run inside a test's process.
 const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 
 #[derive(Debug, Default, Args)]

@@ -7,7 +7,7 @@
 //! [`write::WriteSpan`]) say what to do next, and are told the result. `client/` drives them over the
 //! network, the simulation over a simulated one.
 //!
-//! Invariants, cited in asserts, checkers and tests (`wire/core` has CL-10 to CL-12):
+//! Invariants, cited in asserts, checkers and tests (`base/wire/core` has CL-10 to CL-12):
 //!
 //! - **CL-1** A reader gets only what was checked against a CRC of the metadata: cells when they come in, and
 //!   rebuilt cells again after rebuilding.

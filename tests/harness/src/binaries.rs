@@ -92,5 +92,5 @@ fn build(folder: &Path) {
 pub fn checkout() -> PathBuf {
     let manifest =
         std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    Path::new(&manifest).parent().expect("a folder above tests").to_owned()
+    Path::new(&manifest).ancestors().nth(2).expect("a directory above tests").to_owned()
 }

@@ -1,4 +1,4 @@
-//! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of `dashboard/web/test/` against it.
+//! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of `gateways/dashboard/web/test/` against it.
 
 use std::process::Command;
 
@@ -7,8 +7,8 @@ use eggs_tests::{TOO_LONG, Up, checkout, run, scratch};
 /// What this machine lacks for these tests.
 fn missing() -> Option<&'static str> {
     let is_missing = |program: &&str| Command::new(program).arg("--version").output().is_err();
-    let has_packages = checkout().join("dashboard/web/node_modules/playwright-core").exists();
-    ["node", "chromium"].into_iter().find(is_missing).or((!has_packages).then_some("npm ci in dashboard/web"))
+    let has_packages = checkout().join("gateways/dashboard/web/node_modules/playwright-core").exists();
+    ["node", "chromium"].into_iter().find(is_missing).or((!has_packages).then_some("npm ci in gateways/dashboard/web"))
 }
 
 fn drive(script: &str) {
@@ -26,7 +26,7 @@ fn drive(script: &str) {
             None => node.env_remove(name),
         };
     }
-    node.arg(checkout().join("dashboard/web/test").join(script))
+    node.arg(checkout().join("gateways/dashboard/web/test").join(script))
         .arg(eggsctl.get_program())
         .arg(folder.path());
     print!("{}", run(&mut node, b"", 15 * TOO_LONG).code(0).text());

@@ -147,7 +147,7 @@ fn metrics(text: &str) -> BTreeSet<String> {
             if kind == "HELP" {
                 described.insert(name);
             } else {
-                assert!(described.contains(name), "{name} is not in daemon/src/metrics/table.rs");
+                assert!(described.contains(name), "{name} is not in base/daemon/src/metrics/table.rs");
                 assert!(declared.insert(name.to_owned()), "declared twice: {line}");
                 let kinds = ["counter", "gauge", "histogram", "summary", "untyped"];
                 assert!(kinds.contains(&words.next().unwrap()), "{line}");

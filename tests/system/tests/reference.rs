@@ -136,7 +136,7 @@ fn exported() -> BTreeSet<String> {
         "cache",
         "daemon",
         "consensus",
-        "consensus/service",
+        "base/consensus/service",
         "shuckle",
         "shard",
         "crossdir",
@@ -172,6 +172,6 @@ fn every_metric_has_a_description() {
     let unused: Vec<_> = described.difference(&exported).collect();
     assert!(
         missing.is_empty() && unused.is_empty(),
-        "daemon/src/metrics/table.rs does not describe {missing:?}, and describes {unused:?}, which no service exports"
+        "base/daemon/src/metrics/table.rs does not describe {missing:?}, and describes {unused:?}, which no service exports"
     );
 }

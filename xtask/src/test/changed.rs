@@ -15,11 +15,11 @@ const CLUSTER_TESTS: &str = "package(eggs-tests)";
 /// file of a crate can touch all tests of `tests/`.
 const REACH: &[(&str, &[&str])] = &[
     ("chaos/", &["test(/^chaos::/)"]),
-    ("crossdir/model/", &[]),
+    ("tests/model/", &[]),
     ("deploy/embedded/", &[CLUSTER_TESTS]),
     ("deploy/", &["package(eggsctl)", "test(/^(daemons|starting)::/)"]),
     ("docs/", &["package(eggsctl)", "test(/^(reference|chaos)::/)"]),
-    ("mount/point/", &["test(/^(chaos|mounts?)::/)"]),
+    ("gateways/mount/point/", &["test(/^(chaos|mounts?)::/)"]),
     ("mount/", &["test(/^mounts?::/)"]),
     ("simulation/", &[]),
     ("tests/compat/", &["package(eggs-proto)"]),
@@ -50,7 +50,7 @@ pub fn filter(since: Option<&str>, slow: &str) -> Result<Option<String>> {
 
 /// The module of `tests/tests` that a file belongs to.
 fn module_of(file: &str) -> Option<&str> {
-    file.strip_prefix("tests/tests/")?.split(['/', '.']).next().filter(|module| *module != "main")
+    file.strip_prefix("tests/system/tests/")?.split(['/', '.']).next().filter(|module| *module != "main")
 }
 
 fn own_tests(file: &str) -> Option<String> {
@@ -99,10 +99,10 @@ mod tests {
             ("CHANGELOG.md", "", ""),
             ("shard/src/gone.rs", "package(=eggs-shard)", "rdeps(=eggs-shard) | package(eggs-tests)"),
             ("shard/core/tests/shard/main.rs", "package(=eggs-shard-core)", ""),
-            ("simulation/src/lib.rs", "package(=eggs-simulation)", "rdeps(=eggs-simulation)"),
-            ("mount/src/lib.rs", "package(=eggs-mount)", "rdeps(=eggs-mount) | test(/^mounts?::/)"),
-            ("tests/tests/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))", ""),
-            ("tests/tests/main.rs", "", "rdeps(=eggs-tests) | package(eggs-tests)"),
+            ("tests/simulation/src/lib.rs", "package(=eggs-simulation)", "rdeps(=eggs-simulation)"),
+            ("gateways/mount/src/lib.rs", "package(=eggs-mount)", "rdeps(=eggs-mount) | test(/^mounts?::/)"),
+            ("tests/system/tests/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))", ""),
+            ("tests/system/tests/main.rs", "", "rdeps(=eggs-tests) | package(eggs-tests)"),
         ] {
             assert_eq!(own_tests(file).unwrap_or_default(), own, "{file}");
             assert_eq!(further_tests(file).join(" | "), further, "{file}");

@@ -2,7 +2,7 @@
 //!
 //! This crate is pure: it has no sockets, clock or randomness. [`ask`](ask::ask) is its one async function. It needs no
 //! runtime: a [`Link`](ask::Link) lends it a clock, and each attempt is a future of the caller. So the same function runs over
-//! the network (`wire/`) and in the simulation.
+//! the network (`base/wire/`) and in the simulation.
 //!
 //! Invariants, cited in asserts, checkers and tests:
 //!

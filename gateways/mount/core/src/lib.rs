@@ -1,4 +1,4 @@
-//! What a mount knows and decides. The shell, `mount/`, asks the cluster and talks with the kernel.
+//! What a mount knows and decides. The shell, `gateways/mount/`, asks the cluster and talks with the kernel.
 //!
 //! Pure: no clock, no threads, no I/O; time is an argument. [`Names`] is stepped with what the kernel asks and with what the cluster
 //! has answered, and says what to do next. A file that is open for writing has a core of its own, [`file::FileCore`].

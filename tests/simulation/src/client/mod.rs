@@ -1,4 +1,4 @@
-//! Clients: each is one task that runs a random workload, call by call, through the loop of `wire/core` and the machines of
+//! Clients: each is one task that runs a random workload, call by call, through the loop of `base/wire/core` and the machines of
 //! `client/core`.
 //!
 //! The task is a future polled by the world whenever something came for it; there is no executor, no

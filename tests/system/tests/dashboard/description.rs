@@ -1,4 +1,4 @@
-//! Holds `dashboard/openapi.yaml` against the server: its routes, their roles, and their answers.
+//! Holds `gateways/dashboard/openapi.yaml` against the server: its routes, their roles, and their answers.
 
 use std::collections::BTreeSet;
 
@@ -191,8 +191,8 @@ fn every_route_is_described() {
     let browser = Browser::at(format!("http://{}", up.address()));
     let description = Description::of(&browser);
     // A router cannot list its paths, so they are read from its source.
-    let mut sources = files_below(&checkout().join("dashboard/src/api"));
-    sources.extend(["dashboard/src/api.rs", "shuckle/src/web.rs"].map(|file| checkout().join(file)));
+    let mut sources = files_below(&checkout().join("gateways/dashboard/src/api"));
+    sources.extend(["gateways/dashboard/src/api.rs", "shuckle/src/web.rs"].map(|file| checkout().join(file)));
     let sources = Vec::from_iter(sources.iter().map(|file| std::fs::read_to_string(file).unwrap()));
     let calls = sources.iter().flat_map(|source| source.split(".route(").skip(1));
     let paths = BTreeSet::from_iter(calls.map(|call| call.split('"').nth(1).unwrap()));

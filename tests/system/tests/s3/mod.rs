@@ -104,7 +104,7 @@ impl Cluster {
     /// The same for Python. Its scripts can also run `$EGGSCTL`, with the cluster's secret.
     fn python(&self) -> Option<Command> {
         let Some(python) = std::env::var_os("EGGS_TEST_PYTHON") else {
-            skip("EGGS_TEST_PYTHON names no Python with the modules of tests/tests/s3/requirements.txt");
+            skip("EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/s3/requirements.txt");
             return None;
         };
         let mut python = self.client(python)?;
@@ -124,7 +124,7 @@ impl Cluster {
 
 /// A file of this folder.
 fn beside(name: &str) -> PathBuf {
-    checkout().join("tests/tests/s3").join(name)
+    checkout().join("tests/system/tests/s3").join(name)
 }
 
 /// Runs a program that must exit with 0, and returns its output.

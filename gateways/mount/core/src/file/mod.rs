@@ -1,6 +1,6 @@
 //! A file that is open for writing: what was changed in it, who has it open, and what is published when.
 //!
-//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell (`mount/src/write/task.rs`) owns it and drives it:
+//! [`FileCore`] decides, without clock, I/O or threads. One task of the shell (`gateways/mount/src/write/task.rs`) owns it and drives it:
 //!
 //! 1. It *asks* before it acts: [`FileCore::place`] says where the bytes of a write go, [`FileCore::read`] where those of a range
 //!    are, and [`FileCore::look`] what must be known of a process that closes the file. These change nothing.
@@ -15,7 +15,7 @@
 //! Reading order: [`draft`] (a patch on what is below it), [`publish`] (drafts become versions), [`plan`] (in which steps),
 //! [`handles`] (what a close means), [`pace`] and `preview` (what is shown before its close), `waiters` (who waits for a version).
 //!
-//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `mount/core/tests/mount/file.rs` checks them.
+//! This core keeps the invariants MT-1, 2, 4, 5 and 6 ([`crate`]). `gateways/mount/core/tests/mount/file.rs` checks them.
 
 pub mod draft;
 mod events;

@@ -1,6 +1,6 @@
 //! Open files that move on to a newer version: because another host has appended to them, or because a program has taken a lock (MT-17).
 //!
-//! The shell (`mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the handles read that, and drops the kernel's
+//! The shell (`gateways/mount/src/follow.rs`) asks how a file is open, finds the newest version, lets the handles read that, and drops the kernel's
 //! pages. Only then does the node stand for the version. If the kernel learned the new size earlier, it would show the zeros with which it
 //! has filled the last page.
 
