@@ -1,5 +1,5 @@
 # One image for hosts, gateways and clients. Build it at the top of the checkout:
-#   docker build -f deploy/container/Dockerfile -t eggsfs:0.3.0-dev .
+#   docker build -f deploy/container/Dockerfile -t eggsfs:0.4.0-dev .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -96,7 +96,7 @@ spec:
       initContainers:
         # Only this container has the cluster secret. The node keeps its login, because a new one would start with an empty cache.
         - name: login
-          image: "eggsfs:0.3.0-dev"
+          image: "eggsfs:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           command:
             - sh
@@ -124,7 +124,7 @@ spec:
             - { name: login, mountPath: /login }
       containers:
         - name: mount
-          image: "eggsfs:0.3.0-dev"
+          image: "eggsfs:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           # This is no init container, because it must also run when only this container restarts.
           # A killed container leaves a dead mount, which `eggsctl mount` replaces. The mountpoint is made immutable,
@@ -181,7 +181,7 @@ spec:
             - { name: cache, mountPath: /var/cache/eggsfs }
             - { name: host, mountPath: /host, mountPropagation: Bidirectional }
         - name: cache
-          image: "eggsfs:0.3.0-dev"
+          image: "eggsfs:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           command: [eggsctl, cache, serve]
           args:
@@ -281,7 +281,7 @@ spec:
       initContainers:
         # Kubernetes lets the group read the secret, and eggs-host refuses such a file.
         - name: secret
-          image: "eggsfs:0.3.0-dev"
+          image: "eggsfs:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           # A secret that was made again by mistake must not replace the only copy of the right one. Hosts change the case of a letter.
           command:
@@ -301,7 +301,7 @@ spec:
             - { name: data, mountPath: /var/lib/eggsfs }
       containers:
         - name: host
-          image: "eggsfs:0.3.0-dev"
+          image: "eggsfs:0.4.0-dev"
           imagePullPolicy: IfNotPresent
           command: [eggs-host]
           args:
