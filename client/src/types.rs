@@ -71,14 +71,14 @@ impl ClusterSecret {
         ClusterSecret { bytes: secret.into(), is_closed: false, is_upgraded: false, owner: None }
     }
 
-    /// Sets whether the cluster is known to be closed, which the file of the secret records (`docs/formats.md`). For a closed cluster,
+    /// Sets whether the cluster is known to be closed, which the file of the secret records (`docs/internals/formats.md`). For a closed cluster,
     /// the client encrypts from its first request on, instead of waiting until the cluster reports that it is closed.
     #[must_use]
     pub fn closed(self, is_closed: bool) -> ClusterSecret {
         ClusterSecret { is_closed, ..self }
     }
 
-    /// Sets whether the cluster is known to have no store of 0.1.0, which a file beside the secret records (`docs/formats.md`). The
+    /// Sets whether the cluster is known to have no store of 0.1.0, which a file beside the secret records (`docs/internals/formats.md`). The
     /// client then sends the secret only to ports that prove that they belong to the cluster, from its first request on.
     #[must_use]
     pub fn upgraded(self, is_upgraded: bool) -> ClusterSecret {

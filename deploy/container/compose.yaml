@@ -1,4 +1,4 @@
-# Three hosts of a closed cluster, a mount and an S3 gateway, all on one machine. See docs/containers.md.
+# Three hosts of a closed cluster, a mount and an S3 gateway, all on one machine. See docs/operate/containers.md.
 #   docker compose build && docker compose up --wait
 name: eggsfs
 
@@ -69,7 +69,7 @@ services:
         grep -q ' /host/files ' /proc/self/mountinfo || mkdir -p /host/files
         exec eggsctl mount --foreground --allow-other --metrics=0.0.0.0:9500 /host/files
     environment: *cluster
-    # The mount looks at the programs that close files: docs/mount.md, "In containers".
+    # The mount looks at the programs that close files: docs/use/mount.md, "In containers".
     pid: host
     cap_add: [SYS_ADMIN, SYS_PTRACE]
     devices: [/dev/fuse]

@@ -19,7 +19,7 @@ render() { helm template eggsfs chart --namespace eggsfs "$@"; }
 
 manifest() { # name, options of helm
     {
-        echo "# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/containers.md."
+        echo "# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/containers.md."
         render --set existingSecret=eggsfs "${@:2}"
     } >"$scratch/manifests/$1.yaml"
 }

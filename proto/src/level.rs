@@ -1,6 +1,6 @@
 //! Levels: what the replicas of a store can apply, and what the whole cluster can rely on while hosts are upgraded one by one.
 //!
-//! The cluster switches to a new level in three steps (docs/adr/0028-levels-and-the-past.md):
+//! The cluster switches to a new level in three steps (docs/internals/adr/0028-levels-and-the-past.md):
 //!
 //! 1. A store that sees in the map that all stores have the level ([`of_cluster`]) closes its data directory to older programs.
 //! 2. The registry has heard from every store that it has done so. It logs the level, which is [`ClusterMapReply::level`] from then

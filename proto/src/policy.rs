@@ -1,6 +1,6 @@
 //! Policies: defaults, inheritance, validity.
 //!
-//! Defaults (docs/adr/0004): a file of at most 4 KiB lives in the metadata (one request, one fsync;
+//! Defaults (docs/internals/adr/0004): a file of at most 4 KiB lives in the metadata (one request, one fsync;
 //! a block would cost six); up to 64 KiB it is mirrored three times (three small writes are cheaper
 //! than six tiny ones); above that RS(4,2) in spans of up to 64 MiB (1.5 × space, any two disks may
 //! be lost, a span's buffers stay bounded in a client).

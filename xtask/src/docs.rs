@@ -1,4 +1,4 @@
-//! `cargo xtask docs`: the invariants stand in the crates that keep them, and are gathered in docs/invariants.md.
+//! `cargo xtask docs`: the invariants stand in the crates that keep them, and are gathered in docs/internals/invariants.md.
 //!
 //! A crate lists its invariants at the top of its `lib.rs`, one item each: `- **SH-1** what always holds`. The gathered
 //! list lies between two marks; `ci` refuses a list that is not what the crates say.
@@ -10,12 +10,12 @@ use clap::Args;
 
 use crate::steps::root;
 
-const DOCUMENT: &str = "docs/invariants.md";
+const DOCUMENT: &str = "docs/internals/invariants.md";
 const BEGIN: &str = "<!-- invariants: cargo xtask docs -->\n";
 const END: &str = "<!-- end of invariants -->\n";
 
 /// Pages, and the examples that stand in them: those are compiled with everything else.
-const EXAMPLES: &[(&str, &str)] = &[("docs/programs.md", "client/examples/first.rs")];
+const EXAMPLES: &[(&str, &str)] = &[("docs/use/libraries.md", "client/examples/first.rs")];
 
 /// In reading order.
 const CRATES: &[&str] = &[

@@ -1,4 +1,4 @@
-//! Imports go one way: the rule of docs/ARCHITECTURE.md, checked on what Cargo says. `modules` checks it within crates.
+//! Imports go one way: the rule of docs/internals/architecture.md, checked on what Cargo says. `modules` checks it within crates.
 
 use std::collections::BTreeMap;
 
@@ -218,7 +218,7 @@ pub fn check() -> Result<()> {
         eprintln!("{line}");
     }
     if !wrong.is_empty() {
-        bail!("{} imports go the wrong way (docs/ARCHITECTURE.md)", wrong.len());
+        bail!("{} imports go the wrong way (docs/internals/architecture.md)", wrong.len());
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ enum Command {
     Sim(programs::Sim),
     /// Build eggsctl and run a cluster in a directory that is thrown away
     Dev(dev::Dev),
-    /// Gather the crates' invariants in docs/invariants.md
+    /// Gather the crates' invariants in docs/internals/invariants.md
     Docs(docs::Docs),
     /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
     Api,

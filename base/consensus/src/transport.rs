@@ -1,5 +1,5 @@
 //! The streams between stores: TCP connections with frames, one in each direction, opened when there is
-//! something to send (docs/adr/0017).
+//! something to send (docs/internals/adr/0017).
 //!
 //! - [`frames`]: the layout of messages on a stream.
 //! - [`outgoing`]: keeps the stream to another store open, with the messages that wait for it ([`link`]).

@@ -48,7 +48,7 @@ pub const PAGE_BYTES: u32 = 4096;
 /// consist of whole pages. This costs at most a sixteenth. For smaller blocks it would cost more than it gives.
 pub const ALIGNED_BYTES_MIN: u32 = 64 << 10;
 /// The longest segment. Offsets fit 32 bits, the largest block fits many times, a disk of 20 TB has 20,000 segments,
-/// which are listed in a moment, and compacting one takes seconds (docs/adr/0019).
+/// which are listed in a moment, and compacting one takes seconds (docs/internals/adr/0019).
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 
 const MAGIC: [u8; 8] = *b"EGGSBLOC";

@@ -1,4 +1,4 @@
-//! Files that borrow bytes of other files: how they are read, planned and published (docs/adr/0045).
+//! Files that borrow bytes of other files: how they are read, planned and published (docs/internals/adr/0045).
 //!
 //! A [`Catalog`] caches what the shards have said of some files. Whatever uses it returns a result, or says what it [`Need`]s. The
 //! caller fetches that, adds it and calls again. If a lender is gone or blocks have moved, it calls [`Catalog::forget`] first.

@@ -1,4 +1,4 @@
-//! The one record that the programs of a cache share: its settings, and how many bytes it has (`docs/formats.md`).
+//! The one record that the programs of a cache share: its settings, and how many bytes it has (`docs/internals/formats.md`).
 //!
 //! It is never synced. If it is damaged, there is no cache until a program that may create one writes it again, and counts the files.
 

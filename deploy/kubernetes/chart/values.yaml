@@ -34,7 +34,7 @@ hosts:
   priorityClassName: ""
 
 cloud:
-  # A bucket that all hosts serve as a disk, such as s3://bucket/prefix. See docs/cloud.md.
+  # A bucket that all hosts serve as a disk, such as s3://bucket/prefix. See docs/use/cloud.md.
   bucket: ""
   # Variables for the hosts, such as AWS_ACCESS_KEY_ID. The chart puts them into a Secret.
   credentials: {}
@@ -67,7 +67,7 @@ mount:
     resources:
       requests: { cpu: 50m, memory: 128Mi }
 
-# S3 gateways behind one Service, on port 9000. See docs/s3.md.
+# S3 gateways behind one Service, on port 9000. See docs/use/s3.md.
 s3:
   enabled: false
   count: 2

@@ -1,4 +1,4 @@
-# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/containers.md.
+# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/containers.md.
 ---
 # Source: eggsfs/templates/hosts.yaml
 apiVersion: policy/v1
@@ -88,7 +88,7 @@ spec:
       automountServiceAccountToken: false
       # A Service named `eggs` would otherwise set variables that the programs read.
       enableServiceLinks: false
-      # The mount looks at the programs that close files: docs/mount.md, "In containers".
+      # The mount looks at the programs that close files: docs/use/mount.md, "In containers".
       hostPID: true
       # Programs have a minute to close their files, and then the mount stores what they have written.
       terminationGracePeriodSeconds: 180

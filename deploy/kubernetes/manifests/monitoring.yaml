@@ -1,4 +1,4 @@
-# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/containers.md.
+# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/containers.md.
 ---
 # Source: eggsfs/templates/monitoring.yaml
 apiVersion: monitoring.coreos.com/v1

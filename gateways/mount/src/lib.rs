@@ -14,7 +14,7 @@
 //! - `follow`: open files move on to the versions of other hosts.
 //! - `locks`: flock(2) and fcntl(2) across hosts.
 //!
-//! Metrics go to the recorder of the crate `metrics`, if the program has installed one (docs/metrics.md). Each request has a `fuse` span
+//! Metrics go to the recorder of the crate `metrics`, if the program has installed one (docs/reference/metrics.md). Each request has a `fuse` span
 //! at the level debug, and each written file a `file` span.
 //!
 //! Invariants, cited where they are kept:

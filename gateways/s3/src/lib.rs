@@ -1,4 +1,4 @@
-//! The S3 gateway: buckets are directories, and keys are paths (docs/adr/0056). It stores and caches nothing, except access keys.
+//! The S3 gateway: buckets are directories, and keys are paths (docs/internals/adr/0056). It stores and caches nothing, except access keys.
 //!
 //! A request passes `server` (connections, TLS), `front` (the guard, then `s3s`) and one of `operations`, which works on a `bucket`
 //! with a client of its `caller`. `eggs_s3_core` decides what needs no cluster.

@@ -1282,7 +1282,7 @@ pub struct StatEdenReply {
     #[prost(message, repeated, tag = "4")]
     pub blocks: ::prost::alloc::vec::Vec<PlacedBlock>,
 }
-/// Checks the invariants of the shard (docs/ARCHITECTURE.md, SH-\*) row by row.
+/// Checks the invariants of the shard (docs/internals/architecture.md, SH-\*) row by row.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Check {
     /// Empty: from the beginning.

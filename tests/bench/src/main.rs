@@ -2,7 +2,7 @@
 //!
 //! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client library
 //! over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit never change
-//! their meaning: figures are compared over months. docs/benchmarks.md says what every row is.
+//! their meaning: figures are compared over months. docs/internals/benchmarks.md says what every row is.
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),

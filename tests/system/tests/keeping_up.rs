@@ -1,6 +1,6 @@
 //! Collection keeps up with writers, is cheap, and health says when it is behind (GC-10, GC-11).
 //!
-//! The two tests that are ignored measure, and need a release build. `docs/HACKING.md` has their commands.
+//! The two tests that are ignored measure, and need a release build. `docs/internals/hacking.md` has their commands.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

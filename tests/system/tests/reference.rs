@@ -1,4 +1,4 @@
-//! docs/commands.md has the help of the programs, and docs/metrics.md the metrics that they export.
+//! docs/reference/commands.md has the help of the programs, and docs/reference/metrics.md the metrics that they export.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -81,7 +81,7 @@ fn check(page: &str, now: &str) {
 
 #[test]
 fn commands_and_settings_are_as_the_page_says() {
-    check("docs/commands.md", &reference());
+    check("docs/reference/commands.md", &reference());
 }
 
 const TOP_OF_METRICS: &str = "# Metrics
@@ -127,7 +127,7 @@ fn metrics() -> String {
 
 #[test]
 fn metrics_are_as_the_page_says() {
-    check("docs/metrics.md", &metrics());
+    check("docs/reference/metrics.md", &metrics());
 }
 
 /// The names of metrics in the sources of all services.

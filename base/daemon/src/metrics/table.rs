@@ -1,4 +1,4 @@
-//! What each metric means. `docs/metrics.md` is made from this table, and `/metrics` repeats the meanings.
+//! What each metric means. `docs/reference/metrics.md` is made from this table, and `/metrics` repeats the meanings.
 //!
 //! A test compares it with the names in the sources of all services, so a new metric needs a line here.
 

@@ -27,7 +27,7 @@ const VERSION_BYTES: u64 = 256;
 /// A file with pieces has at most this much inline. Every version is kept for a while, and pages of databases would fill the metadata.
 pub const INLINE_CHANGE_BYTES_MAX: usize = 1024;
 
-/// The thresholds of the planner. docs/adr/0045 has the figures behind the defaults.
+/// The thresholds of the planner. docs/internals/adr/0045 has the figures behind the defaults.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// A file that would borrow at most this many bytes copies them.

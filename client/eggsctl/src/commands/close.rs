@@ -14,7 +14,7 @@ use crate::output::count;
 use crate::prompt;
 
 /// Said at the end, because only people know whether others could listen. Replacing the secret takes more than this command: see
-/// docs/adr/0035.
+/// docs/internals/adr/0035.
 const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencrypted: if others may have read it, replace it \
                                (docs/operating.md, \"A new secret\")";
 

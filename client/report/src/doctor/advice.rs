@@ -16,7 +16,7 @@ pub const OPEN: &str = "this cluster is open: everybody who reaches it can read,
 /// What [`eggs_client::MountWarnings::closers_unknown`] means, and what helps.
 pub const CLOSERS_UNKNOWN: &str =
     "cannot tell who closes files, so a killed program may replace older contents with half a file";
-pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/mount.md, \"In containers\")";
+pub const CLOSERS_ADVICE: &str = "run the mount on Linux 5.14 or later, in the pid namespace of its programs and with CAP_SYS_PTRACE (docs/use/mount.md, \"In containers\")";
 /// What to do if most replicas of the registry are down.
 pub const QUORUM_ADVICE: &str = "if hosts are down, start them: the cluster works while more than half of its replicas do. If most \
                              hosts are lost for good, `eggsctl recover` lets the last one continue (docs/operating.md, \"Lose a host\")";

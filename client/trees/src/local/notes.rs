@@ -1,4 +1,4 @@
-//! Notes in the user's state directory: what the next run needs to continue a transfer that was interrupted (docs/formats.md).
+//! Notes in the user's state directory: what the next run needs to continue a transfer that was interrupted (docs/internals/formats.md).
 //!
 //! A process keeps its note locked (flock) while it works on the transfer. The kernel releases the lock however the process ends,
 //! so a note without a lock belongs to an interrupted transfer, and two processes never continue the same one. Where no notes can

@@ -1,7 +1,7 @@
 //! Partial files. What is copied to this host is written under a temporary name beside its own, and renamed when it is complete.
 //!
 //! A writer keeps its partial file locked (flock), so that no other run takes it for a leftover ([`super::leftovers`]). The kernel
-//! releases the lock however the writer ends. docs/formats.md has the names.
+//! releases the lock however the writer ends. docs/internals/formats.md has the names.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, TryLockError};

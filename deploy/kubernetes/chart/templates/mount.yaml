@@ -38,7 +38,7 @@ spec:
         kubectl.kubernetes.io/default-container: mount
     spec:
       {{- include "eggsfs.pod" (list . $mount) | nindent 6 }}
-      # The mount looks at the programs that close files: docs/mount.md, "In containers".
+      # The mount looks at the programs that close files: docs/use/mount.md, "In containers".
       hostPID: true
       # Programs have a minute to close their files, and then the mount stores what they have written.
       terminationGracePeriodSeconds: 180

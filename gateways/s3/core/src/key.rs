@@ -1,4 +1,4 @@
-//! Buckets are directories, and keys are paths below them (docs/adr/0056).
+//! Buckets are directories, and keys are paths below them (docs/internals/adr/0056).
 
 use bytes::Bytes;
 

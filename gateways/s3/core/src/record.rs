@@ -1,4 +1,4 @@
-//! What the extended attributes of a file or directory say about its object (docs/formats.md).
+//! What the extended attributes of a file or directory say about its object (docs/internals/formats.md).
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! Programs in Python, which has gRPC and no library of ours: the one that docs/programs.md shows, and one that was written for 0.1.0.
+//! Programs in Python, which has gRPC and no library of ours: the one that docs/use/libraries.md shows, and one that was written for 0.1.0.
 //!
 //! Needs `python3` with its module venv, `openssl`, and PyPI.
 
@@ -45,13 +45,13 @@ impl Python {
     }
 }
 
-/// The block of docs/programs.md that has these words.
+/// The block of docs/use/libraries.md that has these words.
 fn documented(words: &str) -> String {
-    let page = std::fs::read_to_string(checkout().join("docs/programs.md")).expect("docs/programs.md");
+    let page = std::fs::read_to_string(checkout().join("docs/use/libraries.md")).expect("docs/use/libraries.md");
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(words));
     // Behind the marks may be the name of a language.
     let block = block.and_then(|block| block.split_once('\n'));
-    block.unwrap_or_else(|| panic!("no block of docs/programs.md has '{words}'")).1.to_owned()
+    block.unwrap_or_else(|| panic!("no block of docs/use/libraries.md has '{words}'")).1.to_owned()
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn the_demos_show_their_races() {
 #[test]
 fn the_script_of_the_manual_is_caught() {
     let Some(scene) = Scene::new() else { return };
-    let page = read(checkout().join("docs/chaos.md"));
+    let page = read(checkout().join("docs/use/chaos.md"));
     let script = page.split_once("$ cat test.sh\n").unwrap().1.split_once("$ eggsctl").unwrap().0;
     fs::write(scene.path("test.sh"), script).unwrap();
     assert_has(

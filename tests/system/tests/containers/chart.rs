@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::node::{Access, Container, Node, image_user, own, stop, until_ready};
 use super::{items, output, store_over_s3, text};
 
-/// Where docs/containers.md says that the files appear.
+/// Where docs/operate/containers.md says that the files appear.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 /// The hosts of the network that the pods of the mount and the gateway have, and that no pod has at first.
 const MOUNT: usize = 3;

@@ -7,7 +7,7 @@ use super::node::{Access, Container, Node, image_user, stop, until_ready};
 use super::{items, output, store_over_s3, text};
 
 const SERVICES: [&str; 5] = ["eggs1", "eggs2", "eggs3", "mount", "s3"];
-/// Where docs/containers.md says that the files appear.
+/// Where docs/operate/containers.md says that the files appear.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 
 fn container(node: &Node, service: &Value, host: usize) -> Container {
