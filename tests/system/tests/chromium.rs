@@ -8,7 +8,10 @@ use eggs_tests::{TOO_LONG, Up, checkout, run, scratch};
 fn missing() -> Option<&'static str> {
     let is_missing = |program: &&str| Command::new(program).arg("--version").output().is_err();
     let has_packages = checkout().join("gateways/dashboard/web/node_modules/playwright-core").exists();
-    ["node", "chromium"].into_iter().find(is_missing).or((!has_packages).then_some("npm ci in gateways/dashboard/web"))
+    ["node", "chromium"]
+        .into_iter()
+        .find(is_missing)
+        .or((!has_packages).then_some("npm ci in gateways/dashboard/web"))
 }
 
 fn drive(script: &str) {

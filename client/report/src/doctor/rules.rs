@@ -287,7 +287,9 @@ fn settings(map: &ClusterMapReply, policies: &Policies) -> Vec<Finding> {
     let hosts: BTreeSet<&str> = map.stores.iter().map(|store| store.host.as_str()).collect();
     if map.replicas <= 1 {
         let advice = match hosts.len() {
-            0 | 1 => "use three hosts for important data (docs/start/three-hosts.md), and keep a backup until then",
+            0 | 1 => {
+                "use three hosts for important data (docs/start/three-hosts.md), and keep a backup until then"
+            }
             _ => "create a new cluster with --replicas 3, and copy the files into it",
         };
         let what = "there is only one copy: losing its disk loses every file".to_owned();

@@ -47,7 +47,8 @@ impl Python {
 
 /// The block of docs/use/libraries.md that has these words.
 fn documented(words: &str) -> String {
-    let page = std::fs::read_to_string(checkout().join("docs/use/libraries.md")).expect("docs/use/libraries.md");
+    let page =
+        std::fs::read_to_string(checkout().join("docs/use/libraries.md")).expect("docs/use/libraries.md");
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(words));
     // Behind the marks may be the name of a language.
     let block = block.and_then(|block| block.split_once('\n'));

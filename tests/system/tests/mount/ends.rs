@@ -175,7 +175,10 @@ fn users_mount_with_fusermount3() {
     // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
-    script.arg(checkout().join("tests/system/tests/mount/user.sh")).arg(user.home()).arg(up.address().to_string());
+    script
+        .arg(checkout().join("tests/system/tests/mount/user.sh"))
+        .arg(user.home())
+        .arg(up.address().to_string());
     run(&mut script, b"", TOO_LONG).ok();
     up.stop();
 }

@@ -104,7 +104,9 @@ impl Cluster {
     /// The same for Python. Its scripts can also run `$EGGSCTL`, with the cluster's secret.
     fn python(&self) -> Option<Command> {
         let Some(python) = std::env::var_os("EGGS_TEST_PYTHON") else {
-            skip("EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/s3/requirements.txt");
+            skip(
+                "EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/s3/requirements.txt",
+            );
             return None;
         };
         let mut python = self.client(python)?;
