@@ -5,6 +5,8 @@
 //! start), [`service`] (the requests, as plain functions of messages), `transfer` (a block between network and disk),
 //! `bucket` (a bucket in the place of a disk), `batch` (several blocks in one request), `rpc` (gRPC around them), [`inspect`] (a disk without its daemon),
 //! `registration` (the reports to shuckle), [`args`] and `main.rs`.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod args;
 mod batch;

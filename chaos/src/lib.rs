@@ -6,6 +6,8 @@
 //! Reading order. One request: `kernel` (in and out), `request`, `engine` (when it is answered), `filesystem` (how), `backing` (the
 //! system calls), `journal` (trace and logs). Mounts: `server` (all those of a backing), `socket` and `control` (how other processes
 //! reach it), `mountpoints` (checks and the sweep), `cluster`. Finding bugs: `trial` (one run), `recording`, `hunt`, `demo`.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod backing;
 mod cluster;

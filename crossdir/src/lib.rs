@@ -4,6 +4,8 @@
 //! the task that owns the driver while this store leads. [`shards`] sends its steps to the shards. [`service`] is its
 //! life in a cluster, based on what all stores of replicas have in common ([`eggs_replica`]). Both the daemon
 //! `eggs-crossdir` and the embedded cluster run [`Service`].
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod driving;
 mod handler;

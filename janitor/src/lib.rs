@@ -10,6 +10,8 @@
 //! It stores nothing on disk. The metadata has the places of blocks and the times of checks, and the registry has the
 //! progress of jobs. So a killed janitor continues where it was, or another one takes its place. If two of them work at
 //! the same time, some work is at worst done twice, because every change of the metadata is conditional.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod areas;
 pub mod args;

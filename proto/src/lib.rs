@@ -2,6 +2,8 @@
 //!
 //! Pure: no clock, no sockets, no storage. With the `rpc` feature the gRPC stubs of the services are
 //! added to [`pb`]; the cores never turn it on.
+//!
+//! Apart from the messages, what this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod access;
 pub mod address;

@@ -20,6 +20,8 @@
 //! - **SU-5** A map comes from a leader that its replicas have confirmed since the request, and has everything that was
 //!   reported to the leader since it was elected. Only the answer that a map is unchanged needs no confirmation.
 //! - **SU-6** The port of a shuckle knows that the cluster is closed before it serves a request.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod args;
 mod changes;

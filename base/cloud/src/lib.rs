@@ -2,6 +2,8 @@
 //!
 //! Reading order: [`Address`], [`Settings`] (credentials and patience), [`Bucket`] (requests and their retries), `upload`, `listing`,
 //! [`Error`].
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod address;
 mod bucket;

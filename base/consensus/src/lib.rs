@@ -36,6 +36,8 @@
 //! - **CS-8** A store that meets a full disk, at a start or while it runs, gives up its ballast and opens again. If that leaves no
 //!   room for its log, it also removes its state and rebuilds it. It ends only if that does not help.
 //! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod event_loop;
 mod handle;

@@ -20,6 +20,8 @@
 //! - **DA-8** A web page can make no gRPC call, also in an open cluster, and no cookie counts for one ([`server`]).
 //! - **DA-9** systemd's watchdog is fed while the runtime and every consensus thread make progress, and only then ([`watchdog`]).
 //! - **DA-10** A new data directory is made only on a file system of 1 GiB or more. One that exists opens on any ([`directory`]).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod args;
 pub mod audit;

@@ -31,6 +31,8 @@
 //!   `a_process_knows_from_its_start_that_the_cluster_was_upgraded`, `another_users_port_gets_no_secret_with_0_1_0`).
 //! - **WI-15** A request that a replica passes on has the role of its caller at the leader, never that of the daemon, also if the leader
 //!   is of an earlier version (`a_request_that_is_passed_on_has_the_role_of_its_caller`).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod asker;
 mod browser;

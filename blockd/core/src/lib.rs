@@ -29,6 +29,8 @@
 //!   remaining one is durable, and never because of a failed read.
 //! - **BL-12** If the process lacks file descriptors or memory, that does not count as a fault of the disk: the
 //!   caller must try again, and the state of the disk does not change.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod admission;
 pub mod identity;

@@ -13,6 +13,8 @@
 //! - **CH-2** A client sees its own changes at once. What it sees of others was true once, and is current after the delay and the TTL.
 //! - **CH-3** Every answer that differs from the backing has a reason in the trace.
 //! - **CH-4** Former bytes take at most 256 MiB. Beyond that, the oldest changes become visible early, and the trace says so.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod dice;
 mod faults;

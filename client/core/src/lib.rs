@@ -57,6 +57,8 @@
 //! - **HO-4** While its lease lasts, a directory has a prefix of its queue. After that the rest is applied on conditions, and contents whose
 //!   name another client has taken go to the dead map.
 //! - **HO-5** A sync is answered after all that was queued before it is durable, or was reported as failed.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod ahead;
 pub mod ancestry;

@@ -2,6 +2,8 @@
 //!
 //! As in shells, `?` and `[…]` match one character, and a byte that is not UTF-8 counts as one character. `globset` reads a pattern,
 //! but its own matcher compares bytes. So its regular expression is compiled here, for characters.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 use std::borrow::Cow;
 use std::iter::repeat_n;

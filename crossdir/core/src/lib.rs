@@ -52,6 +52,8 @@
 //!   the directory does not come back before the transaction is over: only an undelete brings it back, and that needs
 //!   the directory for itself. So if the directory exists when a transaction changes it, it has existed since the
 //!   transaction began.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod admit;
 pub mod areas;

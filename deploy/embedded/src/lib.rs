@@ -20,6 +20,8 @@
 //! A disk is a failure domain where there is one host; else the host is.
 //!
 //! `eggs-host` ([`HostSettings`]) runs one such host of a cluster whose others are elsewhere.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod cluster;
 mod error;

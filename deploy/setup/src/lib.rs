@@ -2,6 +2,8 @@
 //!
 //! Each operation first makes a [`Plan`], which changes nothing. Then [`Setup`] writes its files, starts the services and waits for the
 //! cluster. Every step can be repeated, so an operation that was interrupted is finished by running it again.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod disk;
 mod host;

@@ -11,6 +11,8 @@
 //!   another role (`each_route_needs_its_role`, `a_session_ends_with_the_role_of_its_user`).
 //! - **DB-3** A page of another site can neither read files nor change anything (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod api;
 mod args;

@@ -32,6 +32,8 @@
 //!   fetches only what it needs, a write that does not fit the staging directory is refused, and a publication waits for others.
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.
 //!   So the death of a process ends every request that it has read.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod backend;
 mod dispatch;

@@ -12,6 +12,8 @@
 //! - **S3-4** A body that is cut, or fails a checksum, gets no name (`body`, `sums`).
 //! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `download`, `budget`).
 //! - **S3-6** A multipart upload gives one whole object or none, and its space returns after that of the object (`operations`).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod args;
 mod body;

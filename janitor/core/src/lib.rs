@@ -70,6 +70,8 @@
 //!   it can. If it stays late, health says so.
 //! - **GC-11** The round that finds the name of a deleted directory due also removes all that is due below it, from the bottom up, and
 //!   then that name if the directory is empty.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod areas;
 pub mod backlog;

@@ -89,6 +89,8 @@
 //!
 //! What the collector may remove is said by GC-1 to GC-9 in `janitor/core`. This crate checks what one shard can see of them
 //! (`removal`, `ops/collect`).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod admit;
 mod areas;

@@ -85,6 +85,8 @@
 //!   sent in plain text to another host. The pass of a key has no role in the cluster. A key ends with its user.
 //! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, and changes
 //!   no row but the snapshots of its own areas. Its snapshots, mounts and reports of blocks leave room for those of others.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod access;
 mod access_keys;

@@ -41,6 +41,8 @@
 //!   full disk, it gets room again: no threshold keeps what is not needed, and no step is repeated in vain ([`space`]).
 //! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
 //!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod applying;
 mod group_log;

@@ -6,6 +6,8 @@
 //!
 //! [`group`] adds what every group needs: exactly-once sessions and the group's clock. The consensus host and
 //! the simulation both call [`group::apply`], so they run the same code.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod group;
 pub mod hash;

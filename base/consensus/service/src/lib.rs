@@ -12,6 +12,8 @@
 //!   without it. Otherwise the daemon does not start and changes nothing (`start`).
 //! - **RE-2** No replica speaks to another before the directory is claimed for the cluster
 //!   ([`Store::join`]).
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod others;
 mod program;

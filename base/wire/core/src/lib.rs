@@ -19,6 +19,8 @@
 //! - **CL-18** An asker that reaches one follower of a leader gets the leader's answers: the follower passes the requests on, by one hop
 //!   at most. The asker wishes that only after an attempt has failed, and until a probe reaches that address again. Meanwhile no
 //!   request waits for the address before the other replicas were asked.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod ask;
 pub mod lanes;

@@ -5,6 +5,8 @@
 //!
 //! Ids are hexadecimal text, and times also come in milliseconds, because numbers of JavaScript end at 2^53. Ages are relative to the
 //! time of the map, so the clock of the reader does not matter.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod disks;
 mod groups;

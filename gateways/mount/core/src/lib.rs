@@ -26,6 +26,8 @@
 //! - **MT-19** A number or handle that a former process gave the kernel leads to the same directory, or to an error.
 //! - **MT-20** A name is reported missing, or a directory is listed as it is now, only if the directory was at its path, or in no tree
 //!   that is being removed, less than `PUBLISH_PAUSE` before the answer or after it.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod attributes;
 mod errno;

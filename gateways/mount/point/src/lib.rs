@@ -1,6 +1,8 @@
 //! Mountpoints of this host: the kernel's table of mounts, checks of a place, and unmounting.
 //!
 //! This is all that the mount of a cluster and `eggsctl chaos` have in common.
+//!
+//! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod table;
 
