@@ -21,8 +21,18 @@ use crate::steps::{cargo, root, run};
 
 const LISTING: &str = "client/api.txt";
 const RELEASES: &str = "tests/compat";
-/// The library for programs, and then the crates whose types it exposes.
-const CRATES: [&str; 3] = ["eggs-client", "eggs-proto", "eggs-client-core"];
+/// The libraries that the manual offers to programs.
+const OFFERED: [&str; 3] = ["eggs-client", "eggs-trees", "eggs-report"];
+/// The crates whose types these expose.
+const EXPOSED: [&str; 7] = [
+    "eggs-proto",
+    "eggs-client-core",
+    "eggs-cloud",
+    "eggs-glob",
+    "eggs-janitor-core",
+    "eggs-report-core",
+    "eggs-shuckle-core",
+];
 const RUSTDOC: &str = "xtask/src/api/rustdoc.sh";
 /// Some hidden items are promised.
 const RUSTDOC_FLAGS: &str =
@@ -48,11 +58,13 @@ pub fn check() -> Result<()> {
 fn today() -> Result<String> {
     let mut doc = cargo(&["doc", "--quiet", "--locked", "--no-deps", "--lib"]);
     // With `FIRST`, dependencies have the features that they have in the whole workspace, so what clippy has checked is used again.
-    doc.args(FIRST.iter().chain(&CRATES).flat_map(|package| ["--package", package]));
+    doc.args(FIRST.iter().chain(&OFFERED).chain(&EXPOSED).flat_map(|package| ["--package", package]));
     doc.env("RUSTDOC", root().join(RUSTDOC)).env("RUSTDOCFLAGS", RUSTDOC_FLAGS);
     run(doc)?;
     let read = |name: &&str| read(&binary("doc", &format!("{}.json", name.replace('-', "_")))?);
-    listing::of(&CRATES.iter().map(read).collect::<Result<Vec<_>>>()?)
+    let offered = OFFERED.iter().map(read).collect::<Result<Vec<_>>>()?;
+    let exposed = EXPOSED.iter().map(read).collect::<Result<Vec<_>>>()?;
+    listing::of(&offered, &exposed)
 }
 
 fn read(path: &Path) -> Result<Value> {
@@ -117,7 +129,7 @@ mod tests {
         rustdoc.args(RUSTDOC_FLAGS.split(' ')).args(["--edition=2024", "library.rs"]).current_dir(&folder);
         run(rustdoc).unwrap();
         let json = read(&folder.path().join("doc/library.json")).map_err(eggs_testkit::skip).ok()?;
-        Some(listing::of(&[json]).unwrap())
+        Some(listing::of(&[json], &[]).unwrap())
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Turns rustdoc's JSON into sorted lines, each of which is one fact that a caller can rely on.
 //!
-//! The listing has all that the first crate exports, and the types of our other crates that appear in it. Items are named by their
+//! The listing has all that the offered crates export, and the types of our other crates that appear in it. Items are named by their
 //! public paths, so moving one to another file changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,16 +53,17 @@ struct Listing<'a> {
     lines: BTreeSet<String>,
 }
 
-pub fn of(crates: &[Value]) -> Result<String> {
+pub fn of(offered: &[Value], exposed: &[Value]) -> Result<String> {
+    let crates = offered.iter().chain(exposed);
     let mut listing = Listing { defined: BTreeMap::new(), exposed: Vec::new(), lines: BTreeSet::new() };
-    for krate in crates {
+    for krate in crates.clone() {
         let items = krate["index"].as_object().context("no index")?.values();
         let defined = items.filter_map(|json| Some((definition(krate, &json["id"])?, Item { krate, json })));
         listing.defined.extend(defined);
     }
-    let roots: Vec<Item<'_>> = crates.iter().map(Item::root).collect();
+    let roots: Vec<Item<'_>> = crates.map(Item::root).collect();
     let exports = roots.iter().map(|root| listing.exports(root.name(), *root)).collect::<Result<Vec<_>>>()?;
-    for (path, item) in &exports[0] {
+    for (path, item) in exports[..offered.len()].iter().flatten() {
         listing.describe(path, *item);
     }
     let mut seen = BTreeSet::new();
@@ -91,7 +92,7 @@ fn definition(krate: &Value, id: &Value) -> Option<String> {
 impl<'a> Listing<'a> {
     fn find(&self, definition: &str) -> Result<Item<'a>> {
         let missing = || {
-            format!("the API exposes {definition}: hide it, or add its crate to CRATES in xtask/src/api.rs")
+            format!("the API exposes {definition}: hide it, or add its crate to EXPOSED in xtask/src/api.rs")
         };
         self.defined.get(definition).copied().with_context(missing)
     }
