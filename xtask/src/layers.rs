@@ -1,170 +1,63 @@
 //! Imports go one way: the rule of docs/internals/architecture.md, checked on what Cargo says. `modules` checks it within crates.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
 use crate::steps::cargo;
 
-/// What each crate of ours may import, of ours.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("eggs-proto", &[]),
-    ("eggs-machine", &["eggs-proto"]),
-    ("eggs-consensus-core", &["eggs-proto", "eggs-machine"]),
-    ("eggs-shard-core", &["eggs-proto", "eggs-machine"]),
-    ("eggs-crossdir-core", &["eggs-proto", "eggs-machine"]),
-    ("eggs-crossdir-model", &[]),
-    ("eggs-shuckle-core", &["eggs-proto", "eggs-machine"]),
-    ("eggs-blockd-core", &["eggs-proto"]),
-    ("eggs-client-core", &["eggs-proto"]),
-    ("eggs-glob", &[]),
-    ("eggs-cloud", &[]),
-    ("eggs-cache", &["eggs-proto", "eggs-wire", "eggs-daemon", "eggs-client"]),
-    ("eggs-wire-core", &["eggs-proto"]),
-    ("eggs-wire", &["eggs-proto", "eggs-wire-core"]),
-    ("eggs-daemon", &["eggs-proto", "eggs-wire-core", "eggs-wire"]),
-    ("eggs-consensus", &["eggs-proto", "eggs-machine", "eggs-consensus-core", "eggs-wire", "eggs-daemon"]),
-    (
-        "eggs-replica",
-        &[
-            "eggs-proto",
-            "eggs-machine",
-            "eggs-consensus-core",
-            "eggs-consensus",
-            "eggs-wire-core",
-            "eggs-daemon",
-        ],
-    ),
-    ("eggs-client", &["eggs-proto", "eggs-wire-core", "eggs-wire", "eggs-client-core"]),
-    (
-        "eggs-trees",
-        &["eggs-proto", "eggs-client", "eggs-cloud", "eggs-glob", "eggs-janitor-core", "eggs-mount-point"],
-    ),
-    ("eggs-janitor-core", &["eggs-proto", "eggs-client-core"]),
-    ("eggs-report-core", &["eggs-proto", "eggs-shuckle-core"]),
-    ("eggs-report-fixture", &["eggs-proto", "eggs-shuckle-core"]),
-    ("eggs-report", &["eggs-proto", "eggs-client", "eggs-trees", "eggs-shuckle-core", "eggs-report-core"]),
-    (
-        "eggs-janitor",
-        &["eggs-proto", "eggs-client", "eggs-cloud", "eggs-trees", "eggs-daemon", "eggs-janitor-core"],
-    ),
-    (
-        "eggs-dashboard",
-        &[
-            "eggs-proto",
-            "eggs-wire",
-            "eggs-daemon",
-            "eggs-client",
-            "eggs-trees",
-            "eggs-report",
-            "eggs-shuckle-core",
-        ],
-    ),
-    ("eggs-s3-core", &[]),
-    ("eggs-s3", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-wire", "eggs-s3-core", "eggs-trees"]),
-    ("eggs-mount-core", &["eggs-proto", "eggs-client-core"]),
-    ("eggs-mount-point", &[]),
-    ("eggs-mount", &["eggs-proto", "eggs-client", "eggs-mount-core", "eggs-mount-point"]),
-    // The mount of a cluster gets no knob.
-    ("eggs-chaos-core", &["eggs-glob"]),
-    ("eggs-chaos", &["eggs-chaos-core", "eggs-mount-point"]),
-    ("eggs-shard", &service("eggs-shard-core")),
-    ("eggs-crossdir", &service("eggs-crossdir-core")),
-    ("eggs-shuckle", &service("eggs-shuckle-core")),
-    ("eggs-shuckle", &["eggs-report-core", "eggs-dashboard"]),
-    ("eggs-blockd", &["eggs-proto", "eggs-wire", "eggs-cloud", "eggs-daemon", "eggs-blockd-core"]),
-    (
-        "eggs-embedded",
-        &[
-            "eggs-proto",
-            "eggs-client",
-            "eggs-consensus",
-            "eggs-daemon",
-            "eggs-shard",
-            "eggs-crossdir",
-            "eggs-shuckle",
-            "eggs-shuckle-core",
-            "eggs-blockd",
-            "eggs-cloud",
-            "eggs-dashboard",
-            "eggs-janitor",
-            "eggs-s3",
-        ],
-    ),
-    ("eggs-setup", &["eggs-proto", "eggs-client", "eggs-report", "eggs-daemon", "eggs-blockd"]),
-    (
-        "eggsctl",
-        &[
-            "eggs-proto",
-            "eggs-client",
-            "eggs-trees",
-            "eggs-report",
-            "eggs-daemon",
-            "eggs-embedded",
-            "eggs-setup",
-            "eggs-mount",
-            "eggs-cache",
-            "eggs-dashboard",
-            "eggs-chaos",
-            "eggs-s3",
-            "eggs-cloud",
-            "eggs-shuckle-core",
-        ],
-    ),
-    (
-        "eggs-simulation",
-        &[
-            "eggs-mount-core",
-            "eggs-proto",
-            "eggs-machine",
-            "eggs-consensus-core",
-            "eggs-shard-core",
-            "eggs-crossdir-core",
-            "eggs-shuckle-core",
-            "eggs-blockd-core",
-            "eggs-wire-core",
-            "eggs-client-core",
-            "eggs-janitor-core",
-        ],
-    ),
-    ("eggs-tests", &["eggs-proto", "eggs-client", "eggs-daemon", "eggs-blockd-core", "eggs-testkit"]),
-    ("eggs-testkit", &[]),
-    ("eggs-bench", &["eggs-proto", "eggs-client", "eggs-client-core", "eggs-janitor-core", "eggs-testkit"]),
-    ("xtask", &[]),
+/// A crate may import only crates of earlier ranks.
+const RANKS: &[&[&str]] = &[
+    &["eggs-proto", "eggs-glob"],
+    &["eggs-machine", "eggs-client-core"],
+    &[
+        "eggs-blockd-core",
+        "eggs-chaos-core",
+        "eggs-consensus-core",
+        "eggs-crossdir-core",
+        "eggs-janitor-core",
+        "eggs-mount-core",
+        "eggs-s3-core",
+        "eggs-shard-core",
+        "eggs-shuckle-core",
+        "eggs-wire-core",
+    ],
+    &["eggs-report-core"],
+    // These come before every shell, so they can run only cores.
+    &["eggs-simulation", "eggs-crossdir-model", "eggs-report-fixture"],
+    &["eggs-wire", "eggs-cloud", "eggs-mount-point"],
+    &["eggs-client", "eggs-daemon", "eggs-chaos"],
+    &["eggs-consensus", "eggs-trees"],
+    &["eggs-replica", "eggs-report", "eggs-transfer"],
+    &["eggs-cache", "eggs-dashboard", "eggs-mount", "eggs-s3"],
+    &["eggs-blockd", "eggs-crossdir", "eggs-janitor", "eggs-shard", "eggs-shuckle"],
+    &["eggs-embedded", "eggs-setup"],
+    &["eggsctl"],
+    &["eggs-testkit"],
+    &["eggs-tests"],
+    &["eggs-bench", "eggs-quick-tests", "eggs-system-tests", "xtask"],
 ];
 
-const fn service(core: &'static str) -> [&'static str; 9] {
-    [
-        "eggs-proto",
-        "eggs-machine",
-        "eggs-consensus-core",
-        "eggs-consensus",
-        "eggs-replica",
-        "eggs-wire-core",
-        "eggs-wire",
-        "eggs-daemon",
-        core,
-    ]
-}
+/// Crates that only the named ones may import, whatever the ranks allow.
+const ONLY_FOR: &[(&str, &[&str])] = &[
+    // A service knows another only by its messages.
+    ("eggs-shard-core", &["eggs-shard", "eggs-simulation"]),
+    ("eggs-crossdir-core", &["eggs-crossdir", "eggs-simulation"]),
+    ("eggs-blockd-core", &["eggs-blockd", "eggs-simulation", "eggs-tests"]),
+    // The mount of a cluster never injects faults.
+    ("eggs-chaos-core", &["eggs-chaos"]),
+    ("eggs-chaos", &["eggsctl"]),
+    // Planted bugs and made-up clusters stay outside the product.
+    ("eggs-simulation", &[]),
+    ("eggs-crossdir-model", &[]),
+    ("eggs-report-fixture", &[]),
+];
 
-/// Crates that decide and do nothing: the same input gives the same output on every machine.
-const PURE: &[&str] = &[
-    "eggs-proto",
-    "eggs-machine",
-    "eggs-consensus-core",
-    "eggs-shard-core",
-    "eggs-crossdir-core",
-    "eggs-crossdir-model",
-    "eggs-shuckle-core",
-    "eggs-blockd-core",
-    "eggs-wire-core",
-    "eggs-client-core",
-    "eggs-janitor-core",
-    "eggs-report-core",
-    "eggs-mount-core",
-    "eggs-chaos-core",
-    "eggs-s3-core",
+/// Crates, each with those that must not import it, whatever the ranks allow.
+const NOT_FOR: &[(&str, &[&str])] = &[
+    // A library for programs contains no server.
+    ("eggs-daemon", &["eggs-trees", "eggs-report"]),
+    // What stores the data does not depend on its own client.
+    ("eggs-client", &["eggs-consensus", "eggs-replica", "eggs-shard", "eggs-crossdir", "eggs-blockd"]),
 ];
 
 /// What brings clocks, chance, threads or devices. Behind a feature it may come: the shells ask for it.
@@ -223,22 +116,36 @@ pub fn check() -> Result<()> {
     Ok(())
 }
 
+fn rank(name: &str) -> Option<usize> {
+    RANKS.iter().position(|rank| rank.contains(&name))
+}
+
+fn may_import(name: &str, import: &str) -> bool {
+    let is_reserved = ONLY_FOR.iter().any(|(library, users)| *library == import && !users.contains(&name));
+    let is_banned = NOT_FOR.iter().any(|(library, users)| *library == import && users.contains(&name));
+    // A crate from outside has no rank, and `None` is the lowest.
+    rank(import) < rank(name) && !is_reserved && !is_banned
+}
+
+/// Whether a crate only decides: the same input gives the same output on every machine.
+fn is_pure(name: &str) -> bool {
+    name.ends_with("-core") || ["eggs-proto", "eggs-machine", "eggs-crossdir-model"].contains(&name)
+}
+
 fn wrong(packages: &[Package]) -> Vec<String> {
-    let mut rules: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    MAY_IMPORT.iter().for_each(|(name, imports)| rules.entry(name).or_default().extend(*imports));
     let mut wrong = Vec::new();
     for package in packages {
         let name = package.name.as_str();
-        let Some(allowed) = rules.get(name) else {
+        if rank(name).is_none() {
             wrong.push(format!("{name} is not in xtask/src/layers.rs"));
             continue;
-        };
+        }
         for dependency in package.dependencies.iter().filter(|d| d.kind.is_none()) {
             let import = dependency.name.as_str();
-            if rules.contains_key(import) && !allowed.contains(&import) {
+            if !may_import(name, import) {
                 wrong.push(format!("{name} may not import {import}"));
             }
-            if PURE.contains(&name) && IMPURE.contains(&import) && !dependency.optional {
+            if is_pure(name) && IMPURE.contains(&import) && !dependency.optional {
                 wrong.push(format!("{name} decides only: {import} does things"));
             }
         }
@@ -273,6 +180,9 @@ mod tests {
             ("eggs-shard-core", "tokio"),
             ("eggs-shard", "eggs-crossdir-core"),
             ("eggs-client", "eggs-daemon"),
+            ("eggs-trees", "eggs-daemon"),
+            ("eggs-mount", "eggs-chaos"),
+            ("eggs-simulation", "eggs-client"),
             ("new", "bytes"),
         ] {
             assert_eq!(wrong(&[package(name, &[(import, false)])]).len(), 1, "{name} {import}");
