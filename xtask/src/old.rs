@@ -9,7 +9,7 @@
 //! An earlier version has a target directory of its own. Cargo does not tell the crates of two checkouts of one workspace
 //! apart: in a common directory it takes what today's sources gave for what the old ones would give, without a word. What
 //! comes from outside the workspace is told apart by version, features and settings, so what today's release build has of
-//! that is copied.
+//! that is copied, and the earlier version is built with today's profiles.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -114,6 +114,7 @@ fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
     let mut unpack = Command::new("tar");
     unpack.arg("-xmf").arg(archive).current_dir(folder);
     run(unpack)?;
+    copy_profiles(&source.join("Cargo.toml"))?;
     let at_source = |arguments: &[&str]| {
         let mut cargo = cargo(arguments);
         cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target);
@@ -136,6 +137,16 @@ fn build(commit: &str, folder: &Path, place: &Path) -> Result<()> {
     std::fs::create_dir_all(place.parent().context("a folder above")?)?;
     std::fs::rename(&ready, place)?;
     std::fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))
+}
+
+/// Replaces the profiles of a manifest by today's. They are at its end in every version.
+fn copy_profiles(manifest: &Path) -> Result<()> {
+    const BEGIN: &str = "\n[profile.";
+    let earlier = std::fs::read_to_string(manifest)?;
+    let today = std::fs::read_to_string(root().join("Cargo.toml"))?;
+    let (packages, _) = earlier.split_once(BEGIN).context("the earlier Cargo.toml has no profile")?;
+    let (_, profiles) = today.split_once(BEGIN).context("Cargo.toml has no profile")?;
+    Ok(std::fs::write(manifest, [packages, BEGIN, profiles].concat())?)
 }
 
 /// What is compiled already, with its times: cargo goes by them.
