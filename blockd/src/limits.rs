@@ -14,7 +14,7 @@
 //! - the index: at most 56 bytes for each block and 16 M blocks for each disk (`eggs_blockd_core::index`), and the same
 //!   again while a journal is rewritten.
 //!
-//! `tests/system/tests/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
+//! `tests/system/tests/root/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
 //! disks and 41 clients it has measured up to 1.6 of 1.7 GiB.
 
 use std::time::Duration;

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the scrape example, the alert rules and the expressions of the dashboard. Needs promtool and python3.
-# tests/system/tests/monitoring.rs checks that the metrics in them are exported.
+# tests/system/tests/root/monitoring.rs checks that the metrics in them are exported.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 

@@ -1,78 +1,9 @@
-//! Tests of the whole cluster, by subject. They are one program: each would have the client's code
-//! built into it again.
+//! Tests of whole clusters, grouped by what they need. They are one program, so the client is linked once.
 //!
-//! `cargo nextest run -p eggs-tests durability` runs those of `durability.rs`.
+//! A test fails if the machine lacks what it needs. `cargo xtask test` leaves such tests out, by the table in
+//! `xtask/src/test/needs.rs`. Short tests that need only `eggsctl up` are in `tests/quick`.
 
-mod access;
-mod addresses;
-mod chaos;
-mod chromium;
-mod clocks;
-mod cloud;
-mod collect;
-mod compat;
-mod completion;
-mod containers;
-mod copies;
-mod crash;
-mod cuts;
-mod daemons;
-mod dashboard;
-mod dead;
-mod deep;
-mod disks;
-mod doctor;
-mod durability;
-mod encrypted;
-mod everyday;
-mod exactly_once;
-mod exchange;
-mod fsck;
-mod full_disk;
-mod heavy_crash;
-mod history;
-mod hostile;
-mod interrupt;
-mod json_forms;
-mod keeping_up;
-mod late_blocks;
-mod leases;
-mod lifecycle;
-mod limits;
-mod links;
-mod loans;
-mod monitoring;
-mod month;
-mod mount;
-mod mounts;
-mod moves;
-mod partition;
-mod past;
-mod placeholders;
-mod publish;
-mod quotas;
-mod rebuild;
-mod recover;
-mod reference;
-mod registry;
-mod repair;
-mod replicas;
-mod resume;
-mod s3;
-mod safety;
-mod settings;
-mod setup;
-mod sharing;
-mod snapshots;
-mod spread;
-mod starting;
-mod steps;
-mod supervised;
-mod sync;
-mod together;
-mod totals;
-mod tour;
+mod foreign;
+mod hosts;
+mod root;
 mod upgrade;
-mod verify;
-mod writers;
-mod xattrs;

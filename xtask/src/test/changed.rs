@@ -101,7 +101,7 @@ mod tests {
             ("shard/core/tests/shard/main.rs", "package(=eggs-shard-core)", ""),
             ("tests/simulation/src/lib.rs", "package(=eggs-simulation)", "rdeps(=eggs-simulation)"),
             ("gateways/mount/src/lib.rs", "package(=eggs-mount)", "rdeps(=eggs-mount) | test(/^mounts?::/)"),
-            ("tests/system/tests/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))", ""),
+            ("tests/system/tests/root/mount/kills.rs", "(package(eggs-tests) & test(/^mount::/))", ""),
             ("tests/system/tests/main.rs", "", "rdeps(=eggs-tests) | package(eggs-tests)"),
         ] {
             assert_eq!(own_tests(file).unwrap_or_default(), own, "{file}");

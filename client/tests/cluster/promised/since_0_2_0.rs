@@ -218,7 +218,7 @@ async fn the_cluster(client: &Client) -> Result<()> {
     client.report_mount(report.clone(), false).await?;
     let KnownMounts { mounts, now: _ } = client.mounts().await?;
     assert_eq!(mounts[0].report, report);
-    // No other host can reach this cluster. `tests/system/tests/access/invited.rs` accepts invitations.
+    // No other host can reach this cluster. `tests/system/tests/root/access/invited.rs` accepts invitations.
     assert!(client.invite_host().await.is_err() && Invitation::parse("nonsense").is_err());
     Ok(())
 }

@@ -1,4 +1,4 @@
-// The closed cluster that tests/system/tests/chromium.rs has started, and `eggsctl` for it.
+// The closed cluster that tests/system/tests/foreign/chromium.rs has started, and `eggsctl` for it.
 
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";

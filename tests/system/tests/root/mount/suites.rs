@@ -15,7 +15,7 @@ use rand::Rng as _;
 use super::has;
 
 /// The tests of pjdfstest that fail in a mount and not on ext4, each with the reason.
-const DIFFERENCES: &str = "tests/system/tests/mount/differences.txt";
+const DIFFERENCES: &str = "tests/system/tests/root/mount/differences.txt";
 /// ext4 notes parts of seconds only on file systems that are not small.
 const EXT4_BYTES: u64 = 1 << 30;
 /// What both file systems have. Linux has two users of these names.

@@ -327,7 +327,7 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
     let mut hang = Command::new("python3");
     let hang = Process::spawn(
         "hang",
-        hang.arg(checkout().join("tests/system/tests/mount/hang.py")).arg(mount.running().to_string()),
+        hang.arg(checkout().join("tests/system/tests/root/mount/hang.py")).arg(mount.running().to_string()),
     );
     hang.wait_for("stopped threads", TOO_LONG, |line| (line == "stopped").then_some(()));
     assert_eq!(read(), b"f");
@@ -536,7 +536,7 @@ fn users_mount_in_a_user_namespace() {
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     script
-        .arg(checkout().join("tests/system/tests/mount/namespace.sh"))
+        .arg(checkout().join("tests/system/tests/root/mount/namespace.sh"))
         .arg(user.home())
         .arg(up.address().to_string());
     run(&mut script, b"", TOO_LONG).ok();

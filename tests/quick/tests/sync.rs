@@ -1,6 +1,5 @@
 //! `sync` makes one tree like another, and leaves alone what is the same.
 
-mod mounts;
 mod rules;
 
 use std::fs::{self, File, FileTimes, Permissions};

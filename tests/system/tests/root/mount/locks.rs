@@ -20,7 +20,7 @@ const HASTY: &[&str] = &["--lock-ttl", "3s"];
 
 fn python<'a>(function: &str, mounts: impl IntoIterator<Item = &'a MountedDirectory>) -> Command {
     let mut command = Command::new("python3");
-    command.arg(checkout().join("tests/system/tests/mount/locks.py")).arg(function);
+    command.arg(checkout().join("tests/system/tests/root/mount/locks.py")).arg(function);
     command.args(mounts.into_iter().map(MountedDirectory::path));
     command
 }

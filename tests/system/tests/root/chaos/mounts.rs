@@ -208,7 +208,7 @@ fn users_need_no_root() {
     // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
-    scene.prepare(script.arg(checkout().join("tests/system/tests/chaos/user.sh")).arg(user.home()));
+    scene.prepare(script.arg(checkout().join("tests/system/tests/root/chaos/user.sh")).arg(user.home()));
     finish(&mut script).ok();
 }
 

@@ -176,7 +176,7 @@ fn users_mount_with_fusermount3() {
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     script
-        .arg(checkout().join("tests/system/tests/mount/user.sh"))
+        .arg(checkout().join("tests/system/tests/root/mount/user.sh"))
         .arg(user.home())
         .arg(up.address().to_string());
     run(&mut script, b"", TOO_LONG).ok();

@@ -1,7 +1,6 @@
 //! The pages on shuckle's port.
 
 mod access;
-mod answer;
 mod browser;
 mod description;
 mod files;

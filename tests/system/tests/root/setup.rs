@@ -47,7 +47,7 @@ impl Site {
     fn machine(&self, name: &str, number: u8) -> Machine {
         let (folder, programs) =
             (self.folder.path().join(number.to_string()), binary("eggs-host").with_file_name(""));
-        let paths = [folder, programs, checkout().join("tests/system/tests/setup/systemctl.py")]
+        let paths = [folder, programs, checkout().join("tests/system/tests/root/setup/systemctl.py")]
             .map(|path| path.display().to_string());
         let namespaces = ["--net", "--mount", "--uts", "--pid", "--kill-child", "--mount-proc"];
         let machine = Machine(boot(name, &namespaces, &[BOOT, &paths[0], &paths[1], &paths[2], name]));

@@ -105,7 +105,7 @@ impl Cluster {
     fn python(&self) -> Option<Command> {
         let Some(python) = std::env::var_os("EGGS_TEST_PYTHON") else {
             skip(
-                "EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/s3/requirements.txt",
+                "EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/foreign/s3/requirements.txt",
             );
             return None;
         };
@@ -126,7 +126,7 @@ impl Cluster {
 
 /// A file of this folder.
 fn beside(name: &str) -> PathBuf {
-    checkout().join("tests/system/tests/s3").join(name)
+    checkout().join("tests/system/tests/foreign/s3").join(name)
 }
 
 /// Runs a program that must exit with 0, and returns its output.

@@ -24,7 +24,7 @@ fn check_rule(rule: &str, knobs: &str, reason: &str) {
     let hunt = |options: &str, which: &str| {
         let mut command = scene.command(&format!("run --seed {} {knobs} {options} -- sh", seed()));
         run(
-            command.arg(checkout().join("tests/system/tests/chaos/rules.sh")).args([rule, which]),
+            command.arg(checkout().join("tests/system/tests/root/chaos/rules.sh")).args([rule, which]),
             b"",
             rounds(1) * TOO_LONG,
         )

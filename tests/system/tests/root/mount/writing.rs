@@ -28,7 +28,7 @@ fn program(name: &str, folder: &Path, arguments: &[&str]) -> Outcome {
 
 /// One of the scripts beside this file.
 pub(super) fn script(name: &str, arguments: &[&Path]) -> Outcome {
-    let script = checkout().join("tests/system/tests/mount").join(name);
+    let script = checkout().join("tests/system/tests/root/mount").join(name);
     run(Command::new("python3").arg(script).args(arguments), b"", TOO_LONG)
 }
 

@@ -1,0 +1,26 @@
+//! The tests of real clusters that `cargo test --release` runs.
+//!
+//! They need only `eggsctl` and a POSIX shell with its basic commands, and pass as any user. They are threads of one
+//! process, so none may change the environment, the working directory or the umask. Each takes seconds.
+
+mod compat;
+mod copies;
+mod dashboard;
+mod dead;
+mod everyday;
+mod exchange;
+mod fsck;
+mod json_forms;
+mod lifecycle;
+mod links;
+mod past;
+mod placeholders;
+mod publish;
+mod quotas;
+mod reference;
+mod snapshots;
+mod sync;
+mod together;
+mod totals;
+mod tour;
+mod verify;

@@ -1,0 +1,6 @@
+//! Tests that run other projects' programs against EggsFS.
+
+mod chromium;
+mod cloud;
+mod completion;
+mod s3;

@@ -1,0 +1,37 @@
+//! Tests that need the programs of all daemons, or more time than a quick test has.
+
+mod addresses;
+mod clocks;
+mod collect;
+mod crash;
+mod daemons;
+mod dashboard;
+mod deep;
+mod disks;
+mod doctor;
+mod durability;
+mod exactly_once;
+mod history;
+mod hostile;
+mod interrupt;
+mod keeping_up;
+mod late_blocks;
+mod leases;
+mod loans;
+mod month;
+mod moves;
+mod rebuild;
+mod recover;
+mod registry;
+mod repair;
+mod replicas;
+mod resume;
+mod safety;
+mod settings;
+mod sharing;
+mod spread;
+mod starting;
+mod steps;
+mod supervised;
+mod writers;
+mod xattrs;
