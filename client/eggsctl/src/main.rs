@@ -1,13 +1,12 @@
 //! `eggsctl`, the EggsFS command line.
 //!
 //! A command parses its arguments, calls a library and prints. Reading order: `command_line` (the list of commands), `commands/` (one
-//! file each), then what they share: `global` and `cli` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output`
-//! and `stderr`, `interrupt` (Ctrl-C), `job` (a program under a lock).
+//! file each), then what they share: `global` and `args` (arguments), `context` (the cluster), `failure` (errors and exit codes), `output`
+//! and `stderr`, `interrupt` (Ctrl-C), `locked_command` (a program under a lock).
 //! `mount_helper` is the program under the names that mount(8) and umount(8) call.
 
+mod args;
 mod cache;
-mod cli;
-mod cluster;
 mod command_line;
 mod commands;
 mod context;
@@ -16,7 +15,7 @@ mod destination;
 mod failure;
 mod global;
 mod interrupt;
-mod job;
+mod locked_command;
 mod logs;
 mod modes;
 mod moment;
@@ -28,6 +27,7 @@ mod prompt;
 mod roles;
 mod spans;
 mod stderr;
+mod tables;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -101,7 +101,7 @@ async fn run(command: Command, context: &Context) -> u8 {
     output::take_bar();
     if failure::is_cluster_full() {
         context.out.remark(commands::gc::ADVICE);
-        cluster::explain_unfinished(context).await;
+        tables::explain_unfinished(context).await;
     }
     context.explain_refusal();
     context.close(CLOSE_TIMEOUT).await;

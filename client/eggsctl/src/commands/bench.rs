@@ -10,7 +10,7 @@ use eggs_trees::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::interrupt;

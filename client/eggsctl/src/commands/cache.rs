@@ -9,8 +9,8 @@ use eggs_client::{CacheSettings, CacheUsage, Pruned};
 use eggs_trees::{CacheAction, CacheTotals, ClusterPath, Event, glob};
 use serde_json::json;
 
+use crate::args::{self, AtArg, JsonFlag};
 use crate::cache::{CacheArgs, CacheDir};
-use crate::cli::{self, AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{count, percent, size, with_path};
@@ -68,7 +68,7 @@ struct Files {
     #[command(flatten)]
     place: Place,
     /// Files and directories of the cluster
-    #[arg(value_name = "PATH", value_parser = cli::path())]
+    #[arg(value_name = "PATH", value_parser = args::path())]
     paths: Vec<ClusterPath>,
 }
 

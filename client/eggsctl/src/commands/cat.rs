@@ -8,7 +8,7 @@ use eggs_client::View;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::OnceCell;
 
-use crate::cli::AtArg;
+use crate::args::AtArg;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::Out;

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use eggs_trees::{ChecksumOptions, ClusterPath, glob};
 use serde_json::{Value, json};
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{json_crc, with_path};
@@ -42,7 +42,7 @@ pub struct Checksum {
     #[command(flatten)]
     json: JsonFlag,
     /// Files
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -17,7 +17,7 @@ pub struct Chmod {
     #[arg(value_name = "MODE", value_parser = octal_mode)]
     mode: u32,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -20,7 +20,7 @@ pub struct Chown {
     #[arg(value_name = "OWNER", value_parser = owner)]
     owner: (Option<u32>, Option<u32>),
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

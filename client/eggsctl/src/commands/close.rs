@@ -7,7 +7,7 @@ use eggs_proto::{address, flags, pb};
 use eggs_report::view::is_closed;
 use eggs_shuckle_core::hosts;
 
-use crate::cli::SecretArgs;
+use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::count;

@@ -17,7 +17,7 @@ use eggs_report::disks::is_on;
 use eggs_trees::{ClusterPath, Moment};
 
 use self::line::{Asked, Kind, asked, words};
-use crate::cli::shuckle_address;
+use crate::args::shuckle_address;
 use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
 

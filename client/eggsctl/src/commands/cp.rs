@@ -3,7 +3,7 @@
 use clap::Args;
 use eggs_trees::{ClusterPath, CopyOptions, Trees, glob};
 
-use crate::cli::AtArg;
+use crate::args::AtArg;
 use crate::context::Context;
 use crate::destination::{inside, into_directory, split};
 use crate::failure::Outcome;
@@ -40,7 +40,7 @@ pub struct Cp {
     #[command(flatten)]
     at: AtArg,
     /// What to copy, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::cli::path())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

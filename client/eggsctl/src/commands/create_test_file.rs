@@ -13,7 +13,7 @@ use crate::failure::Outcome;
 #[derive(Debug, Args)]
 pub struct CreateTestFile {
     /// The file to create
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use eggs_proto::access::Role;
 use serde_json::json;
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 

@@ -10,12 +10,12 @@ use eggs_trees::{ClusterPath, DirectoryUsage, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::cli::{HumanFlag, JsonFlag};
-use crate::cluster::{collection_line, disk_table, sort_disks};
+use crate::args::{HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{count, json_time, percent, size, table};
 use crate::stderr::warn;
+use crate::tables::{collection_line, disk_table, sort_disks};
 
 /// `df` is run when shards are down, too. It waits this long for the totals.
 const TOTALS_MAX: Duration = Duration::from_secs(3);

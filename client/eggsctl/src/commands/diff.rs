@@ -6,7 +6,7 @@ use eggs_trees::path::escape;
 use eggs_trees::{Change, ClusterPath, Difference, Event, Moment, TreePath, times};
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::JsonPath;
@@ -28,7 +28,7 @@ pub struct Diff {
     #[command(flatten)]
     json: JsonFlag,
     /// A directory or a file
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

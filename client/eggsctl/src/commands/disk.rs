@@ -5,11 +5,11 @@ use eggs_proto::{flags, pb};
 use eggs_report::{disks, heard_map};
 use eggs_trees::policy::shortages;
 
-use crate::cli::{JsonFlag, SecretArgs};
-use crate::cluster::{self, disk_table, sort_disks};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
+use crate::tables::{self, disk_table, sort_disks};
 
 /// List, add, replace, drain and remove disks
 #[derive(Debug, Args)]
@@ -142,12 +142,12 @@ impl Disk {
                 print(context, map, &[], list.json)
             }
             DiskCommand::Add { disks, dry_run } => {
-                cluster::name_missing(&disks);
-                change(context, cluster::setup(context).adding_disks(disks).await?, dry_run).await
+                tables::name_missing(&disks);
+                change(context, tables::setup(context).adding_disks(disks).await?, dry_run).await
             }
             DiskCommand::Replace { old, new, yes, dry_run } => {
-                cluster::name_missing(new.as_slice());
-                change(context, cluster::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
+                tables::name_missing(new.as_slice());
+                change(context, tables::setup(context).replacing_disk(&old, new, !yes).await?, dry_run)
                     .await?;
                 context.out.line(match dry_run {
                     true => "would empty the old disk, and take it off the list",
@@ -227,13 +227,13 @@ async fn change(context: &Context, change: eggs_setup::DiskChange, dry_run: bool
     if dry_run {
         return context.out.line(change.plan()?);
     }
-    let new = cluster::setup(context).change_disks(change).await?;
+    let new = tables::setup(context).change_disks(change).await?;
     context.out.line(disk_table(&new))
 }
 
 async fn until_empty(context: &Context, ids: &[u64], wait: bool) -> Outcome {
     if wait {
-        cluster::wait(context, context.client().await?).until_empty(ids).await?;
+        tables::wait(context, context.client().await?).until_empty(ids).await?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use eggs_report::doctor::advice_without_answer;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 

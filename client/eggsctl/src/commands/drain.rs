@@ -6,11 +6,11 @@ use eggs_report::{LeftOnHost, drain_host};
 use eggs_trees::About;
 use serde::Serialize;
 
-use crate::cli::{JsonFlag, SecretArgs};
-use crate::cluster;
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::count;
+use crate::tables;
 
 /// Move every replica and leader off a host
 ///
@@ -51,7 +51,7 @@ impl Drain {
         let client = context.admin(&self.secret).await?;
         let disks = drain_host(client, &self.host, self.undo).await.about(&self.host)?;
         if !self.undo && !self.no_wait {
-            cluster::wait(context, client).until_drained(&self.host).await?;
+            tables::wait(context, client).until_drained(&self.host).await?;
         }
         let left = LeftOnHost::of(&client.cluster_map().await.about(&self.host)?, &self.host);
         if self.json.json {

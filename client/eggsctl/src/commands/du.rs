@@ -5,7 +5,7 @@ use eggs_client::Usage;
 use eggs_trees::{ClusterPath, Event, Totals, TotalsOptions, glob};
 use serde::Serialize;
 
-use crate::cli::{AtArg, HumanFlag, JsonFlag};
+use crate::args::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, size};
@@ -36,7 +36,7 @@ pub struct Du {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

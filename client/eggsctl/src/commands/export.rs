@@ -6,7 +6,7 @@ use eggs_trees::{About, ClusterPath, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{json_time, table};
@@ -26,7 +26,7 @@ enum ExportCommand {
     /// Begin to export a directory. Objects with the paths of its files are replaced
     Add {
         /// The directory
-        #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+        #[arg(value_name = "PATH", value_parser = crate::args::path())]
         path: ClusterPath,
         /// s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
         #[arg(value_name = "BUCKET")]

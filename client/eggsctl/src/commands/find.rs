@@ -6,7 +6,7 @@ use eggs_proto::{InodeType, SpecialFile};
 use eggs_trees::{ClusterPath, Event, FindOptions, Moment, Pattern, glob, sizes, times};
 use serde::Serialize;
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonAttributes, JsonPath};
@@ -49,7 +49,7 @@ pub struct Find {
     #[command(flatten)]
     json: JsonFlag,
     /// Where to look; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

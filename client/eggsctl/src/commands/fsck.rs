@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_client::{FsckLoans, FsckReport};
 use serde::Serialize;
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{count, counts};

@@ -7,11 +7,11 @@ use eggs_trees::path::{escape, quoted};
 use eggs_trees::{About, ClusterPath, Event};
 use serde::Serialize;
 
-use crate::cli::{JsonFlag, SecretArgs};
-use crate::cluster::{collection_line, more_old_policies};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, count, json_time, size};
+use crate::tables::{collection_line, more_old_policies};
 
 /// What to do about a full cluster.
 pub const ADVICE: &str = "deleted files take space until they are collected (`eggsctl gc status`); \
@@ -54,7 +54,7 @@ struct GcRun {
     #[command(flatten)]
     secret: SecretArgs,
     /// Only what was deleted in this directory and below; `*`, `?` and `[` in its name are ordinary characters
-    #[arg(value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     path: ClusterPath,
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 use eggs_trees::path::check_local;
 use eggs_trees::{ClusterPath, CopyOptions, glob};
 
-use crate::cli::AtArg;
+use crate::args::AtArg;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::{copies, progress};
@@ -36,7 +36,7 @@ pub struct Get {
     #[command(flatten)]
     at: AtArg,
     /// Files and directories in the cluster
-    #[arg(required = true, value_name = "SRC", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "SRC", value_parser = crate::args::path())]
     sources: Vec<ClusterPath>,
     /// Local file or directory
     #[arg(required = true, value_name = "DST")]

@@ -7,7 +7,7 @@ use eggs_client::Client;
 use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
-use crate::cli::SecretArgs;
+use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::progress::Line;
@@ -30,7 +30,7 @@ pub struct Grant {
     #[arg(value_name = "USER")]
     user: String,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
     /// What the user may do there. It replaces an earlier grant on this directory
     #[arg(value_name = "ROLE", value_enum)]

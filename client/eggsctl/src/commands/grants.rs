@@ -5,7 +5,7 @@ use eggs_trees::DirectoryPaths;
 use eggs_trees::path::escape;
 use serde_json::{Value, json};
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{table, with_path};

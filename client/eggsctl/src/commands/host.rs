@@ -6,10 +6,10 @@ use clap::{Args, Subcommand};
 use eggs_report::heard_map;
 
 use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
-use crate::cli::JsonFlag;
-use crate::cluster::host_table;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
+use crate::tables::host_table;
 
 /// Set up, add, replace and list the hosts of a cluster
 #[derive(Debug, Args)]

@@ -13,10 +13,10 @@ use eggs_trees::{About as _, ClusterPath};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use crate::cli::{self, JsonFlag};
+use crate::args::{self, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::job;
+use crate::locked_command;
 use crate::output::{extend, hex, table, with_path};
 
 /// Read, set and watch keys: values of up to 4 KiB that can expire
@@ -34,7 +34,7 @@ enum KeyCommand {
     /// Print the value of a key
     Get {
         /// The key
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,
@@ -50,7 +50,7 @@ enum KeyCommand {
         #[arg(long = "if", value_name = "NUMBER")]
         number: Option<u64>,
         /// The key
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,
@@ -58,7 +58,7 @@ enum KeyCommand {
     /// List the keys of a directory
     Ls {
         /// The directory
-        #[arg(value_name = "PATH", default_value = "/", value_parser = cli::path())]
+        #[arg(value_name = "PATH", default_value = "/", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,
@@ -69,7 +69,7 @@ enum KeyCommand {
     /// be printed.
     Watch {
         /// The key; with a / at its end, all keys of that directory
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         /// Print each change as one line of JSON
         #[arg(long)]
@@ -86,12 +86,12 @@ struct KeyPut {
     #[arg(long, conflicts_with = "number")]
     if_absent: bool,
     /// Remove the key when it was not put or renewed for this time [default: never; with a command 30s]
-    #[arg(long, value_name = "TIME", value_parser = cli::lifetime)]
+    #[arg(long, value_name = "TIME", value_parser = args::lifetime)]
     ttl: Option<Duration>,
     #[command(flatten)]
     json: JsonFlag,
     /// The key
-    #[arg(value_name = "PATH", value_parser = cli::path())]
+    #[arg(value_name = "PATH", value_parser = args::path())]
     path: ClusterPath,
     /// The value; - reads it from standard input
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
@@ -149,7 +149,8 @@ impl KeyPut {
             key = key.lifetime(ttl);
         }
         if !self.command.is_empty() {
-            return job::run(context, path, key.hold(value).await.about(path)?, &self.command).await;
+            return locked_command::run(context, path, key.hold(value).await.about(path)?, &self.command)
+                .await;
         }
         let number = key.put(value).await.about(path)?;
         if self.json.json { context.out.json(&numbered(path, number)) } else { context.out.line(number) }

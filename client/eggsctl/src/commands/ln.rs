@@ -25,7 +25,7 @@ pub struct Ln {
     #[arg(value_name = "TARGET")]
     target: OsString,
     /// The link; in a directory it gets the name of TARGET
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -9,7 +9,7 @@ use eggs_trees::{ClusterPath, own_attributes, times};
 
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
-use crate::{cli, job};
+use crate::{args, locked_command};
 
 /// Run a command while holding a lock on a file, on one host at a time
 ///
@@ -28,10 +28,10 @@ pub struct Lock {
     #[arg(short, long, value_name = "TIME", value_parser = time_or_zero)]
     wait: Option<Duration>,
     /// How long the lock outlives a holder that has died or is cut off
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = cli::lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = args::lifetime)]
     ttl: Duration,
     /// The file to lock; it is created if it is missing
-    #[arg(value_name = "PATH", value_parser = cli::path())]
+    #[arg(value_name = "PATH", value_parser = args::path())]
     path: ClusterPath,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
@@ -54,6 +54,6 @@ impl Lock {
             lock = lock.slots(slots);
         }
         let guard = lock.take().await.map_err(|error| failure(&self.path, error))?;
-        job::run(context, &self.path, guard, &self.command).await
+        locked_command::run(context, &self.path, guard, &self.command).await
     }
 }

@@ -8,7 +8,7 @@ use eggs_trees::{About, ClusterPath, DirectoryPaths, Earlier, Revision, Trees, g
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::cli::{AtArg, HumanFlag, JsonFlag};
+use crate::args::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
@@ -33,7 +33,7 @@ pub struct Log {
     #[command(flatten)]
     json: JsonFlag,
     /// A file, link or directory that exists or existed
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -12,7 +12,7 @@ use eggs_trees::{ClusterPath, Event, ListedEntry, ListingOptions, Moment, Order,
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::cli::{AtArg, HumanFlag, JsonFlag};
+use crate::args::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{
@@ -72,7 +72,7 @@ pub struct Ls {
     #[command(flatten)]
     json: JsonFlag,
     /// Directories and files; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -30,7 +30,7 @@ pub struct Mkdir {
     #[arg(long, requires = "parents", conflicts_with = "spread")]
     no_spread: bool,
     /// Directories to create
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -25,8 +25,8 @@ use eggs_trees::times::{Typed, typed_duration};
 use eggs_trees::{About, ClusterPath, posix_words, sizes};
 use tokio::io::AsyncReadExt as _;
 
+use crate::args::AtArg;
 use crate::cache::{CacheArgs, CacheDir, PeerArgs, duration_or_none, period};
-use crate::cli::AtArg;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::logs::leave_terminal;
@@ -49,7 +49,7 @@ pub struct Mount {
     #[arg(value_name = "MOUNTPOINT")]
     mountpoint: PathBuf,
     /// The directory of the cluster to mount
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     path: ClusterPath,
     #[command(flatten)]
     at: AtArg,

@@ -15,7 +15,7 @@ use eggs_trees::path::{escape, quoted};
 use eggs_trees::{About, times};
 use serde::Serialize;
 
-use crate::cli::{JsonFlag, shuckle_address};
+use crate::args::{JsonFlag, shuckle_address};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, json_time, table};

@@ -29,7 +29,7 @@ pub struct Mv {
     #[arg(long, conflicts_with = "exchange")]
     glob: bool,
     /// What to move, and where to
-    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::cli::path())]
+    #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"], value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

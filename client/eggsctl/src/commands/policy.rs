@@ -8,7 +8,7 @@ use eggs_trees::{About, ClusterPath, Collectable, FormerPolicy, Trees, glob, tim
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, json_time, size, with_path};
@@ -31,7 +31,7 @@ enum PolicyCommand {
         #[command(flatten)]
         json: JsonFlag,
         /// The directory; with --json a pattern gives an array
-        #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+        #[arg(value_name = "PATH", value_parser = crate::args::path())]
         path: ClusterPath,
     },
     Set(PolicySet),
@@ -81,7 +81,7 @@ struct PolicySet {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
     /// KIND=RULES
     #[arg(required = true, value_name = "POLICY")]
@@ -97,7 +97,7 @@ struct PolicyUnset {
     #[command(flatten)]
     json: JsonFlag,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
     /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]

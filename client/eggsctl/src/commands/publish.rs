@@ -7,7 +7,7 @@ use eggs_trees::{ClusterPath, Published, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, json_time};
@@ -25,10 +25,10 @@ use crate::output::{JsonPath, json_time};
 #[derive(Debug, Args)]
 pub struct Publish {
     /// The finished directory or file
-    #[arg(value_name = "STAGING", value_parser = crate::cli::path())]
+    #[arg(value_name = "STAGING", value_parser = crate::args::path())]
     staging: ClusterPath,
     /// The name it gets
-    #[arg(value_name = "DST", value_parser = crate::cli::path())]
+    #[arg(value_name = "DST", value_parser = crate::args::path())]
     destination: ClusterPath,
     #[command(flatten)]
     json: JsonFlag,

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, count, counts, size};
@@ -40,7 +40,7 @@ pub struct Purge {
     #[command(flatten)]
     json: JsonFlag,
     /// A deleted name, or a directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -6,7 +6,7 @@ use eggs_trees::path::escape;
 use eggs_trees::{About as _, ClusterPath, sizes};
 use serde::Serialize;
 
-use crate::cli::{self, JsonFlag};
+use crate::args::{self, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonPath, percent, size, table};
@@ -30,7 +30,7 @@ enum QuotaCommand {
     #[command(group(ArgGroup::new("limits").required(true).multiple(true)))]
     Set {
         /// The directory
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         /// The most bytes, as in 500M or 10G (powers of 1024), or none
         #[arg(long, group = "limits", value_name = "SIZE", value_parser = bytes)]
@@ -44,7 +44,7 @@ enum QuotaCommand {
     /// Print what a directory holds, its quota, and the quotas above it
     Get {
         /// The directory
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,
@@ -52,7 +52,7 @@ enum QuotaCommand {
     /// List the quotas at and below a directory
     Ls {
         /// The directory
-        #[arg(value_name = "PATH", default_value = "/", value_parser = cli::path())]
+        #[arg(value_name = "PATH", default_value = "/", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,
@@ -61,7 +61,7 @@ enum QuotaCommand {
     #[command(alias = "rm")]
     Remove {
         /// The directory
-        #[arg(value_name = "PATH", value_parser = cli::path())]
+        #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
         #[command(flatten)]
         json: JsonFlag,

@@ -11,7 +11,7 @@ use eggs_trees::{About, ClusterPath, glob};
 #[derive(Debug, Args)]
 pub struct Readlink {
     /// Links
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_embedded::{Fates, LastHost, LastHostError};
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, table};

@@ -9,11 +9,11 @@ use eggs_report::{Task, heard_map};
 use eggs_trees::path::escape;
 use pb::JanitorTaskKind as Kind;
 
-use crate::cli::JsonFlag;
-use crate::cluster::unreachable;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{size, table};
+use crate::tables::unreachable;
 
 /// The time between two tables of --watch.
 const WATCH: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@ use eggs_report::{Job, heard_map};
 use eggs_trees::path::escape;
 use eggs_trees::{About, ClusterPath};
 
-use crate::cli::{JsonFlag, SecretArgs};
-use crate::cluster;
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{size, table};
+use crate::tables;
 
 /// Rewrite the files below a directory as its policies are now
 ///
@@ -23,7 +23,7 @@ pub struct Restripe {
     #[command(subcommand)]
     command: Option<RestripeCommand>,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path(), required = true)]
+    #[arg(value_name = "PATH", value_parser = crate::args::path(), required = true)]
     path: Option<ClusterPath>,
     /// Wait until it is done, indefinitely unless --timeout is given
     #[arg(long)]
@@ -76,7 +76,7 @@ impl Restripe {
         let words = escape(path.as_bytes());
         let mut job = client.put_restripe(found.inode(), &words).await.about(path)?;
         if self.wait {
-            job = cluster::wait(context, client).until_done(job).await?;
+            job = tables::wait(context, client).until_done(job).await?;
         }
         print(context, &[job], self.json.json)
     }

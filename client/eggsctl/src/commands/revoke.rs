@@ -4,7 +4,7 @@ use clap::Args;
 use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
-use crate::cli::SecretArgs;
+use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -18,7 +18,7 @@ pub struct Revoke {
     #[arg(value_name = "USER")]
     user: String,
     /// The directory, as `eggsctl grants` prints it
-    #[arg(value_name = "PATH", value_parser = crate::cli::path(), required_unless_present = "inode")]
+    #[arg(value_name = "PATH", value_parser = crate::args::path(), required_unless_present = "inode")]
     path: Option<ClusterPath>,
     /// The directory's inode in place of PATH, as `eggsctl grants` prints it
     #[arg(long, value_name = "INODE", conflicts_with = "path")]

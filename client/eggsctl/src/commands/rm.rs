@@ -31,7 +31,7 @@ pub struct Rm {
     #[arg(long, conflicts_with_all = ["recursive", "glob"])]
     unfinished: bool,
     /// What to remove
-    #[arg(required_unless_present = "force", value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required_unless_present = "force", value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -15,7 +15,7 @@ pub struct Rmdir {
     #[arg(short, long)]
     parents: bool,
     /// Directories to remove
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

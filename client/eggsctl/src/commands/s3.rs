@@ -7,7 +7,7 @@ use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
 use rustix::process::{getgid, getuid};
 use serde_json::{Value, json};
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table};
@@ -62,7 +62,7 @@ struct KeyAdd {
     #[arg(long, value_name = "ROLE", value_enum)]
     role: Option<TypedRole>,
     /// The directory whose children are the buckets
-    #[arg(long, value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
+    #[arg(long, value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     root: ClusterPath,
     /// Only read, whatever the user may do
     #[arg(long)]

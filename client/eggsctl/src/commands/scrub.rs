@@ -6,7 +6,7 @@ use eggs_report::heard_map;
 use pb::JanitorTaskKind::JanitorTaskScrub;
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::count;

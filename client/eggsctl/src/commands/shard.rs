@@ -6,11 +6,11 @@ use eggs_proto::{GroupId, pb};
 use eggs_report::view::{View, all_groups, is_settled, lag, wanted};
 use eggs_report::{Error, GroupReplicas, ReplicaChange};
 
-use crate::cli::{JsonFlag, SecretArgs};
-use crate::cluster;
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::table;
+use crate::tables;
 
 /// Show the replicas of metadata, add, remove and move them, and choose leaders
 ///
@@ -123,7 +123,7 @@ impl Change {
         let (client, groups) = (context.admin(&self.secret).await?, Groups::of(&[groups]));
         let goals = change.request(client, &groups, self.force).await?;
         if !self.no_wait {
-            cluster::wait(context, client).until_reached(&goals).await?;
+            tables::wait(context, client).until_reached(&goals).await?;
         }
         let map = client.cluster_map().await?;
         print(context, &map, &groups, self.json)

@@ -12,7 +12,7 @@ use eggs_trees::{ClusterPath, Moment, SnapshotOf, SnapshotOptions, Trees};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::moment;
@@ -52,7 +52,7 @@ struct SnapshotCreate {
     #[arg(value_name = "NAME")]
     name: String,
     /// The directory
-    #[arg(value_name = "PATH", value_parser = crate::cli::path(), default_value = "/")]
+    #[arg(value_name = "PATH", value_parser = crate::args::path(), default_value = "/")]
     path: ClusterPath,
 }
 
@@ -61,7 +61,7 @@ struct SnapshotList {
     #[command(flatten)]
     json: JsonFlag,
     /// Only snapshots of directories that have or had this path
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: Option<ClusterPath>,
 }
 

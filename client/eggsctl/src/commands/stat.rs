@@ -9,7 +9,7 @@ use eggs_trees::policy::{self, Line};
 use eggs_trees::{ClusterPath, Details, Disks, Inspection, KeptUntil, Trees, glob, times};
 use serde_json::{Value, json};
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
@@ -28,7 +28,7 @@ pub struct Stat {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories; with --json one is an object, several are an array
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

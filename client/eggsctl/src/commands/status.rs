@@ -5,11 +5,11 @@ use eggs_proto::{GroupId, pb};
 use eggs_report::view::View;
 use eggs_report::{GroupCounts, Status as Report, check_health, heard_map, old_policies};
 
-use crate::cli::JsonFlag;
-use crate::cluster::{self, collection_line, disk_table, host_table, more_old_policies, sort_disks};
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::count;
+use crate::tables::{self, collection_line, disk_table, host_table, more_old_policies, sort_disks};
 
 /// Print the health of the cluster: what it can lose, replicas, leaders, hosts, disks
 ///
@@ -31,7 +31,7 @@ impl Status {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
         let (mut map, well) = match (self.wait, self.check) {
-            (true, _) => cluster::wait(context, client).until_healthy().await?,
+            (true, _) => tables::wait(context, client).until_healthy().await?,
             (false, true) => check_health(client).await?,
             (false, false) => (heard_map(client).await?, true),
         };
@@ -75,7 +75,7 @@ impl Status {
 fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> String {
     let access = match status.access.closed {
         true => "closed: only those with a login get in".to_owned(),
-        false => cluster::close_advice(shuckle),
+        false => tables::close_advice(shuckle),
     };
     let mut lines = vec![format!("access       {access}")];
     lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", who(counts))));

@@ -9,7 +9,7 @@ use eggs_cloud::{Address, Bucket};
 use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes};
 use serde::Serialize;
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, size};

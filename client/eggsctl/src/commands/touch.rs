@@ -22,7 +22,7 @@ pub struct Touch {
     #[arg(short = 'd', long, value_name = "TIME", value_parser = crate::moment::typed_of_file)]
     date: Option<SystemTime>,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

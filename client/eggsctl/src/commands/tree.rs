@@ -5,7 +5,7 @@ use eggs_client::Entry;
 use eggs_proto::InodeType;
 use eggs_trees::{ClusterPath, Event, WalkOptions, glob};
 
-use crate::cli::{AtArg, HumanFlag};
+use crate::args::{AtArg, HumanFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{Out, count, size};
@@ -30,7 +30,7 @@ pub struct Tree {
     #[command(flatten)]
     human: HumanFlag,
     /// Directories; `*`, `?` and `[a-z]` match names
-    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", default_value = "/", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -5,7 +5,7 @@ use eggs_proto::{Time, TransactionId};
 use eggs_trees::times;
 use serde::Serialize;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{json_time, table};

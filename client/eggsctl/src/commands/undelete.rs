@@ -4,7 +4,7 @@ use clap::Args;
 use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, UndeletedContents, times};
 use serde::Serialize;
 
-use crate::cli::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, Out, counts, json_time};
@@ -32,7 +32,7 @@ pub struct Undelete {
     #[command(flatten)]
     at: AtArg,
     /// Restore it under exactly this name
-    #[arg(long, value_name = "NEWPATH", value_parser = crate::cli::path())]
+    #[arg(long, value_name = "NEWPATH", value_parser = crate::args::path())]
     to: Option<ClusterPath>,
     /// Restore the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
@@ -50,7 +50,7 @@ pub struct Undelete {
     #[command(flatten)]
     json: JsonFlag,
     /// What was deleted
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -61,7 +61,7 @@ pub struct Up {
 
     /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5 [default: 1 in a new
     /// directory, else those it has]. The hosts listen on the port of --listen and the following ones
-    #[arg(long, value_name = "N", value_parser = crate::cli::replicas)]
+    #[arg(long, value_name = "N", value_parser = crate::args::replicas)]
     replicas: Option<u32>,
 
     /// Let leaders answer reads without asking the other replicas, which is safe while clocks run evenly

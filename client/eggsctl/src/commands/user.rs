@@ -7,7 +7,7 @@ use eggs_client::{Account, ClusterRole};
 use eggs_trees::{About, times};
 use serde::Serialize;
 
-use crate::cli::{JsonFlag, SecretArgs};
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::{Context, failure};
 use crate::failure::Outcome;
 use crate::output::{complain, json_time, table};

@@ -10,7 +10,7 @@ use eggs_trees::{ClusterPath, Disks, Event, Verification, VerifyOptions, glob};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{count, size, with_path};
@@ -43,7 +43,7 @@ pub struct Verify {
     #[command(flatten)]
     json: JsonFlag,
     /// Files and directories
-    #[arg(required = true, value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(required = true, value_name = "PATH", value_parser = crate::args::path())]
     paths: Vec<ClusterPath>,
 }
 

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 

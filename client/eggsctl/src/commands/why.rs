@@ -10,7 +10,7 @@ use eggs_proto::policy::{class_name, layout_name as layout};
 use eggs_trees::{About, ClusterPath, Disks, glob, rebuilt_blocks};
 use serde_json::{Value, json};
 
-use crate::cli::JsonFlag;
+use crate::args::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
@@ -36,7 +36,7 @@ pub struct Why {
     #[command(flatten)]
     json: JsonFlag,
     /// The file; with --json a pattern gives an array
-    #[arg(value_name = "PATH", value_parser = crate::cli::path())]
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
 }
 

@@ -9,12 +9,12 @@ use eggs_daemon::args::host_name;
 use eggs_setup::{Disk, Host, Joined};
 use eggs_trees::path::quoted;
 
-use crate::cli::SecretArgs;
-use crate::cluster::{self, close_advice};
+use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{complain, count};
 use crate::prompt;
+use crate::tables::{self, close_advice};
 
 #[derive(Debug, Args)]
 struct Machine {
@@ -55,7 +55,7 @@ pub struct HostInit {
     #[command(flatten)]
     named: Named,
     /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many, and this cannot be changed
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::cli::replicas)]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::args::replicas)]
     replicas: u32,
 }
 
@@ -92,7 +92,7 @@ pub struct HostReplace {
 
 impl Machine {
     fn host(&self, name: Option<String>) -> Host {
-        cluster::name_missing(&self.disk);
+        tables::name_missing(&self.disk);
         let mut host = Host::default();
         (host.name, host.advertise) = (name, self.advertise.clone());
         (host.disks, host.one_process) = (self.disk.clone(), self.one_process);
@@ -119,7 +119,7 @@ impl HostInit {
         if self.machine.dry_run {
             return context.out.line(host.plan_init(self.replicas)?);
         }
-        let joined = cluster::setup(context).init(&host, self.replicas).await?;
+        let joined = tables::setup(context).init(&host, self.replicas).await?;
         context.out.line(what_comes_next(&joined))
     }
 }
@@ -154,7 +154,7 @@ impl HostJoin {
         if self.machine.dry_run {
             return context.out.line(host.plan_join(&invitation)?);
         }
-        let joined = cluster::setup(context).join(&host, &invitation).await?;
+        let joined = tables::setup(context).join(&host, &invitation).await?;
         context.out.line(what_comes_next(&joined))
     }
 }
@@ -169,7 +169,7 @@ impl HostReplace {
                 self.name
             ));
         }
-        let joined = cluster::setup(context).replace(&host, &invitation).await?;
+        let joined = tables::setup(context).replace(&host, &invitation).await?;
         let Joined { name, address, .. } = joined;
         context.out.line(format_args!("{name} is replaced by this machine, at {address}, and the cluster is healthy\nnever start the old machine with its data again"))
     }
