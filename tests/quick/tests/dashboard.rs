@@ -1,10 +1,5 @@
 //! The pages on shuckle's port.
 
-mod access;
-mod browser;
-mod description;
-mod files;
-
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
