@@ -53,7 +53,13 @@ const REPLICAS_OF_MANY: u32 = 3;
 /// set a shorter time with the variable, which is read only when a cluster is founded.
 fn grace() -> Duration {
     let seconds = std::env::var("EGGS_TEST_GRACE_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    seconds.map_or(GRACE, |seconds: u64| Duration::from_secs(seconds.max(1)).min(GRACE))
+    let Some(seconds) = seconds else { return GRACE };
+    let grace = Duration::from_secs(seconds).clamp(Duration::from_secs(1), GRACE);
+    tracing::warn!(
+        ?grace,
+        "EGGS_TEST_GRACE_SECONDS is set, which is only for tests: this cluster will always erase deleted files early"
+    );
+    grace
 }
 
 fn nanoseconds(duration: Duration) -> u64 {

@@ -60,7 +60,10 @@ pub use segment::WHOLE_BYTES_MAX;
 /// No disk reports more space than this. Tests set it, because health and placement go by the share that is free, and other programs
 /// may have filled most of a developer's disk.
 static CAPACITY_BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
-    std::env::var("EGGS_TEST_DISK_BYTES").ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX)
+    let bytes = std::env::var("EGGS_TEST_DISK_BYTES").ok().and_then(|bytes| bytes.parse::<u64>().ok());
+    let Some(bytes) = bytes else { return u64::MAX };
+    tracing::warn!(bytes, "EGGS_TEST_DISK_BYTES is set, which is only for tests: disks report less space");
+    bytes
 });
 
 const SEGMENTS: &str = "segments";
