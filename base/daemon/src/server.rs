@@ -189,7 +189,7 @@ fn serve_routes(listener: TcpListener, routes: Routes, stop: CancellationToken) 
         let connections_max = CONNECTIONS_MAX.min(descriptors::limit() / 2);
         let limits = Limits::new(connections_max / STRANGERS_SHARE);
         let advertised = routes.member.as_ref().map(|member| member.advertised.clone());
-        let mut inside = eggs_wire::inside::listen(
+        let mut inside = eggs_wire::in_process::listen(
             advertised.into_iter().chain(listener.local_addr().map(|own| own.to_string())),
         );
         let port = Arc::new(Port::new(routes, Connections::new(limits)));

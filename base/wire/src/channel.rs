@@ -10,7 +10,7 @@ use tonic::body::Body;
 use tonic::transport;
 use tower::Service;
 
-use crate::inside::Inside;
+use crate::in_process::Inside;
 use crate::trust::Trust;
 
 /// A gRPC channel. In a closed cluster it adds the pass of its [`Trust`] to every request that shows none. Cheap to clone.
@@ -27,7 +27,7 @@ impl Channel {
         Channel { inner, inside: None, trust }
     }
 
-    /// Calls the port in memory if it is [in this process](crate::inside).
+    /// Calls the port in memory if it is [in this process](crate::in_process).
     #[must_use]
     pub fn or_inside(self, address: &str) -> Channel {
         Channel { inside: Inside::connect(address), ..self }

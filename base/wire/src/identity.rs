@@ -26,7 +26,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring as with_ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
-use crate::browser::{BrowserCertificate, ByProtocol};
+use crate::web_certificate::{BrowserCertificate, ByProtocol};
 
 /// The ciphers of TLS.
 #[expect(

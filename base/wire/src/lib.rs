@@ -2,7 +2,7 @@
 //! [`ask`](eggs_wire_core::ask::ask) the clock of this machine.
 //!
 //! A process with the cluster secret or a login encrypts its connections, also within a host ([`Trust`], [`Identity`]). In a closed
-//! cluster every request shows a pass ([`Channel`]). Only calls that stay [`inside`] the process are not encrypted.
+//! cluster every request shows a pass ([`Channel`]). Only calls that stay [in the process](in_process) are not encrypted.
 //!
 //! Invariants, each with a test that shows it.
 //!
@@ -35,20 +35,24 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod asker;
-mod browser;
 pub mod bulk;
 mod calls;
 mod channel;
 mod connection;
 mod identity;
-pub mod inside;
-mod owner;
+pub mod in_process;
+mod port_owner;
 mod trust;
+mod web_certificate;
 
 pub use asker::{Asker, entropy, has_other_secret, reason};
-pub use browser::BrowserCertificate;
 pub use calls::Calls;
 pub use channel::Channel;
 pub use connection::{AddressError, Purpose, connect};
 pub use identity::{Identity, authority_certificate};
 pub use trust::{Socket, Trust, is_local, open};
+pub use web_certificate::BrowserCertificate;
+
+// The name of 0.3.0.
+#[doc(hidden)]
+pub use in_process as inside;

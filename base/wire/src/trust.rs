@@ -31,7 +31,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use crate::identity::{Authority, key_hash, provider};
-use crate::owner;
+use crate::port_owner;
 
 /// A handshake takes one round trip, and a busy host its time. One that does not answer for this long is away.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -214,7 +214,7 @@ impl Trust {
             Some(Error::InvalidMessage(_)) => {
                 self.allows_plain()?;
                 let stream = connect().await?;
-                owner::check(&stream, self.secret_owner).await?;
+                port_owner::check(&stream, self.secret_owner).await?;
                 Ok(Either::Left(stream))
             }
             Some(Error::InvalidCertificate(_)) => {

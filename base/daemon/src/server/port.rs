@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::Router;
 use eggs_proto::ClusterId;
-use eggs_wire::{Identity, Socket, inside, is_local};
+use eggs_wire::{Identity, Socket, in_process, is_local};
 use hyper::service::Service as _;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -88,7 +88,7 @@ impl Port {
     }
 
     /// Serves a connection from this process, until its other end goes or `stop`. Without a pass, that is a stranger like any other.
-    pub(super) async fn serve_inside(self: Arc<Self>, mut calls: inside::Calls, stop: CancellationToken) {
+    pub(super) async fn serve_inside(self: Arc<Self>, mut calls: in_process::Calls, stop: CancellationToken) {
         let origin = Origin { ends: None, is_local: true, is_exposed: false };
         let connection =
             Connection::new(self.router.clone(), self.member.clone(), origin, self.connections.enter(false));
