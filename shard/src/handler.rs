@@ -12,8 +12,8 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
-use eggs_shard_core::look::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, reports, sight};
+use eggs_shard_core::read_mode::{Next, Present, ReadKind};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, read_access, reports};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -151,7 +151,7 @@ impl Handler {
             };
             let is_idle = |shard: ShardId| views.is_idle(shard.into());
             let list = || reports::list_untold(led, is_idle, untold, now).map(Answer::ListUntold);
-            sight::within(reach.as_deref(), led, shard, &op, list)
+            read_access::within(reach.as_deref(), led, shard, &op, list)
         };
         let (shell, group) = (&self.shell, GroupId::from(shard));
         let answer: Option<Result<Answer, TableError>> = match present {

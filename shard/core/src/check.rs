@@ -20,7 +20,7 @@ use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId,
 use crate::context::{next_inode, read_meta};
 use crate::schema::{self, Key, ShardTable, Step};
 use crate::shapes::is_counted;
-use crate::{counts, pieces, span};
+use crate::{block_index, pieces, span};
 
 /// Rows of one page when the caller does not say.
 const ROWS: u32 = 4096;
@@ -449,7 +449,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             }
             end = span.offset.saturating_add(u64::from(span.size));
             crc = span::combine(crc, span.crc, u64::from(span.size));
-            for (service, count) in counts::count(span.all_blocks()) {
+            for (service, count) in block_index::count(span.all_blocks()) {
                 *counts.entry(service).or_default() += count;
             }
             Ok(true)
@@ -532,7 +532,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if !good || !blocks.blocks.iter().all(cells) || span.storage_class < 2 {
             self.find(7, format_args!("{what}: its blocks are not what its shape says"));
         }
-        if counts::count(&blocks.blocks).len() != there {
+        if block_index::count(&blocks.blocks).len() != there {
             self.find(19, format_args!("{what}: several of its blocks are on one block service"));
         }
         let made_here = |block: &&pb::Block| block.block >> 56 == u64::from(self.shard.0);

@@ -4,8 +4,8 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
+use crate::block_index;
 use crate::context::{Context, Stop};
-use crate::counts;
 use crate::garbage::is_listed_in;
 use crate::ops::purge_file::purge_unlent;
 use crate::schema::{self, ShardTable};
@@ -73,7 +73,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     pub fn append(&mut self, file: InodeId, row: &mut pb::EdenRow, span: pb::Span) -> Result<(), TableError> {
         row.crc = span::combine(row.crc, span.crc, u64::from(span.size));
         row.size += u64::from(span.size);
-        self.recount(file, &[], counts::blocks(&span))?;
+        self.recount(file, &[], block_index::blocks(&span))?;
         self.count_span(file, None, &span)?;
         self.put(schema::span_key(file, row.size - 1), &span)
     }
@@ -106,7 +106,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if pending.offset != certify.offset {
             return Err(bad().into());
         }
-        check_proven(counts::blocks(&pending), proven, &row.moved)?;
+        check_proven(block_index::blocks(&pending), proven, &row.moved)?;
         row.moved.clear();
         Ok(Some(pending))
     }

@@ -17,7 +17,7 @@ use eggs_proto::{InodeId, pb};
 use crate::context::{Context, Stop, read_meta};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
-use crate::{counts, eden, loans};
+use crate::{block_index, eden, loans};
 
 /// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are found by it.
 pub(crate) const SPANS_MAX: usize = 4096;
@@ -83,7 +83,7 @@ fn of_file<T: Table + ?Sized>(
     spans: &mut usize,
 ) -> Result<Vec<pb::GarbageBlock>, TableError> {
     let mut blocks = row.garbage;
-    blocks.extend(row.pending.iter().flat_map(counts::blocks).map(eden::garbage));
+    blocks.extend(row.pending.iter().flat_map(block_index::blocks).map(eden::garbage));
     view.scan_spans(file, |_, value| {
         if *spans == 0 {
             return Ok(false);
@@ -141,7 +141,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
                 gone.extend(erased_copy.into_iter().flat_map(|copy| copy.blocks));
                 !blocks.blocks.is_empty() || blocks.copy.is_some()
             });
-            if let Some(copy) = span.copy().filter(|_| counts::blocks(&span).is_empty()) {
+            if let Some(copy) = span.copy().filter(|_| block_index::blocks(&span).is_empty()) {
                 span = copy;
             }
             left |= kept;

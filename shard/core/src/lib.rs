@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`schema`] (what is stored under which key), [`machine`] (commands in, answers
 //! out), `ops/` (one file per operation), [`prepare`] (what the leader chooses before it logs),
-//! [`read`], [`list`] and [`walk`] (what changes nothing), [`look`] (which replica answers them, and when), [`check`] (fsck),
+//! [`read`], [`list`] and [`walk`] (what changes nothing), [`read_mode`] (which replica answers them, and when), [`check`] (fsck),
 //! [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
 //!
 //! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 and SH-24 in the rows;
@@ -70,7 +70,7 @@
 //!   awaited. So a reader that has listed H knows which totals it can believe.
 //! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
 //!
-//! Of areas (`areas`, `rights`, [`sight`]):
+//! Of areas (`areas`, `rights`, [`read_access`]):
 //!
 //! - **AR-1** No row lists an area that its inode is not in. A file with hard links is in the areas of all its names.
 //! - **AR-2** Without a grant, a caller gets no listing, no attributes of a file and no contents, and changes nothing.
@@ -94,14 +94,16 @@
 
 mod admit;
 mod areas;
+mod block_index;
 pub mod check;
 pub mod cluster;
 mod context;
-mod counts;
 mod dead_edges;
 mod eden;
 mod edges;
+mod full_disk;
 mod garbage;
+mod gc_schedule;
 pub mod holds;
 pub mod leases;
 pub mod level;
@@ -109,7 +111,6 @@ mod links;
 pub mod list;
 mod list_ahead;
 mod loans;
-pub mod look;
 pub mod machine;
 mod ops;
 mod past;
@@ -119,32 +120,35 @@ mod places;
 pub mod prepare;
 mod publish;
 pub mod read;
+pub mod read_access;
+pub mod read_mode;
 mod removal;
 pub mod reports;
 mod rights;
-mod room;
 pub mod schema;
 pub mod shapes;
-pub mod sight;
 mod sign;
 mod span;
 mod stored;
 mod tally;
 mod trees;
-mod visits;
 pub mod walk;
 mod xattrs;
 
 pub use admit::{Admitted, admit};
 pub use check::check;
 pub use cluster::Cluster;
+pub use full_disk::check_room;
+pub use gc_schedule::list_due;
 use leases::{keys, locks};
-pub use look::{instant, look, look_back, read_kind};
 pub use machine::ShardMachine;
 pub use prepare::prepare;
 pub use read::{expiry, read};
-pub use room::check_room;
+pub use read_mode::{instant, look, look_back, read_kind};
 pub use sign::{sign, sign_blocks, sign_garbage};
 pub use trees::weight;
-pub use visits::list_due;
 pub use walk::walk;
+
+// The names of 0.3.0.
+#[doc(hidden)]
+pub use {read_access as sight, read_mode as look};

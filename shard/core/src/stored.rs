@@ -7,7 +7,7 @@ use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 use crate::context::Stop;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
-use crate::{counts, pieces};
+use crate::{block_index, pieces};
 
 /// Symlinks are left out: they are never in blocks.
 pub(crate) fn list_files<T: Table + ?Sized>(
@@ -100,7 +100,7 @@ fn being_written<T: Table + ?Sized>(
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else { return Err(not_a_key()) };
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        let pending = row.pending.iter().filter(|_| !row.expired).flat_map(counts::blocks);
+        let pending = row.pending.iter().filter(|_| !row.expired).flat_map(block_index::blocks);
         let blocks = pending.filter(|block| block.block_service == service.0).count();
         if blocks > 0 {
             files.push((file, blocks as u32, row.deadline));

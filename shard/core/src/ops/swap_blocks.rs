@@ -10,7 +10,7 @@ use eggs_proto::{ServiceError, ShardError, pb};
 use crate::context::{Answer, Context, done};
 use crate::eden::{check_proven, garbage};
 use crate::ops::place_replacements::{Meant, blocks_of};
-use crate::{counts, schema};
+use crate::{block_index, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -21,7 +21,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     let (Some(replacement), Some(pending)) = (row.replacement.take(), row.pending.take()) else {
         return Err(ShardError::BadSpan.with(format_args!("{eden} holds no copies of blocks")).into());
     };
-    let copies = counts::blocks(&pending);
+    let copies = block_index::blocks(&pending);
     check_proven(copies, &choices.proven_blocks, &[])?;
     let file = context.local(replacement.file)?;
     let pb::Replacement { offset, indexes, blocks, .. } = &replacement;

@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop, done};
 use crate::eden::garbage;
-use crate::{counts, read, schema};
+use crate::{block_index, read, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -31,11 +31,11 @@ pub(crate) fn apply<T: Table + ?Sized>(
             context.expire(eden, row)?;
         }
         (&Some(Change::DropDisks(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
-            discard(context, counts::blocks(&old))?;
+            discard(context, block_index::blocks(&old))?;
             replace(context, file, &old, &copy)?;
         }
         (&Some(Change::DropCopy(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
-            discard(context, counts::blocks(&copy))?;
+            discard(context, block_index::blocks(&copy))?;
             replace(context, file, &old, &with_copy(None))?;
             context.note_file(file)?;
         }

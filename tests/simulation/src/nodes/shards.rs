@@ -19,7 +19,7 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_shard_core::leases::Effect;
-use eggs_shard_core::look::{Next, Present, ReadKind};
+use eggs_shard_core::read_mode::{Next, Present, ReadKind};
 use eggs_shard_core::schema::META_KEY;
 use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;

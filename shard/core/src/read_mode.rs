@@ -15,9 +15,9 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::cluster::Cluster;
+use crate::gc_schedule::list_due;
 use crate::read::read;
-use crate::sight;
-use crate::visits::list_due;
+use crate::read_access;
 use crate::walk::walk;
 
 /// What a host does next for a read of the past. After all but an answer and a refusal, it looks again.
@@ -127,7 +127,7 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     now: Time,
 ) -> Option<Result<Reply, TableError>> {
     let (view, views) = (views(shard)?, &views);
-    sight::within(reach, views, shard, op, || match op {
+    read_access::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
         Op::ListUntold(op) => crate::reports::list_untold(views, |_| false, op, now).map(Reply::ListUntold),
