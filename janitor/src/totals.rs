@@ -7,7 +7,7 @@ use eggs_proto::limits::LEVEL_TOTALS;
 
 use crate::context::Context;
 
-/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round: they add what is untold.
+/// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round: they add what is unpropagated.
 const INTERVAL: Duration = Duration::from_secs(2);
 const AT_REST: Duration = Duration::from_secs(8);
 
@@ -15,13 +15,13 @@ pub(crate) async fn run(context: &Context) {
     let mut pause = INTERVAL;
     loop {
         context.until(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
-        let (began, mut pages) = (Instant::now(), context.upkeep.untold());
+        let (began, mut pages) = (Instant::now(), context.upkeep.unpropagated());
         let (mut has_worked, mut has_counted) = (false, false);
         while context.works()
             && let Some(page) = pages.next().await.transpose()
         {
             let page =
-                page.inspect_err(|error| tracing::debug!(%error, "a shard did not say what is untold"));
+                page.inspect_err(|error| tracing::debug!(%error, "cannot list pending totals of a shard"));
             let mut climb = Climb::new(page.unwrap_or_default());
             while let wave = climb.next_wave()
                 && !wave.is_empty()

@@ -119,9 +119,9 @@ macro_rules! shard_writes {
                 Unmark              unmark::apply(&op);
                 Collect             collect::apply(&op);
                 Visited             visited::apply(&op);
-                CountIn             tell_totals::count_in(&op);
-                TellTotals          tell_totals::apply(op);
-                Told                tell_totals::told(&op);
+                CountIn             propagate_totals::count_in(&op);
+                TellTotals          propagate_totals::apply(op);
+                Told                propagate_totals::propagated(&op);
                 CountEntries        count_entries::apply(&op);
                 MarkArea            mark_area::apply(&op);
                 // Of the coordinator.

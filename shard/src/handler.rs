@@ -13,7 +13,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, read_access, reports};
+use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, read_access, totals};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -150,7 +150,7 @@ impl Handler {
                 return eggs_shard_core::look(led, shard, (&op, reach.as_deref()), &cluster, now);
             };
             let is_idle = |shard: ShardId| views.is_idle(shard.into());
-            let list = || reports::list_untold(led, is_idle, untold, now).map(Answer::ListUntold);
+            let list = || totals::read::list_unpropagated(led, is_idle, untold, now).map(Answer::ListUntold);
             read_access::within(reach.as_deref(), led, shard, &op, list)
         };
         let (shell, group) = (&self.shell, GroupId::from(shard));

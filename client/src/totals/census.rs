@@ -11,7 +11,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
 use super::level::{self, Child, Level};
-use super::stale::{self, REQUESTS_IN_FLIGHT, Trust};
+use super::stale::{self, Freshness, REQUESTS_IN_FLIGHT};
 use super::usage::{ChildUsage, Usage};
 use crate::Client;
 use crate::error::{Result, if_found};
@@ -23,7 +23,7 @@ use crate::error::{Result, if_found};
 #[derive(Debug)]
 pub struct Census {
     client: Client,
-    trust: Trust,
+    freshness: Freshness,
     /// Of the directories whose stored totals were not believed.
     sums: Mutex<HashMap<InodeId, Totals>>,
 }
@@ -63,8 +63,8 @@ impl Client {
         Box::pin(async move {
             let has_totals =
                 self.shared.map().has_level_placeholders || self.cluster_map().await?.level >= LEVEL_TOTALS;
-            let trust = if has_totals { stale::find(self, at).await? } else { Trust::Nothing };
-            Ok(Census { client: self.clone(), trust, sums: Mutex::default() })
+            let freshness = if has_totals { stale::find(self, at).await? } else { Freshness::Nothing };
+            Ok(Census { client: self.clone(), freshness, sums: Mutex::default() })
         })
     }
 }
@@ -73,7 +73,7 @@ impl Census {
     /// What is in a directory, living or deleted, and below it.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
-            if let Trust::AllBut(stale) = &self.trust
+            if let Freshness::AllBut(stale) = &self.freshness
                 && let [report] = stale::reports(&self.client, vec![directory]).await?[..]
                 && stale.believes(&report)
             {
@@ -107,10 +107,10 @@ impl Census {
     /// What has changed in a directory after `since`. `None`: only its listings can tell.
     pub fn changes(&self, directory: InodeId, since: Time) -> BoxFuture<'_, Result<Option<Changes>>> {
         Box::pin(async move {
-            if !matches!(self.trust, Trust::AllBut(_)) {
+            if !matches!(self.freshness, Freshness::AllBut(_)) {
                 return Ok(None);
             }
-            let level = if_found(level::counted(&self.client, &self.trust, directory).await)?.flatten();
+            let level = if_found(level::counted(&self.client, &self.freshness, directory).await)?.flatten();
             let Some(level) = level else { return Ok(None) };
             let of = |child: Child| ChildChanges {
                 is_deleted: child.is_dead,
@@ -126,7 +126,7 @@ impl Census {
     }
 
     async fn level(&self, directory: InodeId) -> Result<Level> {
-        match level::counted(&self.client, &self.trust, directory).await? {
+        match level::counted(&self.client, &self.freshness, directory).await? {
             Some(level) => Ok(level),
             None => level::listed(&self.client, directory).await,
         }

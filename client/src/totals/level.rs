@@ -6,7 +6,7 @@ use bytes::Bytes;
 use eggs_proto::pb::Totals;
 use eggs_proto::{InodeId, Time, pb};
 
-use super::stale::{Trust, reports};
+use super::stale::{Freshness, reports};
 use crate::Client;
 use crate::error::{Result, if_found};
 use crate::types::ListOptions;
@@ -32,11 +32,15 @@ pub(super) struct Child {
 }
 
 /// `None`: the directory is not counted, so only [`listed`] can tell.
-pub(super) async fn counted(client: &Client, trust: &Trust, directory: InodeId) -> Result<Option<Level>> {
-    let stale = match trust {
-        Trust::AllBut(stale) => Some(stale),
-        Trust::Own => None,
-        Trust::Nothing => return Ok(None),
+pub(super) async fn counted(
+    client: &Client,
+    freshness: &Freshness,
+    directory: InodeId,
+) -> Result<Option<Level>> {
+    let stale = match freshness {
+        Freshness::AllBut(stale) => Some(stale),
+        Freshness::Own => None,
+        Freshness::Nothing => return Ok(None),
     };
     let mut unseen = stale.and_then(|stale| stale.parents.get(&directory)).cloned().unwrap_or_default();
     let directories_only = stale.is_some() && unseen.iter().all(|child| child.is_directory());

@@ -4,5 +4,5 @@ pub(crate) mod census;
 mod level;
 pub(crate) mod quota;
 mod stale;
-pub(crate) mod untold;
+pub(crate) mod unpropagated;
 pub(crate) mod usage;

@@ -1,4 +1,4 @@
-//! Finds the stored totals that cannot be believed: those of untold inodes, and of all directories above them (TO-2).
+//! Finds the stored totals that cannot be believed: those of unpropagated inodes, and of all directories above them (TO-2).
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -7,13 +7,13 @@ use eggs_proto::limits::{CLOCK_OFFSET_MAX, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 
-use super::untold::Untold;
+use super::unpropagated::Unpropagated;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
 
 /// With more stale inodes than this, as when no janitor runs, every directory is read.
 const STALE_MAX: usize = 1 << 17;
-/// A directory that is moved during a search may have been below another one when its contents changed. That one is untold then, so the
+/// A directory that is moved during a search may have been below another one when its contents changed. That one is unpropagated then, so the
 /// search is repeated, at most this often.
 const SEARCHES_MAX: usize = 4;
 /// Longer than an election takes.
@@ -22,7 +22,7 @@ pub(super) const REQUESTS_IN_FLIGHT: usize = 16;
 
 /// What a reader can rely on.
 #[derive(Debug)]
-pub(super) enum Trust {
+pub(super) enum Freshness {
     /// All stored totals but these.
     AllBut(Stale),
     /// What each directory has counted itself.
@@ -47,7 +47,7 @@ impl Stale {
         is_known && !report.is_counting && !self.parents.contains_key(&InodeId(report.inode))
     }
 
-    /// Whether the search came after the last change in a tree. Otherwise the tree may have untold inodes that it has not found, and if
+    /// Whether the search came after the last change in a tree. Otherwise the tree may have unpropagated inodes that it has not found, and if
     /// the janitor is counting there, those have old files.
     pub fn has_seen(&self, totals: &pb::Totals) -> bool {
         totals.changed_at < self.began.0
@@ -101,8 +101,10 @@ impl Stale {
 }
 
 /// A shard that is down must not stop readers of trees that have nothing on it.
-pub(super) async fn find(client: &Client, at: Time) -> Result<Trust> {
-    search(client, at).await.or_else(|error| if error.is_unreachable() { Ok(Trust::Own) } else { Err(error) })
+pub(super) async fn find(client: &Client, at: Time) -> Result<Freshness> {
+    search(client, at)
+        .await
+        .or_else(|error| if error.is_unreachable() { Ok(Freshness::Own) } else { Err(error) })
 }
 
 async fn in_time<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
@@ -110,11 +112,12 @@ async fn in_time<T>(answer: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(ANSWER_MAX, answer).await.unwrap_or_else(late)
 }
 
-async fn search(client: &Client, at: Time) -> Result<Trust> {
+async fn search(client: &Client, at: Time) -> Result<Freshness> {
     let margin = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
     let mut stale = Stale { began: Time(client.now().0.saturating_sub(margin)), ..Stale::default() };
     for _ in 0..SEARCHES_MAX {
-        let (began, mut pages, mut directories) = (client.now(), Untold::new(client, at, false), Vec::new());
+        let (began, mut pages, mut directories) =
+            (client.now(), Unpropagated::new(client, at, false), Vec::new());
         while let Some(page) = in_time(pages.next()).await? {
             for report in page.untold {
                 match InodeId(report.inode) {
@@ -129,14 +132,14 @@ async fn search(client: &Client, at: Time) -> Result<Trust> {
             }
             page.awaited.iter().for_each(|child| stale.add_child(child.directory, child.inode));
             if (stale.reports.len() + directories.len()).max(stale.parents.len()) > STALE_MAX {
-                return Ok(Trust::Own);
+                return Ok(Freshness::Own);
             }
         }
         if !stale.climb(client, directories, began).await? {
-            return Ok(Trust::AllBut(stale));
+            return Ok(Freshness::AllBut(stale));
         }
     }
-    Ok(Trust::Own)
+    Ok(Freshness::Own)
 }
 
 /// The reports of those inodes that exist, in any order.

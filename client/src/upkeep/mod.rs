@@ -15,12 +15,15 @@ mod trial;
 use crate::Client;
 
 pub use crate::names::levels::walk_levels;
-pub use crate::totals::untold::Untold;
+pub use crate::totals::unpropagated::Unpropagated;
 pub use collecting::DeadEntries;
 pub use keepers::Keepers;
 pub use repair::BlockVerdict;
 pub use rewrite::{Change, Rewrite};
 pub use shards::Placement;
+
+/// The name of [`Unpropagated`] in 0.3.0.
+pub type Untold = Unpropagated;
 
 /// The janitor's calls. Nearly all of them need [`crate::Options::secret`].
 #[derive(Debug, Clone)]

@@ -6,7 +6,7 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, Time};
 use futures_util::stream::{self, StreamExt};
 
-use crate::totals::untold::Untold;
+use crate::totals::unpropagated::Unpropagated;
 use crate::upkeep::Upkeep;
 
 /// Operations of one request, for which all shards of a host wait. A step of counting is hundreds of rows, so it goes alone.
@@ -15,8 +15,13 @@ const REQUESTS_IN_FLIGHT: usize = 8;
 
 impl Upkeep {
     /// The inodes whose changes have not reached the root. Asking wakes no group, so the answers may be old.
-    pub fn untold(&self) -> Untold {
-        Untold::new(&self.client, Time::ZERO, true)
+    pub fn unpropagated(&self) -> Unpropagated {
+        Unpropagated::new(&self.client, Time::ZERO, true)
+    }
+
+    /// The name of [`Upkeep::unpropagated`] in 0.3.0.
+    pub fn untold(&self) -> Unpropagated {
+        self.unpropagated()
     }
 
     /// Sends each operation to the shard of its inode. Returns the answers in any order, with `None` for those that have not come.

@@ -1,7 +1,7 @@
 //! Carries changed totals up to the root (TO-2), in waves of requests that can all be sent at once.
 //!
 //! First, awaited children learn where they are counted, and old directories are counted a little further. Then each report goes to its
-//! directory, which answers with its own, until the root has answered. Only then the inodes stop being untold. So a janitor that ends at
+//! directory, which answers with its own, until the root has answered. Only then the inodes stop being unpropagated. So a janitor that ends at
 //! any point leaves nothing that the next one would not find.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
-/// Steps that one climb counts in a directory. Its totals are told after each climb.
+/// Steps that one climb counts in a directory. Its totals are propagated after each climb.
 const COUNTING_STEPS: u32 = 16;
 /// More than any tree has levels. While directories are moved, their reports can lead in a circle.
 const WAVES_MAX: u32 = 1 << 16;
@@ -23,9 +23,9 @@ pub struct Climb {
     waiting: BTreeMap<InodeId, pb::TotalsReport>,
     /// The last report of each inode that was passed on.
     passed: BTreeMap<InodeId, pb::TotalsReport>,
-    untold: BTreeSet<InodeId>,
+    unpropagated: BTreeSet<InodeId>,
     waves: u32,
-    is_telling: bool,
+    is_propagating: bool,
     has_failed: bool,
     has_counted: bool,
 }
@@ -35,30 +35,30 @@ impl Climb {
         let waiting =
             BTreeMap::from_iter(page.untold.into_iter().map(|report| (InodeId(report.inode), report)));
         let awaited = page.awaited.iter().map(|child| InodeId(child.inode));
-        let untold = waiting.keys().copied().chain(awaited).collect();
-        Climb { awaited: page.awaited, waiting, untold, ..Climb::default() }
+        let unpropagated = waiting.keys().copied().chain(awaited).collect();
+        Climb { awaited: page.awaited, waiting, unpropagated, ..Climb::default() }
     }
 
     /// The next operations, each with an inode of its shard; none at the end. All must be [`Climb::answered`] before the next call.
     pub fn next_wave(&mut self) -> Vec<(InodeId, Op)> {
         self.waves += 1;
-        if !self.is_telling {
+        if !self.is_propagating {
             let wave = self.count();
             if !wave.is_empty() {
                 return wave;
             }
-            self.is_telling = true;
+            self.is_propagating = true;
         }
         self.has_failed |= self.waves > WAVES_MAX;
         while !self.waiting.is_empty() && self.waves <= WAVES_MAX {
-            let wave = self.tell();
+            let wave = self.propagate();
             if !wave.is_empty() {
                 return wave;
             }
         }
-        let untold = std::mem::take(&mut self.untold).into_iter().filter(|_| !self.has_failed);
+        let unpropagated = std::mem::take(&mut self.unpropagated).into_iter().filter(|_| !self.has_failed);
         let told = |inode: InodeId| pb::Told { inode: inode.0, version: self.passed[&inode].version };
-        untold
+        unpropagated
             .filter(|inode| self.passed.contains_key(inode))
             .map(|inode| (inode, Op::Told(told(inode))))
             .collect()
@@ -95,8 +95,8 @@ impl Climb {
         awaited.chain(steps).collect()
     }
 
-    fn tell(&mut self) -> Vec<(InodeId, Op)> {
-        // A directory whose child is told now will have a later report.
+    fn propagate(&mut self) -> Vec<(InodeId, Op)> {
+        // A directory whose child is propagated now will have a later report.
         let above = BTreeSet::from_iter(self.waiting.values().map(|report| InodeId(report.counted_in)));
         let is_circle = self.waiting.keys().all(|inode| above.contains(inode));
         let mut wave = Vec::new();
@@ -124,10 +124,14 @@ mod tests {
     }
 
     /// Runs a climb over directories of which `parent` says where they are. Returns the names of its operations.
-    fn run(untold: impl Iterator<Item = u64>, parent: fn(u64) -> u64, silent: u64) -> Vec<&'static str> {
-        let untold = untold.map(|inode| report(inode, parent(inode))).collect();
+    fn run(
+        unpropagated: impl Iterator<Item = u64>,
+        parent: fn(u64) -> u64,
+        silent: u64,
+    ) -> Vec<&'static str> {
+        let unpropagated = unpropagated.map(|inode| report(inode, parent(inode))).collect();
         let (mut climb, mut sent) =
-            (Climb::new(pb::ListUntoldReply { untold, ..Default::default() }), Vec::new());
+            (Climb::new(pb::ListUntoldReply { untold: unpropagated, ..Default::default() }), Vec::new());
         while let wave = climb.next_wave()
             && !wave.is_empty()
         {
@@ -147,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn each_level_of_a_deep_tree_is_told_once() {
+    fn each_level_of_a_deep_tree_is_propagated_once() {
         let sent = run(1..=1000, |inode| inode - 1, 0);
         assert_eq!(sent, [vec!["TellTotals"; 999], vec!["Told"; 1000]].concat());
     }
 
     #[test]
-    fn nothing_counts_as_told_that_has_not_reached_the_root() {
+    fn nothing_counts_as_propagated_that_has_not_reached_the_root() {
         assert_eq!(run(5..=5, |inode| inode - 1, 2), ["TellTotals"; 3]);
     }
 

@@ -166,7 +166,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
                 }
             }
             Some(Key::Child(directory, child)) => self.child(directory, child, value)?,
-            Some(Key::Untold(inode)) => self.untold(inode)?,
+            Some(Key::Untold(inode)) => self.unpropagated(inode)?,
             Some(Key::Awaited(directory, child)) => self.awaited(directory, child)?,
             Some(Key::Transaction(transaction, step)) => self.transaction(transaction, step, value),
             Some(Key::Lease(id)) => self.lease(id, value)?,

@@ -62,11 +62,11 @@
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
 //!   has no dead entries, and neither it nor the edge is locked.
 //!
-//! Of totals (`tally`, [`reports`]):
+//! Of totals (`tally`, [`totals`]):
 //!
 //! - **TO-1** The tally of a directory is the sum of its counted entries and of its C rows. Unless the directory is still being counted,
 //!   every unlocked living entry is counted, and every dead one that owns its target.
-//! - **TO-2** If the totals in a C row are old, the row is awaited, or an inode at or below its child is untold, or a child below it is
+//! - **TO-2** If the totals in a C row are old, the row is awaited, or an inode at or below its child is unpropagated, or a child below it is
 //!   awaited. So a reader that has listed H knows which totals it can believe.
 //! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
 //!
@@ -123,7 +123,6 @@ pub mod read;
 pub mod read_access;
 pub mod read_mode;
 mod removal;
-pub mod reports;
 mod rights;
 pub mod schema;
 pub mod shapes;
@@ -131,6 +130,7 @@ mod sign;
 mod span;
 mod stored;
 mod tally;
+pub mod totals;
 mod trees;
 pub mod walk;
 mod xattrs;
@@ -151,4 +151,4 @@ pub use walk::walk;
 
 // The names of 0.3.0.
 #[doc(hidden)]
-pub use {read_access as sight, read_mode as look};
+pub use {read_access as sight, read_mode as look, totals::read as reports};

@@ -131,7 +131,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     pub fn purge_link(&mut self, link: InodeId) -> Result<(), TableError> {
         let Some(row) = self.anchored(link)? else { return Ok(()) };
         self.tx.delete(schema::file_key(link))?;
-        self.tx.delete(schema::untold_key(link))?;
+        self.tx.delete(schema::unpropagated_key(link))?;
         self.tx.delete(schema::child_key(InodeId(row.anchor), link))?;
         // The first link reports the past of the file, and this one may have been the first.
         if let Some((key, _)) = self.tx.first_rows(schema::CHILD, row.anchor, 1)?.first()

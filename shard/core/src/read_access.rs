@@ -108,9 +108,9 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
                     });
                 }
             }
-            (Reply::ListUntold(untold), _) => {
-                keep(&mut untold.untold, |report| self.is_own(report.inode))?;
-                keep(&mut untold.awaited, |child| self.is_own(child.directory))?;
+            (Reply::ListUntold(unpropagated), _) => {
+                keep(&mut unpropagated.untold, |report| self.is_own(report.inode))?;
+                keep(&mut unpropagated.awaited, |child| self.is_own(child.directory))?;
             }
             _ => {}
         }

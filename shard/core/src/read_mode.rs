@@ -130,7 +130,9 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     read_access::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
-        Op::ListUntold(op) => crate::reports::list_untold(views, |_| false, op, now).map(Reply::ListUntold),
+        Op::ListUntold(op) => {
+            crate::totals::read::list_unpropagated(views, |_| false, op, now).map(Reply::ListUntold)
+        }
         op => read(shard, view, op, now),
     })
 }

@@ -58,7 +58,7 @@ pub const VISIT: u8 = b'G';
 pub const KEPT: u8 = b'K';
 pub const POLICY: u8 = b'P';
 pub const CHILD: u8 = b'C';
-pub const UNTOLD: u8 = b'H';
+pub const UNPROPAGATED: u8 = b'H';
 pub const TRANSACTION: u8 = b'T';
 pub const LEASE: u8 = b'I';
 pub const LOCKS: u8 = b'O';
@@ -218,12 +218,12 @@ pub fn child_key(directory: InodeId, child: InodeId) -> Vec<u8> {
     two_ids(CHILD, directory.0, child.0)
 }
 
-pub fn untold_key(inode: InodeId) -> Vec<u8> {
-    id_key(UNTOLD, inode.0)
+pub fn unpropagated_key(inode: InodeId) -> Vec<u8> {
+    id_key(UNPROPAGATED, inode.0)
 }
 
 pub fn awaited_key(directory: InodeId, child: InodeId) -> Vec<u8> {
-    two_ids(UNTOLD, directory.0, child.0)
+    two_ids(UNPROPAGATED, directory.0, child.0)
 }
 
 pub fn transaction_key(transaction: TransactionId, step: Step) -> Vec<u8> {
@@ -341,8 +341,8 @@ impl<'a> Key<'a> {
             KEPT => only(Key::Kept(InodeId(first))),
             POLICY => only(Key::Policy(InodeId(first))),
             CHILD => Some(Key::Child(InodeId(first), InodeId(then_u64()?))),
-            UNTOLD if rest.is_empty() => Some(Key::Untold(InodeId(first))),
-            UNTOLD => Some(Key::Awaited(InodeId(first), InodeId(then_u64()?))),
+            UNPROPAGATED if rest.is_empty() => Some(Key::Untold(InodeId(first))),
+            UNPROPAGATED => Some(Key::Awaited(InodeId(first), InodeId(then_u64()?))),
             TRANSACTION => match rest {
                 [step] => Some(Key::Transaction(TransactionId(first), Step::from_byte(*step)?)),
                 _ => None,
@@ -391,6 +391,10 @@ pub(crate) trait ShardTable: Table {
 }
 
 impl<T: Table + ?Sized> ShardTable for T {}
+
+// The names of 0.3.0.
+#[doc(hidden)]
+pub use self::{UNPROPAGATED as UNTOLD, unpropagated_key as untold_key};
 
 #[cfg(test)]
 mod tests {
@@ -445,7 +449,7 @@ mod tests {
             (visit_key(Time(5), DIR), "4700000000000000050020000000000102", Key::Visit(Time(5), DIR)),
             (policy_key(DIR), "500020000000000102", Key::Policy(DIR)),
             (child_key(DIR, FILE_ID), "4300200000000001022020000000000003", Key::Child(DIR, FILE_ID)),
-            (untold_key(DIR), "480020000000000102", Key::Untold(DIR)),
+            (unpropagated_key(DIR), "480020000000000102", Key::Untold(DIR)),
             (awaited_key(DIR, FILE_ID), "4800200000000001022020000000000003", Key::Awaited(DIR, FILE_ID)),
             (kept_key(DIR), "4b0020000000000102", Key::Kept(DIR)),
             (

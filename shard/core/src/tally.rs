@@ -1,4 +1,4 @@
-//! Counts entries as they change (TO-1), and marks the inodes whose totals must be told upwards (TO-2).
+//! Counts entries as they change (TO-1), and marks the inodes whose totals must be propagated (TO-2).
 //!
 //! A plain file of this shard is counted by the size in its entry. Directories, hard links and files of other shards change without
 //! their entry, so each has a C row with the totals that it last reported ([`crate::reports`]).
@@ -137,7 +137,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     }
 
     pub fn mark_file(&mut self, file: InodeId) -> Result<(), TableError> {
-        self.put(schema::untold_key(file), &pb::ChangedRow { changed_at: self.time.0 })
+        self.put(schema::unpropagated_key(file), &pb::ChangedRow { changed_at: self.time.0 })
     }
 
     /// Adds an entry to the totals of its directory. Returns the `size` for its row.
@@ -240,7 +240,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(());
         }
         self.tallies.remove(&directory);
-        for tag in [schema::CHILD, schema::UNTOLD] {
+        for tag in [schema::CHILD, schema::UNPROPAGATED] {
             for (key, _) in self.tx.first_rows(tag, directory.0, LINKS_AT_ONCE)? {
                 self.tx.delete(key)?;
             }
@@ -276,7 +276,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             let Some(row) = schema::get::<pb::DirectoryRow, _>(&*self.tx, &key)? else { continue };
             if tally.untold != row.tally.as_ref().is_some_and(|old| old.untold) {
                 let mark = tally.untold.then(pb::ChangedRow::default);
-                self.put_or_delete(schema::untold_key(directory), mark.as_ref())?;
+                self.put_or_delete(schema::unpropagated_key(directory), mark.as_ref())?;
             }
             self.put(key, &pb::DirectoryRow { tally: Some(tally), ..row })?;
         }

@@ -20,7 +20,7 @@ fn put(ctl: &Ctl, path: &str, size: usize) {
 pub async fn until_told(client: &Client) {
     let told = async {
         loop {
-            let (mut pages, mut left) = (Upkeep::new(client).untold(), 0);
+            let (mut pages, mut left) = (Upkeep::new(client).unpropagated(), 0);
             while let Some(page) = pages.next().await.unwrap() {
                 left += page.untold.len() + page.awaited.len();
             }

@@ -19,8 +19,10 @@ impl<T: Table + ?Sized> Checker<'_, T> {
 
     pub(super) fn recount(&mut self, id: InodeId, row: &pb::DirectoryRow) -> Result<(), TableError> {
         let Some(tally) = &row.tally else { return Ok(()) };
-        if tally.untold != self.exists(&schema::untold_key(id))? {
-            self.miscounted(format_args!("directory {id} and its mark disagree on whether it is untold"));
+        if tally.untold != self.exists(&schema::unpropagated_key(id))? {
+            self.miscounted(format_args!(
+                "directory {id} and its mark disagree on whether it is unpropagated"
+            ));
         }
         let stored = tally::sum(tally).countable();
         let mut counted = Totals { quotas: tally::quota(row).is_some().into(), ..Totals::default() };
@@ -75,10 +77,10 @@ impl<T: Table + ?Sized> Checker<'_, T> {
         Ok(())
     }
 
-    pub(super) fn untold(&mut self, inode: InodeId) -> Result<(), TableError> {
+    pub(super) fn unpropagated(&mut self, inode: InodeId) -> Result<(), TableError> {
         let key = if inode.is_directory() { schema::directory_key(inode) } else { schema::file_key(inode) };
         if !self.exists(&key)? {
-            self.miscounted(format_args!("{inode} is untold, and does not exist"));
+            self.miscounted(format_args!("{inode} is unpropagated, and does not exist"));
         }
         Ok(())
     }

@@ -1,14 +1,14 @@
 //! CountEntries: one step in counting the entries that a directory got below level 3, first the living ones and then the dead. An entry
 //! says itself whether it is counted, so other operations need not know how far this has come.
 //!
-//! In an anchor, the step marks the next links as untold.
+//! In an anchor, the step marks the next links as unpropagated.
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, pb};
 
-use super::tell_totals::answer;
+use super::propagate_totals::answer;
 use crate::context::{Answer, Context, done, local_directory};
 use crate::schema::{self, Key};
 use crate::tally::Owner;

@@ -76,7 +76,7 @@ fn remove<T: Table + ?Sized>(
     }
     context.tx.delete(schema::file_key(file))?;
     if row.counted_since != 0 {
-        context.tx.delete(schema::untold_key(file))?;
+        context.tx.delete(schema::unpropagated_key(file))?;
     }
     context.forget_attributes(file)?;
     match left {

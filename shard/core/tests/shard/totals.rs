@@ -2,20 +2,20 @@
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, InodeType, ShardId, Time, pb};
-use eggs_shard_core::reports;
+use eggs_shard_core::totals;
 
 use crate::support::*;
 
 /// Whether a reader that lists this shard now finds out that the totals above `directory` cannot be believed.
 fn is_stale(shard: &Shard, directory: u64) -> bool {
     let op = pb::ListUntold { shards: vec![shard.shard.0.into()], ..Default::default() };
-    let page = reports::list_untold(|_| Some(&shard.table), |_| true, &op, Time::ZERO).unwrap();
+    let page = totals::read::list_unpropagated(|_| Some(&shard.table), |_| true, &op, Time::ZERO).unwrap();
     page.untold.iter().any(|report| report.inode == directory)
         || page.awaited.iter().any(|child| child.directory == directory)
 }
 
-fn have_told(shard: &mut Shard, inode: u64) {
-    let version = reports::report(&shard.table, InodeId(inode)).unwrap().unwrap().version;
+fn mark_propagated(shard: &mut Shard, inode: u64) {
+    let version = totals::read::report(&shard.table, InodeId(inode)).unwrap().unwrap().version;
     shard.ok(Op::Told(pb::Told { inode, version }));
 }
 
@@ -32,7 +32,7 @@ fn a_directory_stays_stale_when_an_awaited_child_reports() {
         target: inode,
         ..Default::default()
     }));
-    have_told(&mut shard, directory);
+    mark_propagated(&mut shard, directory);
     assert!(is_stale(&shard, directory));
 
     let totals = Some(pb::Totals::of(target, 700));
@@ -46,6 +46,6 @@ fn a_directory_stays_stale_when_an_awaited_child_reports() {
     };
     shard.ok(Op::TellTotals(pb::TellTotals { report: Some(report) }));
     assert!(is_stale(&shard, directory));
-    have_told(&mut shard, directory);
+    mark_propagated(&mut shard, directory);
     assert!(!is_stale(&shard, directory));
 }

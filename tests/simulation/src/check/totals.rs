@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, pb};
-use eggs_shard_core::reports::report;
 use eggs_shard_core::schema::Key;
+use eggs_shard_core::totals::read::report;
 use prost::Message;
 
 use crate::world::World;
@@ -22,7 +22,7 @@ struct Rows {
     owned: BTreeMap<InodeId, Vec<(InodeId, bool)>>,
     /// By anchor.
     newest: BTreeMap<InodeId, InodeId>,
-    untold: BTreeSet<InodeId>,
+    unpropagated: BTreeSet<InodeId>,
     is_worked_off: bool,
 }
 
@@ -43,7 +43,7 @@ impl Rows {
                     .or_default()
                     .extend(row.owned.then_some((InodeId(row.target), true)));
             }
-            Some(Key::Untold(inode) | Key::Awaited(inode, _)) => drop(self.untold.insert(inode)),
+            Some(Key::Untold(inode) | Key::Awaited(inode, _)) => drop(self.unpropagated.insert(inode)),
             _ => {}
         }
         Ok(())
@@ -74,17 +74,17 @@ impl Rows {
         sums
     }
 
-    /// Recounts a tree, and compares. Returns its sums, and whether something in it is untold.
+    /// Recounts a tree, and compares. Returns its sums, and whether something in it is unpropagated.
     fn recount(&self, world: &World, directory: InodeId, wrong: &mut Vec<String>) -> (Sums, bool) {
-        let (mut sums, mut is_untold) = ([0; 6], self.untold.contains(&directory));
+        let (mut sums, mut is_unpropagated) = ([0; 6], self.unpropagated.contains(&directory));
         for &(target, is_dead) in self.owned.get(&directory).into_iter().flatten() {
-            let (mut below, is_below_untold) = match target.is_directory() {
+            let (mut below, is_below_unpropagated) = match target.is_directory() {
                 true => self.recount(world, target, wrong),
-                false => (self.of_file(target, is_dead), self.untold.contains(&target)),
+                false => (self.of_file(target, is_dead), self.unpropagated.contains(&target)),
             };
             below[2] += u64::from(target.is_directory() && !is_dead);
             sums = std::array::from_fn(|at| sums[at] + below[at]);
-            is_untold |= is_below_untold;
+            is_unpropagated |= is_below_unpropagated;
         }
         let view = world.shard_host(directory.shard()).and_then(|host| host.view(directory.shard()));
         let stored = view.and_then(|view| report(view, directory).ok()??.totals).unwrap_or_default();
@@ -98,14 +98,14 @@ impl Rows {
         ];
         let tally = self.directories.get(&directory).and_then(|row| row.tally.as_ref());
         let is_listed = !self.is_worked_off && tally.is_none_or(|tally| tally.counting.is_some());
-        if !is_untold && !is_listed && stored != sums {
+        if !is_unpropagated && !is_listed && stored != sums {
             wrong.push(format!("TO-2: directory {directory} has {sums:?}, and its totals say {stored:?}"));
         }
-        (sums, is_untold)
+        (sums, is_unpropagated)
     }
 }
 
-/// `is_worked_off`: the janitor has finished, so nothing may be untold.
+/// `is_worked_off`: the janitor has finished, so nothing may be unpropagated.
 pub(crate) fn check(world: &World, is_worked_off: bool, wrong: &mut Vec<String>) {
     let mut rows = Rows { is_worked_off, ..Rows::default() };
     for shard in world.cluster.shards() {
@@ -122,6 +122,6 @@ pub(crate) fn check(world: &World, is_worked_off: bool, wrong: &mut Vec<String>)
         && rows.recount(world, InodeId::ROOT, wrong).1
         && is_worked_off
     {
-        wrong.push(format!("TO-2: the janitor has finished, and {:?} are untold", rows.untold));
+        wrong.push(format!("TO-2: the janitor has finished, and {:?} are unpropagated", rows.unpropagated));
     }
 }

@@ -27,8 +27,8 @@ use super::calls::{Calls, GaveUp, refusal};
 use super::collecting::Collector;
 use super::files::FileError;
 use super::port::Port;
+use super::propagating::Propagator;
 use super::sharing::Member;
-use super::telling::Teller;
 use super::workload::Common;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
@@ -52,7 +52,7 @@ pub(crate) struct Janitor {
     calls: Calls,
     common: Rc<Common>,
     collector: Collector,
-    teller: Teller,
+    propagator: Propagator,
     share: Rc<Cell<Share>>,
     /// It also gives up disks, collects and erases.
     does_the_rest: bool,
@@ -75,7 +75,7 @@ pub(crate) struct Findings {
     /// Dead entries that were collected.
     pub collected: usize,
     /// Inodes whose totals had not reached the root.
-    pub untold: usize,
+    pub unpropagated: usize,
     /// Blocks to erase, loans to return and files to restripe.
     pub garbage: usize,
     /// Shards that did not answer, and blocks that were to be looked at and nobody looked at.
@@ -129,7 +129,7 @@ impl Janitor {
         let calls = Calls::join(port).await.with_secret();
         Janitor {
             collector: Collector::new(calls.clone(), Rc::clone(&common)),
-            teller: Teller::default(),
+            propagator: Propagator::default(),
             calls,
             common,
             share: Rc::new(Cell::new(Share::ALL)),
@@ -158,8 +158,8 @@ impl Janitor {
                 Err(GaveUp) => found.silent += 1,
             }
             let until = self.until();
-            match self.teller.round(&self.calls, until).await {
-                Ok(untold) => found.untold = untold,
+            match self.propagator.round(&self.calls, until).await {
+                Ok(unpropagated) => found.unpropagated = unpropagated,
                 Err(GaveUp) => found.silent += 1,
             }
         }

@@ -18,12 +18,12 @@ const REPEATS: u32 = 20;
 const LATE_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Teller {
+pub(super) struct Propagator {
     late: Vec<(InodeId, Op)>,
 }
 
-impl Teller {
-    /// Returns how much was untold.
+impl Propagator {
+    /// Returns how much was unpropagated.
     pub async fn round(&mut self, calls: &Calls, until: u64) -> Result<usize, GaveUp> {
         let (mut left, mut found) = (BTreeSet::from_iter(calls.port.cluster.shards()), 0);
 

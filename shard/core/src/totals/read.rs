@@ -23,7 +23,7 @@ pub fn report<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<Tota
         return Ok(row.map(|row| of_directory(inode, &row, &tally::of(&row))));
     }
     let Some(row) = schema::get::<pb::FileRow, _>(view, &schema::file_key(inode))? else { return Ok(None) };
-    let mark: pb::ChangedRow = schema::get(view, &schema::untold_key(inode))?.unwrap_or_default();
+    let mark: pb::ChangedRow = schema::get(view, &schema::unpropagated_key(inode))?.unwrap_or_default();
     let totals = match inode.is_link() {
         true => of_link(view, inode, InodeId(row.anchor))?,
         false => Totals::of(inode, row.size),
@@ -94,7 +94,7 @@ pub(crate) fn list_children<T: Table + ?Sized>(
         let Some(Key::Child(_, inode)) = Key::parse(key) else { return Err(not_a_key()) };
         // Directories have the lowest ids.
         if op.directories_only && !inode.is_directory() {
-            let end = prefix_end(&schema::untold_key(directory));
+            let end = prefix_end(&schema::unpropagated_key(directory));
             reply.more = !view.page(&schema::awaited_key(directory, inode), &end, 1)?.is_empty();
             return Ok(false);
         }
@@ -113,7 +113,7 @@ pub(crate) fn list_children<T: Table + ?Sized>(
 ///
 /// # Errors
 /// The state cannot be read.
-pub fn list_untold<'a, T: Table + ?Sized + 'a>(
+pub fn list_unpropagated<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     is_idle: impl Fn(ShardId) -> bool,
     op: &pb::ListUntold,
@@ -131,7 +131,8 @@ pub fn list_untold<'a, T: Table + ?Sized + 'a>(
         if cursor.is_empty() && shard == InodeId::ROOT.shard() {
             reply.untold.extend(uncounted_root(view)?);
         }
-        let rows = view.page(&after(cursor).max(vec![schema::UNTOLD]), &[schema::UNTOLD + 1], ROWS)?;
+        let rows =
+            view.page(&after(cursor).max(vec![schema::UNPROPAGATED]), &[schema::UNPROPAGATED + 1], ROWS)?;
         for (key, value) in &rows {
             match Key::parse(key).ok_or_else(not_a_key)? {
                 Key::Awaited(directory, inode) => {
@@ -164,3 +165,7 @@ fn uncounted_root<T: Table + ?Sized>(view: &T) -> Result<Option<TotalsReport>, T
 fn not_a_key() -> TableError {
     TableError("a key of the totals is invalid".to_owned())
 }
+
+// The name of 0.3.0.
+#[doc(hidden)]
+pub use self::list_unpropagated as list_untold;

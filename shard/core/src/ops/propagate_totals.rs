@@ -1,7 +1,7 @@
 //! CountIn, TellTotals and Told: the janitor carries totals from inodes to their directories, up to the root.
 //!
-//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that is told does not become
-//! untold: the inode that has changed stays so until the totals of the root include the change (TO-2). The exception is a child that was
+//! Totals are absolute and have a version, so each of these may be repeated or come late (TO-3). A directory that receives totals does not become
+//! unpropagated: the inode that has changed stays so until the totals of the root include the change (TO-2). The exception is a child that was
 //! awaited, since a reader may have listed the shard of that child before it had a mark.
 
 use eggs_machine::Table;
@@ -9,7 +9,7 @@ use eggs_proto::pb::write_result::Result as Reply;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done, local_directory};
-use crate::{reports, schema};
+use crate::{schema, totals};
 
 pub(crate) fn count_in<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::CountIn) -> Answer {
     let (inode, counted_in, counted_since) = (context.local(op.inode)?, op.directory, op.since);
@@ -67,9 +67,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     answer(context, directory)
 }
 
-pub(crate) fn told<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Told) -> Answer {
+pub(crate) fn propagated<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Told) -> Answer {
     let inode = context.local(op.inode)?;
-    let key = schema::untold_key(inode);
+    let key = schema::unpropagated_key(inode);
     let Some(mark) = schema::get::<pb::ChangedRow, _>(&*context.tx, &key)? else { return done() };
     if inode.is_directory() {
         let tally = context.tally(inode)?;
@@ -83,5 +83,5 @@ pub(crate) fn told<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
 /// The report of an inode as it is now.
 pub(super) fn answer<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, inode: InodeId) -> Answer {
     context.store_tallies()?;
-    reports::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))
+    totals::read::report(&*context.tx, inode)?.map_or_else(done, |report| Ok(Reply::Totals(report)))
 }

@@ -1,4 +1,4 @@
-//! Asks all shards which inodes are untold, with one request for all that a host leads.
+//! Asks all shards which inodes are unpropagated, with one request for all that a host leads.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// The pages of all shards.
 #[derive(Debug)]
-pub struct Untold {
+pub struct Unpropagated {
     client: Client,
     /// The next request, with the shards that are left.
     op: pb::ListUntold,
 }
 
-impl Untold {
+impl Unpropagated {
     /// With an instant, no change up to then is missing that has not reached the root.
-    pub(crate) fn new(client: &Client, at: Time, may_be_old: bool) -> Untold {
+    pub(crate) fn new(client: &Client, at: Time, may_be_old: bool) -> Unpropagated {
         let shards = ShardId::all().map(|shard| shard.0.into()).collect();
-        Untold {
+        Unpropagated {
             client: client.clone(),
             op: pb::ListUntold { shards, cursor: Bytes::new(), at: at.0, may_be_old },
         }
