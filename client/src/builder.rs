@@ -6,9 +6,9 @@ use eggs_wire::Trust;
 use futures_util::future::BoxFuture;
 
 use crate::Client;
+use crate::connection::call;
+use crate::connection::login::Login;
 use crate::error::Result;
-use crate::link::call;
-use crate::link::login::Login;
 use crate::types::{ClusterSecret, Options};
 
 /// # Connecting

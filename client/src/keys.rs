@@ -10,8 +10,8 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use futures_util::future::BoxFuture;
 
+use crate::connection::lease::{Lease, lifetime_ms};
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::lease::{Lease, lifetime_ms};
 use crate::locks::Guard;
 use crate::names::by_path::done_at;
 use crate::{Client, Directory};

@@ -4,8 +4,8 @@
 mod batches;
 mod builder;
 mod cache;
+mod connection;
 mod error;
-mod link;
 mod metrics;
 mod names;
 mod totals;
@@ -31,7 +31,7 @@ use eggs_client_core::layout::Rules;
 use eggs_proto::ClusterId;
 use parking_lot::Mutex;
 
-use link::connection::Shared;
+use connection::shared::Shared;
 use upkeep::Keepers;
 
 #[doc(hidden)]
@@ -51,6 +51,13 @@ pub use admin::space::Space;
 pub use admin::users::{Account, ClusterRole, Identity};
 pub use builder::ClientBuilder;
 pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
+pub use connection::caches::PeerSettings;
+pub use connection::holding::{Durable, LateFailure};
+pub use connection::hops::Hop;
+pub use connection::lease::Fence;
+#[doc(hidden)]
+pub use connection::lease::Lease;
+pub use connection::login::Login;
 pub use contents::cached::Cached;
 pub use contents::explain::Explanation;
 pub use contents::from_peers::{AtPeer, Peer};
@@ -71,22 +78,15 @@ pub use eggs_client_core::quota::{Amount, Headroom};
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
-pub use link::caches::PeerSettings;
-pub use link::holding::{Durable, LateFailure};
-pub use link::hops::Hop;
-pub use link::lease::Fence;
-#[doc(hidden)]
-pub use link::lease::Lease;
-pub use link::login::Login;
 pub use locks::{Guard, NewLock};
 pub use metrics::{CacheMetrics, Metrics, RequestMetrics};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
 pub use names::publish::{DroppedPolicy, Publication, PublishError};
-#[doc(hidden)]
-pub use names::reach::Reached;
 pub use names::removals::PUBLISH_PAUSE;
 pub use names::view::{DirectoryView, View};
+#[doc(hidden)]
+pub use names::walk_nofollow::Reached;
 pub use past::deleted::{Deaths, LastDeaths};
 pub use past::snapshots::Snapshot;
 pub use past::versions::{Came, OtherName, Version, Versions, Went};
@@ -166,7 +166,7 @@ impl Client {
 
     /// What this client and its clones have done since it connected: requests, their latencies, and bytes.
     pub fn metrics(&self) -> Metrics {
-        let cache = self.shared.shelf.get().map(|shelf| shelf.cache.metrics());
+        let cache = self.shared.partition.get().map(|partition| partition.cache.metrics());
         self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
@@ -175,8 +175,8 @@ impl Client {
         self.shared.tasks.close();
         self.shared.tasks.wait().await;
         self.shared.tasks.reopen();
-        if let Some(shelf) = self.shared.shelf.get() {
-            shelf.flush().await;
+        if let Some(partition) = self.shared.partition.get() {
+            partition.flush().await;
         }
     }
 }

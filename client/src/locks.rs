@@ -10,9 +10,9 @@ use eggs_wire_core::ask::shortened;
 use futures_util::future::BoxFuture;
 
 use crate::Client;
+use crate::connection::ask::Deadline;
+use crate::connection::lease::{Fence, Lease, PAUSE, boot_time, lifetime_ms};
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::link::ask::Patience;
-use crate::link::lease::{Fence, Lease, PAUSE, boot_time, lifetime_ms};
 use crate::types::{Metadata, NewAttributes};
 
 /// How long a request that must not wait gives a mount to say whether it still uses a lock.
@@ -131,7 +131,7 @@ impl<'a> NewLock<'a> {
             let range = self.range()?;
             lifetime_ms(self.lifetime)?;
             self.client.need_leases(&what).await?;
-            let patience = Patience::new(self.wait);
+            let patience = Deadline::new(self.wait);
             loop {
                 match self.take_once(range, patience, &what).await {
                     Ok(Some(guard)) => return Ok(guard),
@@ -157,7 +157,7 @@ impl<'a> NewLock<'a> {
     }
 
     /// `None`: the file was removed or replaced meanwhile, so those that come later would not meet this lock.
-    async fn take_once(&self, range: pb::LockRange, patience: Patience, what: &str) -> Result<Option<Guard>> {
+    async fn take_once(&self, range: pb::LockRange, patience: Deadline, what: &str) -> Result<Option<Guard>> {
         let (_, identity) = self.file().await?;
         let lease = self.client.lease(shard_of(identity), self.lifetime, &holder(), false).await?;
         let lock = pb::FileLock { identity, kind: pb::LockKind::Flock.into(), range: Some(range) };
@@ -168,7 +168,7 @@ impl<'a> NewLock<'a> {
         }
         let reply = match reply {
             Some(reply) => reply,
-            None => ask(&lease, pb::LockAction::Try, lock, Patience::new(ANSWER_MAX)).await?,
+            None => ask(&lease, pb::LockAction::Try, lock, Deadline::new(ANSWER_MAX)).await?,
         };
         if let Some(blocker) = reply.blocker {
             // If this fails, the request lapses.
@@ -217,7 +217,7 @@ async fn ask(
     lease: &Lease,
     action: pb::LockAction,
     lock: pb::FileLock,
-    patience: Patience,
+    patience: Deadline,
 ) -> Result<pb::LockReply> {
     let mut seen = 0;
     loop {

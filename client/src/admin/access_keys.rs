@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use crate::Client;
 use crate::admin::grants::{self, Grant, stored_path};
 use crate::admin::users::random;
+use crate::connection::passes::Source;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result, if_found};
-use crate::link::connection::Shared;
-use crate::link::passes::Source;
 use crate::types::{Options, UserRole};
 
 /// With it, programs act as a user through S3.

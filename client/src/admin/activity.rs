@@ -12,8 +12,8 @@ use eggs_proto::names::mount_text;
 use eggs_proto::pb::{self, registry_request};
 
 use crate::Client;
+use crate::connection::shared::Shared;
 use crate::error::Result;
-use crate::link::connection::Shared;
 
 /// What a client calls itself in [`Client::report_activity`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

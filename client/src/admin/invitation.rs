@@ -7,9 +7,9 @@ use std::time::Duration;
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::Trust;
 
+use crate::connection::call;
+use crate::connection::token;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::call;
-use crate::link::token;
 use crate::types::Options;
 
 /// Admits one host to a cluster, within an hour after [`Client::invite_host`](crate::Client::invite_host) has made it. Its number does

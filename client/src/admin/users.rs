@@ -8,9 +8,9 @@ use eggs_proto::{InodeId, Time, address, pb};
 
 use crate::Client;
 use crate::admin::invitation::Invitation;
+use crate::connection::login::{Login, registry_addresses};
+use crate::connection::requests::RegistryRequest;
 use crate::error::{ClientError, Result};
-use crate::link::login::{Login, registry_addresses};
-use crate::link::requests::RegistryRequest;
 use crate::types::{User, UserRole};
 
 /// The sender of a client's requests, as a closed cluster knows it ([`Client::whoami`]).

@@ -91,7 +91,7 @@ struct Inner {
 
 /// The part of a cache that belongs to one cluster and one login.
 #[derive(Debug, Clone)]
-pub(crate) struct Shelf {
+pub(crate) struct Partition {
     pub cache: Cache,
     folder: Arc<Path>,
     /// What was read must be there when the cluster is not, also during a scan.
@@ -100,7 +100,7 @@ pub(crate) struct Shelf {
 
 /// What a look has found.
 #[derive(Debug)]
-pub(crate) enum Looked {
+pub(crate) enum Lookup {
     Hit(Bytes),
     /// The cache would take these cells.
     Miss,
@@ -200,8 +200,8 @@ impl Cache {
         }
     }
 
-    pub(crate) fn shelf(&self, cluster: &str, user: &str) -> Shelf {
-        Shelf {
+    pub(crate) fn partition(&self, cluster: &str, user: &str) -> Partition {
+        Partition {
             cache: self.clone(),
             folder: self.0.files.folder(cluster, user).into(),
             takes_all: Arc::default(),
@@ -280,7 +280,7 @@ impl CacheUsage {
     }
 }
 
-impl Shelf {
+impl Partition {
     fn path(&self, block: BlockId) -> PathBuf {
         files::path(&self.folder, block)
     }
@@ -291,28 +291,28 @@ impl Shelf {
     }
 
     /// Reads cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
-    pub async fn look(&self, cells: Cells, class: u8, is_late: impl FnOnce()) -> Looked {
+    pub async fn look(&self, cells: Cells, class: u8, is_late: impl FnOnce()) -> Lookup {
         let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.block), Arc::new(()));
         let (this, takes_all) = (Arc::downgrade(&running), self.takes_all.load(Ordering::Relaxed));
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
-            let Some(is_admitted) = inner.admits(cells.block, class) else { return Looked::Unwanted };
+            let Some(is_admitted) = inner.admits(cells.block, class) else { return Lookup::Unwanted };
             match inner.tolerate(files::read(&path, &cells, SystemTime::now())) {
-                Some(Some(bytes)) => Looked::Hit(bytes),
-                Some(None) => Looked::Miss,
-                None if is_admitted || takes_all => Looked::Miss,
-                None => Looked::Unwanted,
+                Some(Some(bytes)) => Lookup::Hit(bytes),
+                Some(None) => Lookup::Miss,
+                None if is_admitted || takes_all => Lookup::Miss,
+                None => Lookup::Unwanted,
             }
         });
         if self.cache.0.late.lock().strong_count() == 0 {
             match tokio::time::timeout(LATE_AFTER, &mut looking).await {
-                Ok(looked) => return looked.unwrap_or(Looked::Unwanted),
+                Ok(looked) => return looked.unwrap_or(Lookup::Unwanted),
                 Err(_) => *self.cache.0.late.lock() = this,
             }
         }
         self.cache.0.late_looks.add(1);
         is_late();
-        looking.await.unwrap_or(Looked::Unwanted)
+        looking.await.unwrap_or(Lookup::Unwanted)
     }
 
     /// Adds whole cells of a span in the background, unless too many are waiting.

@@ -21,8 +21,8 @@ use eggs_wire_core::retry::Backoff;
 use futures_util::{TryStreamExt as _, stream};
 use tracing::debug_span;
 
+use crate::connection::shared::Shared;
 use crate::error::block_error_words;
-use crate::link::connection::Shared;
 use crate::metrics::Kind;
 
 /// A block service that breaks off or cannot be connected to is asked again for this long: a daemon that

@@ -20,10 +20,10 @@ use tonic::{Code, Response, Status};
 use tracing::debug_span;
 
 use crate::batches::{Cut, cut_up, in_order};
+use crate::connection::peer::Peer;
+use crate::connection::shared::Shared;
 use crate::contents::blocks::{client, fetch_failure, silent};
 use crate::error::block_error_words;
-use crate::link::connection::Shared;
-use crate::link::peer::Peer;
 use crate::metrics::Kind;
 
 /// Bytes of blocks in one request or answer: with what is said of each, well below the limit of a message.

@@ -14,7 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Notify;
 
-use crate::cache::{Cache, Looked, Shelf};
+use crate::cache::{Cache, Lookup, Partition};
 use crate::contents::reader::join;
 use crate::contents::resolver::EXTENTS_MAX;
 use crate::contents::span_reader::SpanReader;
@@ -42,11 +42,11 @@ impl Client {
     /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
     /// same login share contents. Later calls have no effect.
     pub fn use_cache(&self, cache: &Cache) {
-        let shelf = self.shared.shelf.get_or_init(|| self.shelf_in(cache));
-        shelf.takes_all.store(self.shared.offline.get().is_some(), std::sync::atomic::Ordering::Relaxed);
+        let partition = self.shared.partition.get_or_init(|| self.shelf_in(cache));
+        partition.takes_all.store(self.shared.offline.get().is_some(), std::sync::atomic::Ordering::Relaxed);
     }
 
-    pub(crate) fn shelf_in(&self, cache: &Cache) -> Shelf {
+    pub(crate) fn shelf_in(&self, cache: &Cache) -> Partition {
         let user = self.shared.login().map_or_else(
             || "no-login".to_owned(),
             |login| {
@@ -54,19 +54,19 @@ impl Client {
                 data_encoding::HEXLOWER.encode(&digest[..8])
             },
         );
-        cache.shelf(&self.cluster_id().to_string(), &user)
+        cache.partition(&self.cluster_id().to_string(), &user)
     }
 
     /// The bytes of a small file, if the cache has all of them and is not late.
     pub(crate) async fn small_from_cache(&self, file: &FileReader) -> Option<Bytes> {
-        let (shelf, is_late, mut pieces) = (self.shared.shelf.get()?, Notify::new(), Vec::new());
+        let (partition, is_late, mut pieces) = (self.shared.partition.get()?, Notify::new(), Vec::new());
         for SpanRange { span, range, .. } in file.known_spans()? {
-            let cells = Cells::of(&span, range.clone()).filter(|_| shelf.may_have(span.storage_class))?;
+            let cells = Cells::of(&span, range.clone()).filter(|_| partition.may_have(span.storage_class))?;
             let within = cells.within(&range);
             tokio::select! {
                 biased;
-                looked = shelf.look(cells, span.storage_class, || is_late.notify_one()) => {
-                    let Looked::Hit(bytes) = looked else { return None };
+                looked = partition.look(cells, span.storage_class, || is_late.notify_one()) => {
+                    let Lookup::Hit(bytes) = looked else { return None };
                     pieces.push(bytes.slice(within));
                 }
                 () = is_late.notified() => return None,
@@ -79,17 +79,18 @@ impl Client {
 
     /// Offers the cache what was fetched past it, if that is whole cells.
     pub(crate) fn add_to_cache(&self, SpanRange { span, range, .. }: &SpanRange, pieces: &[Bytes]) {
-        if let Some(shelf) = self.shared.shelf.get().filter(|shelf| shelf.may_have(span.storage_class))
+        if let Some(partition) =
+            self.shared.partition.get().filter(|partition| partition.may_have(span.storage_class))
             && let Some(cells) = Cells::of(span, range.clone()).filter(|cells| cells.range == *range)
         {
             self.shared.counters.cache_misses.add(1);
             // A copy, since a piece may keep a whole reply alive.
-            shelf.offer(cells.block, span.storage_class, range.start, pieces.concat().into());
+            partition.offer(cells.block, span.storage_class, range.start, pieces.concat().into());
         }
     }
 
-    fn shelf(&self) -> Result<&Shelf> {
-        self.shared.shelf.get().ok_or_else(|| ClientError::Invalid("this client has no cache".to_owned()))
+    fn partition(&self) -> Result<&Partition> {
+        self.shared.partition.get().ok_or_else(|| ClientError::Invalid("this client has no cache".to_owned()))
     }
 }
 
@@ -101,14 +102,20 @@ impl SpanReader {
         range: Range<u32>,
     ) -> Result<Option<Vec<Bytes>>> {
         let (class, counters) = (span.storage_class, &self.client.shared.counters);
-        let shelf = self.client.shared.shelf.get().filter(|shelf| self.uses_cache && shelf.may_have(class));
-        let Some((shelf, cells)) = shelf.and_then(|shelf| Some((shelf, Cells::of(span, range.clone())?)))
+        let partition = self
+            .client
+            .shared
+            .partition
+            .get()
+            .filter(|partition| self.uses_cache && partition.may_have(class));
+        let Some((partition, cells)) =
+            partition.and_then(|partition| Some((partition, Cells::of(span, range.clone())?)))
         else {
             return self.read_through_peers(span, range).await;
         };
         let (whole, is_late) = (cells.range.clone(), Notify::new());
         let (block, within) = (cells.block, cells.within(&range));
-        let mut looking = pin!(shelf.look(cells, class, || is_late.notify_one()));
+        let mut looking = pin!(partition.look(cells, class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
             self.read_through_peers(span, range.clone()).await
@@ -120,27 +127,27 @@ impl SpanReader {
                 Ok(read) => return Ok(read),
                 // The cluster may be away, and the cache only busy.
                 Err(error) => match tokio::time::timeout(LAST_CHANCE, looking).await {
-                    Ok(hit @ Looked::Hit(_)) => hit,
+                    Ok(hit @ Lookup::Hit(_)) => hit,
                     _ => return Err(error),
                 },
             },
         };
         let bytes = match looked {
-            Looked::Hit(bytes) => {
+            Lookup::Hit(bytes) => {
                 counters.cache_hits.add(1);
                 counters.cache_hit_bytes.add(within.len() as u64);
                 bytes
             }
-            Looked::Miss => {
+            Lookup::Miss => {
                 counters.cache_misses.add(1);
                 let Some(pieces) = self.read_through_peers(span, whole.clone()).await? else {
                     return Ok(None);
                 };
                 let bytes = join(pieces);
-                shelf.offer(block, class, whole.start, bytes.clone());
+                partition.offer(block, class, whole.start, bytes.clone());
                 bytes
             }
-            Looked::Unwanted => return self.read_through_peers(span, range.clone()).await,
+            Lookup::Unwanted => return self.read_through_peers(span, range.clone()).await,
         };
         Ok(Some(vec![bytes.slice(within)]))
     }
@@ -161,10 +168,10 @@ impl FileReader {
     /// Removes this file from the cache, also where other versions share its contents. Returns the bytes that this has freed.
     pub fn drop_from_cache(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let (shelf, mut freed) = (self.resolver().reading.client.shelf()?, 0);
+            let (partition, mut freed) = (self.resolver().reading.client.partition()?, 0);
             for (_, span) in self.resolver().spans(0..self.size()).await? {
                 if let Some(cells) = Cells::of(&span, 0..1) {
-                    freed += shelf.remove(cells.block).await.map_err(of_cache)?;
+                    freed += partition.remove(cells.block).await.map_err(of_cache)?;
                 }
             }
             Ok(freed)
@@ -172,8 +179,8 @@ impl FileReader {
     }
 
     async fn visit_cache(&self, range: Range<u64>, fills: bool) -> Result<Cached> {
-        let shelf = self.resolver().reading.client.shelf()?;
-        let (usage, mut sum) = (shelf.usage().await.map_err(of_cache)?, Cached::default());
+        let partition = self.resolver().reading.client.partition()?;
+        let (usage, mut sum) = (partition.usage().await.map_err(of_cache)?, Cached::default());
         let (mut at, end) = (range.start, range.end.min(self.size()));
         while at < end {
             let extents = self.resolver().extents(at..end, EXTENTS_MAX).await?;
@@ -182,7 +189,7 @@ impl FileReader {
             let steps: Vec<_> =
                 stored.filter(|it| usage.takes(it.span.storage_class)).flat_map(steps).collect();
             let visits = stream::iter(steps).map(|(part, cells)| async move {
-                let is_there = shelf.has(cells.clone()).await.map_err(of_cache)?;
+                let is_there = partition.has(cells.clone()).await.map_err(of_cache)?;
                 if fills && !is_there {
                     let reading = SpanReader { file: part.file, ..self.resolver().reading.clone() };
                     // If the blocks have just moved, the span has another name in the cache.
@@ -190,7 +197,7 @@ impl FileReader {
                     else {
                         return Ok((part.range.len() as u64, false));
                     };
-                    shelf.store(cells.block, cells.range.start, join(bytes)).await.map_err(of_cache)?;
+                    partition.store(cells.block, cells.range.start, join(bytes)).await.map_err(of_cache)?;
                 }
                 Ok::<_, ClientError>((part.range.len() as u64, fills || is_there))
             });

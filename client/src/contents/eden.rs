@@ -17,11 +17,11 @@ use eggs_proto::pb::{new_span, swap_span, write_op};
 use eggs_proto::{InodeId, Time, pb};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::connection::lease::Fence;
+use crate::connection::shared::Shared;
 use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::link::connection::Shared;
-use crate::link::lease::Fence;
 use crate::names::by_path::{self, done_at, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::types::Unfinished;

@@ -8,10 +8,10 @@ use eggs_client_core::crc::Crc;
 use eggs_proto::pb;
 
 use crate::Client;
+use crate::connection::hops::{self, Hop};
 use crate::contents::resolver::Resolver;
 use crate::contents::span_reader::{FetchTold, Listener};
 use crate::error::{ClientError, Result};
-use crate::link::hops::{self, Hop};
 use crate::types::{Metadata, Span};
 
 /// How a read went.

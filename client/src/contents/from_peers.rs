@@ -17,11 +17,11 @@ use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 
+use crate::connection::caches::{Group, PeerSettings};
+use crate::connection::shared::Shared;
 use crate::contents::reader::join;
 use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::Result;
-use crate::link::caches::{Group, PeerSettings};
-use crate::link::connection::Shared;
 use crate::{Client, FileReader};
 
 /// Pieces of a file that are looked for or warmed at a time.

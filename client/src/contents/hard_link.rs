@@ -6,8 +6,8 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardError, Time, pb, policy};
 use futures_util::future::BoxFuture;
 
+use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::link::marks::mark;
 use crate::names::by_path::{is_changed, link_reply};
 use crate::names::path::Path;
 use crate::names::walk::Want;

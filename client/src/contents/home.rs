@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
 use crate::Client;
-use crate::cache::{Cache, CacheUsage, Looked, Shelf};
+use crate::cache::{Cache, CacheUsage, Lookup, Partition};
 use crate::contents::reader::join;
 use crate::contents::span_reader::{SpanReader, Wanted};
 use crate::error::Result;
@@ -40,7 +40,7 @@ pub struct Home(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     client: Client,
-    shelf: Shelf,
+    partition: Partition,
     fetching: Mutex<HashMap<(BlockId, u32), Fetching>>,
     fetches: Semaphore,
     answers: Semaphore,
@@ -50,8 +50,8 @@ impl Home {
     /// `cache` keeps what is fetched for peers.
     pub fn new(client: &Client, cache: &Cache) -> Home {
         let (fetches, answers) = (Semaphore::new(FETCHES_MAX), Semaphore::new(ANSWERS_MAX));
-        let (client, shelf) = (client.clone(), client.shelf_in(cache));
-        Home(Arc::new(Inner { client, shelf, fetching: Mutex::default(), fetches, answers }))
+        let (client, partition) = (client.clone(), client.shelf_in(cache));
+        Home(Arc::new(Inner { client, partition, fetching: Mutex::default(), fetches, answers }))
     }
 
     /// Sends a heartbeat of a cache, if there is one. Returns the caches of this login, and their secret.
@@ -66,7 +66,7 @@ impl Home {
 
     /// Of the cache for peers. `None`: its directory fails.
     pub async fn usage(&self) -> Option<CacheUsage> {
-        self.0.shelf.usage().await.ok()
+        self.0.partition.usage().await.ok()
     }
 
     pub fn answer(&self, request: pb::ReadPiece) -> mpsc::Receiver<pb::FetchBlockReply> {
@@ -133,11 +133,11 @@ impl Home {
 
     /// Asks the cache for peers, and then that of this host's own programs.
     async fn look(&self, cells: &Cells, class: u8) -> Option<Bytes> {
-        for shelf in [&self.0.shelf].into_iter().chain(self.0.client.shared.shelf.get()) {
+        for partition in [&self.0.partition].into_iter().chain(self.0.client.shared.partition.get()) {
             let is_late = Notify::new();
             tokio::select! {
                 biased;
-                looked = shelf.look(cells.clone(), class, || is_late.notify_one()) => if let Looked::Hit(bytes) = looked {
+                looked = partition.look(cells.clone(), class, || is_late.notify_one()) => if let Lookup::Hit(bytes) = looked {
                     return Some(bytes);
                 },
                 // A busy disk is still cheaper than the origin.
@@ -156,7 +156,7 @@ impl Home {
                 if let Ok(Some(bytes)) = reading.read(&Arc::new(span), Wanted::Bytes(piece)).await {
                     let bytes = join(bytes);
                     sender.send_replace(Some(bytes.clone()));
-                    let _ = timeout(HOLD_MAX, home.shelf.store(key.0, key.1, bytes)).await;
+                    let _ = timeout(HOLD_MAX, home.partition.store(key.0, key.1, bytes)).await;
                 }
                 home.fetching.lock().remove(&key);
             });

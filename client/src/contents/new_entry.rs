@@ -10,11 +10,11 @@ use eggs_proto::{Device, ShardError, SpecialFile};
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
+use crate::connection::lease::Fence;
 use crate::contents::local_file::blocking;
 use crate::contents::reader::FileReader;
 use crate::contents::writer::FileWriter;
 use crate::error::{ClientError, Result};
-use crate::link::lease::Fence;
 use crate::names::by_path::{DIRECTORY_MODE, FILE_MODE, check_name};
 use crate::names::directory::LINK_MODE;
 use crate::names::file_time::file_time;

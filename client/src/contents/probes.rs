@@ -11,8 +11,8 @@ use eggs_client_core::silence::LOOK_EVERY;
 use eggs_proto::{BlockServiceId, pb};
 use tokio::time::{sleep, timeout};
 
+use crate::connection::shared::Shared;
 use crate::contents::blocks::client;
-use crate::link::connection::Shared;
 
 /// A connection that is not answered breaks before this time is over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

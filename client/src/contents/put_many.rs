@@ -26,6 +26,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::batches::{Cut, cut_up};
+use crate::connection::ask::Deadline;
+use crate::connection::call::NO_SPACE_PATIENCE;
+use crate::connection::lease::PAUSE;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare};
 use crate::contents::local_file::blocking;
@@ -34,9 +37,6 @@ use crate::contents::span_writer::{SpanWriter, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::contents::writer::{FileWriter, published};
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::ask::Patience;
-use crate::link::call::NO_SPACE_PATIENCE;
-use crate::link::lease::PAUSE;
 use crate::names::by_path::{check_name, file_attributes};
 use crate::names::more_attributes::More;
 use crate::totals::quota::CLAIMS_AT_ONCE;
@@ -405,7 +405,7 @@ impl Client {
             // Disks may be restarting. With the lease, the holder tries again by itself.
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
-            let patience = refused.get_or_insert_with(|| Patience::new(NO_SPACE_PATIENCE));
+            let patience = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_PATIENCE));
             if is_full && queue.is_none() && patience.sleep(PAUSE).await {
                 continue;
             }

@@ -26,9 +26,9 @@ use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::by_path::{check_name, optional};
 use crate::names::path::Path;
-use crate::names::reach::Reached;
 use crate::names::view::{DirectoryView, View};
 use crate::names::walk::{Start, Want};
+use crate::names::walk_nofollow::Reached;
 use crate::types::{Metadata, Span};
 use crate::{Client, Directory};
 

@@ -14,8 +14,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::connection::Shared;
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
 const REPLACE_TRIES: usize = 4;
@@ -132,8 +132,10 @@ impl SpanWriter {
             }
         };
         drop(writing);
-        if let Some(shelf) = self.shared.shelf.get().filter(|shelf| shelf.may_have(machine.storage_class())) {
-            shelf.offer(machine.first_block(), machine.storage_class(), 0, encoded.bytes());
+        if let Some(partition) =
+            self.shared.partition.get().filter(|partition| partition.may_have(machine.storage_class()))
+        {
+            partition.offer(machine.first_block(), machine.storage_class(), 0, encoded.bytes());
         }
         Ok(proofs)
     }

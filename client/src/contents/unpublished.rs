@@ -14,8 +14,8 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
-use crate::link::connection::Shared;
 
 /// Shards that are asked at the same time: one that is silent does not hold up the files of the others.
 const SHARDS_IN_FLIGHT: usize = 16;

@@ -18,11 +18,11 @@ use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use crate::connection::lease::Fence;
 use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
 use crate::contents::writer::compose::Composer;
 use crate::error::{ClientError, Result};
-use crate::link::lease::Fence;
 use crate::names::by_path::{check_name, file_attributes, link_reply, optional};
 use crate::names::more_attributes::More;
 use crate::totals::quota::Claim;

@@ -8,8 +8,8 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardError, Time, level, names, pb, policy};
 use futures_util::future::BoxFuture;
 
+use crate::connection::call::UPGRADE_PATIENCE;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::call::UPGRADE_PATIENCE;
 use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};

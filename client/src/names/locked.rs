@@ -5,8 +5,8 @@ use eggs_wire::entropy;
 use eggs_wire_core::retry::Backoff;
 
 use crate::Client;
+use crate::connection::ask::Deadline;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::ask::Patience;
 
 /// What a locked name is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(crate) struct Moves {
     pub moved: Vec<u64>,
     pub not_moved: Vec<u64>,
     pub exchanged: Vec<pb::Exchanged>,
-    patience: Patience,
+    patience: Deadline,
     backoff: Backoff,
 }
 

@@ -25,7 +25,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::levels::{DIRECTORIES_AT_ONCE, walk_levels};
+use crate::names::breadth_first::{DIRECTORIES_AT_ONCE, walk_levels};
 use crate::names::path::Path;
 use crate::names::removals::PUBLISH_PAUSE;
 use crate::totals::usage::Quota;

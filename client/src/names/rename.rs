@@ -5,8 +5,8 @@ use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, ShardError, pb};
 use futures_util::future::BoxFuture;
 
+use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::marks::mark;
 use crate::names::by_path::{check_directory, check_name, is_changed, link_reply, optional};
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
+use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::marks::mark;
 use crate::names::by_path::{check_directory, check_name, done, link_reply};
 use crate::names::listing::Listing;
 use crate::names::path::Path;

@@ -6,8 +6,8 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, pb};
 use futures_util::future::join_all;
 
+use crate::connection::ask::Deadline;
 use crate::error::{ClientError, Result};
-use crate::link::ask::Patience;
 use crate::upkeep::Upkeep;
 
 /// A shard that is away delays the other steps of its wave no longer than this.
@@ -21,7 +21,7 @@ impl Upkeep {
     ) -> Vec<(pb::MarkArea, Result<pb::MarkAreaReply>)> {
         let send = |step: pb::MarkArea| async move {
             let (shard, ops) = (InodeId(step.inode).shard(), vec![write_op::Op::MarkArea(step.clone())]);
-            let results = self.client.shared.shard_write_once(shard, ops, Patience::new(PATIENCE)).await;
+            let results = self.client.shared.shard_write_once(shard, ops, Deadline::new(PATIENCE)).await;
             let inode = InodeId(step.inode);
             let reply =
                 results.and_then(|mut results| match results.pop().and_then(|result| result.result) {

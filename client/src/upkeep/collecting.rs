@@ -14,8 +14,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 
 use crate::Client;
+use crate::connection::link_count::mark;
 use crate::error::{ClientError, Result, if_found};
-use crate::link::marks::mark;
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.

@@ -14,7 +14,7 @@ mod trial;
 
 use crate::Client;
 
-pub use crate::names::levels::walk_levels;
+pub use crate::names::breadth_first::walk_levels;
 pub use crate::totals::unpropagated::Unpropagated;
 pub use collecting::DeadEntries;
 pub use keepers::Keepers;

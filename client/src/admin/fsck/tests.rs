@@ -11,7 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Response, Status};
 
 use super::*;
-use crate::link::connection::Shared;
+use crate::connection::shared::Shared;
 use crate::types::Options;
 
 const ROOT: InodeId = InodeId::ROOT;

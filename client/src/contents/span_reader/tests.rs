@@ -17,7 +17,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::link::connection::Shared;
+use crate::connection::shared::Shared;
 use crate::types::Options;
 
 const SLOW: Duration = Duration::from_millis(100);

@@ -8,8 +8,8 @@ use eggs_proto::limits::EPOCH;
 use eggs_proto::pb;
 use parking_lot::Mutex;
 
-use crate::link::connection::Shared;
-use crate::link::login::Login;
+use crate::connection::login::Login;
+use crate::connection::shared::Shared;
 
 /// A client that is refused again and again asks for a new pass this often, after a first burst.
 const DENIED_EVERY: Duration = Duration::from_millis(500);

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use eggs_proto::{address, pb};
 use parking_lot::Mutex;
 
+use crate::connection::token;
 use crate::error::{ClientError, Result};
-use crate::link::token;
 
 /// The variable that names the file of a login, for programs.
 const FILE_VARIABLE: &str = "EGGS_LOGIN_FILE";

@@ -11,29 +11,29 @@ use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, Unanswered, as
 use eggs_wire_core::leaders::Target;
 use tonic::{Code, Status};
 
+use crate::connection::hops;
+use crate::connection::map::Map;
+use crate::connection::peer::Peer;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::connection::Shared;
-use crate::link::hops;
-use crate::link::map::Map;
-use crate::link::peer::Peer;
 use crate::metrics::Kind;
 
 /// How long an operation may take, and when it began.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct Deadline {
     started: Instant,
     timeout: Duration,
     /// The leader may keep the request for this long, so that much silence is normal.
     kept: Duration,
 }
 
-impl Patience {
-    pub fn new(timeout: Duration) -> Patience {
-        Patience { started: Instant::now(), timeout, kept: Duration::ZERO }
+impl Deadline {
+    pub fn new(timeout: Duration) -> Deadline {
+        Deadline { started: Instant::now(), timeout, kept: Duration::ZERO }
     }
 
-    pub fn kept_for(self, kept: Duration) -> Patience {
-        Patience { timeout: self.timeout.saturating_add(kept), kept, ..self }
+    pub fn kept_for(self, kept: Duration) -> Deadline {
+        Deadline { timeout: self.timeout.saturating_add(kept), kept, ..self }
     }
 
     pub fn elapsed(&self) -> Duration {
@@ -109,7 +109,7 @@ impl Shared {
         self: &Arc<Self>,
         kind: Kind,
         target: Target,
-        patience: Patience,
+        patience: Deadline,
         attempt: impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let was_sent = AtomicBool::new(false);
@@ -135,7 +135,7 @@ impl Shared {
     pub async fn ask_once<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         target: Target,
-        patience: Patience,
+        patience: Deadline,
         attempt: &impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let group = target.group();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use eggs_wire::{Calls, Channel, Purpose, Trust};
 use tokio::runtime::Handle;
 
+use crate::connection::passes::Source;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
-use crate::link::connection::Shared;
-use crate::link::passes::Source;
 
 /// Connections for metadata. What daemons send before it is read is bounded by what was asked for, and nothing else waits
 /// behind it.

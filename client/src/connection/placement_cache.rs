@@ -11,9 +11,9 @@ const PLACINGS_MAX: usize = 4096;
 
 /// Where new directories in a directory are placed, as its shard has reported recently.
 #[derive(Debug, Default)]
-pub(crate) struct Placings(BTreeMap<InodeId, (pb::Placing, Instant)>);
+pub(crate) struct PlacementCache(BTreeMap<InodeId, (pb::Placing, Instant)>);
 
-impl Placings {
+impl PlacementCache {
     pub fn of(&self, directory: InodeId) -> Option<pb::Placing> {
         let (placing, learned) = self.0.get(&directory)?;
         (learned.elapsed() < PLACING_FRESH).then_some(*placing)
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn what_is_known_of_directories_is_bounded() {
-        let mut placings = Placings::default();
+        let mut placings = PlacementCache::default();
         for n in 0..2 * PLACINGS_MAX as u64 {
             placings.learn(InodeId(n), pb::Placing::Stays);
         }

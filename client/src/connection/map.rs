@@ -8,7 +8,7 @@ use std::time::Instant;
 use eggs_proto::limits::{BLOCK_SERVICES_MAX, CLASS_CLOUD, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{BlockServiceId, flags, pb};
 
-use crate::link::peer::Peer;
+use crate::connection::peer::Peer;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Map {

@@ -21,16 +21,16 @@ use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::cache::Shelf;
+use crate::cache::Partition;
+use crate::connection::caches::Caches;
+use crate::connection::holding::Holding;
+use crate::connection::map::Map;
+use crate::connection::offline::Offline;
+use crate::connection::passes::{Passes, Source};
+use crate::connection::peer::{Peer, Runtimes, connect};
+use crate::connection::placement_cache::PlacementCache;
+use crate::connection::tickets::TicketCache;
 use crate::error::Result;
-use crate::link::caches::Caches;
-use crate::link::holding::Holding;
-use crate::link::map::Map;
-use crate::link::offline::Offline;
-use crate::link::passes::{Passes, Source};
-use crate::link::peer::{Peer, Runtimes, connect};
-use crate::link::placings::Placings;
-use crate::link::wallet::Wallet;
 use crate::metrics::Counters;
 use crate::types::Options;
 
@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub awaits: tokio::sync::Semaphore,
-    pub wallet: Wallet,
+    pub wallet: TicketCache,
     /// The areas of directories that files have borrowed into, and when they were read.
     pub areas: Mutex<BTreeMap<InodeId, (Instant, Vec<u64>)>>,
 
@@ -86,14 +86,14 @@ pub(crate) struct Shared {
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
     pub tasks: TaskTracker,
     pub counters: Counters,
-    pub placings: Mutex<Placings>,
+    pub placings: Mutex<PlacementCache>,
     pub budgets: Mutex<Budgets>,
     /// Held while the usage of a quota is counted, so that callers share a count.
     pub counting: tokio::sync::Mutex<()>,
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
-    pub shelf: OnceLock<Shelf>,
+    pub partition: OnceLock<Partition>,
     pub caches: Caches,
     pub offline: OnceLock<Offline>,
 }
@@ -123,7 +123,7 @@ impl Shared {
             lanes: Mutex::default(),
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
-            wallet: Wallet::default(),
+            wallet: TicketCache::default(),
             areas: Mutex::default(),
             reported: Mutex::default(),
             given_up: Mutex::default(),
@@ -138,7 +138,7 @@ impl Shared {
             counting: tokio::sync::Mutex::default(),
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),
-            shelf: OnceLock::new(),
+            partition: OnceLock::new(),
             caches: Caches::default(),
             offline: OnceLock::new(),
         }

@@ -1,21 +1,21 @@
-//! The link to the cluster: connections, the map, logins, and how a request finds the host that answers it. It knows nothing of
+//! The connection to the cluster: channels, the map, logins, and how a request finds the host that answers it. It knows nothing of
 //! paths and files, and imports none of the other folders.
 
 pub(crate) mod admission;
 pub(crate) mod ask;
 pub(crate) mod caches;
 pub(crate) mod call;
-pub(crate) mod connection;
 pub(crate) mod holding;
 pub(crate) mod hops;
 pub(crate) mod lease;
+pub(crate) mod link_count;
 pub(crate) mod login;
 pub(crate) mod map;
-pub(crate) mod marks;
 pub(crate) mod offline;
 pub(crate) mod passes;
 pub(crate) mod peer;
-pub(crate) mod placings;
+pub(crate) mod placement_cache;
 pub(crate) mod requests;
+pub(crate) mod shared;
+pub(crate) mod tickets;
 pub(crate) mod token;
-pub(crate) mod wallet;

@@ -18,12 +18,12 @@ use eggs_proto::{GroupId, pb};
 use eggs_wire_core::leaders::Target;
 use futures_util::future::BoxFuture;
 
+use crate::connection::ask::Deadline;
+use crate::connection::login::{Login, registry_addresses};
+use crate::connection::passes::{Passes, Source};
+use crate::connection::peer::Peer;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
-use crate::link::ask::Patience;
-use crate::link::connection::Shared;
-use crate::link::login::{Login, registry_addresses};
-use crate::link::passes::{Passes, Source};
-use crate::link::peer::Peer;
 
 /// A request that was refused late still leaves this much time for a new pass.
 const GET_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -134,7 +134,7 @@ impl Shared {
 
     /// Called when a port has refused a request; `shown` is what had been shown before it. Returns whether the cluster sees more of this
     /// client now, so that asking again may help.
-    pub async fn show_more(self: &Arc<Self>, shown: u64, patience: Patience) -> Result<bool> {
+    pub async fn show_more(self: &Arc<Self>, shown: u64, patience: Deadline) -> Result<bool> {
         let Some(passes) = &self.passes else {
             // The cluster was closed a moment ago, and the map does not say so yet.
             self.close_trust();
@@ -256,7 +256,7 @@ impl Shared {
             let op = Some(registry_request::Op::GetPass(shown(login)));
             self.registry_try(peer, pb::RegistryRequest { header, op })
         };
-        match self.ask_once(Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), &attempt).await? {
+        match self.ask_once(Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), &attempt).await? {
             registry_reply::Result::Pass(pass) => Ok(pass),
             _ => Err(ClientError::other_reply("a pass")),
         }

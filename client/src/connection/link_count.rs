@@ -9,8 +9,8 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardId, pb};
 use futures_util::future::join_all;
 
-use crate::link::ask::Patience;
-use crate::link::connection::Shared;
+use crate::connection::ask::Deadline;
+use crate::connection::shared::Shared;
 
 /// Long enough for an election. The change of the name has succeeded, and its caller waits.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl Shared {
                 writes.push(self.send_write(
                     shard(&batch[0]),
                     ops,
-                    Patience::new(PATIENCE.min(self.options.timeout)),
+                    Deadline::new(PATIENCE.min(self.options.timeout)),
                 ));
             }
         }

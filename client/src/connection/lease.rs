@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
+use crate::connection::ask::Deadline;
+use crate::connection::call::UPGRADE_PATIENCE;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::ask::Patience;
-use crate::link::call::UPGRADE_PATIENCE;
-use crate::link::connection::Shared;
 
 /// The pause after a request that has failed, or that a leader had no room to keep.
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
@@ -85,7 +85,7 @@ impl Client {
 
     /// Waits for that level, which a new cluster has within seconds.
     pub(crate) async fn need_leases(&self, what: &str) -> Result<()> {
-        let patience = Patience::new(UPGRADE_PATIENCE.min(self.shared.options.timeout));
+        let patience = Deadline::new(UPGRADE_PATIENCE.min(self.shared.options.timeout));
         while !self.has_leases().await {
             if !patience.sleep(PAUSE).await {
                 let reason = "locks and keys must wait until all hosts have the new version";

@@ -20,14 +20,14 @@ use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
 use tracing::debug_span;
 
+use crate::connection::ask::{Deadline, hopeless, within};
+use crate::connection::link_count;
+use crate::connection::login::Login;
+use crate::connection::passes::Source;
+use crate::connection::peer::Peer;
+use crate::connection::requests::{CrossdirRequest, RegistryRequest, ShardRead};
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::ask::{Patience, hopeless, within};
-use crate::link::connection::Shared;
-use crate::link::login::Login;
-use crate::link::marks;
-use crate::link::passes::Source;
-use crate::link::peer::Peer;
-use crate::link::requests::{CrossdirRequest, RegistryRequest, ShardRead};
 use crate::metrics::Kind;
 use crate::types::{ClusterSecret, Options};
 
@@ -47,7 +47,7 @@ pub(super) const READ: Ids = (SessionId(0), 0);
 
 /// Whether an operation that was refused may succeed later. `patience` counts from the first answer: a cluster that has just come back
 /// needs a moment for its disks, however long it was away.
-fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Patience) -> bool {
+fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Deadline) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
@@ -76,8 +76,8 @@ fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
 }
 
 impl Shared {
-    pub fn patience(&self) -> Patience {
-        Patience::new(self.options.timeout)
+    pub fn patience(&self) -> Deadline {
+        Deadline::new(self.options.timeout)
     }
 
     fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
@@ -136,7 +136,7 @@ impl Shared {
         Box::pin(async move {
             let (patience, mut backoff) = (self.patience(), Backoff::default());
             let mut results = self.shard_write_once(shard, ops.clone(), patience).await?;
-            let answered = Patience::new(patience.left());
+            let answered = Deadline::new(patience.left());
             loop {
                 let again: Vec<usize> =
                     (0..ops.len()).filter(|&n| worth_again(&ops[n], &results[n], &answered)).collect();
@@ -183,13 +183,13 @@ impl Shared {
         self: &Arc<Self>,
         shard: ShardId,
         ops: Vec<write_op::Op>,
-        patience: Patience,
+        patience: Deadline,
     ) -> Result<Vec<pb::WriteResult>> {
-        let replaces: Vec<bool> = ops.iter().map(marks::replaces).collect();
+        let replaces: Vec<bool> = ops.iter().map(link_count::replaces).collect();
         let changing = self.changing(&ops);
         let results = self.send_write(shard, ops, patience).await?;
         drop(changing);
-        self.mark_links(shard, marks::of(&replaces, &results)).await;
+        self.mark_links(shard, link_count::of(&replaces, &results)).await;
         Ok(results)
     }
 
@@ -198,7 +198,7 @@ impl Shared {
         self: &Arc<Self>,
         shard: ShardId,
         write: pb::Write,
-        patience: Option<Patience>,
+        patience: Option<Deadline>,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         let (count, op) = (write.ops.len(), shard_request::Op::Write(write));
         Box::pin(async move {
@@ -239,7 +239,7 @@ impl Shared {
         shard: ShardId,
         op: shard_request::Op,
         ids: Ids,
-        patience: Patience,
+        patience: Deadline,
     ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
@@ -413,7 +413,7 @@ impl Shared {
             }
         };
         let asking =
-            self.ask(Kind::Registry, Target::Leader(GroupId::SHUCKLE), Patience::new(timeout), attempt);
+            self.ask(Kind::Registry, Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), attempt);
         self.counters.measure(Kind::Registry, debug_span!("registry_request"), asking).await
     }
 
@@ -478,7 +478,7 @@ pub(crate) fn join(
     file: Option<PathBuf>,
 ) -> BoxFuture<'static, Result<Arc<Shared>>> {
     Box::pin(async move {
-        let patience = Patience::new(options.timeout);
+        let patience = Deadline::new(options.timeout);
         let left = || patience.left().max(Duration::from_millis(1));
         let trust = match &login {
             Some(login) => Some(Trust::of_login(login.authority)),
@@ -538,7 +538,7 @@ mod tests {
 
     #[test]
     fn who_writes_waits_for_room_and_who_repairs_does_not() {
-        let patience = Patience::new(Duration::from_secs(60));
+        let patience = Deadline::new(Duration::from_secs(60));
         let refused = |error: ShardError| pb::WriteResult {
             result: Some(write_result::Result::Error(error.bare())),
             time: 0,

@@ -21,11 +21,11 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
+use crate::connection::ask::Deadline;
+use crate::connection::call::READ;
+use crate::connection::lease::{PAUSE, boot_time};
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
-use crate::link::ask::Patience;
-use crate::link::call::READ;
-use crate::link::connection::Shared;
-use crate::link::lease::{PAUSE, boot_time};
 
 /// When a client answers a change in a directory that it holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -95,7 +95,7 @@ impl Client {
         holding.with(Holds::end);
         self.sync().await?;
         // The leases end by themselves, too.
-        let patience = Patience::new(holds::LIFETIME / 5);
+        let patience = Deadline::new(holds::LIFETIME / 5);
         let _ = holding.when(patience, |holds| holds.is_idle().then_some(())).await;
         Ok(())
     }
@@ -307,7 +307,7 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
         Work::Write(write, patience) => {
             let count = write.ops.len();
             let patience = match patience {
-                holds::Patience::Short => Some(Patience::new(holds::LIFETIME / 3)),
+                holds::Patience::Short => Some(Deadline::new(holds::LIFETIME / 3)),
                 holds::Patience::Usual => Some(shared.patience()),
                 holds::Patience::Endless => None,
             };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use eggs_proto::GroupId;
 
-use crate::link::map::Map;
+use crate::connection::map::Map;
 
 /// Of more, the first.
 const HOPS_MAX: usize = 10_000;

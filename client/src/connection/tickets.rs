@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 const RECENT: usize = 1 << 17;
 
 #[derive(Debug, Default)]
-pub(crate) struct Wallet {
+pub(crate) struct TicketCache {
     is_used: AtomicBool,
     /// The seals that have come or were shown recently, and those before.
     seals: Mutex<[HashMap<Subject, u64>; 2]>,
@@ -26,7 +26,7 @@ fn keep(seals: &mut [HashMap<Subject, u64>; 2], subject: Subject, seal: u64) {
     seals[0].insert(subject, seal);
 }
 
-impl Wallet {
+impl TicketCache {
     pub fn add(&self, tickets: Vec<pb::Ticket>) {
         if !tickets.is_empty() {
             let mut seals = self.seals.lock();

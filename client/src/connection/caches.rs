@@ -9,9 +9,9 @@ use eggs_wire::{Channel, Trust};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::connection::peer::connect;
+use crate::connection::shared::Shared;
 use crate::error::{ClientError, Result};
-use crate::link::connection::Shared;
-use crate::link::peer::connect;
 
 /// A list that is older is renewed in the background when it is used.
 const LIST_AGE_MAX: Duration = Duration::from_secs(3);

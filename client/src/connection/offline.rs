@@ -13,8 +13,8 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::Client;
+use crate::connection::shared::Shared;
 use crate::error::Result;
-use crate::link::connection::Shared;
 
 /// Longer than an election, so that one lost host makes no answer stale.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
@@ -46,8 +46,8 @@ impl Client {
     /// that were read lately stay readable.
     pub fn answer_offline(&self) {
         self.shared.offline.get_or_init(Offline::default);
-        if let Some(shelf) = self.shared.shelf.get() {
-            shelf.takes_all.store(true, std::sync::atomic::Ordering::Relaxed);
+        if let Some(partition) = self.shared.partition.get() {
+            partition.takes_all.store(true, std::sync::atomic::Ordering::Relaxed);
         }
     }
 }
