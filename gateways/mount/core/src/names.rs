@@ -14,19 +14,19 @@
 //! may be older than that change, and is believed for no time at all.
 
 mod attributes;
-mod contested;
 mod dot_eggs;
 mod following;
 mod inherited;
-mod kept;
 mod link;
 mod listing;
+mod listing_cache;
+mod lock_files;
 mod locked;
 mod lookup;
 mod lookup_open;
+mod lookup_prefetch;
 mod make;
 mod moved;
-mod nearby;
 mod newest;
 mod nodes;
 mod open;
@@ -52,13 +52,13 @@ use crate::request::{
 
 pub use dot_eggs::EGGS_NAME;
 pub use following::OpenVersion;
-use kept::Kept;
 use listing::Listing;
+use listing_cache::Kept;
 use locked::Locked;
 pub use locked::{Doubted, Lockable};
 use lookup_open::LookUp;
+use lookup_prefetch::Nearby;
 use moved::Moved;
-use nearby::Nearby;
 use nodes::Nodes;
 use open::Refused;
 use past::Instants;

@@ -1,10 +1,10 @@
 //! The task that owns the core of a file: takes requests one after the other, and carries out what the core says.
 
 mod attributes;
+mod background_publish;
 mod commands;
 mod contents;
 mod quota;
-mod unasked;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -31,9 +31,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tracing::Instrument as _;
 
+use self::background_publish::Timer;
 use self::contents::Blocked;
 use self::quota::Growth;
-use self::unasked::Timer;
 use super::file::{Command, Hidden, NameChange, ReplyTo};
 use super::upload::{Stream, Upload, UploadOutcome, VersionAttributes};
 use crate::backend::errors::errno;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use eggs_proto::{InodeId, InodeType, Time};
 
 use super::dot_eggs::{SNAPSHOTS, is_special, top};
-use super::kept::{Gathered, KeptEntry, Stamp};
+use super::listing_cache::{Gathered, KeptEntry, Stamp};
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::View;
 use crate::errno::Errno;
