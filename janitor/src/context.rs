@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::args::Settings;
-use crate::board::Board;
 use crate::budget::Budget;
+use crate::progress::Board;
 
 /// The files in one page of a listing. Their spans are read before the next page.
 pub(crate) const PAGE: u32 = 512;

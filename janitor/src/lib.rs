@@ -1,9 +1,9 @@
 //! The janitor daemon: the only part that moves or erases data without being asked.
 //!
 //! `eggs-janitor-core` decides what to do and in which order (JA-1 …). This crate has [`service`] (its life), `context`
-//! (what all parts have in common), `board` (what it is doing, for people), `budget` (how fast, how much memory), and a
-//! file for each kind of work: `repair` (rounds), `find` (what needs repair), `fix` (one span), `lost` (disks that are
-//! away), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`, `spread`, `restripe`, `marked` (versions that keep
+//! (what all parts have in common), `progress` (what it is doing, for people), `budget` (how fast, how much memory), and a
+//! file for each kind of work: `repair` (rounds), `repair/scan` (what needs repair), `repair/span` (one span), `lost` (disks that are
+//! away), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`, `spread`, `restripe`, `restripe/marked` (versions that keep
 //! too much alive), `collect` (deleted files and old versions that nothing keeps any more), `snapshots` (those that policies ask for),
 //! `recovered` (loans that `recover` may have lost). `jobs` has the jobs that people gave the janitor.
 //!
@@ -15,18 +15,15 @@
 
 mod areas;
 pub mod args;
-mod board;
 mod budget;
 mod collect;
 mod context;
 mod exports;
-mod find;
-mod fix;
 mod garbage;
 mod jobs;
 mod lost;
 mod lost_spans;
-mod marked;
+mod progress;
 mod rebalance;
 mod recovered;
 mod repair;

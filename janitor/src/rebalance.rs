@@ -11,8 +11,8 @@ use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskRebalance as Rebalance;
 
 use crate::context::{Context, PAGE};
-use crate::find::{FILES_IN_FLIGHT, Unanswered, present};
-use crate::fix;
+use crate::repair::scan::{FILES_IN_FLIGHT, Unanswered, present};
+use crate::repair::span;
 
 /// The pause between plans. Meanwhile the registry learns how full the disks are after the last moves.
 const LOOK: Duration = Duration::from_secs(60);
@@ -95,7 +95,7 @@ async fn relieve(context: &Context, plan: &Plan, share: Share, key: SpanKey) {
     if only.is_empty() || context.share() != share || context.is_repairing() {
         return;
     }
-    match fix::relieve(context, key, plan.from, &only).await {
+    match span::relieve(context, key, plan.from, &only).await {
         Ok(fixed) => context.board.update(Rebalance, plan.from.0, context.now(), |task| {
             task.spans_done += 1;
             task.bytes_done += fixed.bytes();

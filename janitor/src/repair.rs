@@ -5,6 +5,9 @@
 //! the shares change. A disk is empty if a round of the first janitor finds nothing of any share on it, and no span that
 //! is being written there (JA-11).
 
+pub(crate) mod scan;
+pub(crate) mod span;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,9 +23,9 @@ use pb::JanitorTaskKind::JanitorTaskRepair as Repair;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use self::scan::Unanswered;
+use self::span::Fixed;
 use crate::context::{Context, disk_repairs};
-use crate::find::{self, Unanswered};
-use crate::fix::{self, Fixed};
 use crate::lost_spans::LostSpans;
 
 /// Work begins when this many spans were found, or all, so that the most urgent ones come first. …
@@ -118,7 +121,7 @@ pub(crate) async fn run(context: &Arc<Context>) {
         context.board.retain(Repair, |about| about == 0 || emptied(&BlockServiceId(about)));
         let recent = empty.iter().filter(|(_, since)| since.elapsed() < LOOK_AGAIN).map(|(&id, _)| id);
         let services =
-            find::to_empty(&disks, &if share.is_first() { recent.collect() } else { context.empty() });
+            scan::to_empty(&disks, &if share.is_first() { recent.collect() } else { context.empty() });
         let reports = context.map.get().block_services.iter().any(|info| info.reported_blocks > 0);
         if share == Share::NONE || (services.is_empty() && !reports) {
             context.headway.lock().pause();
@@ -186,7 +189,7 @@ struct Round {
     /// Signals that the queue has something, or that the search has ended.
     more: Notify,
     found_all: AtomicBool,
-    bad: Mutex<Arc<fix::Bad>>,
+    bad: Mutex<Arc<span::Bad>>,
     /// Spans with reported blocks, and the reports.
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
     forget: Mutex<Vec<pb::BadBlock>>,
@@ -306,7 +309,7 @@ impl Round {
         for &service in services {
             let mut search = Search::new(self.share);
             let found = |key, span: &Span| self.found(key, span, service);
-            let waiting = find::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
+            let waiting = scan::on_disk(&self.context, service, &mut search, &mut unanswered, found).await;
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
@@ -332,7 +335,7 @@ impl Round {
             return Ok(());
         }
         let mut unanswered = Unanswered::default();
-        let looked = find::reported(&self.context, &self.disks, reports, &mut unanswered).await;
+        let looked = scan::reported(&self.context, &self.disks, reports, &mut unanswered).await;
         self.forget.lock().extend(looked.forget);
         let bad = Arc::new(looked.bad);
         *self.bad.lock() = Arc::clone(&bad);
@@ -396,7 +399,7 @@ impl Round {
     async fn work(&self) {
         while let Some(key) = self.next().await {
             let bad = Arc::clone(&self.bad.lock());
-            let fixed = fix::fix(&self.context, key, &bad).await;
+            let fixed = span::fix(&self.context, key, &bad).await;
             let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));
             if has_failed && !self.misses_disk(key).await {
                 self.context.headway.lock().span_failed(key, self.context.now());

@@ -8,6 +8,8 @@
 //! So this does not use the parallel walker of `eggs-trees`. That one has many directories half done and all their subdirectories
 //! waiting, which no cursor of bounded size describes.
 
+pub(crate) mod marked;
+
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;

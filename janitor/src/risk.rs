@@ -12,7 +12,7 @@ use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
-use crate::find::{FILES_IN_FLIGHT, present};
+use crate::repair::scan::{FILES_IN_FLIGHT, present};
 use crate::spread::rest;
 
 /// How often to look which disks are missing.

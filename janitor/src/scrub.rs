@@ -16,7 +16,7 @@ use futures_util::stream::{self, StreamExt};
 use pb::JanitorTaskKind::JanitorTaskScrub as Scrub;
 
 use crate::context::{Context, PAGE};
-use crate::find::{FILES_IN_FLIGHT, expected};
+use crate::repair::scan::{FILES_IN_FLIGHT, expected};
 
 /// Blocks and bytes in one request, so that a host answers it in time.
 const BATCH_BLOCKS: usize = 64;

@@ -13,8 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    areas, collect, exports, garbage, lost, marked, rebalance, recovered, repair, restripe, risk, scrub,
-    snapshots, spread, tiers, totals,
+    areas, collect, exports, garbage, lost, rebalance, recovered, repair, restripe, risk, scrub, snapshots,
+    spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -113,7 +113,7 @@ impl Service {
                 Box::pin(garbage::follow_others(&context)),
                 Box::pin(rebalance::run(&context)),
                 Box::pin(restripe::run(&context)),
-                Box::pin(marked::run(&context)),
+                Box::pin(restripe::marked::run(&context)),
                 Box::pin(recovered::run(&context)),
                 Box::pin(spread::run(&context)),
                 Box::pin(collect::run(&context)),

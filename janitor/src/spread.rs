@@ -15,8 +15,8 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
-use crate::find::{FILES_IN_FLIGHT, Unanswered, written_spans};
-use crate::fix::{self, Bad};
+use crate::repair::scan::{FILES_IN_FLIGHT, Unanswered, written_spans};
+use crate::repair::span::{self, Bad};
 
 /// How often to check whether a pass or a round is due.
 const LOOK: Duration = Duration::from_secs(1);
@@ -254,7 +254,7 @@ impl<'a> Walk<'a> {
     async fn spread(&mut self, keys: Vec<(SpanKey, bool)>) {
         let (context, bad) = (self.context, &self.bad);
         let moves = stream::iter(keys)
-            .map(|(key, is_exposed)| async move { (key, is_exposed, fix::spread(context, key, bad).await) });
+            .map(|(key, is_exposed)| async move { (key, is_exposed, span::spread(context, key, bad).await) });
         let mut moves = moves.buffer_unordered(context.settings.repairs_in_flight as usize);
         while let Some((key, is_exposed, moved)) = moves.next().await {
             // It fails if the span has changed meanwhile, or the disk for the block has no room any more.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
 use crate::context::{Context, PAGE};
-use crate::find::present;
+use crate::repair::scan::present;
 
 /// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds their bytes.
 const FILES_IN_FLIGHT: usize = 32;

@@ -8,7 +8,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::context::{Context, PAGE};
-use crate::find::FILES_IN_FLIGHT;
+use crate::repair::scan::FILES_IN_FLIGHT;
 use crate::restripe;
 
 pub(crate) async fn run(context: &Context) {

@@ -12,7 +12,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 
 use crate::context::{Context, PAGE};
-use crate::fix::Bad;
+use crate::repair::span::Bad;
 
 /// How many files are asked for their spans at the same time.
 pub(crate) const FILES_IN_FLIGHT: usize = 16;
