@@ -4,7 +4,7 @@
 //! listed here) and a message for people. A code this build does not know decodes as `Internal`
 //! with the code in the message.
 
-use crate::pb;
+use crate::pb::{self, ErrorCause};
 
 /// Whether the same request can succeed later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,6 +191,36 @@ service_error! {
     }
 }
 
+/// Hosts up to 0.3.0 recognise [`pb::Error::no_cluster`] by this text, so it must not change.
+pub const NO_CLUSTER: &str = "no cluster here yet";
+/// Clients of 0.3.0 recognise [`pb::Error::unknown_operation`] by this text, so it must not change.
+const NO_OPERATION: &str = "no operation";
+
+impl pb::Error {
+    /// The registry's answer to a request whose operation it cannot decode.
+    pub fn unknown_operation() -> pb::Error {
+        pb::Error {
+            cause: ErrorCause::UnknownOperation.into(),
+            ..RegistryError::Malformed.with(NO_OPERATION)
+        }
+    }
+
+    /// The answer of a host of the registry that is in no cluster yet.
+    pub fn no_cluster() -> pb::Error {
+        pb::Error { cause: ErrorCause::NoCluster.into(), ..RegistryError::Busy.with(NO_CLUSTER) }
+    }
+
+    /// The cause of a refusal by a registry of any release.
+    pub fn registry_cause(&self) -> ErrorCause {
+        match self.cause() {
+            // Fallback for released hosts: up to 0.3.0 they send only the text.
+            ErrorCause::Unspecified if self.message.starts_with(NO_OPERATION) => ErrorCause::UnknownOperation,
+            ErrorCause::Unspecified if self.message.starts_with(NO_CLUSTER) => ErrorCause::NoCluster,
+            cause => cause,
+        }
+    }
+}
+
 service_error! {
     /// What a block service refuses.
     BlockError {
@@ -229,6 +259,31 @@ mod tests {
             assert_eq!(E::from_code(error.code()), Some(error));
         }
         assert_eq!(E::from_code(0), None);
+    }
+
+    #[test]
+    fn a_cause_is_known_by_its_field_or_by_the_released_text() {
+        for (error, code, text, cause) in [
+            (
+                pb::Error::unknown_operation(),
+                2,
+                "no operation: invalid argument",
+                ErrorCause::UnknownOperation,
+            ),
+            (
+                pb::Error::no_cluster(),
+                7,
+                "no cluster here yet: resource temporarily unavailable",
+                ErrorCause::NoCluster,
+            ),
+            (RegistryError::Busy.bare(), 7, "resource temporarily unavailable", ErrorCause::Unspecified),
+        ] {
+            let released = pb::Error { code, message: text.to_owned(), ..pb::Error::default() };
+            assert_eq!(released.registry_cause(), cause);
+            assert_eq!(pb::Error { cause: 0, ..error.clone() }, released);
+            let reworded = pb::Error { message: "other words".to_owned(), ..error };
+            assert_eq!(reworded.registry_cause(), cause);
+        }
     }
 
     #[test]

@@ -6,8 +6,8 @@
 use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, Channel};
 use eggs_daemon::registry::{self, RegistryCallError};
+use eggs_proto::pb::ErrorCause;
 use eggs_proto::{ClusterId, StoreId};
-use eggs_shuckle_core::NO_CLUSTER;
 
 /// The answer of a peer to a greeting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +87,7 @@ async fn greet(address: &str, channel: Channel) -> Greeting {
             Some(cluster) => Greeting::Cluster(cluster, (hello.store != 0).then_some(StoreId(hello.store))),
             None => Greeting::Unknown("its cluster id is not one".to_owned()),
         },
-        Err(RegistryCallError::Refused { error, .. }) if error.message.contains(NO_CLUSTER) => {
+        Err(RegistryCallError::Refused { error, .. }) if error.registry_cause() == ErrorCause::NoCluster => {
             Greeting::NoCluster
         }
         Err(RegistryCallError::Refused { error, .. }) => Greeting::Unknown(error.message),

@@ -23,8 +23,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, NO_CLUSTER, SharedMap, Step, WriteId, admit, audited, bind_to_secret, limited,
-    operation_name,
+    Admitted, Health, SharedMap, Step, WriteId, admit, audited, bind_to_secret, limited, operation_name,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -200,7 +199,7 @@ impl Registry {
 
     /// The identity of the cluster, from any shuckle with a replica.
     pub(crate) async fn hello(&self) -> Result<pb::HelloReply, pb::Error> {
-        let cluster = self.cluster().ok_or_else(no_cluster)?;
+        let cluster = self.cluster().ok_or_else(pb::Error::no_cluster)?;
         let consensus = &self.inner.shell.consensus;
         let rows = consensus
             .local(|views: &Views<'_>, _| views.local(GROUP).map_or(Ok(None), eggs_shuckle_core::hello));
@@ -457,7 +456,7 @@ impl Registry {
     /// # Errors
     /// If this shuckle is not part of a cluster yet, or is stopping.
     pub async fn known(&self) -> Result<Known, pb::Error> {
-        let cluster = self.cluster().ok_or_else(no_cluster)?;
+        let cluster = self.cluster().ok_or_else(pb::Error::no_cluster)?;
         // A shuckle that has joined and waits for its replica knows less.
         let hello = self.hello().await.unwrap_or_default();
         let (map, trouble) = match self.current_map().await {
@@ -565,10 +564,6 @@ fn shown(op: &Op) -> Option<(&'static str, String)> {
         _ => return None,
     };
     Some((operation_name(op), object))
-}
-
-fn no_cluster() -> pb::Error {
-    RegistryError::Busy.with(NO_CLUSTER)
 }
 
 /// The answer to a request that consensus has not answered.

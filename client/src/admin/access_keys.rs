@@ -108,23 +108,19 @@ impl Client {
             read_only: new.read_only,
             added_at: 0,
         };
-        let added =
-            self.shared.ask_new_of_registry(pb::AddAccessKey { key: Some(key) }, "adding a key").await?;
+        let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
         Ok((from_wire(added.key.unwrap_or_default()), added.secret))
     }
 
     /// Removes a key. Gateways refuse it within ten seconds.
     pub async fn remove_access_key(&self, id: &str) -> Result<()> {
-        self.shared
-            .ask_new_of_registry(pb::RemoveAccessKey { id: id.to_owned() }, "removing a key")
-            .await
-            .map(drop)
+        self.shared.ask_registry(pb::RemoveAccessKey { id: id.to_owned() }).await.map(drop)
     }
 
     /// The keys of one user or of all, by user and age.
     pub async fn access_keys(&self, user: Option<&str>) -> Result<Vec<AccessKey>> {
         let list = pb::ListAccessKeys { user: user.unwrap_or_default().to_owned() };
-        let mut keys = self.shared.ask_new_of_registry(list, "listing keys").await?.keys;
+        let mut keys = self.shared.ask_registry(list).await?.keys;
         keys.sort_by(|one, other| (&one.user, one.added_at).cmp(&(&other.user, other.added_at)));
         Ok(keys.into_iter().map(from_wire).collect())
     }

@@ -103,7 +103,7 @@ impl Activity {
 impl Client {
     /// The clients that are busy now and [report](Self::report_activity) it. A closed cluster answers only admins.
     pub async fn activity(&self) -> Result<Vec<Activity>> {
-        let list = self.shared.ask_new_of_registry(pb::ListActivity::default(), "listing activity").await?;
+        let list = self.shared.ask_registry(pb::ListActivity::default()).await?;
         Ok(list.activities.into_iter().map(Activity::from_wire).collect())
     }
 

@@ -87,13 +87,13 @@ impl Client {
     /// The newest events with ids below `before`: at most `limit`, which counts as 1 to 500. The registry keeps the last 5,000.
     pub async fn events(&self, before: Option<u64>, limit: u32) -> Result<HistoryPage<ClusterEvent>> {
         let list = pb::ListEvents { before: before.map_or(0, |id| id.max(1)), limit };
-        let page = self.shared.ask_new_of_registry(list, "listing events").await?;
+        let page = self.shared.ask_registry(list).await?;
         Ok(HistoryPage::of(page.events.into_iter().map(ClusterEvent::from_wire), page.next))
     }
 
     /// The present problems, the oldest first. A problem is listed a few seconds after the cluster map shows it.
     pub async fn problems(&self) -> Result<Vec<Problem>> {
-        let list = self.shared.ask_new_of_registry(pb::ListProblems {}, "listing problems").await?;
+        let list = self.shared.ask_registry(pb::ListProblems {}).await?;
         let events = list.events.into_iter().map(ClusterEvent::from_wire);
         Ok(events
             .map(|ClusterEvent { kind, host, disk, at, .. }| Problem { kind, host, disk, since: at })
@@ -103,7 +103,7 @@ impl Client {
     /// As [`events`](Self::events), of the last 10,000 changes. A closed cluster answers only admins.
     pub async fn audit_log(&self, before: Option<u64>, limit: u32) -> Result<HistoryPage<AuditEntry>> {
         let list = pb::ListAudit { before: before.map_or(0, |id| id.max(1)), limit };
-        let page = self.shared.ask_new_of_registry(list, "reading the audit log").await?;
+        let page = self.shared.ask_registry(list).await?;
         let entry = |pb::AuditEntry { id, at, user, address, operation, object, reported }| {
             let address = (!address.is_empty()).then_some(address);
             AuditEntry { id, at: Time(at), user, address, operation, object, reported }
@@ -115,6 +115,6 @@ impl Client {
     /// `operation` is a word such as `set_quota`, and a long `object` is cut. A closed cluster allows this only to admins.
     pub async fn note_in_audit_log(&self, operation: &str, object: &str) -> Result<()> {
         let note = pb::NoteChange { operation: operation.to_owned(), object: mount_text(object.as_bytes()) };
-        self.shared.ask_new_of_registry(note, "the audit log").await.map(drop)
+        self.shared.ask_registry(note).await.map(drop)
     }
 }

@@ -100,7 +100,7 @@ impl Client {
 
     async fn set_grant(&self, user: &str, directory: InodeId, path: Vec<u8>, role: i32) -> Result<()> {
         let set = pb::SetGrant { user: user.to_owned(), directory: directory.0, path: path.into(), role };
-        self.shared.ask_new_of_registry(set, "granting").await.map(drop)
+        self.shared.ask_registry(set).await.map(drop)
     }
 
     async fn list_grants(&self, list: pb::ListGrants) -> Result<Vec<Grant>> {

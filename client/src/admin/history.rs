@@ -167,14 +167,13 @@ impl Client {
     /// The traffic and the space of the whole cluster.
     pub async fn cluster_history(&self, range: HistoryRange) -> Result<ClusterHistory> {
         let read = pb::ReadSamples { month: range == HistoryRange::Month };
-        self.shared.ask_new_of_registry(read, "reading the history").await.map(ClusterHistory::from_wire)
+        self.shared.ask_registry(read).await.map(ClusterHistory::from_wire)
     }
 
     /// Up to 256 clients that have [reported](Self::report_activity) in about the last hour, those with the most requests first. A closed
     /// cluster answers only admins.
     pub async fn busiest_clients(&self) -> Result<Vec<BusyClient>> {
-        let list =
-            self.shared.ask_new_of_registry(pb::ListActivity { last_hour: true }, "listing activity").await?;
+        let list = self.shared.ask_registry(pb::ListActivity { last_hour: true }).await?;
         let client = |sum: pb::Activity| BusyClient {
             host: sum.host,
             program: if sum.is_mount { Program::Mount(sum.name) } else { Program::Named(sum.name) },

@@ -112,12 +112,12 @@ impl Client {
     /// As [`Client::set_role`], also to take the role away. Grants stay as they are.
     pub async fn set_cluster_role(&self, name: &str, role: ClusterRole) -> Result<()> {
         let set = pb::SetRole { name: name.to_owned(), role: role.to_wire() };
-        self.shared.ask_new_of_registry(set, "changing a role").await.map(drop)
+        self.shared.ask_registry(set).await.map(drop)
     }
 
     /// Asks the cluster who this client is. Every role may. `None`: the cluster is open, and does not tell callers apart.
     pub async fn whoami(&self) -> Result<Option<Identity>> {
-        let asking = self.shared.ask_new_of_registry(pb::Whoami {}, "asking who you are");
+        let asking = self.shared.ask_registry(pb::Whoami {});
         let pb::Identity { name, role } = asking.await?;
         Ok((!role.is_empty()).then_some(Identity { name, role }))
     }

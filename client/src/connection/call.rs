@@ -362,21 +362,6 @@ impl Shared {
         R::reply(self.registry(request.op(), self.options.timeout).await?)
     }
 
-    /// For a request that a registry of 0.2.0 does not know. `what` names it in the refusal.
-    pub async fn ask_new_of_registry<R: RegistryRequest>(
-        self: &Arc<Self>,
-        request: R,
-        what: &str,
-    ) -> Result<R::Reply> {
-        self.ask_registry(request).await.map_err(|error| match &error {
-            ClientError::Refused { reason, .. } if reason.starts_with("no operation") => {
-                let why = format!("{what} is not possible until all hosts are upgraded");
-                ClientError::refused(Refusal::Other, why, "registry")
-            }
-            _ => error,
-        })
-    }
-
     /// For a request whose reply says nothing.
     pub async fn tell_registry(self: &Arc<Self>, op: registry_request::Op) -> Result<()> {
         self.registry(op, self.options.timeout).await.map(drop)
@@ -422,6 +407,7 @@ impl Shared {
         peer: Peer,
         request: pb::RegistryRequest,
     ) -> Outcome<Result<registry_reply::Result>> {
+        let feature = request.op.as_ref().and_then(newer_feature);
         let client = RegistryServiceClient::new(peer.meta);
         let mut client = client.max_decoding_message_size(8 * MESSAGE_BYTES_MAX);
         let reply = match within(REGISTRY_TRY_MAX, client.call(request)).await {
@@ -430,7 +416,13 @@ impl Shared {
         };
         let outcome = replies::of_registry(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("empty reply from the registry"));
-        let refused = |error| ClientError::from_registry(&error);
+        let refused = |error: pb::Error| match feature {
+            Some(feature) if error.registry_cause() == pb::ErrorCause::UnknownOperation => {
+                let reason = format!("{feature} is not possible until all hosts are upgraded");
+                ClientError::refused(Refusal::Other, reason, "registry")
+            }
+            _ => ClientError::from_registry(&error),
+        };
         outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))
     }
 
@@ -529,6 +521,26 @@ pub(crate) fn find(
         let shared = Arc::new(Shared::new(options, cluster, trust, login.map(Source::Login)));
         shared.learn_access(hello.access.as_ref());
         Ok(shared)
+    })
+}
+
+/// Names a request that a registry of an earlier release does not know, for the refusal.
+fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
+    use registry_request::Op;
+    Some(match op {
+        Op::AddAccessKey(_) => "adding a key",
+        Op::RemoveAccessKey(_) => "removing a key",
+        Op::ListAccessKeys(_) => "listing keys",
+        Op::ListActivity(_) => "listing activity",
+        Op::ListEvents(_) => "listing events",
+        Op::ListProblems(_) => "listing problems",
+        Op::ListAudit(_) => "reading the audit log",
+        Op::NoteChange(_) => "the audit log",
+        Op::SetGrant(_) => "granting",
+        Op::ReadSamples(_) => "reading the history",
+        Op::SetRole(_) => "changing a role",
+        Op::Whoami(_) => "asking who you are",
+        _ => return None,
     })
 }
 

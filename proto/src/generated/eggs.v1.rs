@@ -62,6 +62,9 @@ pub struct Error {
     /// Of a shard: another client holds this directory. The leader has asked it to let go.
     #[prost(fixed64, tag = "150")]
     pub held: u64,
+    /// Hosts up to 0.3.0 do not set it, and stored replies never have it.
+    #[prost(enumeration = "ErrorCause", tag = "6")]
+    pub cause: i32,
 }
 /// Attributes of an inode. Absent optional fields do not apply to its type. `mtime`, `atime` and `born_at` are what people set:
 /// signed nanoseconds in two's complement, so that they can be before 1970.
@@ -532,6 +535,38 @@ pub struct Reach {
     pub lenders: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "4")]
     pub identities: ::prost::alloc::vec::Vec<u64>,
+}
+/// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorCause {
+    Unspecified = 0,
+    /// The registry does not know the operation: it runs an earlier version.
+    UnknownOperation = 1,
+    /// This host of the registry is in no cluster yet.
+    NoCluster = 2,
+}
+impl ErrorCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
+            Self::UnknownOperation => "ERROR_CAUSE_UNKNOWN_OPERATION",
+            Self::NoCluster => "ERROR_CAUSE_NO_CLUSTER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
+            "ERROR_CAUSE_NO_CLUSTER" => Some(Self::NoCluster),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -5680,6 +5715,9 @@ pub struct ClusterMapReply {
     /// The registry began to lead a moment ago, and cannot tell yet whether the signs that it sees are of a cut.
     #[prost(bool, tag = "41")]
     pub suspects_cut: bool,
+    /// The exports that have a problem, or that have never been complete. Registries up to 0.3.0 send none.
+    #[prost(message, repeated, tag = "60")]
+    pub exports_behind: ::prost::alloc::vec::Vec<Export>,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -2,15 +2,13 @@
 
 use bytes::Bytes;
 use eggs_proto::access::{Caller, Needs};
+pub use eggs_proto::errors::NO_CLUSTER;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pass::role_name;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, RegistryError, ServiceError, Time, pb};
 
 use crate::sessions::WriteId;
-
-/// The answer of a host without a cluster. By these words the others distinguish it from a busy one.
-pub const NO_CLUSTER: &str = "no cluster here yet";
 
 /// A request that was taken in.
 #[derive(Debug)]
@@ -36,12 +34,12 @@ pub fn admit(
     is_secret: impl FnOnce(&Bytes) -> bool,
 ) -> Result<Admitted, pb::Error> {
     let header = request.header.ok_or_else(|| RegistryError::Malformed.with("no header"))?;
-    let mut op = request.op.ok_or_else(|| RegistryError::Malformed.with("no operation"))?;
+    let mut op = request.op.ok_or_else(pb::Error::unknown_operation)?;
     if header.version != PROTOCOL_VERSION {
         let versions = format!("version {}, this registry speaks {PROTOCOL_VERSION}", header.version);
         return Err(RegistryError::UnsupportedVersion.with(versions));
     }
-    let cluster = cluster.ok_or_else(|| RegistryError::Busy.with(NO_CLUSTER))?;
+    let cluster = cluster.ok_or_else(pb::Error::no_cluster)?;
     let needs = op.needs();
     // A stranger may not know the cluster yet.
     let is_greeting = needs == Needs::STRANGER && header.cluster_id.is_empty();
