@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 use crate::special_file::SpecialFile;
 
 /// What an inode is; bits 63–61 of its id. Pipes, sockets and devices are files, too ([`SpecialFile`]).
@@ -297,7 +299,7 @@ impl ClusterId {
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&HEXLOWER.encode(&self.0))
     }
 }
 
@@ -311,13 +313,7 @@ impl FromStr for ClusterId {
     type Err = &'static str;
     fn from_str(s: &str) -> Result<Self, Self::Err> {
         const WRONG: &str = "a cluster id is 32 hexadecimal digits";
-        if s.len() != 32 || !s.is_ascii() {
-            return Err(WRONG);
-        }
-        let mut bytes = [0; 16];
-        for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
-            *byte = u8::from_str_radix(&s[at..at + 2], 16).map_err(|_| WRONG)?;
-        }
+        let bytes = HEXLOWER_PERMISSIVE.decode(s.as_bytes()).map_err(|_| WRONG)?;
         ClusterId::from_bytes(&bytes).ok_or(WRONG)
     }
 }

@@ -105,6 +105,6 @@ mod tests {
     const GOLDEN: &str = "07577de0879dff32cea6fb01c6c29d28";
 
     fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+        data_encoding::HEXLOWER.encode(bytes)
     }
 }

@@ -6,6 +6,8 @@
 //!
 //! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 use crate::access::{Caller, Role};
 use crate::mac::{self, Key, Mac};
 use crate::pb::{Access, Grant, UserRole};
@@ -46,14 +48,15 @@ impl Pass {
         let grants = Vec::from_iter(grants.iter().filter_map(write_grant)).join(",");
         let colon = if grants.is_empty() { "" } else { ":" };
         let signed = format!("{name}:{}:{number}:{epoch}{colon}{grants}", role_name(*role));
-        let mac: String = seal(key, &signed).iter().map(|byte| format!("{byte:02x}")).collect();
+        let mac = HEXLOWER.encode(&seal(key, &signed));
         format!("{signed}:{mac}")
     }
 
     /// Reads a pass. `None`: no daemon of the cluster has signed it.
     pub fn open(text: &str, key: &Key) -> Option<Pass> {
         let (signed, shown) = text.rsplit_once(':')?;
-        if !mac::matches(&seal(key, signed), &from_hex(shown)?) {
+        let shown = HEXLOWER_PERMISSIVE.decode(shown.as_bytes()).ok()?;
+        if !mac::matches(&seal(key, signed), &shown) {
             return None;
         }
         let mut parts = signed.split(':');
@@ -118,12 +121,6 @@ fn seal(key: &Key, signed: &str) -> Mac {
     let mut mac = Mac::default();
     mac.copy_from_slice(&blake3::keyed_hash(key, signed.as_bytes()).as_bytes()[..size_of::<Mac>()]);
     mac
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len() == 2 * size_of::<Mac>())?;
-    Some(digits.chunks(2).filter_map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok()).collect())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use eggs_proto::pb;
 use prost::Message;
 
 fn hex(message: &impl Message) -> String {
-    message.encode_to_vec().iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&message.encode_to_vec())
 }
 
 fn header() -> pb::RequestHeader {

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use eggs_proto::limits::LEVEL_PAST;
 use eggs_wire::Trust;
 
@@ -164,7 +165,7 @@ impl Secret {
         let temporary = PathBuf::from(name);
         let result = (|| {
             let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            let text: String = self.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            let text = HEXLOWER.encode(&self.bytes);
             writeln!(file, "{text}")?;
             file.sync_all()?;
             std::fs::hard_link(&temporary, path)?;
@@ -235,14 +236,8 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
 }
 
 fn parse(text: &str) -> Option<Secret> {
-    if text.len() != 2 * LENGTH || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; LENGTH];
-    for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(Secret::from_bytes(bytes))
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?;
+    bytes.try_into().ok().map(Secret::from_bytes)
 }
 
 /// Says what it is and which file it is from, never its bytes.

@@ -309,7 +309,7 @@ pub fn octal(mode: u32) -> String {
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(bytes)
 }
 
 /// `drwxr-xr-x`, as `ls` has it.

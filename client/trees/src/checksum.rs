@@ -94,7 +94,7 @@ impl Sum {
     fn finish(self) -> String {
         match self {
             Sum::Crc32(sum) => format!("{:08x}", sum.finalize()),
-            Sum::Sha256(sum) => sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect(),
+            Sum::Sha256(sum) => data_encoding::HEXLOWER.encode(&sum.finalize()),
             Sum::Blake3(sum) => sum.finalize().to_string(),
         }
     }

@@ -77,7 +77,7 @@ impl SecretFile<'_> {
 
     /// Links the file instead of renaming it, since that replaces nothing.
     fn finish(mut self, secret: &[u8]) -> io::Result<()> {
-        writeln!(self.file, "{}", String::from_iter(secret.iter().map(|byte| format!("{byte:02x}"))))?;
+        writeln!(self.file, "{}", data_encoding::HEXLOWER.encode(secret))?;
         self.file.sync_all()?;
         // What was known of an earlier cluster does not hold for this one.
         Secret::forget_cluster(self.path);
