@@ -15,6 +15,7 @@ use eggs_blockd_core::record::{Kind, SEGMENT_BYTES_MAX, Seal};
 use eggs_blockd_core::recovery::{Recovery, is_whole, walk};
 use eggs_blockd_core::{Identity, Location, journal};
 use eggs_proto::BlockId;
+use eggs_proto::text;
 
 use crate::store::{DiskFile, JOURNAL, JOURNAL_BYTES_MAX, numbers, segment_path};
 
@@ -130,7 +131,7 @@ pub fn run(paths: &[PathBuf]) -> ExitCode {
             }
         }
     }
-    let blocks_are = |count| if count == 1 { "1 block is".to_owned() } else { format!("{count} blocks are") };
+    let blocks_are = |blocks| text::count(blocks, "block is", "blocks are");
     if damaged > 0 {
         eprintln!("error: {} damaged", blocks_are(damaged));
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use eggs_janitor_core::lost::{Limits, Watch, count_hosts, silent};
 use eggs_janitor_core::{Disks, Presence};
 use eggs_proto::pb::registry_request::Op;
+use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, Time, flags, pb};
 
 use crate::context::Context;
@@ -44,24 +45,21 @@ fn unasked(limits: &Limits, disks: &Disks) -> String {
     match (limits.allowed(disks.len()), limits.allowed_hosts(count_hosts(disks))) {
         (0, _) => "nothing".to_owned(),
         (disks, hosts) => {
-            format!("{} or, while most disks are up, {}", plural(disks, "disk"), plural(hosts, "whole host"))
+            let disks = count(disks as u64, "disk", "disks");
+            let hosts = count(hosts as u64, "whole host", "whole hosts");
+            format!("{disks} or, while most disks are up, {hosts}")
         }
     }
-}
-
-fn plural(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Explains why disks that are away are not given up: together with those that were given up and are not empty yet,
 /// there are too many.
 fn too_many(away: usize, given_up: usize, unasked: &str) -> String {
-    let disks =
-        |count: usize, be: [&str; 2]| format!("{} {}", plural(count, "disk"), be[usize::from(count != 1)]);
-    let mut text = format!("{} down and may be lost", disks(away, ["is", "are"]));
+    let disks = |number: usize| count(number as u64, "disk is", "disks are");
+    let mut text = format!("{} down and may be lost", disks(away));
     if given_up > 0 {
-        let before = disks(given_up, ["is still being repaired", "are still being repaired"]);
-        text.push_str(&format!(", {before}: together"));
+        let before = disks(given_up);
+        text.push_str(&format!(", {before} still being repaired: together"));
     } else {
         text.push(',');
     }

@@ -17,6 +17,7 @@ use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::share::Search;
 use eggs_janitor_core::{Disks, Need, NoRoom, Presence, Queue, Share, SpanKey};
 use eggs_proto::limits::NOTHING_AT_RISK;
+use eggs_proto::text;
 use eggs_proto::{BlockServiceId, InodeId, pb};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskRepair as Repair;
@@ -313,8 +314,9 @@ impl Round {
             if waiting > 0 || (search.is_empty() && self.fresh.contains(&service)) {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
-                    1 => "1 file is being written there".to_owned(),
-                    files => format!("{files} files are being written there"),
+                    files => {
+                        format!("{} being written there", text::count(files as u64, "file is", "files are"))
+                    }
                 };
                 self.update(service, |_| {});
                 self.progress.lock().waiting.insert(service, state);
@@ -524,10 +526,7 @@ fn work_begins(found: usize, after: Duration) -> bool {
 }
 
 fn waits(spans: u64, trouble: &str) -> String {
-    match spans {
-        1 => format!("1 span waits for the next try: {trouble}"),
-        _ => format!("{spans} spans wait for the next try: {trouble}"),
-    }
+    format!("{} for the next try: {trouble}", text::count(spans, "span waits", "spans wait"))
 }
 
 fn clamped(redundancy: i32) -> u32 {

@@ -28,6 +28,7 @@ pub mod retention;
 pub mod room;
 pub mod special_file;
 pub mod spread;
+pub mod text;
 pub mod ticket;
 pub mod tiers;
 pub mod time;

@@ -11,8 +11,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use eggs_client::Metadata;
+pub use eggs_proto::text::{count, size};
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
-pub use eggs_shuckle_core::repairs::{bytes as size, count};
 use eggs_trees::path::escape;
 use eggs_trees::{Failed, times};
 use parking_lot::Mutex;

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use bytesize::ByteSize;
 use eggs_client_core::quota::{Admission, Amount, FRESH, Headroom, Limit};
 use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::pb::{Policies, Totals};
 use eggs_proto::policy::Inherited;
+use eggs_proto::text::size;
 use eggs_proto::{InodeId, pb, totals};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
@@ -59,7 +59,6 @@ fn amount(inode: InodeId, size: u64) -> Amount {
 }
 
 fn refusal(path: &str, limit: Limit, used: Amount, more: Amount, what: &str) -> ClientError {
-    let size = |bytes| ByteSize(bytes).display().iec();
     let numbers = match limit {
         Limit::Bytes(limit) => {
             format!("{} of {}; this needs {}", size(used.bytes), size(limit), size(more.bytes))

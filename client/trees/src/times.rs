@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
+use eggs_proto::text::short_duration;
 use jiff::Timestamp;
 use jiff::civil::{self, Date, DateTime, Weekday};
 use jiff::fmt::temporal::Pieces;
@@ -251,13 +252,7 @@ pub fn age(time: Time, now: Time) -> String {
     if time.is_unset() {
         return "never".to_owned();
     }
-    let seconds = now.since(time).as_secs();
-    match seconds {
-        0..=119 => format!("{seconds}s ago"),
-        120..=7199 => format!("{}m ago", seconds / 60),
-        7200..=172_799 => format!("{}h ago", seconds / 3600),
-        _ => format!("{}d ago", seconds / 86_400),
-    }
+    format!("{} ago", short_duration(now.since(time).as_secs()))
 }
 
 /// When the registry last heard of a host, disk or janitor. The time is unset if that was before its present leader was elected:

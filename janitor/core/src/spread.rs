@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use eggs_proto::text::thousands;
 use eggs_proto::{BlockId, BlockServiceId, pb, spread};
 
 use crate::disks::{Disk, Disks};
@@ -152,19 +153,6 @@ impl fmt::Display for Tally {
             _ => write!(f, "; {movable} can be spread now"),
         }
     }
-}
-
-/// `4,567`.
-fn thousands(count: u64) -> String {
-    let digits = count.to_string();
-    let mut text = String::new();
-    for (n, digit) in digits.chars().enumerate() {
-        if n > 0 && (digits.len() - n).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 // The names of 0.2.0.
