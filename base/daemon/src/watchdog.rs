@@ -62,11 +62,7 @@ pub fn progress() {
 
 /// Starts to feed the watchdog, if systemd has one for this process. Must be called within a tokio runtime.
 pub fn feed() {
-    let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-    let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-    let Some(period_us) = number("WATCHDOG_USEC").filter(|&period_us| period_us > 0 && is_ours) else {
-        return;
-    };
+    let Some(period) = systemd::watchdog_period() else { return };
     // This task is not joined: it runs as long as the process lives.
     tokio::spawn(async move {
         loop {
@@ -76,7 +72,7 @@ pub fn feed() {
                     tracing::warn!(thread, "a thread makes no progress, so the watchdog is not fed");
                 }
             }
-            tokio::time::sleep(Duration::from_micros(period_us) / LOOKS_PER_PERIOD).await;
+            tokio::time::sleep(period / LOOKS_PER_PERIOD).await;
         }
     });
 }

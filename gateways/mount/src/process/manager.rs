@@ -7,11 +7,11 @@
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
+use eggs_daemon::systemd;
+pub(crate) use eggs_daemon::systemd::{ALIVE, STOPPING};
 use rustix::io::FdFlags;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -22,10 +22,6 @@ use tokio::io::Interest;
 /// Comes with the descriptors of a connection.
 pub(crate) const KEEP: &str = "FDSTORE=1\nFDNAME=eggsfs";
 pub(crate) const LET_GO: &str = "FDSTOREREMOVE=1\nFDNAME=eggsfs";
-/// The process answers the kernel.
-pub(crate) const ALIVE: &str = "WATCHDOG=1";
-/// The process was asked to end, so no other one must follow.
-pub(crate) const STOPPING: &str = "STOPPING=1";
 /// A process reports this many times within the time after which it counts as hung.
 pub(crate) const REPORTS: u32 = 5;
 /// A busy host may keep a process from running for some seconds, and what programs have not closed is lost with it.
@@ -50,25 +46,18 @@ pub struct ServiceManager {
     pub(crate) kept: Vec<OwnedFd>,
 }
 
-/// A number that systemd has put into the environment, unless the variable `addressee` names another process.
-fn from_systemd(name: &str, addressee: &str) -> Option<u64> {
-    let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-    number(name).filter(|_| number(addressee).is_none_or(|pid| pid == u64::from(std::process::id())))
-}
-
 impl ServiceManager {
     /// Of a process in the foreground. Call it only once, since it takes the descriptors that systemd has passed.
     pub fn systemd() -> ServiceManager {
         let are_ours = std::env::var_os("LISTEN_PID").is_some();
-        let passed = from_systemd("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
+        let passed = systemd::variable("LISTEN_FDS", "LISTEN_PID").filter(|_| are_ours).unwrap_or(0);
         let kept = (FIRST_OF_SYSTEMD..).zip(0..passed.min(DESCRIPTORS_MAX as u64)).map(|(number, _)| {
             // SAFETY: systemd has opened these descriptors for this process, and nothing else here takes them.
             let descriptor = unsafe { OwnedFd::from_raw_fd(number) };
             let _ = rustix::io::fcntl_setfd(&descriptor, FdFlags::CLOEXEC);
             descriptor
         });
-        let hung_after = from_systemd("WATCHDOG_USEC", "WATCHDOG_PID").filter(|micros| *micros > 0);
-        let hung_after = hung_after.map(Duration::from_micros);
+        let hung_after = systemd::watchdog_period();
         ServiceManager { supervisor: None, is_systemd: true, hung_after, kept: kept.collect() }
     }
 
@@ -99,7 +88,9 @@ impl ServiceManager {
     pub(crate) fn tell(&self, message: &str, descriptors: &[BorrowedFd<'_>]) {
         let sent = match &self.supervisor {
             Some(socket) => send(socket.as_fd(), message, descriptors),
-            None if self.is_systemd => tell_systemd(message, descriptors),
+            None if self.is_systemd => {
+                systemd::notify_with(|socket| send(socket.as_fd(), message, descriptors))
+            }
             None => Ok(()),
         };
         if let Err(error) = sent {
@@ -117,16 +108,6 @@ impl ServiceManager {
             }
         }
     }
-}
-
-fn tell_systemd(message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
-    let socket = UnixDatagram::unbound()?;
-    socket.connect_addr(&match name.as_bytes() {
-        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
-        _ => SocketAddr::from_pathname(&name)?,
-    })?;
-    send(socket.as_fd(), message, descriptors)
 }
 
 pub(crate) fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
