@@ -34,7 +34,7 @@ pub struct BlockdArgs {
 #[derive(Debug, Clone, Parser)]
 #[command(name = "eggs-blockd inspect")]
 pub struct InspectArgs {
-    /// The folder of a disk; can be repeated. The disk may be in use, and is not changed
+    /// The directory of a disk; can be repeated. The disk may be in use, and is not changed
     #[arg(required = true)]
     pub disks: Vec<PathBuf>,
 }
@@ -42,8 +42,8 @@ pub struct InspectArgs {
 /// The disks to serve.
 #[derive(Debug, Clone, Args)]
 pub struct DisksArgs {
-    /// A disk: its folder and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can be repeated.
-    /// An empty or missing folder becomes a new disk, unless the cluster remembers a disk there. That one is then lost
+    /// A disk: its directory and its storage class (HDD, FLASH or a number from 2), as in /disks/0:HDD. Can be repeated.
+    /// An empty or missing directory becomes a new disk, unless the cluster remembers a disk there. That one is then lost
     /// until it is back, for example mounted. A bucket is a disk, too: s3://bucket/prefix:CLOUD
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     pub disk: Vec<DiskSpec>,
@@ -53,13 +53,13 @@ pub struct DisksArgs {
     #[arg(long, value_name = "NAME", value_parser = domain)]
     pub failure_domain: Option<String>,
 
-    /// The id of a disk that is lost for good, so that a new one can take its place at once. Can be repeated, and can
+    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be repeated, and can
     /// stay in the settings, since it has no effect on the new disk. `eggsctl disk forget` does the same for a disk
     /// that was repaired
     #[arg(long, value_name = "ID")]
     pub replaced: Vec<BlockServiceId>,
 
-    /// Never format a folder: a missing disk, such as one that is not mounted, is reported as lost
+    /// Never format a directory: a missing disk, such as one that is not mounted, is reported as lost
     #[arg(long)]
     pub no_format: bool,
 

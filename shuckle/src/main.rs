@@ -37,7 +37,7 @@ struct Args {
     founding: FoundingArgs,
     #[command(flatten)]
     certificate: eggs_dashboard::CertificateArgs,
-    /// Found a closed cluster: it answers only people and programs with a login, hosts that were invited, and the local
+    /// Create a closed cluster: it answers only people and programs with a login, hosts that were invited, and the local
     /// user who runs it. Without this, it answers everybody who reaches its ports, until `eggsctl close`
     #[arg(long)]
     closed: bool,

@@ -25,7 +25,7 @@ pub struct JsonFlag {
 /// Reads the past.
 #[derive(Debug, Clone, Args)]
 pub struct AtArg {
-    /// Read the past, as it was at this time or in the snapshot of this name: 10min (ago), 'yesterday 18:00', monday,
+    /// Read from history: the state at this time or in the snapshot of this name: 10min (ago), 'yesterday 18:00', monday,
     /// 2026-12-01, '2026-12-01 18:00', RFC 3339
     #[arg(long, value_name = "TIME", value_parser = moment::typed)]
     at: Option<Moment>,

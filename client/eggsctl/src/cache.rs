@@ -34,13 +34,13 @@ pub fn usual_directory() -> PathBuf {
 /// Settings that the directory remembers, for all programs.
 #[derive(Debug, Clone, Args)]
 pub struct CacheArgs {
-    /// How much the cache keeps; 0 is no limit. A tenth of its disk stays free [default: as before; at first 10G]
+    /// How much the cache keeps; 0 is no limit. A tenth of its disk stays free [default: as before; in a new cache 10G]
     #[arg(long, value_name = "SIZE", value_parser = sizes::typed)]
     cache_size: Option<u64>,
-    /// How long it keeps what is not read [default: as before; at first 7d]
+    /// How long it keeps what is not read [default: as before; in a new cache 7d]
     #[arg(long, value_name = "TIME", value_parser = typed_duration)]
     cache_ttl: Option<Duration>,
-    /// Which contents it keeps [default: as before; at first slow]
+    /// Which contents it keeps [default: as before; in a new cache slow]
     #[arg(long, value_name = "WHICH", value_enum)]
     cache: Option<Which>,
 }

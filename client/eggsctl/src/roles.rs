@@ -8,22 +8,22 @@ use eggs_client::{ClusterRole, UserRole};
 pub enum TypedRole {
     /// Has only what `eggsctl grant` gives it
     None,
-    /// Reads files, names and the past
+    /// Reads files, names and history
     Reader,
     /// Also changes and deletes files
     Writer,
-    /// Also purges, and changes the cluster and what is kept of the past
+    /// Also purges, and changes the cluster and retention
     Admin,
 }
 
 /// In a directory.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum GrantedRole {
-    /// Reads files, names and the past
+    /// Reads files, names and history
     Reader,
     /// Also changes and deletes files
     Writer,
-    /// Also purges, and changes what is kept of the past
+    /// Also purges, and changes retention
     Admin,
 }
 

@@ -43,7 +43,7 @@ pub fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
 pub fn name_missing(disks: &[eggs_setup::Disk]) {
     for disk in disks.iter().filter(|disk| disk.is_missing()) {
         crate::output::complain(&format!(
-            "note: {disk} is a new folder, on the file system of the one above it"
+            "note: {disk} is a new directory, on the file system of the one above it"
         ));
     }
 }

@@ -24,7 +24,7 @@ const SECRET_PAUSE: Duration = Duration::from_millis(200);
 
 /// A whole host of an EggsFS cluster in one process, on one port: registry, shards, coordinator, disks and janitor
 ///
-/// It is meant for containers and small sites. A cluster that it founds is closed.
+/// It is meant for containers and small sites. A cluster that it creates is closed.
 #[derive(Debug, Parser)]
 #[command(name = "eggs-host", version)]
 #[command(mut_arg("listen", |arg| arg.required(false).default_value("127.0.0.1:5000")))]
@@ -45,14 +45,14 @@ pub struct HostSettings {
     founding: FoundingArgs,
     #[command(flatten)]
     certificate: eggs_dashboard::CertificateArgs,
-    /// A disk: its folder and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
-    /// An empty or missing folder becomes a new disk, unless the cluster remembers a disk there
+    /// A disk: its directory and its storage class, as in /disks/0:FLASH, or a bucket, as in s3://bucket/prefix:CLOUD. Can be repeated.
+    /// An empty or missing directory becomes a new disk, unless the cluster remembers a disk there
     #[arg(long = "disk", value_name = "PATH:CLASS", required = true)]
     disk: Vec<DiskSpec>,
     /// What these disks can fail together with, such as a rack [default: the host's name]
     #[arg(long, value_name = "NAME", value_parser = eggs_blockd::args::domain)]
     failure_domain: Option<String>,
-    /// The id of a disk that is lost for good, so that a new one can take its place at once. Can be repeated
+    /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
     /// Also serve S3, on this address and port

@@ -28,6 +28,7 @@ pub struct Cache {
 #[derive(Debug, Subcommand)]
 enum CacheCommand {
     /// Print how full the cache is; with paths, how much it has of each file
+    #[command(visible_alias = "list")]
     Ls(Files),
     /// Create the cache, or change its settings
     Set {
@@ -40,6 +41,7 @@ enum CacheCommand {
     #[command(mut_arg("paths", |paths| paths.required(true)))]
     Warm(Files),
     /// Remove files and directories from the cache, not from the cluster
+    #[command(visible_aliases = ["rm", "remove"])]
     Drop {
         /// Everything, of all clusters
         #[arg(long, required_unless_present = "paths", conflicts_with = "paths")]

@@ -24,7 +24,7 @@ const INTERRUPTED: u8 = 130;
 
 /// Test programs against the races of a network filesystem, on one machine
 ///
-/// Several mounts show one plain folder, the backing. Each is a client that sees the changes of the others late, and can fail. It needs
+/// Several mounts show one plain directory, the backing. Each is a client that sees the changes of the others late, and can fail. It needs
 /// FUSE, but no cluster and no root. Under the name chaosfs, this program is `eggsctl chaos`.
 #[derive(Debug, Args)]
 pub struct Chaos {

@@ -18,7 +18,7 @@ use crate::prompt;
 const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencrypted: if others may have read it, replace it \
                                (docs/operating.md, \"A new secret\")";
 
-/// Close an open cluster for good
+/// Close an open cluster: require authentication, permanently
 ///
 /// From then on the cluster answers only people and programs with a login, hosts with its secret, and the local user who runs it. Make
 /// the logins first: eggsctl user add NAME --role writer

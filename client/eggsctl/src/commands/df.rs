@@ -22,7 +22,7 @@ const TOTALS_MAX: Duration = Duration::from_secs(3);
 
 /// Print space used and free, by storage class and by disk
 ///
-/// The last lines say what takes it: living files, and the past. Those are sizes as files are read. The disks hold more for
+/// The last lines say what uses it: live data and history. Those are sizes as files are read. The disks hold more for
 /// redundancy, and less where files share contents, have holes, or are small enough to be kept with their names.
 /// `eggsctl du --past -h -d 1` says in which directories they are.
 #[derive(Debug, Args)]

@@ -24,13 +24,14 @@ enum DiskCommand {
     /// List disks with their space, flags and problems, and the progress of those that are being drained
     ///
     /// Example: eggsctl disk ls
+    #[command(visible_alias = "list")]
     Ls(JsonFlag),
     /// Add disks to this host
     ///
     /// Changes the settings, restarts the service of the disks, and waits until they are served. It needs root. Example: eggsctl disk add
     /// /disks/3
     Add {
-        /// An empty folder; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
+        /// An empty directory; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
         #[arg(value_name = "PATH[:CLASS]", required = true)]
         disks: Vec<eggs_setup::Disk>,
         /// Show the files that it would write, and change nothing
@@ -42,13 +43,13 @@ enum DiskCommand {
     /// Adds the new disk, moves or rebuilds the blocks of the old one, and takes that off the list. It needs root, and can be repeated.
     /// Example: eggsctl disk replace /disks/1
     Replace {
-        /// The old disk, by its id or its folder
+        /// The old disk, by its id or its directory
         #[arg(value_name = "DISK")]
         old: String,
-        /// The folder of the new one [default: that of the old one, which is lost]
+        /// The directory of the new one [default: that of the old one, which is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
-        /// Give the old one up although it is only silent, or other disks are down, too
+        /// Remove the old one although it is only silent, or other disks are down, too
         #[arg(short, long)]
         yes: bool,
         /// Show the files that it would write, and change nothing
@@ -70,12 +71,12 @@ enum DiskCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Remove disks that are lost for good or cannot be trusted: their blocks are rebuilt on others
+    /// Remove disks that are permanently lost or cannot be trusted: their blocks are rebuilt on others
     ///
     /// The janitor does this by itself for a disk that was down for --lost-after, unless too many are down. These disks
     /// are not read any more, so use `disk drain` for a disk that works. Example: eggsctl disk remove
     /// 0x00c0ffee00c0ffee --wait
-    #[command(visible_alias = "decommission")]
+    #[command(visible_aliases = ["rm", "decommission"])]
     Remove {
         #[command(flatten)]
         chosen: Chosen,
@@ -90,7 +91,7 @@ enum DiskCommand {
     ///
     /// They must be down or lost, and have no blocks left to rebuild.
     /// Until then `disk ls` shows them, so that you do not overlook what must still be repaired. A disk that comes
-    /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing folder of a disk that
+    /// back later counts as a new one. `eggsctl up` makes a new disk in the empty or missing directory of a disk that
     /// is off the list, or was removed and is empty, at its next start. Example: eggsctl disk forget 0x00c0ffee00c0ffee
     Forget(Chosen),
     /// Set and clear flags of disks: NO_READ, NO_WRITE, DECOMMISSIONED
@@ -111,7 +112,7 @@ enum DiskCommand {
 /// Which disks.
 #[derive(Debug, Args)]
 struct Chosen {
-    /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/FOLDER, or by the folder if only one disk has it
+    /// Disks, by the id that `eggsctl disk ls` prints, by HOST:/PATH, or by the directory if only one disk has it
     #[arg(value_name = "DISK", required_unless_present = "host")]
     disks: Vec<String>,
     /// All disks of this host

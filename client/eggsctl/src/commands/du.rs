@@ -25,7 +25,7 @@ pub struct Du {
     /// Print only directories at most this far below PATH
     #[arg(short = 'd', long, value_name = "N")]
     max_depth: Option<u32>,
-    /// Print columns: what lives, what deleted files and old versions take, and the part of that which only snapshots keep. Deleted
+    /// Print columns: live data, history (deleted files and old versions), and the part of that which only snapshots keep. Deleted
     /// directories are printed, too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,

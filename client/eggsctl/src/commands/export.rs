@@ -37,8 +37,10 @@ enum ExportCommand {
         secret: SecretArgs,
     },
     /// List the exports, each with the time up to which its bucket is complete
+    #[command(visible_alias = "list")]
     Ls(JsonFlag),
     /// End an export. Its objects stay
+    #[command(visible_alias = "remove")]
     Rm {
         /// The bucket, as `export ls` shows it
         #[arg(value_name = "BUCKET")]

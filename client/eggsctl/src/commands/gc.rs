@@ -14,13 +14,13 @@ use crate::output::{JsonPath, Out, count, json_time, size};
 use crate::tables::{collection_line, more_old_policies};
 
 /// What to do about a full cluster.
-pub const ADVICE: &str = "deleted files take space until they are collected (`eggsctl gc status`); \
+pub const ADVICE: &str = "deleted files take space until garbage collection (`eggsctl gc status`); \
                           `eggsctl purge` removes them at once";
 
-/// Show and control how the space of deleted files becomes free
+/// Show and control garbage collection, which frees the space of deleted files
 ///
-/// The cluster removes deleted files and old versions for good when no policy and no snapshot keeps them any more. It
-/// does so by itself, in the background. `eggsctl policy set` says how long they are kept, and `eggsctl purge` removes
+/// The cluster removes deleted files and old versions permanently when no policy and no snapshot keeps them any more. It
+/// does so by itself, in the background. `eggsctl policy set` sets their retention, and `eggsctl purge` removes
 /// them at once.
 #[derive(Debug, Args)]
 pub struct Gc {

@@ -21,7 +21,7 @@ use crate::output::{extend, hex, table, with_path};
 
 /// Read, set and watch keys: values of up to 4 KiB that can expire
 ///
-/// A key has a path in a directory that exists, but it is not a file: ls and mounts do not show it, and it has no past. Every put gives it
+/// A key has a path in a directory that exists, but it is not a file: ls and mounts do not show it, and it has no history. Every put gives it
 /// a higher number.
 #[derive(Debug, Args)]
 pub struct Key {
@@ -45,6 +45,7 @@ enum KeyCommand {
     /// if the key is replaced or removed. Example: eggsctl key put --if-absent /workers/ada 10.0.0.7:80 -- ./worker
     Put(KeyPut),
     /// Remove a key
+    #[command(visible_alias = "remove")]
     Rm {
         /// Only if it has this number
         #[arg(long = "if", value_name = "NUMBER")]
@@ -56,6 +57,7 @@ enum KeyCommand {
         json: JsonFlag,
     },
     /// List the keys of a directory
+    #[command(visible_alias = "list")]
     Ls {
         /// The directory
         #[arg(value_name = "PATH", default_value = "/", value_parser = args::path())]

@@ -12,7 +12,7 @@ use eggs_trees::{About, ClusterPath, Trees, glob};
 /// Move or rename files, links and directories
 ///
 /// Moves into DST if that is a directory, else to exactly DST. A file with that name is replaced, and can be
-/// restored. A directory is never replaced. --exchange swaps two names at one instant, so that both exist all the time.
+/// restored. A directory is never replaced. --exchange swaps two names atomically, so that both exist all the time.
 /// Between directories with different grants, SRC is copied and then deleted.
 #[derive(Debug, Args)]
 pub struct Mv {

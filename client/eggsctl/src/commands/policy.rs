@@ -45,7 +45,7 @@ enum PolicyCommand {
 /// stored are for new files: existing files stay as they are until `eggsctl restripe PATH` rewrites them in the
 /// background.
 ///
-/// Policies on how long the past is kept are for everything that was or will be deleted. One that keeps less takes
+/// Retention policies apply to everything that was or will be deleted. One that keeps less takes
 /// effect a day later, so that a mistake can be corrected; with --now it takes effect at once.
 #[derive(Debug, Args)]
 #[command(after_help = "\

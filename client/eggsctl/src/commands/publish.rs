@@ -12,7 +12,7 @@ use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, json_time};
 
-/// Put a finished directory or file in the place of another one, at one instant
+/// Atomically replace a directory or file with a finished one
 ///
 /// At every instant, DST is the old tree or the new one. A reader that opens several files by their paths can meet both.
 /// The command prints a permanent path, which leads to the new tree, whatever is published later.

@@ -12,13 +12,13 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, count, counts, size};
 use crate::progress;
 
-/// Remove deleted files and directories for good
+/// Remove deleted files and directories permanently
 ///
 /// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted in it. If
 /// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
 /// touched, and nothing that a snapshot keeps.
 ///
-/// Purged names disappear from the past, too, and cannot be restored. Their space becomes free, except for files whose contents
+/// Purged names disappear from history, too, and cannot be restored. Their space becomes free, except for files whose contents
 /// are shared with copies or later versions: those stay stored until the last of them is gone.
 ///
 /// Without --yes, the command only counts what would be purged.

@@ -13,7 +13,7 @@ use crate::output::{JsonPath, percent, size, table};
 
 /// Limit the bytes and files in a directory
 ///
-/// A quota counts all that lives in the directory and below it: the sizes of files as they are read, and the number of files, symbolic
+/// A quota counts all live data in the directory and below it: the sizes of files as they are read, and the number of files, symbolic
 /// links and directories. Deleted files and old versions do not count, so `rm` makes room at once. What would exceed a quota is refused; in
 /// a mount with EDQUOT. Writers on several hosts notice each other after some seconds, and may exceed it until then.
 #[derive(Debug, Args)]
@@ -50,6 +50,7 @@ enum QuotaCommand {
         json: JsonFlag,
     },
     /// List the quotas at and below a directory
+    #[command(visible_alias = "list")]
     Ls {
         /// The directory
         #[arg(value_name = "PATH", default_value = "/", value_parser = args::path())]
@@ -58,7 +59,7 @@ enum QuotaCommand {
         json: JsonFlag,
     },
     /// Remove both limits from a directory
-    #[command(alias = "rm")]
+    #[command(visible_alias = "rm")]
     Remove {
         /// The directory
         #[arg(value_name = "PATH", value_parser = args::path())]

@@ -1,4 +1,4 @@
-//! `recover`: the last host of a cluster continues without those that are lost for good.
+//! `recover`: the last host of a cluster continues without those that are permanently lost.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, table};
 
-/// Recover the metadata from one host when most hosts are lost for good
+/// Recover the metadata from one host when most hosts are permanently lost
 ///
 /// A cluster that has lost most of its hosts can neither read nor write, although the last host still has the metadata. This command
 /// lets that host continue alone.
@@ -25,7 +25,7 @@ use crate::output::{Out, count, table};
 /// Example: eggsctl recover /var/lib/eggsfs --lost eggs2 --lost eggs3
 #[derive(Debug, Args)]
 pub struct Recover {
-    /// The data directory of this host, with the folders shuckle, shard and crossdir
+    /// The data directory of this host, with the directories shuckle, shard and crossdir
     #[arg(value_name = "DIR")]
     data: PathBuf,
     /// The name of a host that will never come back; can be repeated
@@ -109,7 +109,7 @@ fn print_hosts(out: &Out, hosts: &[JsonHost], entries: u64) -> Outcome {
     });
     out.line(table(["HOST", "GROUPS"], &[1], rows))?;
     out.line(format_args!("The logs here have {}.", count(entries, "entry", "entries")))?;
-    out.line("Name the hosts that are lost for good with --lost, to see what can be recovered.")
+    out.line("Name the hosts that are permanently lost with --lost, to see what can be recovered.")
 }
 
 fn print_fates(out: &Out, data: &Path, fates: &Fates, lost: &BTreeSet<String>, recovered: bool) -> Outcome {

@@ -18,7 +18,7 @@ use crate::tables::unreachable;
 /// The time between two tables of --watch.
 const WATCH: Duration = Duration::from_secs(1);
 
-/// Show what the janitor does: repair, scrub, balancing, spreading, garbage, collection, jobs
+/// Show what the janitor does: repair, scrub, balancing, spreading, garbage collection, jobs
 ///
 /// Prints the janitors that share the work, and the progress, speed and remaining time of each task. CAN LOSE is how many more blocks can be lost before one
 /// of its files loses data. For "spread", it prints how many spans have several blocks in one failure domain, and how

@@ -37,8 +37,10 @@ pub struct Restripe {
 #[derive(Debug, Subcommand)]
 enum RestripeCommand {
     /// List the jobs in progress, and the last finished ones
+    #[command(visible_alias = "list")]
     Ls(JsonFlag),
     /// Cancel a job; files that it has rewritten stay as they are now
+    #[command(visible_aliases = ["rm", "remove"])]
     Cancel {
         /// The number of the job, from `eggsctl restripe ls`
         #[arg(value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]

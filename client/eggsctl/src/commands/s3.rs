@@ -44,6 +44,7 @@ enum KeyCommand {
     #[command(visible_alias = "ls")]
     List(KeyList),
     /// Remove an access key: gateways refuse it within ten seconds
+    #[command(visible_alias = "remove")]
     Rm {
         /// The id, as `eggsctl s3 key list` prints it
         #[arg(value_name = "ID")]

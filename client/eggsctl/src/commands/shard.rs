@@ -27,6 +27,7 @@ enum ShardCommand {
     /// Print the leader and the replicas of each group, and how far behind each replica is
     ///
     /// Example: eggsctl shard replicas 0-15,crossdir
+    #[command(visible_aliases = ["ls", "list"])]
     Replicas {
         #[arg(value_name = "SHARD", value_parser = Groups::parse, help = format!("{GROUPS_HELP} [default: all]"))]
         groups: Vec<Groups>,

@@ -34,8 +34,10 @@ enum SnapshotCommand {
     /// Keep a directory as it is now, with everything below it
     Create(SnapshotCreate),
     /// List snapshots, including those that policies make
+    #[command(visible_alias = "list")]
     Ls(SnapshotList),
-    /// Remove a snapshot. What only this one kept is deleted for good, and its space becomes free
+    /// Remove a snapshot. What only this one kept is deleted permanently, and its space becomes free
+    #[command(visible_alias = "remove")]
     Rm(SnapshotRemove),
 }
 

@@ -15,7 +15,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
 
-/// Make a directory like another one: copy what differs
+/// Synchronize a directory with another one: copy what differs
 ///
 /// `eggs:/path` is a path in the cluster; s3://, az:// and gs:// begin those of buckets, whose credentials come from the
 /// environment; every other path is local. One of the two must be in the cluster. DST and

@@ -20,6 +20,7 @@ pub struct Txn {
 #[derive(Debug, Subcommand)]
 enum TxnCommand {
     /// List the transactions in flight: mkdir, rmdir and mv that the coordinator has accepted
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         json: JsonFlag,

@@ -12,7 +12,7 @@ use crate::progress;
 
 /// Restore what was deleted
 ///
-/// Without --at, this undoes the latest deletion of the name. The past does not change: it still shows when the name
+/// Without --at, this undoes the latest deletion of the name. History does not change: it still shows when the name
 /// was missing. If the name is taken, the command refuses: choose another name with --to, or delete what has the name
 /// now with --replace.
 ///

@@ -32,6 +32,7 @@ enum UserCommand {
     /// file in EGGS_LOGIN_FILE. The line cannot be printed again. Example: eggsctl user add ann --role writer
     Add(UserAdd),
     /// Remove a user with its grants and access keys: the login ends, and programs that use it are refused within seconds
+    #[command(visible_alias = "remove")]
     Rm {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
@@ -51,6 +52,7 @@ enum UserCommand {
         secret: SecretArgs,
     },
     /// List users with their roles
+    #[command(visible_alias = "list")]
     Ls(UserList),
 }
 

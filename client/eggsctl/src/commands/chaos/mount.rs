@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::complain;
 
-/// Mount a folder as one client of a network filesystem
+/// Mount a directory as one client of a network filesystem
 ///
 /// Mount it once for each client. The command stays in the foreground, logs each stale or failed answer with its reason, and unmounts
 /// when it ends.
@@ -55,7 +55,7 @@ pub struct Mount {
 // The backing of a mount is all that its server is told.
 #[derive(Debug, Args)]
 pub struct Serve {
-    /// The folder that has the files
+    /// The directory that has the files
     #[arg(value_name = "BACKING")]
     path: PathBuf,
     /// BACKING is a directory of the cluster

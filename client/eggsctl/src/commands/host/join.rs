@@ -18,7 +18,7 @@ use crate::tables::{self, close_advice};
 
 #[derive(Debug, Args)]
 struct Machine {
-    /// The folder of a disk, best the mount point of a file system of its own, as in /disks/0 or /disks/0:HDD. Can be repeated, or
+    /// The directory of a disk, best the mount point of a file system of its own, as in /disks/0 or /disks/0:HDD. Can be repeated, or
     /// followed by several. The class is FLASH without one: files go there until a policy names another
     #[arg(long, value_name = "PATH[:CLASS]", required = true, num_args = 1..)]
     disk: Vec<Disk>,
