@@ -1,5 +1,7 @@
 //! The whole command line: the list of all commands. Only `main` imports it.
 
+mod short_help;
+
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
@@ -37,7 +39,7 @@ pub struct Cli {
 
 /// Parses the arguments, and exits after help or wrong usage. A mount also takes settings from a file and from variables.
 pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
-    let cli = Cli::parse_from(&arguments);
+    let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
     if !matches!(&cli.command, Command::Mount(mount) if mount.is_typed()) {
         return Ok(cli);
     }
@@ -54,101 +56,122 @@ pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
 }
 
 macro_rules! commands {
-    ($($(#[$doc:meta])* $variant:ident($module:ident) = $name:literal;)*) => {
+    ($($heading:literal { $($(#[$doc:meta])* $variant:ident($module:ident) = $name:literal;)* })*) => {
+        /// The headings of `eggsctl -h`, each with the names of its commands.
+        const HEADINGS: &[(&str, &[&str])] = &[$(($heading, &[$($name),*]),)*];
+
         /// One variant per command, in the order of the help.
         #[derive(Debug, Subcommand)]
         pub enum Command {
-            $($(#[$doc])* #[command(name = $name)] $variant(commands::$module::$variant),)*
+            $($($(#[$doc])* #[command(name = $name)] $variant(commands::$module::$variant),)*)*
         }
 
         impl Command {
             /// The name its messages start with.
             pub fn name(&self) -> &'static str {
-                match self { $(Command::$variant(_) => $name,)* }
+                match self { $($(Command::$variant(_) => $name,)*)* }
             }
 
             /// Returns a trait object: a future that may be any of the commands would have the code of all of them wherever it is
             /// polled or dropped.
             pub fn run(self, context: &Context) -> LocalBoxFuture<'_, Outcome> {
-                match self { $(Command::$variant(command) => Box::pin(command.run(context)),)* }
+                match self { $($(Command::$variant(command) => Box::pin(command.run(context)),)*)* }
             }
         }
     };
 }
 
 commands! {
-    Up(up) = "up";
-    Down(down) = "down";
-    Status(status) = "status";
-    Doctor(doctor) = "doctor";
-    Dashboard(dashboard) = "dashboard";
-    Top(top) = "top";
-    Events(events) = "events";
-    Bench(bench) = "bench";
-    Login(login) = "login";
-    Logout(logout) = "logout";
-    Whoami(whoami) = "whoami";
-    User(user) = "user";
-    Grant(grant) = "grant";
-    Revoke(revoke) = "revoke";
-    Grants(grants) = "grants";
-    S3(s3) = "s3";
-    Close(close) = "close";
-    Host(host) = "host";
-    Shard(shard) = "shard";
-    Drain(drain) = "drain";
-    Recover(recover) = "recover";
-    Df(df) = "df";
-    Du(du) = "du";
-    Quota(quota) = "quota";
-    Disk(disk) = "disk";
-    Repairs(repairs) = "repairs";
-    Scrub(scrub) = "scrub";
-    Restripe(restripe) = "restripe";
-    Mount(mount) = "mount";
-    Umount(umount) = "umount";
-    Mounts(mounts) = "mounts";
-    Cache(cache) = "cache";
-    Export(export) = "export";
-    Chaos(chaos) = "chaos";
-    Ls(ls) = "ls";
-    Tree(tree) = "tree";
-    Find(find) = "find";
-    Stat(stat) = "stat";
-    Log(log) = "log";
-    Diff(diff) = "diff";
-    Cat(cat) = "cat";
-    Put(put) = "put";
-    Get(get) = "get";
-    Sync(sync) = "sync";
-    Mkdir(mkdir) = "mkdir";
-    Rmdir(rmdir) = "rmdir";
-    Mv(mv) = "mv";
-    Publish(publish) = "publish";
-    Cp(cp) = "cp";
-    Rm(rm) = "rm";
-    Undelete(undelete) = "undelete";
-    Purge(purge) = "purge";
-    Snapshot(snapshot) = "snapshot";
-    Gc(gc) = "gc";
-    Ln(ln) = "ln";
-    Readlink(readlink) = "readlink";
-    Chmod(chmod) = "chmod";
-    Chown(chown) = "chown";
-    Touch(touch) = "touch";
-    Lock(lock) = "lock";
-    Key(key) = "key";
-    CreateTestFile(create_test_file) = "create-test-file";
-    Policy(policy) = "policy";
-    Checksum(checksum) = "checksum";
-    Verify(verify) = "verify";
-    Why(why) = "why";
-    Txn(txn) = "txn";
-    Fsck(fsck) = "fsck";
-    #[command(hide = true)]
-    Complete(complete) = "complete";
-    Completions(completions) = "completions";
-    Man(man) = "man";
+    "Start" {
+        Up(up) = "up";
+        Down(down) = "down";
+        Status(status) = "status";
+        Doctor(doctor) = "doctor";
+        Dashboard(dashboard) = "dashboard";
+        Login(login) = "login";
+        Logout(logout) = "logout";
+        Whoami(whoami) = "whoami";
+    }
+    "Files" {
+        Ls(ls) = "ls";
+        Tree(tree) = "tree";
+        Find(find) = "find";
+        Stat(stat) = "stat";
+        Cat(cat) = "cat";
+        Put(put) = "put";
+        Get(get) = "get";
+        Sync(sync) = "sync";
+        Cp(cp) = "cp";
+        Mv(mv) = "mv";
+        Rm(rm) = "rm";
+        Mkdir(mkdir) = "mkdir";
+        Rmdir(rmdir) = "rmdir";
+        Ln(ln) = "ln";
+        Readlink(readlink) = "readlink";
+        Chmod(chmod) = "chmod";
+        Chown(chown) = "chown";
+        Touch(touch) = "touch";
+        Publish(publish) = "publish";
+        Checksum(checksum) = "checksum";
+    }
+    "History" {
+        Log(log) = "log";
+        Diff(diff) = "diff";
+        Undelete(undelete) = "undelete";
+        Snapshot(snapshot) = "snapshot";
+        Purge(purge) = "purge";
+        Gc(gc) = "gc";
+    }
+    "Space" {
+        Df(df) = "df";
+        Du(du) = "du";
+        Quota(quota) = "quota";
+        Policy(policy) = "policy";
+        Restripe(restripe) = "restripe";
+    }
+    "Mounts and programs" {
+        Mount(mount) = "mount";
+        Umount(umount) = "umount";
+        Mounts(mounts) = "mounts";
+        Cache(cache) = "cache";
+        S3(s3) = "s3";
+        Export(export) = "export";
+        Lock(lock) = "lock";
+        Key(key) = "key";
+        Chaos(chaos) = "chaos";
+    }
+    "Access" {
+        User(user) = "user";
+        Grant(grant) = "grant";
+        Revoke(revoke) = "revoke";
+        Grants(grants) = "grants";
+        Close(close) = "close";
+    }
+    "Cluster" {
+        Host(host) = "host";
+        Disk(disk) = "disk";
+        Drain(drain) = "drain";
+        Shard(shard) = "shard";
+        Repairs(repairs) = "repairs";
+        Scrub(scrub) = "scrub";
+        Recover(recover) = "recover";
+    }
+    "Diagnose" {
+        Top(top) = "top";
+        Events(events) = "events";
+        Verify(verify) = "verify";
+        Why(why) = "why";
+        Fsck(fsck) = "fsck";
+        Txn(txn) = "txn";
+        Bench(bench) = "bench";
+    }
+    "Other" {
+        #[command(hide = true)]
+        Complete(complete) = "complete";
+        Completions(completions) = "completions";
+        Man(man) = "man";
+        CreateTestFile(create_test_file) = "create-test-file";
+    }
 }
 
 impl Command {
@@ -166,6 +189,18 @@ mod tests {
     #[test]
     fn the_command_line_is_sound() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_group_takes_both_names_for_listing_and_removing() {
+        let root = Cli::command();
+        let mut groups: Vec<_> = root.get_subcommands().collect();
+        while let Some(group) = groups.pop() {
+            let find = |name: &str| group.find_subcommand(name).map(clap::Command::get_name);
+            assert_eq!(find("ls"), find("list"), "{group}");
+            assert_eq!(find("rm"), find("remove"), "{group}");
+            groups.extend(group.get_subcommands());
+        }
     }
 
     fn code(arguments: &[&str]) -> i32 {
@@ -271,6 +306,7 @@ mod tests {
             &["shard", "transfer-leader", "crossdir", "b"],
             &["drain", "a", "--no-wait"],
             &["drain", "a", "--undo", "--json"],
+            &["host", "drain", "a", "--undo", "--json"],
             &["host", "ls", "--json"],
             &["host", "invite", "--secret-file", "s"],
             &["host", "join", "eggs-invite-x", "--secret-file", "s"],

@@ -16,7 +16,8 @@ use crate::tables;
 ///
 /// The disks of the host take no new blocks from then on, but keep those they have; `eggsctl disk drain` moves these.
 /// The command waits until no replica and no leader is left, which needs other hosts with room. If you interrupt it,
-/// the cluster continues. Example: eggsctl drain host-a; later: eggsctl drain host-a --undo
+/// the cluster continues. `eggsctl drain` and `eggsctl host drain` are the same command. Example: eggsctl host drain
+/// host-a; later: eggsctl host drain host-a --undo
 #[derive(Debug, Args)]
 pub struct Drain {
     /// The host, by name: `eggsctl host ls` lists them

@@ -6,12 +6,13 @@ use clap::{Args, Subcommand};
 use eggs_report::heard_map;
 
 use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
+use super::drain::Drain;
 use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::tables::host_table;
 
-/// Set up, add, replace and list the hosts of a cluster
+/// Set up, add, replace, drain and list the hosts of a cluster
 #[derive(Debug, Args)]
 #[command(visible_alias = "hosts", args_conflicts_with_subcommands = true)]
 pub struct Host {
@@ -26,8 +27,9 @@ enum HostCommand {
     /// List hosts with their services, replicas, leaders and clocks
     ///
     /// Example: eggsctl host ls
+    #[command(visible_alias = "list")]
     Ls(JsonFlag),
-    /// Found a closed cluster, with this machine as its first host
+    /// Create a closed cluster, with this machine as its first host
     ///
     /// Writes the settings to /etc/eggsfs, starts the services with systemd, logs you in, and prints a command for each other host. It
     /// needs root, and can be repeated. Example: eggsctl host init --disk /disks/0 /disks/1 /disks/2
@@ -42,11 +44,12 @@ enum HostCommand {
     /// Gets the cluster's secret, writes the settings, starts the services, and waits until they serve. It needs root, and can be
     /// repeated. Example: eggsctl host join LINE --disk /disks/0 /disks/1 /disks/2
     Join(HostJoin),
-    /// Make this machine the successor of a host that is lost for good
+    /// Make this machine the successor of a host that is permanently lost
     ///
     /// Joins under its name, removes its lost disks, and waits until their blocks are rebuilt and the cluster is healthy. Disks that were
     /// moved here keep their blocks. Example: eggsctl host replace eggs2 LINE --disk /disks/0 /disks/1 /disks/2
     Replace(HostReplace),
+    Drain(Drain),
 }
 
 impl Host {
@@ -57,6 +60,7 @@ impl Host {
             Some(HostCommand::Replace(replace)) => return replace.run(context).await,
             Some(HostCommand::Invite(invite)) => return invite.run(context).await,
             Some(HostCommand::Join(join)) => return join.run(context).await,
+            Some(HostCommand::Drain(drain)) => return drain.run(context).await,
             None => self.list.json,
         };
         let client = context.client().await?;

@@ -30,7 +30,7 @@ use crate::output::count;
 /// separate services. With --replicas 3 it has three hosts. It runs until Ctrl-C, SIGTERM or `eggsctl down`, and the
 /// data survives restarts.
 ///
-/// Disks are the folders disks/00, disks/01, … in the data directory. If such a folder is missing, its disk is lost.
+/// Disks are the directories disks/00, disks/01, … in the data directory. If such a directory is missing, its disk is lost.
 /// The cluster creates a new disk there at its next start only if the old one was drained or removed and is empty (`eggsctl
 /// disk ls`), or is off the list (`eggsctl disk forget`).
 #[derive(Debug, Args)]
@@ -64,6 +64,10 @@ pub struct Up {
     #[arg(long, value_name = "N", value_parser = crate::args::replicas)]
     replicas: Option<u32>,
 
+    /// Run in the background; the command returns when the cluster is ready
+    #[arg(short, long)]
+    detach: bool,
+
     /// Let leaders answer reads without asking the other replicas, which is safe while clocks run evenly
     #[arg(long)]
     read_lease: bool,
@@ -84,10 +88,6 @@ pub struct Up {
 
     #[command(flatten, next_help_heading = "Janitor (repairs, checks, cleans up)")]
     janitor: JanitorSettings,
-
-    /// Run in the background; the command returns when the cluster is ready
-    #[arg(short, long)]
-    detach: bool,
 
     /// The background process of --detach
     #[arg(long, hide = true, conflicts_with = "detach")]
@@ -234,6 +234,7 @@ impl Up {
             ));
         }
         command.args(self.s3.map(|address| format!("--s3={address}"))).args(self.gateway.to_flags()?);
+        command.args(self.certificate.to_flags()?);
         command.args(self.janitor.to_flags()).args(self.no_janitor.then_some("--no-janitor"));
         command.args((0..context.global.verbose).map(|_| "-v"));
         // A working directory would keep a file system from being unmounted.
