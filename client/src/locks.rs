@@ -131,14 +131,14 @@ impl<'a> NewLock<'a> {
             let range = self.range()?;
             lifetime_ms(self.lifetime)?;
             self.client.need_leases(&what).await?;
-            let patience = Deadline::new(self.wait);
+            let deadline = Deadline::new(self.wait);
             loop {
-                match self.take_once(range, patience, &what).await {
+                match self.take_once(range, deadline, &what).await {
                     Ok(Some(guard)) => return Ok(guard),
                     Ok(None) => {}
                     Err(error)
                         if (error.is_lease_lost() || error.is_unreachable())
-                            && !patience.left().is_zero() => {}
+                            && !deadline.left().is_zero() => {}
                     Err(error) => return Err(error.on(what)),
                 }
             }
@@ -157,14 +157,14 @@ impl<'a> NewLock<'a> {
     }
 
     /// `None`: the file was removed or replaced meanwhile, so those that come later would not meet this lock.
-    async fn take_once(&self, range: pb::LockRange, patience: Deadline, what: &str) -> Result<Option<Guard>> {
+    async fn take_once(&self, range: pb::LockRange, deadline: Deadline, what: &str) -> Result<Option<Guard>> {
         let (_, identity) = self.file().await?;
         let lease = self.client.lease(shard_of(identity), self.lifetime, &holder(), false).await?;
         let lock = pb::FileLock { identity, kind: pb::LockKind::Flock.into(), range: Some(range) };
         let mut reply = None;
-        if !patience.left().is_zero() {
+        if !deadline.left().is_zero() {
             reply =
-                Some(ask(&lease, pb::LockAction::Wait, lock, patience).await?).filter(|reply| !reply.queued);
+                Some(ask(&lease, pb::LockAction::Wait, lock, deadline).await?).filter(|reply| !reply.queued);
         }
         let reply = match reply {
             Some(reply) => reply,
@@ -194,7 +194,7 @@ impl<'a> NewLock<'a> {
 
     /// The directory and inode, and the identity of the file, which is created if it is missing.
     async fn file(&self) -> Result<([InodeId; 2], u64)> {
-        let patience = self.client.shared.patience();
+        let deadline = self.client.shared.deadline();
         loop {
             let (parent, name) = self.client.parent_of(&self.client.real_path(&self.path).await?).await?;
             match if_found(parent.lookup(&name).await)? {
@@ -205,29 +205,29 @@ impl<'a> NewLock<'a> {
                 None => {}
             }
             match parent.make(name).attributes(self.attributes).file(Bytes::new()).await {
-                Err(error) if error.is_exists() && !patience.left().is_zero() => {}
+                Err(error) if error.is_exists() && !deadline.left().is_zero() => {}
                 made => return made.map(|made| ([parent.inode, made.inode], made.inode.0)),
             }
         }
     }
 }
 
-/// Sends a request again and again, until it is no longer queued or no patience is left.
+/// Sends a request again and again, until it is no longer queued or the deadline has passed.
 async fn ask(
     lease: &Lease,
     action: pb::LockAction,
     lock: pb::FileLock,
-    patience: Deadline,
+    deadline: Deadline,
 ) -> Result<pb::LockReply> {
     let mut seen = 0;
     loop {
         match lease.set_lock(action, lock).await {
-            reply if patience.left().is_zero() => return reply,
+            reply if deadline.left().is_zero() => return reply,
             Ok(reply) if reply.queued => {}
             Err(error) if error.is_unreachable() => continue,
             reply => return reply,
         }
-        let _ = tokio::time::timeout(ASK_AGAIN.min(patience.left()), hear(lease, &mut seen)).await;
+        let _ = tokio::time::timeout(ASK_AGAIN.min(deadline.left()), hear(lease, &mut seen)).await;
     }
 }
 

@@ -42,8 +42,8 @@ macro_rules! shard_requests {
                 ListGarbage       "list_garbage"        Old    DAEMON    garbage::list(view, op);
                 GetPlaces         "get_places"          Long   READER    places::get(shard, view, op);
                 ListPolicies      "list_policies"       Long   DAEMON    places::list_policies(view, op);
-                GetTotals         "get_totals"          Long   READER    reports::get(shard, view, op);
-                ListChildren      "list_children"       Long   READER    reports::list_children(shard, view, op);
+                GetTotals         "get_totals"          Long   READER    totals::get(shard, view, op);
+                ListChildren      "list_children"       Long   READER    totals::list_children(shard, view, op);
             }
             {
                 Walk              "walk"                Brief  READER;

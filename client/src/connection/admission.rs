@@ -134,14 +134,14 @@ impl Shared {
 
     /// Called when a port has refused a request; `shown` is what had been shown before it. Returns whether the cluster sees more of this
     /// client now, so that asking again may help.
-    pub async fn show_more(self: &Arc<Self>, shown: u64, patience: Deadline) -> Result<bool> {
+    pub async fn show_more(self: &Arc<Self>, shown: u64, deadline: Deadline) -> Result<bool> {
         let Some(passes) = &self.passes else {
             // The cluster was closed a moment ago, and the map does not say so yet.
             self.close_trust();
             return Ok(self.shown() != shown);
         };
         let _one = passes.asking.lock().await;
-        let (timeout, name) = (patience.left().max(GET_TIMEOUT_MIN), passes.source.user());
+        let (timeout, name) = (deadline.left().max(GET_TIMEOUT_MIN), passes.source.user());
         if self.shown() != shown {
             return Ok(true);
         }

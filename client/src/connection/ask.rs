@@ -102,14 +102,14 @@ fn unreachable(group: GroupId, unanswered: &Unanswered, map: &Map, after: Durati
 }
 
 impl Shared {
-    /// Asks `target` until there is an answer or no patience left. `attempt` sends the request once: every
+    /// Asks `target` until there is an answer or the deadline has passed. `attempt` sends the request once: every
     /// time the same one, with the same session and sequence (CL-10), and with its second argument as `pass_on`. If a closed
     /// cluster refuses it and this client can show more of itself than it did, this asks once more.
     pub async fn ask<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         kind: Kind,
         target: Target,
-        patience: Deadline,
+        deadline: Deadline,
         attempt: impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let was_sent = AtomicBool::new(false);
@@ -121,21 +121,21 @@ impl Shared {
         };
         self.renew_pass_soon();
         let shown = self.shown();
-        let refusal = match self.ask_once(target, patience, &attempt).await {
+        let refusal = match self.ask_once(target, deadline, &attempt).await {
             Err(error) if error.is_shut_out() => error,
             answer => return answer,
         };
-        if !self.show_more(shown, patience).await? {
+        if !self.show_more(shown, deadline).await? {
             return Err(refusal);
         }
-        self.ask_once(target, patience, &attempt).await
+        self.ask_once(target, deadline, &attempt).await
     }
 
     /// The same, but a refusal is the answer.
     pub async fn ask_once<T, F: Future<Output = Outcome<Result<T>>>>(
         self: &Arc<Self>,
         target: Target,
-        patience: Deadline,
+        deadline: Deadline,
         attempt: &impl Fn(Peer, bool) -> F,
     ) -> Result<T> {
         let group = target.group();
@@ -161,12 +161,12 @@ impl Shared {
                 self.renew_soon(self.map_time());
             }
         };
-        let another_after = self.options.another_after.saturating_add(patience.kept);
-        let (strategy, left) = (Strategy::Hedged(another_after), patience.left());
+        let another_after = self.options.another_after.saturating_add(deadline.kept);
+        let (strategy, left) = (Strategy::Hedged(another_after), deadline.left());
         let question = Question { target, manner: strategy, until: self.asker.now().saturating_add(left) };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,
-            Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), patience.elapsed())),
+            Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), deadline.elapsed())),
         }
     }
 }

@@ -45,16 +45,16 @@ pub(crate) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
 type Ids = (SessionId, u64);
 pub(super) const READ: Ids = (SessionId(0), 0);
 
-/// Whether an operation that was refused may succeed later. `patience` counts from the first answer: a cluster that has just come back
+/// Whether an operation that was refused may succeed later. `deadline` counts from the first answer: a cluster that has just come back
 /// needs a moment for its disks, however long it was away.
-fn worth_again(op: &write_op::Op, result: &pb::WriteResult, patience: &Deadline) -> bool {
+fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline) -> bool {
     let Some(write_result::Result::Error(error)) = &result.result else { return false };
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
             let repairs = matches!(op, write_op::Op::PlaceReplacements(_));
-            !repairs && patience.elapsed() < NO_SPACE_PATIENCE
+            !repairs && deadline.elapsed() < NO_SPACE_PATIENCE
         }
-        Some(ShardError::UnsupportedVersion) => patience.elapsed() < UPGRADE_PATIENCE,
+        Some(ShardError::UnsupportedVersion) => deadline.elapsed() < UPGRADE_PATIENCE,
         Some(code) => code.retry() == Retry::Later,
         None => false,
     }
@@ -76,7 +76,7 @@ fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
 }
 
 impl Shared {
-    pub fn patience(&self) -> Deadline {
+    pub fn deadline(&self) -> Deadline {
         Deadline::new(self.options.timeout)
     }
 
@@ -111,7 +111,7 @@ impl Shared {
         shard: ShardId,
         request: R,
     ) -> Result<Option<R::Reply>> {
-        self.shard_call(shard, request.op(), READ, self.patience()).await?.ok().map(R::reply).transpose()
+        self.shard_call(shard, request.op(), READ, self.deadline()).await?.ok().map(R::reply).transpose()
     }
 
     /// As [`Shared::shard_read`], for a request about the shard as a whole: a refusal is an error that names the shard.
@@ -134,17 +134,17 @@ impl Shared {
         ops: Vec<write_op::Op>,
     ) -> BoxFuture<'a, Result<Vec<pb::WriteResult>>> {
         Box::pin(async move {
-            let (patience, mut backoff) = (self.patience(), Backoff::default());
-            let mut results = self.shard_write_once(shard, ops.clone(), patience).await?;
-            let answered = Deadline::new(patience.left());
+            let (deadline, mut backoff) = (self.deadline(), Backoff::default());
+            let mut results = self.shard_write_once(shard, ops.clone(), deadline).await?;
+            let answered = Deadline::new(deadline.left());
             loop {
                 let again: Vec<usize> =
                     (0..ops.len()).filter(|&n| worth_again(&ops[n], &results[n], &answered)).collect();
-                if again.is_empty() || !patience.sleep(backoff.pause(entropy())).await {
+                if again.is_empty() || !deadline.sleep(backoff.pause(entropy())).await {
                     return Ok(results);
                 }
                 let ops = again.iter().map(|&n| ops[n].clone()).collect();
-                let Ok(answers) = self.shard_write_once(shard, ops, patience).await else {
+                let Ok(answers) = self.shard_write_once(shard, ops, deadline).await else {
                     // What was refused was answered: that says more than "no answer".
                     return Ok(results);
                 };
@@ -183,22 +183,22 @@ impl Shared {
         self: &Arc<Self>,
         shard: ShardId,
         ops: Vec<write_op::Op>,
-        patience: Deadline,
+        deadline: Deadline,
     ) -> Result<Vec<pb::WriteResult>> {
         let replaces: Vec<bool> = ops.iter().map(link_count::replaces).collect();
         let changing = self.changing(&ops);
-        let results = self.send_write(shard, ops, patience).await?;
+        let results = self.send_write(shard, ops, deadline).await?;
         drop(changing);
         self.mark_links(shard, link_count::of(&replaces, &results)).await;
         Ok(results)
     }
 
-    /// Sends a write past all holds of this client. Without `patience`, it is repeated until there is an answer.
+    /// Sends a write past all holds of this client. Without `deadline`, it is repeated until there is an answer.
     pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
         write: pb::Write,
-        patience: Option<Deadline>,
+        deadline: Option<Deadline>,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         let (count, op) = (write.ops.len(), shard_request::Op::Write(write));
         Box::pin(async move {
@@ -206,10 +206,10 @@ impl Shared {
             let send = move |ids| async move {
                 loop {
                     match self
-                        .shard_call(shard, op.clone(), ids, patience.unwrap_or_else(|| self.patience()))
+                        .shard_call(shard, op.clone(), ids, deadline.unwrap_or_else(|| self.deadline()))
                         .await
                     {
-                        Err(error) if error.is_unreachable() && patience.is_none() => {}
+                        Err(error) if error.is_unreachable() && deadline.is_none() => {}
                         answer => return answer,
                     }
                 }
@@ -239,20 +239,20 @@ impl Shared {
         shard: ShardId,
         op: shard_request::Op,
         ids: Ids,
-        patience: Deadline,
+        deadline: Deadline,
     ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
                 let header = self.authorized(self.header_of(ids, pass_on), op.needs());
-                let tickets = self.wallet.show(|| eggs_proto::ticket::wanted(&op));
+                let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
                 let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
                 self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
-            let patience = patience.kept_for(op.kept_for());
+            let deadline = deadline.kept_for(op.kept_for());
             let asking = self
-                .with_new_rights(|| self.ask(kind, Target::of(shard, &op), patience, &attempt), is_denied);
+                .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
             if let shard_request::Op::AwaitChange(_) = &op {
                 // Its duration is no latency, so it is not measured.
                 return asking.await;
@@ -280,7 +280,7 @@ impl Shared {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };
-        self.wallet.add(std::mem::take(&mut reply.tickets));
+        self.tickets.add(std::mem::take(&mut reply.tickets));
         let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("empty reply from a shard"));
         outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
@@ -330,7 +330,7 @@ impl Shared {
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
             let ask =
-                || self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.patience(), &attempt);
+                || self.ask(Kind::Coordinator, Target::Leader(GroupId::CROSSDIR), self.deadline(), &attempt);
             let asking = self.with_new_rights(ask, is_denied);
             self.counters.measure(Kind::Coordinator, debug_span!("coordinator_request"), asking).await
         })
@@ -470,8 +470,8 @@ pub(crate) fn join(
     file: Option<PathBuf>,
 ) -> BoxFuture<'static, Result<Arc<Shared>>> {
     Box::pin(async move {
-        let patience = Deadline::new(options.timeout);
-        let left = || patience.left().max(Duration::from_millis(1));
+        let deadline = Deadline::new(options.timeout);
+        let left = || deadline.left().max(Duration::from_millis(1));
         let trust = match &login {
             Some(login) => Some(Trust::of_login(login.authority)),
             None => options.secret.as_ref().and_then(ClusterSecret::trust),
@@ -550,17 +550,17 @@ mod tests {
 
     #[test]
     fn who_writes_waits_for_room_and_who_repairs_does_not() {
-        let patience = Deadline::new(Duration::from_secs(60));
+        let deadline = Deadline::new(Duration::from_secs(60));
         let refused = |error: ShardError| pb::WriteResult {
             result: Some(write_result::Result::Error(error.bare())),
             time: 0,
         };
         let writes = write_op::Op::StartEden(pb::StartEden::default());
         let repairs = write_op::Op::PlaceReplacements(pb::PlaceReplacements::default());
-        assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &patience));
-        assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &patience));
-        assert!(worth_again(&repairs, &refused(ShardError::Busy), &patience));
-        assert!(!worth_again(&writes, &refused(ShardError::NotFound), &patience));
-        assert!(worth_again(&writes, &refused(ShardError::UnsupportedVersion), &patience));
+        assert!(worth_again(&writes, &refused(ShardError::NoBlockServices), &deadline));
+        assert!(!worth_again(&repairs, &refused(ShardError::NoBlockServices), &deadline));
+        assert!(worth_again(&repairs, &refused(ShardError::Busy), &deadline));
+        assert!(!worth_again(&writes, &refused(ShardError::NotFound), &deadline));
+        assert!(worth_again(&writes, &refused(ShardError::UnsupportedVersion), &deadline));
     }
 }

@@ -86,7 +86,7 @@ impl Client {
     /// Waits until all changes that were answered so far are durable, or are among [`Client::late_failures`].
     pub async fn sync(&self) -> Result<()> {
         let Some(holding) = self.shared.holding() else { return Ok(()) };
-        holding.passed(holding.with(Holds::sync), self.shared.patience()).await
+        holding.passed(holding.with(Holds::sync), self.shared.deadline()).await
     }
 
     /// As [`Client::sync`], and then releases all directories.
@@ -95,8 +95,8 @@ impl Client {
         holding.with(Holds::end);
         self.sync().await?;
         // The leases end by themselves, too.
-        let patience = Deadline::new(holds::LIFETIME / 5);
-        let _ = holding.when(patience, |holds| holds.is_idle().then_some(())).await;
+        let deadline = Deadline::new(holds::LIFETIME / 5);
+        let _ = holding.when(deadline, |holds| holds.is_idle().then_some(())).await;
         Ok(())
     }
 
@@ -131,21 +131,21 @@ impl Holding {
     }
 
     /// Asks the core again whenever a job has ended.
-    async fn when<T>(&self, patience: Patience, mut ask: impl FnMut(&mut Holds) -> Option<T>) -> Result<T> {
+    async fn when<T>(&self, deadline: Deadline, mut ask: impl FnMut(&mut Holds) -> Option<T>) -> Result<T> {
         loop {
             let progress = self.progress.notified();
             if let Some(answer) = self.with(&mut ask) {
                 return Ok(answer);
             }
-            if timeout(patience.left(), progress).await.is_err() {
+            if timeout(deadline.left(), progress).await.is_err() {
                 let tried = "the shards have not taken the queued changes".to_owned();
-                return Err(ClientError::Unreachable { tried, after: patience.elapsed() });
+                return Err(ClientError::Unreachable { tried, after: deadline.elapsed() });
             }
         }
     }
 
-    async fn passed(&self, mark: Mark, patience: Patience) -> Result<()> {
-        self.when(patience, |holds| holds.has_passed(mark).then_some(())).await
+    async fn passed(&self, mark: Mark, deadline: Deadline) -> Result<()> {
+        self.when(deadline, |holds| holds.has_passed(mark).then_some(())).await
     }
 }
 
@@ -191,15 +191,15 @@ impl Shared {
         shard: ShardId,
         mut op: shard_request::Op,
     ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
-        let patience = self.patience();
-        let Some(holding) = self.holding() else { return self.shard_call(shard, op, READ, patience) };
+        let deadline = self.deadline();
+        let Some(holding) = self.holding() else { return self.shard_call(shard, op, READ, deadline) };
         Box::pin(async move {
             let (mark, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
                 Read::Answered(answer) => return Ok(Ok(*answer)),
                 Read::Send(mark, asked) => (mark, asked),
             };
-            holding.passed(mark, patience).await?;
-            let mut reply = self.shard_call(shard, op.clone(), READ, patience).await?;
+            holding.passed(mark, deadline).await?;
+            let mut reply = self.shard_call(shard, op.clone(), READ, deadline).await?;
             if let Ok(reply) = &mut reply {
                 holding.state.lock().holds.have_read(&op, asked, reply, boot_time());
             }
@@ -213,7 +213,7 @@ impl Shared {
         shard: ShardId,
         op: &write_op::Op,
         urgency: Urgency,
-        patience: Patience,
+        deadline: Deadline,
     ) -> Result<Option<pb::WriteResult>> {
         let Some(holding) = self.holding().filter(|_| self.map_at_hand().has_level_placeholders) else {
             return Ok(None);
@@ -224,11 +224,11 @@ impl Shared {
             Some(holds.change(shard, op, urgency.clone(), now))
                 .filter(|change| !matches!(change, Change::Later))
         };
-        match holding.when(patience, change).await? {
+        match holding.when(deadline, change).await? {
             Change::Answered(result) => Ok(Some(*result)),
             Change::Awaited(ticket) => {
                 let mut awaiting = Awaiting(holding, shard, Some(ticket));
-                let result = holding.when(patience, |holds| holds.outcome(ticket)).await?;
+                let result = holding.when(deadline, |holds| holds.outcome(ticket)).await?;
                 awaiting.2 = None;
                 Ok(Some(result))
             }
@@ -241,7 +241,7 @@ impl Shared {
         self: &Arc<Self>,
         shard: ShardId,
         mut ops: Vec<write_op::Op>,
-        patience: Patience,
+        deadline: Deadline,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         let write = |ops: Vec<write_op::Op>, token| pb::Write {
             ops: ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect(),
@@ -249,22 +249,22 @@ impl Shared {
             queue: None,
         };
         let Some(holding) = self.holding() else {
-            return self.send_as_is(shard, write(ops, 0), Some(patience));
+            return self.send_as_is(shard, write(ops, 0), Some(deadline));
         };
         Box::pin(async move {
             holding.state.lock().holds.renumber(&mut ops);
             if let [op] = &ops[..]
-                && let Some(result) = self.queue(shard, op, Urgency::Usual, patience).await?
+                && let Some(result) = self.queue(shard, op, Urgency::Usual, deadline).await?
             {
                 return Ok(vec![result]);
             }
             let (pass, token) = holding.with(|holds| (holds.pass(shard, &ops, boot_time()), holds.token()));
             let after = pass.after;
             let mut passing = Passing { holding, pass: Some(pass), is_in_flight: false };
-            holding.passed(after, patience).await?;
+            holding.passed(after, deadline).await?;
             holding.state.lock().holds.renumber(&mut ops);
             passing.is_in_flight = true;
-            let results = self.send_as_is(shard, write(ops, token), Some(patience)).await?;
+            let results = self.send_as_is(shard, write(ops, token), Some(deadline)).await?;
             passing.is_in_flight = false;
             Ok(results)
         })
@@ -273,7 +273,7 @@ impl Shared {
     /// Waits until the coordinator can run a transaction.
     pub(super) async fn make_way_for(&self, op: &crossdir_request::Op) -> Result<()> {
         let Some(holding) = self.holding() else { return Ok(()) };
-        holding.passed(holding.with(|holds| holds.transact(op, boot_time())), self.patience()).await
+        holding.passed(holding.with(|holds| holds.transact(op, boot_time())), self.deadline()).await
     }
 }
 
@@ -306,12 +306,12 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
     let done = match work {
         Work::Write(write, patience) => {
             let count = write.ops.len();
-            let patience = match patience {
+            let deadline = match patience {
                 holds::Patience::Short => Some(Deadline::new(holds::LIFETIME / 3)),
-                holds::Patience::Usual => Some(shared.patience()),
+                holds::Patience::Usual => Some(shared.deadline()),
                 holds::Patience::Endless => None,
             };
-            let written = shared.send_as_is(id.shard, write, patience).await;
+            let written = shared.send_as_is(id.shard, write, deadline).await;
             let refused =
                 |error| pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
             match written.map_err(|error| as_refusal(&error)) {
@@ -320,7 +320,7 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
                 Err(None) => Done::Unanswered,
             }
         }
-        Work::Read(op) => match shared.shard_call(id.shard, op, READ, shared.patience()).await {
+        Work::Read(op) => match shared.shard_call(id.shard, op, READ, shared.deadline()).await {
             Ok(reply) => Done::Read(Box::new(reply.unwrap_or_else(shard_reply::Result::Error))),
             Err(error) => as_refusal(&error)
                 .map_or(Done::Unanswered, |error| Done::Read(Box::new(shard_reply::Result::Error(error)))),

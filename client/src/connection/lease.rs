@@ -85,9 +85,9 @@ impl Client {
 
     /// Waits for that level, which a new cluster has within seconds.
     pub(crate) async fn need_leases(&self, what: &str) -> Result<()> {
-        let patience = Deadline::new(UPGRADE_PATIENCE.min(self.shared.options.timeout));
+        let deadline = Deadline::new(UPGRADE_PATIENCE.min(self.shared.options.timeout));
         while !self.has_leases().await {
-            if !patience.sleep(PAUSE).await {
+            if !deadline.sleep(PAUSE).await {
                 let reason = "locks and keys must wait until all hosts have the new version";
                 return Err(ClientError::refused(Refusal::Other, reason, what));
             }
@@ -179,7 +179,7 @@ impl Lease {
         lock: pb::FileLock,
     ) -> BoxFuture<'_, Result<pb::LockReply>> {
         Box::pin(async move {
-            let patience = self.shared.patience();
+            let deadline = self.shared.deadline();
             loop {
                 let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
                 let op = pb::SetLock { lease: self.id, sequence, action: action.into(), lock: Some(lock) };
@@ -187,7 +187,7 @@ impl Lease {
                     Some(Written::Lock(reply)) => return Ok(reply),
                     // A request of another task has overtaken this one.
                     Some(Written::Error(error))
-                        if error.code == ShardError::StaleSession.code() && !patience.left().is_zero() => {}
+                        if error.code == ShardError::StaleSession.code() && !deadline.left().is_zero() => {}
                     Some(Written::Error(error)) => return Err(self.fence.refused(&error)),
                     _ => return Err(ClientError::other_reply("lock")),
                 }
@@ -321,7 +321,7 @@ impl Fence {
 
 impl Shared {
     async fn write_once(self: &Arc<Self>, shard: ShardId, op: Op) -> Result<pb::WriteResult> {
-        let mut results = self.shard_write_once(shard, vec![op], self.patience()).await?;
+        let mut results = self.shard_write_once(shard, vec![op], self.deadline()).await?;
         results.pop().ok_or_else(|| ClientError::other_reply("write"))
     }
 
@@ -335,22 +335,22 @@ impl Shared {
     ) -> BoxFuture<'a, Result<pb::WriteResult>> {
         Box::pin(async move {
             let Some(fence) = fence else { return self.write_one(at, op).await };
-            let patience = self.patience();
+            let deadline = self.deadline();
             loop {
                 let (written, ends_at) = fence.send(self, at.shard(), op.clone()).await?;
                 let Some(Written::Error(error)) = &written.result else { return Ok(written) };
                 match ShardError::from_code(error.code) {
                     Some(ShardError::Fenced) => {
                         let renewed = fence.when(|tenure| tenure.ends_at() > ends_at);
-                        if patience.left().is_zero()
-                            || tokio::time::timeout(patience.left(), renewed).await.is_err()
+                        if deadline.left().is_zero()
+                            || tokio::time::timeout(deadline.left(), renewed).await.is_err()
                         {
                             let tried = "the lease of the lock could not be renewed".to_owned();
-                            return Err(ClientError::Unreachable { tried, after: patience.elapsed() });
+                            return Err(ClientError::Unreachable { tried, after: deadline.elapsed() });
                         }
                     }
                     Some(ShardError::Locked | ShardError::Busy | ShardError::UnsupportedVersion)
-                        if patience.sleep(PAUSE).await => {}
+                        if deadline.sleep(PAUSE).await => {}
                     _ => return Ok(written),
                 }
             }

@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
     pub awaits: tokio::sync::Semaphore,
-    pub wallet: TicketCache,
+    pub tickets: TicketCache,
     /// The areas of directories that files have borrowed into, and when they were read.
     pub areas: Mutex<BTreeMap<InodeId, (Instant, Vec<u64>)>>,
 
@@ -123,7 +123,7 @@ impl Shared {
             lanes: Mutex::default(),
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
-            wallet: TicketCache::default(),
+            tickets: TicketCache::default(),
             areas: Mutex::default(),
             reported: Mutex::default(),
             given_up: Mutex::default(),
@@ -177,7 +177,7 @@ impl Shared {
 
     /// That of a request which reads these blocks.
     pub fn header_for(&self, blocks: impl IntoIterator<Item = u64>) -> pb::RequestHeader {
-        pb::RequestHeader { tickets: self.wallet.for_blocks(blocks), ..self.header() }
+        pb::RequestHeader { tickets: self.tickets.for_blocks(blocks), ..self.header() }
     }
 
     /// A counter that spreads readers over mirrors.

@@ -42,11 +42,11 @@ impl Client {
     /// From now on, this client and its clones read from `cache` what it has, and add what they read and write. Only clients with the
     /// same login share contents. Later calls have no effect.
     pub fn use_cache(&self, cache: &Cache) {
-        let partition = self.shared.partition.get_or_init(|| self.shelf_in(cache));
+        let partition = self.shared.partition.get_or_init(|| self.partition_in(cache));
         partition.takes_all.store(self.shared.offline.get().is_some(), std::sync::atomic::Ordering::Relaxed);
     }
 
-    pub(crate) fn shelf_in(&self, cache: &Cache) -> Partition {
+    pub(crate) fn partition_in(&self, cache: &Cache) -> Partition {
         let user = self.shared.login().map_or_else(
             || "no-login".to_owned(),
             |login| {

@@ -50,7 +50,7 @@ impl Home {
     /// `cache` keeps what is fetched for peers.
     pub fn new(client: &Client, cache: &Cache) -> Home {
         let (fetches, answers) = (Semaphore::new(FETCHES_MAX), Semaphore::new(ANSWERS_MAX));
-        let (client, partition) = (client.clone(), client.shelf_in(cache));
+        let (client, partition) = (client.clone(), client.partition_in(cache));
         Home(Arc::new(Inner { client, partition, fetching: Mutex::default(), fetches, answers }))
     }
 

@@ -272,7 +272,7 @@ impl Directory {
                 let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
                 let (write, sender) =
                     (pb::Write { ops, token, queue: queue.map(queued) }, Arc::clone(shared));
-                let sending = async move { sender.send_as_is(shard, write, Some(sender.patience())).await };
+                let sending = async move { sender.send_as_is(shard, write, Some(sender.deadline())).await };
                 Unpublished::begun_by(shared, shard, Box::pin(sending)).await
             }
         };
@@ -405,8 +405,8 @@ impl Client {
             // Disks may be restarting. With the lease, the holder tries again by itself.
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
-            let patience = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_PATIENCE));
-            if is_full && queue.is_none() && patience.sleep(PAUSE).await {
+            let deadline = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_PATIENCE));
+            if is_full && queue.is_none() && deadline.sleep(PAUSE).await {
                 continue;
             }
             let mut links = vec![Err(ClientError::protocol("no answer")); files.len()];

@@ -229,7 +229,7 @@ impl SpanReader {
 
     fn tickets(&self, span: &StoredSpan) -> Vec<pb::Ticket> {
         let Body::Blocks { blocks, .. } = &span.body else { return Vec::new() };
-        self.client.shared.wallet.for_blocks(blocks.iter().map(|block| block.block.0))
+        self.client.shared.tickets.for_blocks(blocks.iter().map(|block| block.block.0))
     }
 
     fn report(&self, bad: &BadBlock) {

@@ -24,16 +24,16 @@ pub(crate) struct Moves {
     pub moved: Vec<u64>,
     pub not_moved: Vec<u64>,
     pub exchanged: Vec<pb::Exchanged>,
-    patience: Deadline,
+    deadline: Deadline,
     backoff: Backoff,
 }
 
 impl Moves {
     /// `at` unset is now.
     pub fn new(client: &Client, at: Time) -> Moves {
-        let (patience, backoff) = (client.shared.patience(), Backoff::default());
+        let (deadline, backoff) = (client.shared.deadline(), Backoff::default());
         let (moved, not_moved, exchanged) = (Vec::new(), Vec::new(), Vec::new());
-        Moves { at, moved, not_moved, exchanged, patience, backoff }
+        Moves { at, moved, not_moved, exchanged, deadline, backoff }
     }
 
     /// What the name was at that instant; asks the coordinator once. `None` if the move is over and locks
@@ -60,7 +60,7 @@ impl Moves {
             }
             pb::MoveOutcome::MoveOver => {
                 // A replica that does not know the move yet will learn of it.
-                if !self.patience.sleep(self.backoff.pause(entropy())).await {
+                if !self.deadline.sleep(self.backoff.pause(entropy())).await {
                     return Err(ClientError::protocol("a name is still locked by a finished move"));
                 }
                 return Ok(None);
@@ -81,11 +81,11 @@ impl Moves {
 impl Client {
     /// Waits for the last step of a move that has happened. Does not wait for a move that has not.
     pub(crate) async fn await_move(&self, transaction: u64, what: &str) -> Result<()> {
-        let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
+        let (deadline, mut backoff) = (self.shared.deadline(), Backoff::default());
         while let pb::MoveOutcome::MoveMade | pb::MoveOutcome::MoveExchanged =
             self.shared.crossdir_read(pb::ResolveMove { transaction }).await?.outcome()
         {
-            if !patience.sleep(backoff.pause(entropy())).await {
+            if !deadline.sleep(backoff.pause(entropy())).await {
                 return Err(ClientError::refused(Refusal::Busy, "a move is not finished", what));
             }
         }

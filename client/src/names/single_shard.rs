@@ -35,14 +35,14 @@ impl Client {
         if !self.are_together(one, other) {
             return Ok(None);
         }
-        let (patience, mut backoff) = (self.shared.patience(), Backoff::default());
+        let (deadline, mut backoff) = (self.shared.deadline(), Backoff::default());
         loop {
-            let results = self.shared.shard_write_once(one.shard(), vec![op.clone()], patience).await;
+            let results = self.shared.shard_write_once(one.shard(), vec![op.clone()], deadline).await;
             let asked =
                 results.and_then(|mut all| all.pop().ok_or_else(|| ClientError::other_reply("write")));
-            match next(&asked, patience.elapsed()) {
+            match next(&asked, deadline.elapsed()) {
                 Next::Repeat => {
-                    patience.sleep(backoff.pause(entropy())).await;
+                    deadline.sleep(backoff.pause(entropy())).await;
                 }
                 Next::Coordinator => return Ok(None),
                 Next::Return => return asked.map(Some),
@@ -126,7 +126,7 @@ impl Directory {
             let rmdir = pb::LocalRmdir { parent, name: Bytes::copy_from_slice(name), target };
             let ops = files.iter().map(unlink).chain([write_op::Op::LocalRmdir(rmdir)]).collect();
             let shared = &self.client.shared;
-            let written = shared.shard_write_once(self.inode.shard(), ops, shared.patience()).await;
+            let written = shared.shard_write_once(self.inode.shard(), ops, shared.deadline()).await;
             let mut results = match written {
                 Ok(results) => results,
                 Err(error) => return (files.iter().map(|_| Err(error.clone())).collect(), Err(error)),

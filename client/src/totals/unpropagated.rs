@@ -48,13 +48,13 @@ impl Unpropagated {
     }
 
     async fn ask(&self, shard: ShardId) -> Result<pb::ListUntoldReply> {
-        let patience = self.client.shared.patience();
+        let deadline = self.client.shared.deadline();
         loop {
             let reply = self.client.shared.ask_shard(shard, self.op.clone()).await?;
             if !reply.shards.is_empty() || !reply.cursor.is_empty() {
                 return Ok(reply);
             }
-            if !patience.sleep(PAUSE).await {
+            if !deadline.sleep(PAUSE).await {
                 let reason = "it has not reached that instant yet";
                 return Err(ClientError::refused(Refusal::Busy, reason, format_args!("shard {shard}")));
             }

@@ -4,3 +4,5 @@
 //! and stored rows call an inode whose change has not reached the root `untold`.
 
 pub mod read;
+
+pub(crate) use read::{get, list_children};

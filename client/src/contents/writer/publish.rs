@@ -178,7 +178,7 @@ impl FileWriter {
         }
         let ((sum, op), policies) = (self.as_one(replace, expected), self.directory.policies().clone());
         let queued =
-            shared.queue(self.directory.inode.shard(), &op, Urgency::WithBlocks(policies), shared.patience());
+            shared.queue(self.directory.inode.shard(), &op, Urgency::WithBlocks(policies), shared.deadline());
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
     }
 
@@ -263,7 +263,7 @@ impl Directory {
         let file = self.put_small(name, Bytes::new(), options);
         let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, ..file });
         let queued = match is_deferred {
-            true => shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.patience()).await?,
+            true => shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.deadline()).await?,
             false => None,
         };
         let result = match queued {
