@@ -3,19 +3,19 @@
 //! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only sees a faster cluster. For each
 //! request it says one of three things:
 //!
-//! - *Answered*: the names of a held directory are known (`known`), or the result of a change can be foreseen (`foresee`) and the change is
+//! - *Answered*: the names of a held directory are known (`name_cache`), or the result of a change can be predicted (`predict`) and the change is
 //!   queued.
 //! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown until it is looked up again (`scope`).
 //! - *Ask again*, because its directory is about to be held.
 //!
 //! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets as [`Job`]s. If the lease ends
-//! or a change is refused, the rest of the queue is applied one by one (`late`).
+//! or a change is refused, the rest of the queue is applied one by one (`replay`).
 
-mod foresee;
 mod holder;
 mod jobs;
-mod known;
-mod late;
+mod name_cache;
+mod predict;
+mod replay;
 mod scope;
 
 use std::collections::BTreeMap;
@@ -32,6 +32,10 @@ pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
 use self::scope::Scope;
 pub use self::scope::changed_by;
 
+// The names of 0.3.0.
+#[doc(hidden)]
+pub use self::{Barrier as Mark, Bypass as Pass, Sequence as Ticket};
+
 /// How long others wait for a holder that has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);
 /// A directory is held from this change on, if all came within [`BURST`].
@@ -39,20 +43,20 @@ const CHANGES_BEFORE: u32 = 3;
 const BURST: Duration = Duration::from_secs(1);
 /// Shards on which directories are held at a time.
 const HOLDERS_MAX: usize = 32;
-/// Directories that are remembered as busy or as shared. When there are more, most are old, and all are forgotten.
+/// Directories that are remembered as busy or as contended. When there are more, most are old, and all are forgotten.
 const REMEMBERED_MAX: usize = 4096;
 /// Failures that are kept until the shell takes them. Later ones are left out.
 const FAILURES_MAX: usize = 1024;
 
 /// A place in the order of all that a client has queued, asked and learned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Ticket(u64);
+pub struct Sequence(u64);
 
-/// What was queued up to a ticket, for one shard or for all.
+/// What was queued up to a sequence, for one shard or for all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
+pub struct Barrier {
     shard: Option<ShardId>,
-    ticket: Ticket,
+    sequence: Sequence,
 }
 
 /// The client's steady clock, which goes on while the host sleeps, and the cluster's time.
@@ -79,8 +83,8 @@ pub struct Failure {
 #[derive(Debug)]
 pub enum Read {
     Answered(Box<shard_reply::Result>),
-    /// Send the request, which may have been changed, when the mark has passed. Then call [`Holds::have_read`].
-    Send(Mark, Ticket),
+    /// Send the request, which may have been changed, when the barrier has passed. Then call [`Holds::on_read_reply`].
+    Send(Barrier, Sequence),
 }
 
 /// What becomes of a change that may be queued.
@@ -88,17 +92,17 @@ pub enum Read {
 pub enum Change {
     Answered(Box<pb::WriteResult>),
     /// It is queued. Wait for [`Holds::outcome`], or call [`Holds::abandon`].
-    Awaited(Ticket),
+    Awaited(Sequence),
     /// Ask again when a job has ended.
     Later,
     /// Send it, with [`Holds::pass`].
     Unforeseen,
 }
 
-/// A write that goes past the queue. Send it when the mark has passed, and then call [`Holds::have_passed`].
+/// A write that goes past the queue. Send it when the barrier has passed, and then call [`Holds::have_passed`].
 #[derive(Debug)]
-pub struct Pass {
-    pub after: Mark,
+pub struct Bypass {
+    pub after: Barrier,
     names: Vec<Place>,
 }
 
@@ -127,28 +131,28 @@ pub struct Holds {
     holders: BTreeMap<ShardId, Holder>,
     /// How many changes a directory has had, and since when.
     busy: BTreeMap<InodeId, (u32, Duration)>,
-    books: Books,
+    shared: SharedState,
 }
 
 /// What all holders of a client share.
 #[derive(Debug, Default)]
-struct Books {
+struct SharedState {
     token: u64,
-    last: Ticket,
+    last: Sequence,
     /// Names that writes on their way may change. The empty name stands for the attributes of its inode.
     passing: BTreeMap<Place, u32>,
     /// Directories that others use, and until when they are left alone.
-    shared: BTreeMap<InodeId, Duration>,
+    contended: BTreeMap<InodeId, Duration>,
     /// No directory is taken before this, so programs hear refusals at once.
     paused_until: Duration,
-    outcomes: BTreeMap<Ticket, pb::WriteResult>,
+    outcomes: BTreeMap<Sequence, pb::WriteResult>,
     failures: Vec<Failure>,
     /// The ids of inodes that were made late, by the ids that programs have seen.
     renumbered: BTreeMap<u64, u64>,
 }
 
-impl Books {
-    fn ticket(&mut self) -> Ticket {
+impl SharedState {
+    fn next_sequence(&mut self) -> Sequence {
         self.last.0 += 1;
         self.last
     }
@@ -159,10 +163,10 @@ impl Books {
     }
 
     fn leave_alone(&mut self, directory: InodeId, now: Duration) {
-        if self.shared.len() >= REMEMBERED_MAX {
-            self.shared.clear();
+        if self.contended.len() >= REMEMBERED_MAX {
+            self.contended.clear();
         }
-        self.shared.insert(directory, now + HOLD_PAUSE);
+        self.contended.insert(directory, now + HOLD_PAUSE);
     }
 
     fn fail(&mut self, failure: Failure) {
@@ -175,8 +179,8 @@ impl Books {
 impl Holds {
     /// `token`: a random number. `defers`: changes are answered before they are durable.
     pub fn new(name: String, token: u64, defers: bool) -> Holds {
-        let books = Books { token: token.max(1), ..Books::default() };
-        Holds { defers, name, holders: BTreeMap::new(), busy: BTreeMap::new(), books }
+        let shared = SharedState { token: token.max(1), ..SharedState::default() };
+        Holds { defers, name, holders: BTreeMap::new(), busy: BTreeMap::new(), shared }
     }
 
     pub fn defers(&self) -> bool {
@@ -185,22 +189,22 @@ impl Holds {
 
     /// What walks, listings and writes show, to pass the holds of this client.
     pub fn token(&self) -> u64 {
-        self.books.token
+        self.shared.token
     }
 
     /// Decides about a request that is not a write.
     pub fn read(&mut self, shard: ShardId, op: &mut shard_request::Op, now: Duration) -> Read {
-        let asked = self.books.ticket();
+        let asked = self.shared.next_sequence();
         let is_behind = self.holders.values().any(Holder::has_changes);
         match op {
             shard_request::Op::Walk(walk) if walk.at == 0 => {
-                walk.token = self.books.token;
+                walk.token = self.shared.token;
                 // Further names may be in any directory, so they are asked for one by one.
                 walk.second = walk.second.take().filter(|_| !is_behind);
-                walk.second.iter_mut().for_each(|second| second.token = self.books.token);
+                walk.second.iter_mut().for_each(|second| second.token = self.shared.token);
             }
             shard_request::Op::List(list) => {
-                list.token = self.books.token;
+                list.token = self.shared.token;
                 list.ahead = list.ahead.take().filter(|_| !is_behind);
             }
             _ => {}
@@ -208,7 +212,7 @@ impl Holds {
         let after = match self.holders.get_mut(&shard).map(|holder| holder.read(op, now)) {
             Some(Ok(answer)) => return Read::Answered(Box::new(answer)),
             Some(Err(after)) => after,
-            None => Ticket::default(),
+            None => Sequence::default(),
         };
         if let shard_request::Op::Walk(walk) = op
             && walk.at == 0
@@ -222,24 +226,36 @@ impl Holds {
     }
 
     /// Takes in the reply to a read that was sent, and brings the attributes in it up to date with the queue.
-    pub fn have_read(
+    pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
-        asked: Ticket,
+        asked: Sequence,
         reply: &mut shard_reply::Result,
         now: Duration,
     ) {
         for holder in self.holders.values_mut() {
-            holder.have_read(op, asked, reply, now, &self.books);
+            holder.on_read_reply(op, asked, reply, now, &self.shared);
         }
     }
 
-    /// Queues a change if its result can be foreseen. A directory that changes often is taken.
+    /// The name of [`Holds::on_read_reply`] in 0.3.0.
+    #[doc(hidden)]
+    pub fn have_read(
+        &mut self,
+        op: &shard_request::Op,
+        asked: Sequence,
+        reply: &mut shard_reply::Result,
+        now: Duration,
+    ) {
+        self.on_read_reply(op, asked, reply, now);
+    }
+
+    /// Queues a change if its result can be predicted. A directory that changes often is taken.
     pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
         let mut is_taking = false;
         for directory in scope::worth_holding(op, self.defers).filter(|directory| directory.shard() == shard)
         {
-            // A change that is not foreseen with its own urgency comes again with the usual one.
+            // A change that is not predicted with its own urgency comes again with the usual one.
             if urgency == Urgency::Usual {
                 self.take_if_busy(directory, now.steady);
             }
@@ -249,7 +265,7 @@ impl Holds {
             Some(_) if is_taking && self.defers => Change::Later,
             Some(holder) => {
                 let defers = self.defers || urgency == Urgency::Deferred;
-                holder.change(op, urgency, defers, now, &mut self.books)
+                holder.change(op, urgency, defers, now, &mut self.shared)
             }
             None => Change::Unforeseen,
         }
@@ -257,11 +273,11 @@ impl Holds {
 
     fn take_if_busy(&mut self, directory: InodeId, now: Duration) {
         let holder = self.holders.get(&directory.shard());
-        let is_shared = self.books.shared.get(&directory).is_some_and(|&until| now < until);
+        let is_contended = self.shared.contended.get(&directory).is_some_and(|&until| now < until);
         let is_special = directory == InodeId::ROOT || !directory.is_directory() || directory.is_anchor();
         if is_special
-            || is_shared
-            || now < self.books.paused_until
+            || is_contended
+            || now < self.shared.paused_until
             || holder.is_some_and(|it| it.has(directory))
         {
             return;
@@ -277,103 +293,103 @@ impl Holds {
         // With a lease at hand, to take a directory costs no more than to send the change.
         let is_worth_it = *changes >= CHANGES_BEFORE || (self.defers && holder.is_some());
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
-            let (shard, books) = (directory.shard(), &mut self.books);
+            let (shard, shared) = (directory.shard(), &mut self.shared);
             self.holders
                 .entry(shard)
-                .or_insert_with(|| Holder::new(shard, now, books))
-                .take(directory, now, books);
+                .or_insert_with(|| Holder::new(shard, now, shared))
+                .take(directory, now, shared);
         }
     }
 
     /// The result of an awaited change, once it is durable or refused.
-    pub fn outcome(&mut self, ticket: Ticket) -> Option<pb::WriteResult> {
-        self.books.outcomes.remove(&ticket)
+    pub fn outcome(&mut self, sequence: Sequence) -> Option<pb::WriteResult> {
+        self.shared.outcomes.remove(&sequence)
     }
 
     /// The caller of an awaited change has stopped waiting. If it was not sent yet, it will not be.
-    pub fn abandon(&mut self, shard: ShardId, ticket: Ticket) {
-        if self.outcome(ticket).is_none()
+    pub fn abandon(&mut self, shard: ShardId, sequence: Sequence) {
+        if self.outcome(sequence).is_none()
             && let Some(holder) = self.holders.get_mut(&shard)
         {
-            holder.abandon(ticket);
+            holder.abandon(sequence);
         }
     }
 
     /// Gives a write the ids of inodes that were made late, so files that were open then can still be saved. Call this before
     /// [`Holds::change`], and again before the write is sent.
     pub fn renumber(&self, ops: &mut [Op]) {
-        if !self.books.renumbered.is_empty() {
-            ops.iter_mut().for_each(|op| self.books.renumber(op));
+        if !self.shared.renumbered.is_empty() {
+            ops.iter_mut().for_each(|op| self.shared.renumber(op));
         }
     }
 
     /// Prepares for a write that is not queued.
-    pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Pass {
-        let (mut names, mut after, mut waits_for_all) = (Vec::new(), Ticket::default(), false);
+    pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Bypass {
+        let (mut names, mut after, mut waits_for_all) = (Vec::new(), Sequence::default(), false);
         for op in ops {
             let scope = scope::of(op);
             waits_for_all |= matches!(scope, Scope::Handover | Scope::Unknown);
             if let Some(holder) = self.holders.get_mut(&shard) {
-                after = after.max(holder.make_way(&scope, now, &mut self.books));
+                after = after.max(holder.make_way(&scope, now, &mut self.shared));
             }
             names.extend(scope.into_names());
         }
         for place in &names {
-            *self.books.passing.entry(place.clone()).or_default() += 1;
+            *self.shared.passing.entry(place.clone()).or_default() += 1;
         }
         self.forget(&names);
-        Pass { after: if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) }, names }
+        Bypass { after: if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) }, names }
     }
 
     /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not let it pass.
-    pub fn have_passed(&mut self, Pass { names, .. }: Pass, is_answered: bool) {
+    pub fn have_passed(&mut self, Bypass { names, .. }: Bypass, is_answered: bool) {
         self.forget(&names);
         if !is_answered && !names.is_empty() {
             self.end();
-            self.books.token = self.books.token.checked_add(1).unwrap_or(1);
+            self.shared.token = self.shared.token.checked_add(1).unwrap_or(1);
         }
         for place in names {
-            match self.books.passing.get_mut(&place) {
+            match self.shared.passing.get_mut(&place) {
                 Some(count) if *count > 1 => *count -= 1,
-                _ => _ = self.books.passing.remove(&place),
+                _ => _ = self.shared.passing.remove(&place),
             }
         }
     }
 
     fn forget(&mut self, names: &[Place]) {
-        let ticket = self.books.ticket();
+        let sequence = self.shared.next_sequence();
         for place in names {
             if let Some(holder) = self.holders.get_mut(&place.0.shard()) {
-                holder.forget(place, ticket);
+                holder.forget(place, sequence);
             }
         }
     }
 
-    /// Releases the directories that a transaction needs. Send it to the coordinator when the mark has passed.
-    pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Mark {
+    /// Releases the directories that a transaction needs. Send it to the coordinator when the barrier has passed.
+    pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Barrier {
         for directory in scope::of_transaction(op) {
             if let Some(holder) = self.holders.get_mut(&directory.shard()).filter(|it| it.has(directory)) {
-                holder.release(directory, now, &mut self.books);
+                holder.release(directory, now, &mut self.shared);
             }
         }
         self.sync()
     }
 
     /// All that was queued so far (HO-5).
-    pub fn sync(&mut self) -> Mark {
-        self.hurry(None, self.books.last)
+    pub fn sync(&mut self) -> Barrier {
+        self.hurry(None, self.shared.last)
     }
 
-    fn hurry(&mut self, shard: Option<ShardId>, ticket: Ticket) -> Mark {
+    fn hurry(&mut self, shard: Option<ShardId>, sequence: Sequence) -> Barrier {
         let meant = self.holders.iter_mut().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
-        meant.for_each(|(_, holder)| holder.hurry(ticket));
-        Mark { shard, ticket }
+        meant.for_each(|(_, holder)| holder.hurry(sequence));
+        Barrier { shard, sequence }
     }
 
-    /// Whether all up to the mark has left the queues.
-    pub fn has_passed(&self, Mark { shard, ticket }: Mark) -> bool {
+    /// Whether all up to the barrier has left the queues.
+    pub fn has_passed(&self, Barrier { shard, sequence }: Barrier) -> bool {
         let mut meant = self.holders.iter().filter(|(of, _)| shard.is_none_or(|shard| shard == **of));
-        meant.all(|(_, holder)| holder.has_passed(ticket))
+        meant.all(|(_, holder)| holder.has_passed(sequence))
     }
 
     /// Sends the queues, and then ends the leases.
@@ -387,7 +403,7 @@ impl Holds {
     }
 
     pub fn take_failures(&mut self) -> Vec<Failure> {
-        std::mem::take(&mut self.books.failures)
+        std::mem::take(&mut self.shared.failures)
     }
 
     /// The names whose changes were answered, and are still queued.
@@ -397,8 +413,8 @@ impl Holds {
 
     /// The jobs to begin now. Call this after every other call that may have made some, and at [`Holds::due_at`].
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
-        self.holders.values_mut().for_each(|holder| holder.skip_late(&mut self.books));
-        self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.books)).collect()
+        self.holders.values_mut().for_each(|holder| holder.skip_late(&mut self.shared));
+        self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.shared)).collect()
     }
 
     pub fn due_at(&self) -> Option<Duration> {
@@ -408,12 +424,12 @@ impl Holds {
     pub fn done(&mut self, id: JobId, done: Done, now: Duration) {
         let shard = id.shard;
         let Some(holder) = self.holders.get_mut(&shard) else { return };
-        holder.done(id, done, now, &mut self.books);
+        holder.done(id, done, now, &mut self.shared);
         if holder.is_over() {
             self.holders.remove(&shard);
         }
-        if self.holders.is_empty() && self.books.renumbered.len() > REMEMBERED_MAX {
-            self.books.renumbered.clear();
+        if self.holders.is_empty() && self.shared.renumbered.len() > REMEMBERED_MAX {
+            self.shared.renumbered.clear();
         }
     }
 }

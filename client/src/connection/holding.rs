@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_client_core::holds::{
-    self, Change, Done, Holds, Job, JobId, Mark, Now, Pass, Read, Ticket, Urgency, Work,
+    self, Barrier, Bypass, Change, Done, Holds, Job, JobId, Now, Read, Sequence, Urgency, Work,
 };
 use eggs_proto::pb::{crossdir_request, shard_reply, shard_request, write_op, write_result};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
@@ -144,18 +144,18 @@ impl Holding {
         }
     }
 
-    async fn passed(&self, mark: Mark, deadline: Deadline) -> Result<()> {
-        self.when(deadline, |holds| holds.has_passed(mark).then_some(())).await
+    async fn passed(&self, barrier: Barrier, deadline: Deadline) -> Result<()> {
+        self.when(deadline, |holds| holds.has_passed(barrier).then_some(())).await
     }
 }
 
 /// Tells the core if the caller of a queued change stops waiting.
-struct Awaiting<'a>(&'a Holding, ShardId, Option<Ticket>);
+struct Awaiting<'a>(&'a Holding, ShardId, Option<Sequence>);
 
 impl Drop for Awaiting<'_> {
     fn drop(&mut self) {
-        if let Some(ticket) = self.2 {
-            self.0.with(|holds| holds.abandon(self.1, ticket));
+        if let Some(sequence) = self.2 {
+            self.0.with(|holds| holds.abandon(self.1, sequence));
         }
     }
 }
@@ -163,7 +163,7 @@ impl Drop for Awaiting<'_> {
 /// Tells the core how a write has ended that went past the queue, also if its caller is dropped.
 struct Passing<'a> {
     holding: &'a Holding,
-    pass: Option<Pass>,
+    pass: Option<Bypass>,
     is_in_flight: bool,
 }
 
@@ -194,14 +194,14 @@ impl Shared {
         let deadline = self.deadline();
         let Some(holding) = self.holding() else { return self.shard_call(shard, op, READ, deadline) };
         Box::pin(async move {
-            let (mark, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
+            let (barrier, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
                 Read::Answered(answer) => return Ok(Ok(*answer)),
-                Read::Send(mark, asked) => (mark, asked),
+                Read::Send(barrier, asked) => (barrier, asked),
             };
-            holding.passed(mark, deadline).await?;
+            holding.passed(barrier, deadline).await?;
             let mut reply = self.shard_call(shard, op.clone(), READ, deadline).await?;
             if let Ok(reply) = &mut reply {
-                holding.state.lock().holds.have_read(&op, asked, reply, boot_time());
+                holding.state.lock().holds.on_read_reply(&op, asked, reply, boot_time());
             }
             Ok(reply)
         })
@@ -226,9 +226,9 @@ impl Shared {
         };
         match holding.when(deadline, change).await? {
             Change::Answered(result) => Ok(Some(*result)),
-            Change::Awaited(ticket) => {
-                let mut awaiting = Awaiting(holding, shard, Some(ticket));
-                let result = holding.when(deadline, |holds| holds.outcome(ticket)).await?;
+            Change::Awaited(sequence) => {
+                let mut awaiting = Awaiting(holding, shard, Some(sequence));
+                let result = holding.when(deadline, |holds| holds.outcome(sequence)).await?;
                 awaiting.2 = None;
                 Ok(Some(result))
             }

@@ -10,12 +10,12 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
-use super::foresee::{Foreseen, Foresight, Kind};
 use super::jobs::Task;
-use super::known::{Directory, Known, Listed};
-use super::late::{Late, Step};
+use super::name_cache::{Directory, Known, Listed};
+use super::predict::{Kind, Prediction, Predictor};
+use super::replay::{Late, Step};
 use super::scope::{self, Scope};
-use super::{Books, Change, Now, Place, Ticket, Urgency};
+use super::{Change, Now, Place, Sequence, SharedState, Urgency};
 use crate::lease::Tenure;
 
 /// Beyond one of these, changes are answered only when they are durable. They bound what a crash loses.
@@ -37,7 +37,7 @@ pub(super) enum Phase {
 /// An operation in the queue.
 #[derive(Debug)]
 pub(super) struct Item {
-    pub ticket: Ticket,
+    pub sequence: Sequence,
     pub op: Op,
     pub queued_at: Duration,
     pub what: What,
@@ -51,11 +51,11 @@ pub(super) enum What {
     Reserves(Kind),
 }
 
-/// A change whose result was foreseen.
+/// A change whose result was predicted.
 #[derive(Debug)]
 pub(super) struct Queued {
     pub result: pb::WriteResult,
-    /// [`Foreseen::inode`]
+    /// [`Prediction::inode`]
     pub inode: InodeId,
     pub caller: Caller,
     /// Its contents still need blocks.
@@ -106,7 +106,7 @@ pub(super) struct Ids {
 pub(super) struct Holder {
     pub shard: ShardId,
     /// Tells its jobs from those of earlier holders.
-    pub began: Ticket,
+    pub began: Sequence,
     pub token: u64,
     pub phase: Phase,
     pub lease: Option<(u64, Tenure)>,
@@ -120,20 +120,20 @@ pub(super) struct Holder {
     /// Where new directories go, as the shard has said last.
     pub placing: pb::Placing,
     /// The last change in the queue, and the last one before something was released. What is not known may depend on the latter.
-    last_change: Ticket,
-    floor: Ticket,
+    last_change: Sequence,
+    floor: Sequence,
     /// A request waits for the queue up to here.
-    pub awaited: Ticket,
+    pub awaited: Sequence,
     pub used_at: Duration,
     pub pruned_at: Duration,
 }
 
 impl Holder {
-    pub fn new(shard: ShardId, now: Duration, books: &mut Books) -> Holder {
+    pub fn new(shard: ShardId, now: Duration, shared: &mut SharedState) -> Holder {
         let mut holder = Holder {
             shard,
-            began: books.ticket(),
-            token: books.token,
+            began: shared.next_sequence(),
+            token: shared.token,
             phase: Phase::Holding,
             lease: None,
             seen: 0,
@@ -143,13 +143,13 @@ impl Holder {
             bytes: 0,
             ids: BTreeMap::new(),
             placing: pb::Placing::Stays,
-            last_change: Ticket::default(),
-            floor: Ticket::default(),
-            awaited: Ticket::default(),
+            last_change: Sequence::default(),
+            floor: Sequence::default(),
+            awaited: Sequence::default(),
             used_at: now,
             pruned_at: now,
         };
-        holder.reserve(now, books);
+        holder.reserve(now, shared);
         holder
     }
 
@@ -170,20 +170,20 @@ impl Holder {
         !self.has_passed(self.last_change)
     }
 
-    pub fn has_passed(&self, ticket: Ticket) -> bool {
-        self.queue.front().is_none_or(|front| front.ticket > ticket)
+    pub fn has_passed(&self, sequence: Sequence) -> bool {
+        self.queue.front().is_none_or(|front| front.sequence > sequence)
     }
 
     pub fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Over)
     }
 
-    pub fn hurry(&mut self, ticket: Ticket) {
-        self.awaited = self.awaited.max(ticket);
+    pub fn hurry(&mut self, sequence: Sequence) {
+        self.awaited = self.awaited.max(sequence);
     }
 
     /// The answer, or the last change that the read must wait for.
-    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, Ticket> {
+    pub fn read(&mut self, op: &shard_request::Op, now: Duration) -> Result<shard_reply::Result, Sequence> {
         if !self.is_trusted(now) {
             return Err(self.last_change);
         }
@@ -191,20 +191,27 @@ impl Holder {
         self.known.answer(op).ok_or_else(|| seen(&self.known).min(self.last_change))
     }
 
-    pub fn have_read(
+    pub fn on_read_reply(
         &mut self,
         op: &shard_request::Op,
-        asked: Ticket,
+        asked: Sequence,
         reply: &mut shard_reply::Result,
         now: Duration,
-        books: &Books,
+        shared: &SharedState,
     ) {
         if self.is_trusted(now) {
-            self.known.learn(op, asked, reply, books);
+            self.known.learn(op, asked, reply, shared);
         }
     }
 
-    pub fn change(&mut self, op: &Op, urgency: Urgency, defers: bool, now: Now, books: &mut Books) -> Change {
+    pub fn change(
+        &mut self,
+        op: &Op,
+        urgency: Urgency,
+        defers: bool,
+        now: Now,
+        shared: &mut SharedState,
+    ) -> Change {
         let Some((lease, _)) = self.lease.filter(|_| self.is_trusted(now.steady)) else {
             return Change::Unforeseen;
         };
@@ -212,10 +219,11 @@ impl Holder {
         let replaced = if let Op::PutSmall(op) = op { InodeId(op.expected) } else { InodeId::NULL };
         let is_placeholder = |old: &pb::Attributes| old.size == 0 && old.identity == old.inode;
         let placeholder = self.known.attributes(replaced).is_some_and(is_placeholder).then_some(replaced);
-        let (mut op, ticket, at, ids) = (op.clone(), books.ticket(), now.time.0.max(lease), &mut self.ids);
-        let mut foresight = Foresight {
+        let (mut op, sequence, at, ids) =
+            (op.clone(), shared.next_sequence(), now.time.0.max(lease), &mut self.ids);
+        let mut predictor = Predictor {
             known: &mut self.known,
-            ticket,
+            sequence,
             at,
             now: now.steady,
             has_blocks: unstored.is_some(),
@@ -226,7 +234,7 @@ impl Holder {
                 ranges.front_mut()?.next().map(InodeId)
             },
         };
-        let Some(Foreseen { result, inode }) = foresight.of(&mut op) else { return Change::Unforeseen };
+        let Some(Prediction { result, inode }) = predictor.of(&mut op) else { return Change::Unforeseen };
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let waits = !defers || is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
@@ -237,22 +245,22 @@ impl Holder {
         let change =
             Queued { result: result.clone(), inode, caller, unstored, stored_from, placeholder, bytes, step };
         self.queue.push_back(Item {
-            ticket,
+            sequence,
             op,
             queued_at: now.steady,
             what: What::Change(Box::new(change)),
         });
-        (self.bytes, self.last_change, self.used_at) = (self.bytes + bytes, ticket, now.steady);
-        self.reserve(now.steady, books);
+        (self.bytes, self.last_change, self.used_at) = (self.bytes + bytes, sequence, now.steady);
+        self.reserve(now.steady, shared);
         if !waits {
             return Change::Answered(Box::new(result));
         }
-        self.hurry(ticket);
-        Change::Awaited(ticket)
+        self.hurry(sequence);
+        Change::Awaited(sequence)
     }
 
     /// Asks for more ids when half of a kind are used.
-    fn reserve(&mut self, now: Duration, books: &mut Books) {
+    fn reserve(&mut self, now: Duration, shared: &mut SharedState) {
         for kind in KINDS {
             let ids = self.ids.entry(kind as usize).or_default();
             let left: u64 = ids.ranges.iter().map(|range| range.end - range.start).sum();
@@ -267,37 +275,37 @@ impl Holder {
                     like: InodeId::new(of_type, self.shard, 1).0,
                     count: RESERVED_MAX,
                 };
-                self.control(Op::ReserveInodes(op), What::Reserves(kind), now, books);
+                self.control(Op::ReserveInodes(op), What::Reserves(kind), now, shared);
             }
         }
     }
 
     /// Queues an operation about the lease itself, and sends it at once.
-    fn control(&mut self, op: Op, what: What, now: Duration, books: &mut Books) -> Ticket {
-        let ticket = books.ticket();
-        self.queue.push_back(Item { ticket, op, queued_at: now, what });
-        self.hurry(ticket);
-        ticket
+    fn control(&mut self, op: Op, what: What, now: Duration, shared: &mut SharedState) -> Sequence {
+        let sequence = shared.next_sequence();
+        self.queue.push_back(Item { sequence, op, queued_at: now, what });
+        self.hurry(sequence);
+        sequence
     }
 
-    pub fn take(&mut self, directory: InodeId, now: Duration, books: &mut Books) {
+    pub fn take(&mut self, directory: InodeId, now: Duration, shared: &mut SharedState) {
         if !matches!(self.phase, Phase::Holding) {
             return;
         }
         let op = Op::TakeHold(pb::TakeHold { lease: 0, directory: directory.0 });
-        let ticket = self.control(op, What::Holds, now, books);
-        self.known.directories.insert(directory, Directory::new(Listed::Nothing, ticket));
-        for name in books.passing_in(directory) {
-            self.known.forget(&(directory, name.clone()), ticket);
+        let sequence = self.control(op, What::Holds, now, shared);
+        self.known.directories.insert(directory, Directory::new(Listed::Nothing, sequence));
+        for name in shared.passing_in(directory) {
+            self.known.forget(&(directory, name.clone()), sequence);
         }
         self.used_at = now;
     }
 
-    pub fn release(&mut self, directory: InodeId, now: Duration, books: &mut Books) {
+    pub fn release(&mut self, directory: InodeId, now: Duration, shared: &mut SharedState) {
         if matches!(self.phase, Phase::Holding) {
             self.drop_directory(directory);
             let op = Op::ReleaseHolds(pb::ReleaseHolds { lease: 0, directories: vec![directory.0] });
-            self.control(op, What::Holds, now, books);
+            self.control(op, What::Holds, now, shared);
         }
     }
 
@@ -310,11 +318,11 @@ impl Holder {
     pub fn retire(&mut self) {
         if matches!(self.phase, Phase::Holding) {
             (self.phase, self.known) = (Phase::Ending, Known::default());
-            self.hurry(Ticket(u64::MAX));
+            self.hurry(Sequence(u64::MAX));
         }
     }
 
-    /// Gives up all holds, because the queue may not be applied as it was foreseen.
+    /// Gives up all holds, because the queue may not be applied as it was predicted.
     pub fn go_late(&mut self) {
         self.retire();
         if matches!(self.phase, Phase::Ending) {
@@ -322,9 +330,9 @@ impl Holder {
         }
     }
 
-    pub fn abandon(&mut self, ticket: Ticket) {
+    pub fn abandon(&mut self, sequence: Sequence) {
         if let Some(What::Change(change)) =
-            self.queue.iter_mut().find(|item| item.ticket == ticket).map(|item| &mut item.what)
+            self.queue.iter_mut().find(|item| item.sequence == sequence).map(|item| &mut item.what)
         {
             change.caller = Caller::Gone;
             self.go_late();
@@ -332,9 +340,9 @@ impl Holder {
     }
 
     /// Prepares for a write that is not queued, and returns the last change that it must wait for.
-    pub fn make_way(&mut self, scope: &Scope, now: Duration, books: &mut Books) -> Ticket {
+    pub fn make_way(&mut self, scope: &Scope, now: Duration, shared: &mut SharedState) -> Sequence {
         match scope {
-            Scope::Nothing => return Ticket::default(),
+            Scope::Nothing => return Sequence::default(),
             Scope::Beside(directory) if self.has(*directory) => {
                 return self
                     .known
@@ -342,15 +350,15 @@ impl Holder {
                     .get(directory)
                     .map_or(self.floor, |known| known.made.max(self.floor));
             }
-            Scope::Rules(directory) if self.has(*directory) => self.release(*directory, now, books),
+            Scope::Rules(directory) if self.has(*directory) => self.release(*directory, now, shared),
             Scope::Unknown => self.retire(),
             _ => {}
         }
         self.last_change
     }
 
-    pub fn forget(&mut self, place: &Place, ticket: Ticket) {
-        self.known.forget(place, ticket);
+    pub fn forget(&mut self, place: &Place, sequence: Sequence) {
+        self.known.forget(place, sequence);
     }
 
     pub fn unsent(&self) -> impl Iterator<Item = Place> {

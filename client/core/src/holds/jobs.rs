@@ -10,8 +10,8 @@ use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, Time, pb};
 
 use super::holder::{Caller, Holder, Item, Phase, What};
-use super::known::{FILES_KNOWN_FOR, Listed};
-use super::{Books, LIFETIME, Ticket};
+use super::name_cache::{FILES_KNOWN_FOR, Listed};
+use super::{LIFETIME, Sequence, SharedState};
 use crate::lease::Tenure;
 
 /// How long a change that no request waits for gathers others.
@@ -45,10 +45,10 @@ pub(super) enum Purpose {
     Lease(Duration),
     End,
     Recalls,
-    /// With [`super::known::Directory::since`].
-    Page(InodeId, Ticket),
+    /// With [`super::name_cache::Directory::since`].
+    Page(InodeId, Sequence),
     Store {
-        tickets: Vec<Ticket>,
+        sequences: Vec<Sequence>,
         is_late: bool,
     },
     /// The first items of the queue, this many.
@@ -73,7 +73,7 @@ impl Purpose {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobId {
     pub shard: ShardId,
-    holder: Ticket,
+    holder: Sequence,
     purpose: Purpose,
 }
 
@@ -152,15 +152,15 @@ impl Holder {
         Work::Write(pb::Write { ops, token: self.token, queue }, patience)
     }
 
-    pub fn jobs(&mut self, name: &str, now: Duration, books: &Books) -> Vec<Job> {
+    pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {
         self.tidy(now);
         let mut jobs = Vec::new();
         for task in [Task::Lease, Task::Store, Task::Queue, Task::Recalls, Task::Page] {
             let job = match (task, self.lease) {
                 _ if self.running.contains(&task) => None,
                 (Task::Lease, _) => self.keep_lease(name, now),
-                (Task::Store, Some((lease, _))) => self.store(lease, now, books),
-                (Task::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.next_late(books),
+                (Task::Store, Some((lease, _))) => self.store(lease, now, shared),
+                (Task::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.next_late(shared),
                 (Task::Queue, Some((lease, _))) => self.batch(lease, now),
                 (Task::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
                     let op =
@@ -208,7 +208,7 @@ impl Holder {
     fn tidy(&mut self, now: Duration) {
         if now >= self.pruned_at + FILES_KNOWN_FOR / 2 {
             self.pruned_at = now;
-            self.known.prune(self.queue.front().map(|item| item.ticket), now);
+            self.known.prune(self.queue.front().map(|item| item.sequence), now);
             if (self.queue.is_empty() && now >= self.used_at + IDLE_FOR) || self.known.count() > NAMES_MAX {
                 self.retire();
             }
@@ -252,27 +252,27 @@ impl Holder {
     }
 
     /// The next contents that need blocks, as far as they have the same policies.
-    fn store(&self, lease: u64, now: Duration, books: &Books) -> Option<(Purpose, Work)> {
+    fn store(&self, lease: u64, now: Duration, shared: &SharedState) -> Option<(Purpose, Work)> {
         let mut unstored = self.to_store().peekable();
         let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
-        let (mut tickets, mut files, mut ops, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let (mut sequences, mut files, mut ops, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for item in unstored.take(BATCH_OPS) {
             let (Op::PutSmall(file), Some(change)) = (&item.op, item.change()) else { continue };
             if bytes >= STORE_BYTES || change.unstored.as_ref() != Some(&policies) {
                 break;
             }
             bytes += change.bytes;
-            tickets.push(item.ticket);
+            sequences.push(item.sequence);
             files.push(file.clone());
             ops.push(pb::Queued { lease, shown_at: change.result.time, inode: change.inode.0 });
         }
         let mut queue = Some(pb::Queue { ops });
         if matches!(self.phase, Phase::Late(_)) {
-            files.iter_mut().for_each(|file| file.directory = books.real(file.directory));
+            files.iter_mut().for_each(|file| file.directory = shared.real(file.directory));
             queue = None;
         }
         Some((
-            Purpose::Store { tickets, is_late: queue.is_none() },
+            Purpose::Store { sequences, is_late: queue.is_none() },
             Work::Store(Unstored { files, policies, token: self.token, queue }),
         ))
     }
@@ -307,15 +307,15 @@ impl Holder {
         Some((Purpose::Batch(ops.len()), self.write(ops, Some(pb::Queue { ops: queued }), patience)))
     }
 
-    pub fn done(&mut self, id: JobId, done: Done, now: Duration, books: &mut Books) {
+    pub fn done(&mut self, id: JobId, done: Done, now: Duration, shared: &mut SharedState) {
         if id.holder != self.began {
             return;
         }
         self.running.remove(&id.purpose.task());
         match (id.purpose, done) {
             (Purpose::End, _) => self.phase = Phase::Over,
-            (Purpose::Lease(sent), done) => self.have_lease(sent, &done, now, books),
-            (Purpose::Recalls, Done::Read(reply)) => self.have_recalls(*reply, now, books),
+            (Purpose::Lease(sent), done) => self.on_lease_reply(sent, &done, now, shared),
+            (Purpose::Recalls, Done::Read(reply)) => self.on_recalls_reply(*reply, now, shared),
             (Purpose::Page(inode, since), Done::Read(reply)) => {
                 let directory =
                     self.known.directories.get_mut(&inode).filter(|directory| directory.since == since);
@@ -324,54 +324,54 @@ impl Holder {
                 }
             }
             (Purpose::Page(..), _) => {}
-            (Purpose::Store { tickets, is_late }, Done::Stored(stored)) => {
-                self.have_stored((&tickets, is_late), stored, now, books);
+            (Purpose::Store { sequences, is_late }, Done::Stored(stored)) => {
+                self.on_store_reply((&sequences, is_late), stored, now, shared);
             }
             (Purpose::Batch(count), Done::Written(results)) if results.len() == count => {
-                self.have_sent(results, now, books);
+                self.on_queue_reply(results, now, shared);
             }
-            (Purpose::Late, done) => self.have_late(done, books),
+            (Purpose::Late, done) => self.on_replay_reply(done, shared),
             // Without recalls, others would wait for ever.
             (Purpose::Recalls, _) => self.retire(),
             (Purpose::Store { .. } | Purpose::Batch(_), _) => self.go_late(),
         }
-        self.skip_late(books);
+        self.skip_late(shared);
     }
 
-    fn have_lease(&mut self, sent: Duration, done: &Done, now: Duration, books: &mut Books) {
+    fn on_lease_reply(&mut self, sent: Duration, done: &Done, now: Duration, shared: &mut SharedState) {
         let result = if let Done::Written(results) = done { results.first() } else { None };
         match (result.and_then(|result| result.result.as_ref()), &mut self.lease) {
             (Some(Written::Lease(reply)), Some((_, tenure))) => tenure.renewed(sent, Time(reply.ends_at)),
             (Some(Written::Lease(reply)), None) => {
                 self.lease = Some((reply.lease, Tenure::new(LIFETIME, sent, Time(reply.ends_at))));
             }
-            // Nothing was foreseen yet.
-            (_, None) => (self.phase, books.paused_until) = (Phase::Over, now + HOLD_PAUSE),
+            // Nothing was predicted yet.
+            (_, None) => (self.phase, shared.paused_until) = (Phase::Over, now + HOLD_PAUSE),
             (Some(_), Some(_)) => self.go_late(),
             (None, Some(_)) => {}
         }
     }
 
-    fn have_recalls(&mut self, reply: shard_reply::Result, now: Duration, books: &mut Books) {
+    fn on_recalls_reply(&mut self, reply: shard_reply::Result, now: Duration, shared: &mut SharedState) {
         let shard_reply::Result::AwaitChange(reply) = reply else { return self.retire() };
         if std::mem::replace(&mut self.seen, reply.version) == reply.version {
             return;
         }
         for directory in reply.recalled.into_iter().map(InodeId) {
-            books.leave_alone(directory, now);
-            self.release(directory, now, books);
+            shared.leave_alone(directory, now);
+            self.release(directory, now, shared);
         }
     }
 
-    fn have_stored(
+    fn on_store_reply(
         &mut self,
-        (tickets, is_late): (&[Ticket], bool),
+        (sequences, is_late): (&[Sequence], bool),
         stored: Vec<Result<pb::LinkEden, Option<pb::Error>>>,
         now: Duration,
-        books: &mut Books,
+        shared: &mut SharedState,
     ) {
-        for (ticket, stored) in tickets.iter().zip(stored) {
-            let Ok(at) = self.queue.binary_search_by_key(ticket, |item| item.ticket) else { continue };
+        for (sequence, stored) in sequences.iter().zip(stored) {
+            let Ok(at) = self.queue.binary_search_by_key(sequence, |item| item.sequence) else { continue };
             match (stored, &mut self.queue[at]) {
                 (Ok(link), Item { op, what: What::Change(change), .. }) => {
                     let Op::PutSmall(put) = op else { continue };
@@ -380,9 +380,9 @@ impl Holder {
                     change.stored_from = policies.map(|policies| (std::mem::take(put), policies));
                     *op = Op::LinkEden(pb::LinkEden { directory, expected, appends, ..link });
                 }
-                (Err(Some(error)), _) if is_late => self.give_up(error, books),
+                (Err(Some(error)), _) if is_late => self.give_up(error, shared),
                 _ => {
-                    books.paused_until = now + HOLD_PAUSE;
+                    shared.paused_until = now + HOLD_PAUSE;
                     self.go_late();
                 }
             }
@@ -390,22 +390,22 @@ impl Holder {
     }
 
     /// The shard has stopped at the first refusal (HO-2), so what follows that stays in the queue.
-    fn have_sent(&mut self, results: Vec<pb::WriteResult>, now: Duration, books: &mut Books) {
+    fn on_queue_reply(&mut self, results: Vec<pb::WriteResult>, now: Duration, shared: &mut SharedState) {
         for result in results {
             let is_refused = refusal(&result).is_some();
             if is_refused && self.queue.front().is_some_and(|item| item.change().is_some()) {
-                books.paused_until = now + HOLD_PAUSE;
+                shared.paused_until = now + HOLD_PAUSE;
                 return self.go_late();
             }
-            let Some(Item { ticket, op, what, .. }) = self.pop() else { return };
+            let Some(Item { sequence, op, what, .. }) = self.pop() else { return };
             match (what, op, result.result) {
                 (What::Change(change), _, written) => {
                     if let Some(Written::LocalMkdir(made)) = written {
                         self.placing = made.placing();
                     }
-                    books
+                    shared
                         .outcomes
-                        .extend((change.caller == Caller::Waits).then_some((ticket, change.result)));
+                        .extend((change.caller == Caller::Waits).then_some((sequence, change.result)));
                 }
                 (What::Reserves(kind), Op::ReserveInodes(op), Some(Written::Numbers(reply))) => {
                     let ids = self.ids.entry(kind as usize).or_default();
@@ -413,7 +413,7 @@ impl Holder {
                     ids.is_asking = false;
                 }
                 (_, Op::TakeHold(op), written) => {
-                    self.have_hold((InodeId(op.directory), ticket), written, now, books);
+                    self.on_hold_reply((InodeId(op.directory), sequence), written, now, shared);
                 }
                 _ if is_refused => self.go_late(),
                 _ => {}
@@ -424,12 +424,12 @@ impl Holder {
         }
     }
 
-    fn have_hold(
+    fn on_hold_reply(
         &mut self,
-        (inode, asked): (InodeId, Ticket),
+        (inode, asked): (InodeId, Sequence),
         written: Option<Written>,
         now: Duration,
-        books: &mut Books,
+        shared: &mut SharedState,
     ) {
         let Some(directory) =
             self.known.directories.get_mut(&inode).filter(|directory| directory.since == asked)
@@ -437,15 +437,15 @@ impl Holder {
             return;
         };
         let Some(Written::Hold(mut reply)) = written else {
-            books.leave_alone(inode, now);
+            shared.leave_alone(inode, now);
             return self.drop_directory(inode);
         };
         directory.listed = Listed::Until(Bytes::new());
         directory.add_page(&reply.entries, reply.more);
         directory.areas = reply.attributes.as_ref().map(|it| it.areas.clone()).unwrap_or_default();
         directory.policies = reply.attributes.as_ref().and_then(|it| it.policies.clone()).unwrap_or_default();
-        self.known.merge(&mut reply.attributes, asked, books);
-        self.known.directories.entry(inode).and_modify(|directory| directory.since = books.ticket());
+        self.known.merge(&mut reply.attributes, asked, shared);
+        self.known.directories.entry(inode).and_modify(|directory| directory.since = shared.next_sequence());
     }
 }
 

@@ -247,7 +247,7 @@ impl Session<'_> {
         };
         let written = match self.until(change).await {
             Change::Answered(result) => result.result,
-            Change::Awaited(ticket) => self.until(|holds| holds.outcome(ticket)).await.result,
+            Change::Awaited(sequence) => self.until(|holds| holds.outcome(sequence)).await.result,
             Change::Later | Change::Unforeseen => {
                 let pass = self.holds.pass(shard, std::slice::from_ref(&op), self.steady());
                 self.until(|holds| holds.has_passed(pass.after).then_some(())).await;
@@ -271,10 +271,10 @@ impl Session<'_> {
         };
         let reply = match self.holds.read(self.directory.shard(), &mut request, now) {
             Read::Answered(reply) => *reply,
-            Read::Send(mark, asked) => {
-                self.until(|holds| holds.has_passed(mark).then_some(())).await;
+            Read::Send(barrier, asked) => {
+                self.until(|holds| holds.has_passed(barrier).then_some(())).await;
                 let mut reply = self.beside(self.workload.ask_shard(self.directory, request.clone())).await?;
-                self.holds.have_read(&request, asked, &mut reply, self.steady());
+                self.holds.on_read_reply(&request, asked, &mut reply, self.steady());
                 reply
             }
         };
@@ -348,9 +348,9 @@ impl Session<'_> {
     }
 
     async fn sync(&mut self) -> Option<()> {
-        let mark = self.holds.sync();
+        let barrier = self.holds.sync();
         if self.workload.port().cluster.bug != Some(Bug::SyncSkipsQueue) {
-            self.until(|holds| holds.has_passed(mark).then_some(())).await;
+            self.until(|holds| holds.has_passed(barrier).then_some(())).await;
         }
         self.states = vec![self.told()];
         self.holds.take_failures().is_empty().then_some(())

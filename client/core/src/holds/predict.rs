@@ -1,6 +1,6 @@
 //! The result that the shard will give a change, and what the change does to the names and attributes that are known.
 //!
-//! Only plain changes that succeed are foreseen. Everything else is left to the shard, so its rules are not repeated here.
+//! Only plain changes that succeed are predicted. Everything else is left to the shard, so its rules are not repeated here.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
 
-use super::Ticket;
-use super::known::{Directory, Inode, Known, Listed, Name};
+use super::Sequence;
+use super::name_cache::{Directory, Inode, Known, Listed, Name};
 
 const PERMISSIONS: u32 = 0o7777;
 
@@ -25,10 +25,10 @@ pub(super) enum Kind {
     Symlink,
 }
 
-/// One change that is being foreseen.
-pub(super) struct Foresight<'a> {
+/// One change that is being predicted.
+pub(super) struct Predictor<'a> {
     pub known: &'a mut Known,
-    pub ticket: Ticket,
+    pub sequence: Sequence,
     /// In the cluster's time.
     pub at: u64,
     pub now: Duration,
@@ -37,7 +37,7 @@ pub(super) struct Foresight<'a> {
     pub new_inode: &'a mut dyn FnMut(Kind) -> Option<InodeId>,
 }
 
-pub(super) struct Foreseen {
+pub(super) struct Prediction {
     pub result: Written,
     /// The inode that the change makes, or else the one that it changes.
     pub inode: InodeId,
@@ -51,9 +51,9 @@ fn plain(name: Name) -> Option<InodeId> {
     }
 }
 
-impl Foresight<'_> {
+impl Predictor<'_> {
     /// `None`: nothing has changed. The operation may get a condition, for when it is applied late.
-    pub fn of(&mut self, op: &mut Op) -> Option<Foreseen> {
+    pub fn of(&mut self, op: &mut Op) -> Option<Prediction> {
         match op {
             Op::PutSmall(op) => self.put(op),
             Op::LocalMkdir(op) => self.mkdir(op),
@@ -75,7 +75,7 @@ impl Foresight<'_> {
         }
     }
 
-    fn put(&mut self, op: &pb::PutSmall) -> Option<Foreseen> {
+    fn put(&mut self, op: &pb::PutSmall) -> Option<Prediction> {
         let (given, more) = (op.attributes.unwrap_or_default(), op.more.clone().unwrap_or_default());
         let is_plain =
             op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && more.xattrs.is_empty();
@@ -118,7 +118,7 @@ impl Foresight<'_> {
         Some(self.linked(inode, replaced))
     }
 
-    fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Foreseen> {
+    fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Prediction> {
         let ([name], more) = (&op.names[..], op.more.clone().unwrap_or_default()) else { return None };
         if !more.xattrs.is_empty() || more.scratch || self.known.name(op.parent, name) != Name::Absent {
             return None;
@@ -131,23 +131,23 @@ impl Foresight<'_> {
             areas: self.known.areas(op.parent),
             ..attributes
         });
-        let mut made = Directory::new(Listed::All, self.ticket);
+        let mut made = Directory::new(Listed::All, self.sequence);
         made.areas = self.known.areas(op.parent);
         self.known.directories.insert(inode, made);
         self.give(op.parent, name, Some(inode));
         self.touch(op.parent);
         let reply = pb::LocalMkdirReply { inode: inode.0, placing: self.placing.into(), weight: 0 };
-        Some(Foreseen { result: Written::LocalMkdir(reply), inode })
+        Some(Prediction { result: Written::LocalMkdir(reply), inode })
     }
 
-    fn unlink(&mut self, op: &mut pb::Unlink) -> Option<Foreseen> {
+    fn unlink(&mut self, op: &mut pb::Unlink) -> Option<Prediction> {
         let is_meant = |target: &InodeId| !target.is_directory() && [0, target.0].contains(&op.expected);
         let inode = plain(self.known.name(op.directory, &op.name)).filter(is_meant)?;
         op.expected = inode.0;
         Some(self.remove(op.directory, &op.name, inode))
     }
 
-    fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Foreseen> {
+    fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Prediction> {
         let inode = plain(self.known.name(op.parent, &op.name)).filter(|target| target.0 == op.target)?;
         // Its owner differs while it is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
@@ -156,11 +156,11 @@ impl Foresight<'_> {
         Some(self.remove(op.parent, &op.name, inode))
     }
 
-    fn remove(&mut self, directory: u64, name: &Bytes, inode: InodeId) -> Foreseen {
+    fn remove(&mut self, directory: u64, name: &Bytes, inode: InodeId) -> Prediction {
         self.give(directory, name, None);
         self.touch(directory);
         self.change(inode).attributes = None;
-        Foreseen { result: Written::Done(pb::Done {}), inode }
+        Prediction { result: Written::Done(pb::Done {}), inode }
     }
 
     /// `target`: what the old name must lead to, or 0.
@@ -170,7 +170,7 @@ impl Foresight<'_> {
         to: (u64, &Bytes),
         target: u64,
         replace: &mut i32,
-    ) -> Option<Foreseen> {
+    ) -> Option<Prediction> {
         let inode = plain(self.known.name(from.0, from.1)).filter(|inode| [0, inode.0].contains(&target))?;
         let may_replace =
             pb::Replace::try_from(*replace).ok()? != pb::Replace::Refuse && !inode.is_directory();
@@ -191,7 +191,7 @@ impl Foresight<'_> {
         Some(self.linked(inode, replaced))
     }
 
-    fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Foreseen> {
+    fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Prediction> {
         let conditions = [&op.remove_xattrs, &op.with_xattrs, &op.without_xattrs];
         let is_plain = op.set_xattrs.is_empty() && conditions.iter().all(|names| names.is_empty());
         let (inode, at) = (InodeId(op.inode), self.at);
@@ -203,7 +203,7 @@ impl Foresight<'_> {
         attributes.mtime = op.mtime.unwrap_or(attributes.mtime);
         attributes.atime = op.atime.unwrap_or(attributes.atime);
         attributes.changed_at = at;
-        Some(Foreseen { result: Written::Done(pb::Done {}), inode })
+        Some(Prediction { result: Written::Done(pb::Done {}), inode })
     }
 
     fn new_attributes(
@@ -225,21 +225,21 @@ impl Foresight<'_> {
         }
     }
 
-    fn linked(&self, inode: InodeId, replaced: Option<InodeId>) -> Foreseen {
+    fn linked(&self, inode: InodeId, replaced: Option<InodeId>) -> Prediction {
         let reply =
             pb::LinkReply { inode: inode.0, replaced: replaced.map_or(0, |old| old.0), created_at: self.at };
-        Foreseen { result: Written::Link(reply), inode }
+        Prediction { result: Written::Link(reply), inode }
     }
 
     fn give(&mut self, directory: u64, name: &Bytes, target: Option<InodeId>) {
         let now = target.map_or(Name::Absent, |target| Name::Present { target, created_at: self.at });
         if let Some(directory) = self.known.directories.get_mut(&InodeId(directory)) {
-            directory.names.insert(name.clone(), (now, self.ticket));
+            directory.names.insert(name.clone(), (now, self.sequence));
         }
     }
 
     fn make(&mut self, attributes: pb::Attributes) {
-        let made = self.ticket;
+        let made = self.sequence;
         let inode = self.change(InodeId(attributes.inode));
         (inode.attributes, inode.made) = (Some(attributes), made);
     }
@@ -253,7 +253,7 @@ impl Foresight<'_> {
 
     fn change(&mut self, inode: InodeId) -> &mut Inode {
         let known = self.known.inodes.entry(inode).or_default();
-        (known.changed, known.changed_at) = (self.ticket, self.now);
+        (known.changed, known.changed_at) = (self.sequence, self.now);
         known
     }
 }

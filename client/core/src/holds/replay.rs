@@ -14,7 +14,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use super::holder::{Caller, Holder, Item, Phase, What};
 use super::jobs::{Done, Patience, Purpose, Task, Work, is_busy, is_unstored, refusal};
-use super::{Books, Failure};
+use super::{Failure, SharedState};
 
 /// What is tried next for a change.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,9 +35,9 @@ pub(super) struct Late {
     missing: BTreeSet<InodeId>,
 }
 
-impl Books {
-    pub(super) fn real(&self, foreseen: u64) -> u64 {
-        self.renumbered.get(&foreseen).copied().unwrap_or(foreseen)
+impl SharedState {
+    pub(super) fn real(&self, predicted: u64) -> u64 {
+        self.renumbered.get(&predicted).copied().unwrap_or(predicted)
     }
 
     pub(super) fn renumber(&self, op: &mut Op) {
@@ -81,7 +81,7 @@ fn burial(mut op: Op, inode: InodeId) -> Option<Vec<Op>> {
 
 impl Holder {
     /// Drops the first items of the queue, as far as they must not be applied.
-    pub(super) fn skip_late(&mut self, books: &mut Books) {
+    pub(super) fn skip_late(&mut self, shared: &mut SharedState) {
         while let (Phase::Late(late), Some(first)) = (&self.phase, self.queue.front())
             && !self.running.contains(&Task::Queue)
         {
@@ -91,14 +91,14 @@ impl Holder {
             if !is_void {
                 return;
             }
-            self.finish_late(Err(ShardError::NotFound.bare()), books);
+            self.finish_late(Err(ShardError::NotFound.bare()), shared);
         }
     }
 
-    pub(super) fn next_late(&self, books: &Books) -> Option<(Purpose, Work)> {
+    pub(super) fn next_late(&self, shared: &SharedState) -> Option<(Purpose, Work)> {
         let item = self.queue.front().filter(|item| !is_unstored(item))?;
         let (change, mut op) = (item.change()?, item.op.clone());
-        books.renumber(&mut op);
+        shared.renumber(&mut op);
         if let Op::PutSmall(op) = &mut op
             && op.placeholder
         {
@@ -107,7 +107,7 @@ impl Holder {
         }
         let patience = if change.caller == Caller::Waits { Patience::Usual } else { Patience::Endless };
         let (directory, name) = item.place();
-        let directory = books.real(directory.0);
+        let directory = shared.real(directory.0);
         let look_up = |name| {
             let (start, components, token) = (directory, vec![name], self.token);
             Work::Read(shard_request::Op::Walk(pb::Walk { start, components, token, ..Default::default() }))
@@ -117,7 +117,7 @@ impl Holder {
             (Step::Find(_), _) => look_up(name),
             (Step::Bury(_), op) => self.write(burial(op, change.inode)?, None, patience),
             (Step::Remove(_), _) => {
-                let expected = books.real(change.placeholder?.0);
+                let expected = shared.real(change.placeholder?.0);
                 self.write(vec![Op::Unlink(pb::Unlink { directory, name, expected })], None, patience)
             }
             (_, op) => self.write(vec![op], None, patience),
@@ -125,16 +125,16 @@ impl Holder {
         Some((Purpose::Late, work))
     }
 
-    pub(super) fn have_late(&mut self, done: Done, books: &mut Books) {
+    pub(super) fn on_replay_reply(&mut self, done: Done, shared: &mut SharedState) {
         let Some(Item { op, what: What::Change(change), .. }) = self.queue.front_mut() else { return };
         match (change.step.clone(), done) {
             (Step::Verify, Done::Read(reply)) => match *reply {
                 shard_reply::Result::Walk(walk)
-                    if walk.consumed == 1 && walk.inode == books.real(change.inode.0) =>
+                    if walk.consumed == 1 && walk.inode == shared.real(change.inode.0) =>
                 {
                     change.step = Step::Apply;
                 }
-                _ => self.finish_late(Err(ShardError::Changed.with("the file to rename")), books),
+                _ => self.finish_late(Err(ShardError::Changed.with("the file to rename")), shared),
             },
             (Step::Find(error), Done::Read(reply)) => match *reply {
                 shard_reply::Result::Walk(walk)
@@ -145,10 +145,10 @@ impl Holder {
                     let made = pb::LocalMkdirReply { inode: walk.inode, ..Default::default() };
                     self.finish_late(
                         Ok(pb::WriteResult { result: Some(Written::LocalMkdir(made)), time: 0 }),
-                        books,
+                        shared,
                     );
                 }
-                _ => self.finish_late(Err(error), books),
+                _ => self.finish_late(Err(error), shared),
             },
             (step, Done::Written(mut results)) if !results.is_empty() => {
                 let result = results.swap_remove(0);
@@ -158,7 +158,7 @@ impl Holder {
                 let has_contents = change.bytes > 0 && change.caller == Caller::Answered;
                 match (step, refusal(&result).cloned()) {
                     _ if is_busy(&result) => {}
-                    (Step::Remove(error), _) => self.finish_late(Err(error), books),
+                    (Step::Remove(error), _) => self.finish_late(Err(error), shared),
                     // Its blocks may have expired while this client was cut off.
                     (_, Some(_)) if !is_taken && let Some((put, policies)) = change.stored_from.take() => {
                         (*op, change.unstored, change.step) =
@@ -166,9 +166,9 @@ impl Holder {
                     }
                     (Step::Bury(error), refused) => {
                         change.step = if refused.is_none() { Step::Bury(error.clone()) } else { Step::Apply };
-                        self.finish_late(Err(error), books);
+                        self.finish_late(Err(error), shared);
                     }
-                    (_, None) => self.finish_late(Ok(result), books),
+                    (_, None) => self.finish_late(Ok(result), shared),
                     (_, Some(error)) if is_taken && has_contents => change.step = Step::Bury(error),
                     (_, Some(error))
                         if is_taken
@@ -177,7 +177,7 @@ impl Holder {
                     {
                         change.step = Step::Find(error);
                     }
-                    (_, Some(error)) => self.give_up(error, books),
+                    (_, Some(error)) => self.give_up(error, shared),
                 }
             }
             _ => {}
@@ -185,19 +185,23 @@ impl Holder {
     }
 
     /// The first item of the queue is refused for good.
-    pub(super) fn give_up(&mut self, error: pb::Error, books: &mut Books) {
+    pub(super) fn give_up(&mut self, error: pb::Error, shared: &mut SharedState) {
         match self.queue.front_mut().map(|item| &mut item.what) {
             Some(What::Change(change))
                 if change.placeholder.is_some() && change.caller == Caller::Answered =>
             {
                 (change.step, change.unstored) = (Step::Remove(error), None);
             }
-            _ => self.finish_late(Err(error), books),
+            _ => self.finish_late(Err(error), shared),
         }
     }
 
     /// The first item of the queue was applied, or never will be.
-    pub(super) fn finish_late(&mut self, outcome: Result<pb::WriteResult, pb::Error>, books: &mut Books) {
+    pub(super) fn finish_late(
+        &mut self,
+        outcome: Result<pb::WriteResult, pb::Error>,
+        shared: &mut SharedState,
+    ) {
         let Some(item) = self.pop() else { return };
         let (Some(change), Phase::Late(late)) = (item.change(), &mut self.phase) else { return };
         match outcome.as_ref().map(|result| &result.result) {
@@ -205,7 +209,7 @@ impl Holder {
                 Written::Link(pb::LinkReply { inode, .. })
                 | Written::LocalMkdir(pb::LocalMkdirReply { inode, .. }),
             )) if makes(&item.op) => {
-                books.renumbered.insert(change.inode.0, *inode);
+                shared.renumbered.insert(change.inode.0, *inode);
             }
             Ok(_) => {}
             Err(error) => {
@@ -219,13 +223,13 @@ impl Holder {
                     let (directory, name) = item.place();
                     let buried_as =
                         matches!(change.step, Step::Bury(_)).then(|| buried_name(&name, change.inode));
-                    books.fail(Failure { directory, name, error: error.clone(), buried_as });
+                    shared.fail(Failure { directory, name, error: error.clone(), buried_as });
                 }
             }
         }
         if change.caller == Caller::Waits {
             let refused = |error| pb::WriteResult { result: Some(Written::Error(error)), time: 0 };
-            books.outcomes.insert(item.ticket, outcome.unwrap_or_else(refused));
+            shared.outcomes.insert(item.sequence, outcome.unwrap_or_else(refused));
         }
     }
 }

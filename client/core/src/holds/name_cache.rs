@@ -11,7 +11,7 @@ use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
-use super::{Books, Place, Ticket};
+use super::{Place, Sequence, SharedState};
 
 /// A page is asked for with the first name that is not known, and then with each of this many. It costs about as much as they do.
 const MISSES_FOR_A_PAGE: u32 = 16;
@@ -48,10 +48,10 @@ pub(super) enum Listed {
 #[derive(Debug)]
 pub(super) struct Directory {
     /// Each with its last change.
-    pub names: BTreeMap<Bytes, (Name, Ticket)>,
+    pub names: BTreeMap<Bytes, (Name, Sequence)>,
     pub listed: Listed,
     /// When it was asked for, and then when it was granted.
-    pub since: Ticket,
+    pub since: Sequence,
     pub policies: pb::Policies,
     /// They do not change while it is held.
     pub areas: Vec<u64>,
@@ -59,18 +59,18 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub fn new(listed: Listed, since: Ticket) -> Directory {
+    pub fn new(listed: Listed, since: Sequence) -> Directory {
         let policies = pb::Policies::default();
         Directory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
     }
 
-    fn name(&self, name: &Bytes) -> (Name, Ticket) {
+    fn name(&self, name: &Bytes) -> (Name, Sequence) {
         let is_listed = match &self.listed {
             Listed::Nothing => false,
             Listed::Until(last) => name <= last,
             Listed::All => true,
         };
-        let unchanged = (if is_listed { Name::Absent } else { Name::Unknown }, Ticket::default());
+        let unchanged = (if is_listed { Name::Absent } else { Name::Unknown }, Sequence::default());
         self.names.get(name).copied().unwrap_or(unchanged)
     }
 
@@ -80,7 +80,7 @@ impl Directory {
 
     pub fn add_page(&mut self, entries: &[pb::Entry], more: bool) {
         for entry in entries {
-            self.names.entry(entry.name.clone()).or_insert((Name::of(entry), Ticket::default()));
+            self.names.entry(entry.name.clone()).or_insert((Name::of(entry), Sequence::default()));
         }
         match entries.last() {
             _ if !more => self.listed = Listed::All,
@@ -94,8 +94,8 @@ impl Directory {
 pub(super) struct Inode {
     pub attributes: Option<pb::Attributes>,
     /// The queued change that has made it, and its last change.
-    pub made: Ticket,
-    pub changed: Ticket,
+    pub made: Sequence,
+    pub changed: Sequence,
     pub changed_at: Duration,
 }
 
@@ -124,8 +124,8 @@ impl Known {
         self.inodes.get(&inode)?.attributes.as_ref()
     }
 
-    pub fn changed(&self, inode: InodeId) -> Ticket {
-        self.inodes.get(&inode).map_or_else(Ticket::default, |inode| inode.changed)
+    pub fn changed(&self, inode: InodeId) -> Sequence {
+        self.inodes.get(&inode).map_or_else(Sequence::default, |inode| inode.changed)
     }
 
     /// Those of a held directory.
@@ -171,7 +171,7 @@ impl Known {
     }
 
     /// The last queued change that a read could see. `None`: any.
-    pub fn seen_by(&self, op: &Op) -> Option<Ticket> {
+    pub fn seen_by(&self, op: &Op) -> Option<Sequence> {
         match op {
             Op::Stat(pb::Stat { inode, at: 0 }) | Op::List(pb::List { directory: inode, at: 0, .. }) => {
                 Some(self.changed(InodeId(*inode)))
@@ -184,34 +184,34 @@ impl Known {
                     None => self.changed(InodeId(walk.start)),
                 })
             }
-            Op::AwaitChange(_) | Op::TestLock(_) => Some(Ticket::default()),
+            Op::AwaitChange(_) | Op::TestLock(_) => Some(Sequence::default()),
             _ => None,
         }
     }
 
     /// Takes in the reply to a read of the present that was `asked` then, and replaces attributes that are known better.
-    pub fn learn(&mut self, op: &Op, asked: Ticket, reply: &mut Reply, books: &Books) {
+    pub fn learn(&mut self, op: &Op, asked: Sequence, reply: &mut Reply, shared: &SharedState) {
         match (op, reply) {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
-                self.merge(&mut reply.attributes, asked, books);
+                self.merge(&mut reply.attributes, asked, shared);
             }
             (Op::List(pb::List { at: 0, dead: false, .. }), Reply::List(reply)) => {
-                reply.entries.iter_mut().for_each(|entry| self.merge(&mut entry.attributes, asked, books));
+                reply.entries.iter_mut().for_each(|entry| self.merge(&mut entry.attributes, asked, shared));
             }
             (Op::Walk(walk), Reply::Walk(reply)) if walk.at == 0 => {
-                self.merge(&mut reply.attributes, asked, books);
+                self.merge(&mut reply.attributes, asked, shared);
                 // What the outcome of a transaction has decided is not in the directory yet.
                 let is_plain =
                     walk.moved.is_empty() && walk.not_moved.is_empty() && walk.exchanged.is_empty();
                 if is_plain && let [name] = &walk.components[..] {
-                    self.learn_name((InodeId(walk.start), name.clone()), reply, asked, books);
+                    self.learn_name((InodeId(walk.start), name.clone()), reply, asked, shared);
                 }
             }
             _ => {}
         }
     }
 
-    fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Ticket, books: &Books) {
+    fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Sequence, shared: &SharedState) {
         let found = match &reply.stopped {
             Some(error) if error.code == ShardError::NotFound.code() => Name::Absent,
             None if reply.consumed == 1 => {
@@ -222,13 +222,13 @@ impl Known {
         let Some(directory) = self.directories.get_mut(&place.0) else { return };
         let (known, changed) = directory.name(&place.1);
         let is_current = directory.listed != Listed::Nothing && directory.since.max(changed) < asked;
-        if known == Name::Unknown && is_current && !books.passing.contains_key(&place) {
-            directory.names.insert(place.1, (found, Ticket::default()));
+        if known == Name::Unknown && is_current && !shared.passing.contains_key(&place) {
+            directory.names.insert(place.1, (found, Sequence::default()));
         }
     }
 
     /// Known attributes win. Those of a held directory are learned, if nothing has changed it since it was asked for.
-    pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Ticket, books: &Books) {
+    pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Sequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != Listed::Nothing) else {
@@ -241,7 +241,7 @@ impl Known {
         match &known.attributes {
             Some(attributes) => found.clone_from(attributes),
             None if directory.since.max(known.changed) <= asked
-                && books.passing_in(inode).next().is_none() =>
+                && shared.passing_in(inode).next().is_none() =>
             {
                 known.attributes = Some(found.clone());
             }
@@ -250,20 +250,20 @@ impl Known {
     }
 
     /// A write that is not queued may change this name.
-    pub fn forget(&mut self, (inode, name): &Place, ticket: Ticket) {
+    pub fn forget(&mut self, (inode, name): &Place, sequence: Sequence) {
         let directory = self.directories.get_mut(inode).filter(|_| !name.is_empty());
         let before =
-            directory.and_then(|directory| directory.names.insert(name.clone(), (Name::Unknown, ticket)));
+            directory.and_then(|directory| directory.names.insert(name.clone(), (Name::Unknown, sequence)));
         if let Some((Name::Present { target, .. }, _)) = before {
-            self.forget_attributes(target, ticket);
+            self.forget_attributes(target, sequence);
         }
-        self.forget_attributes(*inode, ticket);
+        self.forget_attributes(*inode, sequence);
     }
 
-    fn forget_attributes(&mut self, inode: InodeId, ticket: Ticket) {
+    fn forget_attributes(&mut self, inode: InodeId, sequence: Sequence) {
         if self.directories.contains_key(&inode) || self.inodes.contains_key(&inode) {
             let known = self.inodes.entry(inode).or_default();
-            (known.attributes, known.changed) = (None, ticket);
+            (known.attributes, known.changed) = (None, sequence);
         }
     }
 
@@ -281,8 +281,8 @@ impl Known {
         self.inodes.remove(&inode);
     }
 
-    /// Drops what is known of files whose changes have all left the queue. `front`: its first ticket.
-    pub fn prune(&mut self, front: Option<Ticket>, now: Duration) {
+    /// Drops what is known of files whose changes have all left the queue. `front`: its first sequence.
+    pub fn prune(&mut self, front: Option<Sequence>, now: Duration) {
         self.inodes.retain(|inode, known| {
             let is_queued = front.is_some_and(|front| known.changed >= front);
             is_queued || now < known.changed_at + FILES_KNOWN_FOR || self.directories.contains_key(inode)
