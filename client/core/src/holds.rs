@@ -1,15 +1,18 @@
-//! The holder's side of holds: which requests are answered from memory, and which changes wait in a queue (ADR 0047).
+//! The holder's side of holds: which requests are answered from memory, and which changes wait in a queue
+//! (ADR 0047).
 //!
-//! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only sees a faster cluster. For each
-//! request it says one of three things:
+//! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only
+//! sees a faster cluster. For each request it says one of three things:
 //!
-//! - *Answered*: the names of a held directory are known (`name_cache`), or the result of a change can be predicted (`predict`) and the change is
-//!   queued.
-//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown until it is looked up again (`scope`).
+//! - *Answered*: the names of a held directory are known (`name_cache`), or the result of a change can be
+//!   predicted (`predict`) and the change is queued.
+//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown until it is
+//!   looked up again (`scope`).
 //! - *Ask again*, because its directory is about to be held.
 //!
-//! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets as [`Job`]s. If the lease ends
-//! or a change is refused, the rest of the queue is applied one by one (`replay`).
+//! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets
+//! as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one by one
+//! (`replay`).
 
 mod holder;
 mod jobs;
@@ -43,7 +46,8 @@ const CHANGES_BEFORE: u32 = 3;
 const BURST: Duration = Duration::from_secs(1);
 /// Shards on which directories are held at a time.
 const HOLDERS_MAX: usize = 32;
-/// Directories that are remembered as busy or as contended. When there are more, most are old, and all are forgotten.
+/// Directories that are remembered as busy or as contended. When there are more, most are old, and all are
+/// forgotten.
 const REMEMBERED_MAX: usize = 4096;
 /// Failures that are kept until the shell takes them. Later ones are left out.
 const FAILURES_MAX: usize = 1024;
@@ -83,7 +87,8 @@ pub struct Failure {
 #[derive(Debug)]
 pub enum Read {
     Answered(Box<shard_reply::Result>),
-    /// Send the request, which may have been changed, when the barrier has passed. Then call [`Holds::on_read_reply`].
+    /// Send the request, which may have been changed, when the barrier has passed. Then call
+    /// [`Holds::on_read_reply`].
     Send(Barrier, Sequence),
 }
 
@@ -99,7 +104,8 @@ pub enum Change {
     Unforeseen,
 }
 
-/// A write that goes past the queue. Send it when the barrier has passed, and then call [`Holds::have_passed`].
+/// A write that goes past the queue. Send it when the barrier has passed, and then call
+/// [`Holds::have_passed`].
 #[derive(Debug)]
 pub struct Bypass {
     pub after: Barrier,
@@ -220,7 +226,8 @@ impl Holds {
             && is_behind
         {
             walk.components.truncate(1);
-            (walk.want_attributes, walk.want_spans) = (false, false);
+            walk.want_attributes = false;
+            walk.want_spans = false;
         }
         Read::Send(self.hurry(Some(shard), after), asked)
     }
@@ -287,13 +294,15 @@ impl Holds {
         }
         let (changes, since) = self.busy.entry(directory).or_insert((0, now));
         if now > *since + BURST {
-            (*changes, *since) = (0, now);
+            *changes = 0;
+            *since = now;
         }
         *changes += 1;
         // With a lease at hand, to take a directory costs no more than to send the change.
         let is_worth_it = *changes >= CHANGES_BEFORE || (self.defers && holder.is_some());
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
-            let (shard, shared) = (directory.shard(), &mut self.shared);
+            let shard = directory.shard();
+            let shared = &mut self.shared;
             self.holders
                 .entry(shard)
                 .or_insert_with(|| Holder::new(shard, now, shared))
@@ -315,8 +324,8 @@ impl Holds {
         }
     }
 
-    /// Gives a write the ids of inodes that were made late, so files that were open then can still be saved. Call this before
-    /// [`Holds::change`], and again before the write is sent.
+    /// Gives a write the ids of inodes that were made late, so files that were open then can still be saved.
+    /// Call this before [`Holds::change`], and again before the write is sent.
     pub fn renumber(&self, ops: &mut [Op]) {
         if !self.shared.renumbered.is_empty() {
             ops.iter_mut().for_each(|op| self.shared.renumber(op));
@@ -325,7 +334,9 @@ impl Holds {
 
     /// Prepares for a write that is not queued.
     pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Bypass {
-        let (mut names, mut after, mut waits_for_all) = (Vec::new(), Sequence::default(), false);
+        let mut names = Vec::new();
+        let mut after = Sequence::default();
+        let mut waits_for_all = false;
         for op in ops {
             let scope = scope::of(op);
             waits_for_all |= matches!(scope, Scope::Handover | Scope::Unknown);
@@ -341,7 +352,8 @@ impl Holds {
         Bypass { after: if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) }, names }
     }
 
-    /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not let it pass.
+    /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not
+    /// let it pass.
     pub fn have_passed(&mut self, Bypass { names, .. }: Bypass, is_answered: bool) {
         self.forget(&names);
         if !is_answered && !names.is_empty() {
@@ -365,7 +377,8 @@ impl Holds {
         }
     }
 
-    /// Releases the directories that a transaction needs. Send it to the coordinator when the barrier has passed.
+    /// Releases the directories that a transaction needs. Send it to the coordinator when the barrier has
+    /// passed.
     pub fn transact(&mut self, op: &crossdir_request::Op, now: Duration) -> Barrier {
         for directory in scope::of_transaction(op) {
             if let Some(holder) = self.holders.get_mut(&directory.shard()).filter(|it| it.has(directory)) {
@@ -411,7 +424,8 @@ impl Holds {
         self.holders.values().flat_map(Holder::unsent).collect()
     }
 
-    /// The jobs to begin now. Call this after every other call that may have made some, and at [`Holds::due_at`].
+    /// The jobs to begin now. Call this after every other call that may have made some, and at
+    /// [`Holds::due_at`].
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
         self.holders.values_mut().for_each(|holder| holder.skip_late(&mut self.shared));
         self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.shared)).collect()

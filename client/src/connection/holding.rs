@@ -68,9 +68,9 @@ struct State {
 
 /// # Holding directories
 impl Client {
-    /// From now on, this client holds directories that it changes often, and answers look-ups in them from memory. Other clients that
-    /// need such a directory wait until it is released: for milliseconds, or for 5 s if this process dies. `holder` names the client, for
-    /// people. Later calls have no effect.
+    /// From now on, this client holds directories that it changes often, and answers look-ups in them from
+    /// memory. Other clients that need such a directory wait until it is released: for milliseconds, or for 5
+    /// s if this process dies. `holder` names the client, for people. Later calls have no effect.
     pub fn hold_directories(&self, holder: &str, durable: Durable) {
         self.shared.holding.get_or_init(|| {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
@@ -279,10 +279,12 @@ impl Shared {
 
 /// `bulk`: the runtime for work on contents.
 async fn run(holding: Arc<Holding>, shared: Weak<Shared>, bulk: Handle) {
-    let (mut running, mut timer) = (FuturesUnordered::new(), pin!(sleep(Duration::ZERO)));
+    let mut running = FuturesUnordered::new();
+    let mut timer = pin!(sleep(Duration::ZERO));
     loop {
         let (now, jobs, wakes_at) = {
-            let (mut state, now) = (holding.state.lock(), boot_time());
+            let mut state = holding.state.lock();
+            let now = boot_time();
             let jobs = state.holds.jobs(now);
             state.wakes_at = state.holds.due_at();
             (now, jobs, state.wakes_at)

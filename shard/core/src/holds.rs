@@ -1,9 +1,12 @@
-//! Holds: while one lasts, only its holder reads or changes the present names of a directory (HO-1, ADR 0047).
+//! Holds: while one lasts, only its holder reads or changes the present names of a directory (HO-1, ADR
+//! 0047).
 //!
-//! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of another client is refused as
-//! busy. The leader then logs a recall, which the holder hears by `AwaitChange`, and the other client asks again.
+//! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of
+//! another client is refused as busy. The leader then logs a recall, which the holder hears by `AwaitChange`,
+//! and the other client asks again.
 //!
-//! The holder answers programs from memory, so its queued operations bring the inode ids and times that these have seen.
+//! The holder answers programs from memory, so its queued operations bring the inode ids and times that these
+//! have seen.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::lease::{HOLD_PAUSE, RESERVED_MAX};
@@ -57,7 +60,8 @@ pub fn wanted(reply: &Reply) -> Vec<InodeId> {
     wanted
 }
 
-/// The command that asks the holder of a directory to let go. `None`: it was asked already, or there is no holder.
+/// The command that asks the holder of a directory to let go. `None`: it was asked already, or there is no
+/// holder.
 pub fn recall_of<T: Table + ?Sized>(view: &T, directory: InodeId) -> Option<pb::ShardCommand> {
     // If the state cannot be read, the next request reports that.
     to_recall(view, directory).ok()??;
@@ -118,7 +122,8 @@ pub(crate) fn release<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &
 pub(crate) fn recall<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::RecallHold) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let Some((mut row, mut lease)) = to_recall(&*context.tx, directory)? else { return done() };
-    (row.recalled_at, lease.noticed_at) = (context.time.0, context.time.0);
+    row.recalled_at = context.time.0;
+    lease.noticed_at = context.time.0;
     lease.recalled.push(directory.0);
     context.put(schema::lease_key(row.held_by), &lease)?;
     context.effects.push(Effect::Changed(schema::lease_key(row.held_by)));
@@ -132,7 +137,8 @@ pub(crate) fn reserve<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &
     let Some(kind) = InodeId(op.like).kind().filter(|_| (1..=RESERVED_MAX).contains(&op.count)) else {
         return Err(ShardError::Malformed.with("inodes to reserve").into());
     };
-    let (count, mut meta) = (u64::from(op.count), *context.meta());
+    let count = u64::from(op.count);
+    let mut meta = *context.meta();
     let counter = next_inode(&mut meta, kind);
     if *counter > InodeId::COUNTER_MAX - count {
         return Err(ShardError::Internal.with("no inode numbers are left").into());
@@ -166,10 +172,12 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         self.queued.map_or(self.time.0, |queued| queued.shown_at.max(queued.lease).min(self.time.0))
     }
 
-    /// Takes the id that the holder has given to the inode of this operation. Ranges only shrink, so no id is used twice.
+    /// Takes the id that the holder has given to the inode of this operation. Ranges only shrink, so no id is
+    /// used twice.
     pub fn reserved_inode(&mut self, kind: InodeType) -> Result<Option<InodeId>, Stop> {
         let Some(queued) = self.queued.as_mut().filter(|queued| queued.inode != 0) else { return Ok(None) };
-        let (lease, inode) = (queued.lease, InodeId(std::mem::take(&mut queued.inode)));
+        let lease = queued.lease;
+        let inode = InodeId(std::mem::take(&mut queued.inode));
         let mut row = self.own_lease(lease)?;
         let range = row.inodes.iter_mut().find(|range| (range.next..range.end).contains(&inode.0));
         let Some(range) = range.filter(|_| inode.kind() == Some(kind)) else {

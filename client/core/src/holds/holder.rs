@@ -119,7 +119,8 @@ pub(super) struct Holder {
     pub ids: BTreeMap<usize, Ids>,
     /// Where new directories go, as the shard has said last.
     pub placing: pb::Placing,
-    /// The last change in the queue, and the last one before something was released. What is not known may depend on the latter.
+    /// The last change in the queue, and the last one before something was released. What is not known may
+    /// depend on the latter.
     last_change: Sequence,
     floor: Sequence,
     /// A request waits for the queue up to here.
@@ -219,8 +220,10 @@ impl Holder {
         let replaced = if let Op::PutSmall(op) = op { InodeId(op.expected) } else { InodeId::NULL };
         let is_placeholder = |old: &pb::Attributes| old.size == 0 && old.identity == old.inode;
         let placeholder = self.known.attributes(replaced).is_some_and(is_placeholder).then_some(replaced);
-        let (mut op, sequence, at, ids) =
-            (op.clone(), shared.next_sequence(), now.time.0.max(lease), &mut self.ids);
+        let mut op = op.clone();
+        let sequence = shared.next_sequence();
+        let at = now.time.0.max(lease);
+        let ids = &mut self.ids;
         let mut predictor = Predictor {
             known: &mut self.known,
             sequence,
@@ -241,7 +244,8 @@ impl Holder {
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { Caller::Waits } else { Caller::Answered };
         let step = if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply };
-        let (placeholder, stored_from) = (placeholder.filter(|_| bytes > 0), None);
+        let placeholder = placeholder.filter(|_| bytes > 0);
+        let stored_from = None;
         let change =
             Queued { result: result.clone(), inode, caller, unstored, stored_from, placeholder, bytes, step };
         self.queue.push_back(Item {
@@ -250,7 +254,9 @@ impl Holder {
             queued_at: now.steady,
             what: What::Change(Box::new(change)),
         });
-        (self.bytes, self.last_change, self.used_at) = (self.bytes + bytes, sequence, now.steady);
+        self.bytes = self.bytes + bytes;
+        self.last_change = sequence;
+        self.used_at = now.steady;
         self.reserve(now.steady, shared);
         if !waits {
             return Change::Answered(Box::new(result));
@@ -317,7 +323,8 @@ impl Holder {
     /// Gives up all holds, in order.
     pub fn retire(&mut self) {
         if matches!(self.phase, Phase::Holding) {
-            (self.phase, self.known) = (Phase::Ending, Known::default());
+            self.phase = Phase::Ending;
+            self.known = Known::default();
             self.hurry(Sequence(u64::MAX));
         }
     }

@@ -218,7 +218,8 @@ impl Holder {
     fn keep_lease(&self, name: &str, now: Duration) -> Option<(Purpose, Work)> {
         let (purpose, op) = match (self.lease, &self.phase) {
             (None, _) => {
-                let (lifetime_ms, holder) = (LIFETIME.as_millis() as u32, name.to_owned());
+                let lifetime_ms = LIFETIME.as_millis() as u32;
+                let holder = name.to_owned();
                 (
                     Purpose::Lease(now),
                     Op::TakeLease(pb::TakeLease { lifetime_ms, holder, lingers: false, token: self.token }),
@@ -239,13 +240,15 @@ impl Holder {
         let inode = self.known.wanted_pages.pop_first()?;
         let directory = self.known.directories.get(&inode)?;
         let Listed::Until(after_name) = &directory.listed else { return None };
-        let (after_name, token) = (after_name.clone(), self.token);
+        let after_name = after_name.clone();
+        let token = self.token;
         let list =
             pb::List { directory: inode.0, after_name, limit: PAGE_ENTRIES, token, ..Default::default() };
         Some((Purpose::Page(inode, directory.since), Work::Read(shard_request::Op::List(list))))
     }
 
-    /// Contents that need blocks. Without the lease, each waits for its turn, because its directory must exist.
+    /// Contents that need blocks. Without the lease, each waits for its turn, because its directory must
+    /// exist.
     fn to_store(&self) -> impl Iterator<Item = &Item> {
         let ahead = if matches!(self.phase, Phase::Late(_)) { 1 } else { 4 * BATCH_OPS };
         self.queue.iter().take(ahead).filter(|item| is_unstored(item))
@@ -255,9 +258,13 @@ impl Holder {
     fn store(&self, lease: u64, now: Duration, shared: &SharedState) -> Option<(Purpose, Work)> {
         let mut unstored = self.to_store().peekable();
         let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
-        let (mut sequences, mut files, mut ops, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut sequences = Vec::new();
+        let mut files = Vec::new();
+        let mut ops = Vec::new();
+        let mut bytes = 0;
         for item in unstored.take(BATCH_OPS) {
-            let (Op::PutSmall(file), Some(change)) = (&item.op, item.change()) else { continue };
+            let Op::PutSmall(file) = &item.op else { continue };
+            let Some(change) = item.change() else { continue };
             if bytes >= STORE_BYTES || change.unstored.as_ref() != Some(&policies) {
                 break;
             }
@@ -279,7 +286,10 @@ impl Holder {
 
     fn batch(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
         self.queue.front().filter(|first| !is_unstored(first) && self.is_due(first, now))?;
-        let (mut ops, mut queued, mut holds, mut patience) = (Vec::new(), Vec::new(), 0, Patience::Usual);
+        let mut ops = Vec::new();
+        let mut queued = Vec::new();
+        let mut holds = 0;
+        let mut patience = Patience::Usual;
         for item in self.queue.iter().take(BATCH_OPS).take_while(|item| !is_unstored(item)) {
             holds += usize::from(matches!(item.op, Op::TakeHold(_)));
             if holds > BATCH_HOLDS {
@@ -375,7 +385,9 @@ impl Holder {
             match (stored, &mut self.queue[at]) {
                 (Ok(link), Item { op, what: What::Change(change), .. }) => {
                     let Op::PutSmall(put) = op else { continue };
-                    let (directory, expected, appends) = (put.directory, put.expected, put.appends);
+                    let directory = put.directory;
+                    let expected = put.expected;
+                    let appends = put.appends;
                     let policies = change.unstored.take().filter(|_| !is_late);
                     change.stored_from = policies.map(|policies| (std::mem::take(put), policies));
                     *op = Op::LinkEden(pb::LinkEden { directory, expected, appends, ..link });

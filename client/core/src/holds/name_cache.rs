@@ -1,7 +1,7 @@
 //! What a holder knows of its directories, with all that it has queued.
 //!
-//! Only the holder changes a held directory, and each of its changes leaves an entry here. So a page or a look-up may be of any time since
-//! the grant: it only adds names that have no entry.
+//! Only the holder changes a held directory, and each of its changes leaves an entry here. So a page or a
+//! look-up may be of any time since the grant: it only adds names that have no entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,8 @@ use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
 
 use super::{Place, Sequence, SharedState};
 
-/// A page is asked for with the first name that is not known, and then with each of this many. It costs about as much as they do.
+/// A page is asked for with the first name that is not known, and then with each of this many. It costs about
+/// as much as they do.
 const MISSES_FOR_A_PAGE: u32 = 16;
 /// Of a larger directory, the other names are looked up one by one.
 const LISTED_MAX: usize = 1 << 16;
@@ -158,8 +159,10 @@ impl Known {
             }
             _ => return None,
         };
-        (reply.consumed, reply.inode, reply.directory, reply.created_at) =
-            (1, target.0, walk.start, created_at);
+        reply.consumed = 1;
+        reply.inode = target.0;
+        reply.directory = walk.start;
+        reply.created_at = created_at;
         if rest.is_empty() {
             let attributes = self.attributes(target).filter(|_| !walk.want_spans)?;
             if let Some((own, above)) = attributes.policies.clone().zip(reply.policies.as_ref()) {
@@ -189,7 +192,8 @@ impl Known {
         }
     }
 
-    /// Takes in the reply to a read of the present that was `asked` then, and replaces attributes that are known better.
+    /// Takes in the reply to a read of the present that was `asked` then, and replaces attributes that are
+    /// known better.
     pub fn learn(&mut self, op: &Op, asked: Sequence, reply: &mut Reply, shared: &SharedState) {
         match (op, reply) {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
@@ -227,7 +231,8 @@ impl Known {
         }
     }
 
-    /// Known attributes win. Those of a held directory are learned, if nothing has changed it since it was asked for.
+    /// Known attributes win. Those of a held directory are learned, if nothing has changed it since it was
+    /// asked for.
     pub fn merge(&mut self, found: &mut Option<pb::Attributes>, asked: Sequence, shared: &SharedState) {
         let Some(found) = found else { return };
         let inode = InodeId(found.inode);
@@ -263,7 +268,8 @@ impl Known {
     fn forget_attributes(&mut self, inode: InodeId, sequence: Sequence) {
         if self.directories.contains_key(&inode) || self.inodes.contains_key(&inode) {
             let known = self.inodes.entry(inode).or_default();
-            (known.attributes, known.changed) = (None, sequence);
+            known.attributes = None;
+            known.changed = sequence;
         }
     }
 

@@ -1,6 +1,8 @@
-//! The result that the shard will give a change, and what the change does to the names and attributes that are known.
+//! The result that the shard will give a change, and what the change does to the names and attributes that
+//! are known.
 //!
-//! Only plain changes that succeed are predicted. Everything else is left to the shard, so its rules are not repeated here.
+//! Only plain changes that succeed are predicted. Everything else is left to the shard, so its rules are not
+//! repeated here.
 
 use std::time::Duration;
 
@@ -67,7 +69,8 @@ impl Predictor<'_> {
                     && op.old_directory != op.new_directory
                     && self.known.areas(op.old_directory) == self.known.areas(op.new_directory) =>
             {
-                let (from, to) = ((op.old_directory, &op.old_name), (op.new_directory, &op.new_name));
+                let from = (op.old_directory, &op.old_name);
+                let to = (op.new_directory, &op.new_name);
                 self.rename(from, to, op.target, &mut op.replace)
             }
             Op::SetAttributes(op) => self.set_attributes(op),
@@ -76,7 +79,8 @@ impl Predictor<'_> {
     }
 
     fn put(&mut self, op: &pb::PutSmall) -> Option<Prediction> {
-        let (given, more) = (op.attributes.unwrap_or_default(), op.more.clone().unwrap_or_default());
+        let given = op.attributes.unwrap_or_default();
+        let more = op.more.clone().unwrap_or_default();
         let is_plain =
             op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && more.xattrs.is_empty();
         let (kind, fits) = match op.symlink {
@@ -108,7 +112,8 @@ impl Predictor<'_> {
         self.give(op.directory, &op.name, Some(inode));
         let replaced = replaced.map(|(old, _)| old);
         match replaced {
-            // A file that is saved does not change the times of its directory, but a listing must wait for it.
+            // A file that is saved does not change the times of its directory, but a listing must wait for
+            // it.
             Some(old) => {
                 self.change(InodeId(op.directory));
                 self.change(old).attributes = None;
@@ -119,7 +124,8 @@ impl Predictor<'_> {
     }
 
     fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Prediction> {
-        let ([name], more) = (&op.names[..], op.more.clone().unwrap_or_default()) else { return None };
+        let [name] = &op.names[..] else { return None };
+        let more = op.more.clone().unwrap_or_default();
         if !more.xattrs.is_empty() || more.scratch || self.known.name(op.parent, name) != Name::Absent {
             return None;
         }
@@ -194,7 +200,8 @@ impl Predictor<'_> {
     fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Prediction> {
         let conditions = [&op.remove_xattrs, &op.with_xattrs, &op.without_xattrs];
         let is_plain = op.set_xattrs.is_empty() && conditions.iter().all(|names| names.is_empty());
-        let (inode, at) = (InodeId(op.inode), self.at);
+        let inode = InodeId(op.inode);
+        let at = self.at;
         self.known.attributes(inode).filter(|_| is_plain)?;
         let attributes = self.change(inode).attributes.as_mut()?;
         attributes.mode = op.mode.map_or(attributes.mode, |mode| mode & PERMISSIONS);
@@ -241,19 +248,22 @@ impl Predictor<'_> {
     fn make(&mut self, attributes: pb::Attributes) {
         let made = self.sequence;
         let inode = self.change(InodeId(attributes.inode));
-        (inode.attributes, inode.made) = (Some(attributes), made);
+        inode.attributes = Some(attributes);
+        inode.made = made;
     }
 
     fn touch(&mut self, directory: u64) {
         let at = self.at;
         if let Some(attributes) = &mut self.change(InodeId(directory)).attributes {
-            (attributes.mtime, attributes.changed_at) = (at, at);
+            attributes.mtime = at;
+            attributes.changed_at = at;
         }
     }
 
     fn change(&mut self, inode: InodeId) -> &mut Inode {
         let known = self.known.inodes.entry(inode).or_default();
-        (known.changed, known.changed_at) = (self.sequence, self.now);
+        known.changed = self.sequence;
+        known.changed_at = self.now;
         known
     }
 }

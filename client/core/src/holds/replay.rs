@@ -1,8 +1,9 @@
 //! The rest of a queue whose lease has ended, or of which a change was refused (HO-4).
 //!
-//! Others may have changed the directories since, so each change is an ordinary write with a condition. New inodes get other ids than
-//! programs have seen, which the later changes are given. Contents whose name is taken go to the dead map. A file that was not stored is
-//! never renamed over another one: its empty placeholder is removed.
+//! Others may have changed the directories since, so each change is an ordinary write with a condition. New
+//! inodes get other ids than programs have seen, which the later changes are given. Contents whose name is
+//! taken go to the dead map. A file that was not stored is never renamed over another one: its empty
+//! placeholder is removed.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +75,10 @@ fn burial(mut op: Op, inode: InodeId) -> Option<Vec<Op>> {
     else {
         return None;
     };
-    (*name, *replace, *expected, *appends) = (buried_name(name, inode), pb::Replace::Refuse.into(), 0, false);
+    *name = buried_name(name, inode);
+    *replace = pb::Replace::Refuse.into();
+    *expected = 0;
+    *appends = false;
     let unlink = Op::Unlink(pb::Unlink { directory: *directory, name: name.clone(), expected: 0 });
     Some(vec![op, unlink])
 }
@@ -97,7 +101,8 @@ impl Holder {
 
     pub(super) fn next_late(&self, shared: &SharedState) -> Option<(Purpose, Work)> {
         let item = self.queue.front().filter(|item| !is_unstored(item))?;
-        let (change, mut op) = (item.change()?, item.op.clone());
+        let change = item.change()?;
+        let mut op = item.op.clone();
         shared.renumber(&mut op);
         if let Op::PutSmall(op) = &mut op
             && op.placeholder
@@ -109,7 +114,9 @@ impl Holder {
         let (directory, name) = item.place();
         let directory = shared.real(directory.0);
         let look_up = |name| {
-            let (start, components, token) = (directory, vec![name], self.token);
+            let start = directory;
+            let components = vec![name];
+            let token = self.token;
             Work::Read(shard_request::Op::Walk(pb::Walk { start, components, token, ..Default::default() }))
         };
         let work = match (&change.step, op) {
@@ -161,8 +168,9 @@ impl Holder {
                     (Step::Remove(error), _) => self.finish_late(Err(error), shared),
                     // Its blocks may have expired while this client was cut off.
                     (_, Some(_)) if !is_taken && let Some((put, policies)) = change.stored_from.take() => {
-                        (*op, change.unstored, change.step) =
-                            (Op::PutSmall(put), Some(policies), Step::Apply);
+                        *op = Op::PutSmall(put);
+                        change.unstored = Some(policies);
+                        change.step = Step::Apply;
                     }
                     (Step::Bury(error), refused) => {
                         change.step = if refused.is_none() { Step::Bury(error.clone()) } else { Step::Apply };
@@ -190,7 +198,8 @@ impl Holder {
             Some(What::Change(change))
                 if change.placeholder.is_some() && change.caller == Caller::Answered =>
             {
-                (change.step, change.unstored) = (Step::Remove(error), None);
+                change.step = Step::Remove(error);
+                change.unstored = None;
             }
             _ => self.finish_late(Err(error), shared),
         }
@@ -203,7 +212,8 @@ impl Holder {
         shared: &mut SharedState,
     ) {
         let Some(item) = self.pop() else { return };
-        let (Some(change), Phase::Late(late)) = (item.change(), &mut self.phase) else { return };
+        let Some(change) = item.change() else { return };
+        let Phase::Late(late) = &mut self.phase else { return };
         match outcome.as_ref().map(|result| &result.result) {
             Ok(Some(
                 Written::Link(pb::LinkReply { inode, .. })

@@ -12,7 +12,8 @@ pub(super) enum Scope {
     Nothing,
     /// The same, but this directory must exist.
     Beside(InodeId),
-    /// These names, their directories, and what they lead to. The empty name stands for the attributes of its inode.
+    /// These names, their directories, and what they lead to. The empty name stands for the attributes of its
+    /// inode.
     Names(Vec<Place>),
     /// How a directory stores and places what is made in it.
     Rules(InodeId),
@@ -72,7 +73,8 @@ pub fn changed_by(op: &Op) -> Option<Vec<(InodeId, Bytes)>> {
     Some(of(op)).filter(|scope| !matches!(scope, Scope::Unknown)).map(Scope::into_names)
 }
 
-/// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves the look-up of a new name.
+/// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves
+/// the look-up of a new name.
 pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {
     let directories = match op {
         Op::PutSmall(op) if op.expected == 0 => [op.directory, 0],
@@ -86,7 +88,8 @@ pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = Inode
     directories.into_iter().filter(|&directory| directory != 0).map(InodeId)
 }
 
-/// The directories that the steps of a transaction change. A hold that is missing here is recalled, which only takes longer.
+/// The directories that the steps of a transaction change. A hold that is missing here is recalled, which
+/// only takes longer.
 pub fn of_transaction(op: &crossdir_request::Op) -> Vec<InodeId> {
     let directories = match op {
         crossdir_request::Op::Mkdir(op) => vec![op.parent],

@@ -1,7 +1,9 @@
-//! The workload `holds`: a client changes a directory through [`Holds`], while a rival without holds reads and changes it.
+//! The workload `holds`: a client changes a directory through [`Holds`], while a rival without holds reads
+//! and changes it.
 //!
-//! One future plays both, one request after the other, so a map says what each answer must be. The holder is a bad one: it stands still
-//! for longer than its lease, and goes away with a full queue. Contents that need blocks are left to the tests with real processes.
+//! One future plays both, one request after the other, so a map says what each answer must be. The holder is
+//! a bad one: it stands still for longer than its lease, and goes away with a full queue. Contents that need
+//! blocks are left to the tests with real processes.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -67,8 +69,12 @@ impl Workload {
             && let Some(directory) = self.own_directory(id).await
         {
             let holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
-            let (running, states, began) = (Vec::new(), vec![Names::new()], Link::now(self.port()));
-            let (workload, seen, rivals) = (self, &seen, Names::new());
+            let running = Vec::new();
+            let states = vec![Names::new()];
+            let began = Link::now(self.port());
+            let workload = self;
+            let seen = &seen;
+            let rivals = Names::new();
             Session {
                 workload,
                 seen,
@@ -135,7 +141,8 @@ impl Workload {
             Work::Store(_) => return Done::Unanswered,
         };
         let lease = write.queue.as_ref().and_then(|queue| Some(queue.ops.first()?.lease));
-        let (is_ended, sent) = (lease.is_some() && lease == seen.borrow().ended, Link::now(self.port()));
+        let is_ended = lease.is_some() && lease == seen.borrow().ended;
+        let sent = Link::now(self.port());
         let Ok(results) = self.calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await
         else {
             return Done::Unanswered;
@@ -201,7 +208,10 @@ impl Session<'_> {
     /// Runs the holder's jobs as far as they can go now.
     fn pump(&mut self, context: &mut Context<'_>) {
         loop {
-            let (workload, seen, at, now) = (self.workload, self.seen, self.directory, self.steady());
+            let workload = self.workload;
+            let seen = self.seen;
+            let at = self.directory;
+            let now = self.steady();
             for job in self.holds.jobs(now) {
                 self.running
                     .push(Box::pin(async move { (job.id, workload.perform(at, job.work, seen).await) }));
@@ -213,7 +223,8 @@ impl Session<'_> {
             drop(self.running.remove(n));
             self.holds.done(id, done, now);
         }
-        let (due_at, now) = (self.holds.due_at(), self.steady());
+        let due_at = self.holds.due_at();
+        let now = self.steady();
         if due_at != self.timer.as_ref().map(|(at, _)| *at) || due_at.is_some_and(|at| at <= now) {
             self.timer = due_at.map(|at| (at, Link::sleep(self.workload.port(), at.saturating_sub(now))));
         }
@@ -239,7 +250,8 @@ impl Session<'_> {
     }
 
     async fn write(&mut self, op: Op, urgency: &Urgency) -> Option<Written> {
-        let (workload, shard) = (self.workload, self.directory.shard());
+        let workload = self.workload;
+        let shard = self.directory.shard();
         let change = |holds: &mut Holds| {
             let now = Now { steady: Link::now(workload.port()), time: workload.port().time() };
             Some(holds.change(shard, &op, urgency.clone(), now))
@@ -261,7 +273,8 @@ impl Session<'_> {
 
     /// The attributes of what has the name.
     async fn find(&mut self, name: &Bytes) -> Option<Option<pb::Attributes>> {
-        let (start, components) = (self.directory.0, vec![name.clone()]);
+        let start = self.directory.0;
+        let components = vec![name.clone()];
         let mut request =
             Request::Walk(pb::Walk { start, components, want_attributes: true, ..Default::default() });
         let now = if self.workload.port().cluster.bug == Some(Bug::HoldsForEver) {
@@ -306,8 +319,8 @@ impl Session<'_> {
         let mut put = self.put(&name);
         if let Some(old) = self.find(&name).await? {
             let identity = if old.identity == 0 { old.inode } else { old.identity };
-            (put.expected, put.more) =
-                (old.inode, Some(pb::MoreAttributes { identity, ..Default::default() }));
+            put.expected = old.inode;
+            put.more = Some(pb::MoreAttributes { identity, ..Default::default() });
         }
         let size = self.size;
         self.write(Op::PutSmall(put), &Urgency::Usual).await?;
@@ -316,13 +329,16 @@ impl Session<'_> {
     }
 
     async fn remove_or_rename(&mut self) -> Option<()> {
-        let (name, new_name, directory) = (self.some_name("h"), self.some_name("h"), self.directory.0);
+        let name = self.some_name("h");
+        let new_name = self.some_name("h");
+        let directory = self.directory.0;
         let Some(&size) = self.told().get(&name) else { return Some(()) };
         let op = match name == new_name {
             true => Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0 }),
             false => {
-                let (old_name, new_name, replace) =
-                    (name.clone(), new_name.clone(), pb::Replace::File.into());
+                let old_name = name.clone();
+                let new_name = new_name.clone();
+                let replace = pb::Replace::File.into();
                 Op::Rename(pb::Rename { directory, old_name, new_name, replace })
             }
         };

@@ -1,4 +1,5 @@
-//! Held directories and their queues: what they save, what other hosts see, and what a crash or a lapsed lease leaves.
+//! Held directories and their queues: what they save, what other hosts see, and what a crash or a lapsed
+//! lease leaves.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,9 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use eggs_client::{ListOptions, Replace};
-use eggs_tests::{
-    MountedDirectory, TOO_LONG, Up, bytes, can_mount, get, reserve_port, runtime, scratch, until,
-};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, runtime, scratch, until};
 use rustix::process::Signal;
 
 use super::names;
@@ -20,9 +19,6 @@ const FSYNC: &str = "--durable=fsync";
 
 /// Runs a test with a cluster that has `/d`, and a folder.
 fn with_cluster(test: impl FnOnce(&Up, &Path)) {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /d");
@@ -66,7 +62,8 @@ fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
             &folder.join("m"),
             &[FSYNC, "--metrics", &metrics.to_string()],
         );
-        let (top, mut shown) = (mount.path().join("d"), BTreeMap::new());
+        let top = mount.path().join("d");
+        let mut shown = BTreeMap::new();
         let file = |n: usize| top.join(format!("{}/{n}", n / 50));
         for n in 0..400 {
             fs::create_dir_all(file(n).parent().unwrap()).unwrap();
@@ -166,8 +163,9 @@ fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
     }
 }
 
-/// Lets `queue` change a held directory that has the files `0` to `4`, and stops the mount until its lease has ended and another client
-/// has written the file `theirs` there. Returns the directory's path in the cluster.
+/// Lets `queue` change a held directory that has the files `0` to `4`, and stops the mount until its lease
+/// has ended and another client has written the file `theirs` there. Returns the directory's path in the
+/// cluster.
 fn outlive_the_lease<T>(
     up: &Up,
     mount: &mut MountedDirectory,
@@ -179,7 +177,8 @@ fn outlive_the_lease<T>(
     let client = runtime.block_on(up.client());
     // A busy machine may send the queue before the mount is stopped.
     for round in 0..20 {
-        let (top, mounted) = (format!("/d/{round}"), mount.path().join(format!("d/{round}")));
+        let top = format!("/d/{round}");
+        let mounted = mount.path().join(format!("d/{round}"));
         fs::create_dir(&mounted).unwrap();
         (0..5).for_each(|n| fs::write(mounted.join(n.to_string()), "warm").unwrap());
         sync(&mounted).unwrap();
@@ -303,7 +302,8 @@ fn a_kept_listing_shows_every_change() {
         let metrics = reserve_port();
         let mount =
             MountedDirectory::start(up.address(), &folder.join("m"), &["--metrics", &metrics.to_string()]);
-        let (top, ctl) = (mount.path().join("d"), up.ctl().in_folder(folder));
+        let top = mount.path().join("d");
+        let ctl = up.ctl().in_folder(folder);
         fs::create_dir(folder.join("many")).unwrap();
         (0..3000).for_each(|n| fs::write(folder.join(format!("many/{n}")), "").unwrap());
         ctl.ok("sync many eggs:/d");
@@ -339,7 +339,8 @@ fn a_kept_listing_shows_every_change() {
 #[test]
 fn a_small_read_fetches_little() {
     with_cluster(|up, folder| {
-        let (metrics, all) = (reserve_port(), bytes(40 << 20, 5));
+        let metrics = reserve_port();
+        let all = bytes(40 << 20, 5);
         up.ctl().run_with(["put", "-", "/large"], &all).ok();
         let mount =
             MountedDirectory::start(up.address(), &folder.join("m"), &["--metrics", &metrics.to_string()]);
