@@ -11,7 +11,7 @@ use std::time::Instant;
 use crate::backing::open_root;
 use crate::error::{At as _, Error, Result};
 use crate::mountpoints;
-use crate::socket::{PATIENCE, POLL};
+use crate::socket::{POLL, TIMEOUT};
 
 /// The process that has the mount.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl PrivateMount {
             BufReader::new(child.stdout.take().ok_or_else(|| Error::at(mountpoint, "no output"))?);
         if output.read_line(&mut String::new()).at(mountpoint)? == 0 {
             let _ = child.wait();
-            return Err(last_words(said));
+            return Err(last_message(said));
         }
         let root = open_root(mountpoint);
         eggs_mount_point::unmount(mountpoint, true).at(mountpoint)?;
@@ -47,7 +47,7 @@ impl PrivateMount {
     /// Waits a while for the process to store what is left. All descriptors of the mount must be closed.
     pub fn finish(mut self) {
         let began = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) && began.elapsed() < PATIENCE {
+        while matches!(self.child.try_wait(), Ok(None)) && began.elapsed() < TIMEOUT {
             std::thread::sleep(POLL);
         }
     }
@@ -61,7 +61,7 @@ pub(crate) fn spawn_quietly(command: &mut Command) -> Result<(Child, File)> {
 }
 
 /// Why such a process has failed: its last line, without the name of its command.
-pub(crate) fn last_words(mut said: File) -> Error {
+pub(crate) fn last_message(mut said: File) -> Error {
     let mut bytes = Vec::new();
     let _ = said.rewind().and_then(|()| said.take(1 << 20).read_to_end(&mut bytes));
     let text = String::from_utf8_lossy(&bytes);

@@ -11,10 +11,10 @@ use eggs_chaos_core::{FORMER_BYTES_MAX, FileId, Settings, World};
 use eggs_mount_point::{Mounted, full};
 
 use crate::backing::open_root;
-use crate::cluster::{PrivateMount, last_words, spawn_quietly};
+use crate::cluster::{PrivateMount, last_message, spawn_quietly};
 use crate::error::{At as _, Error, Result};
 use crate::server::Server;
-use crate::socket::{self, Order, PATIENCE, POLL, Response, Wire};
+use crate::socket::{self, Order, POLL, Response, TIMEOUT, Wire};
 use crate::{Joined, LogPlace, MountOptions, Stop, mountpoints};
 
 /// How long a server may take to start. With a cluster, that includes connecting to it.
@@ -75,7 +75,7 @@ pub fn serve(source: &Source<'_>, stop: Stop<'_>) -> Result<()> {
         Server::start(root, name, listener, World::new(FORMER_BYTES_MAX, None), None, true)?,
         Instant::now(),
     );
-    while !stop() && !server.has_ended(4 * POLL, began.elapsed() > PATIENCE) {}
+    while !stop() && !server.has_ended(4 * POLL, began.elapsed() > TIMEOUT) {}
     server.close();
     private.into_iter().for_each(PrivateMount::finish);
     Ok(())
@@ -149,7 +149,7 @@ fn start_server(started: &mut Option<(Child, File)>, server: &dyn Fn() -> Comman
     if let Some((mut child, said)) = started.take() {
         match child.try_wait().at("the server")? {
             None => *started = Some((child, said)),
-            Some(status) if !status.success() => return Err(last_words(said)),
+            Some(status) if !status.success() => return Err(last_message(said)),
             Some(_) => {}
         }
         return Ok(());
@@ -173,7 +173,7 @@ impl Connection {
         if is_left && !stop() {
             return Err(Error::at(mountpoint, format!("its server, process {}, has died", self.joined.pid)));
         }
-        while !is_busy && let Ok(Some(Response::Log(line))) = self.wire.receive(PATIENCE, &|| false) {
+        while !is_busy && let Ok(Some(Response::Log(line))) = self.wire.receive(TIMEOUT, &|| false) {
             show(&line);
         }
         Ok(())
@@ -194,7 +194,7 @@ pub fn unmount(typed: &Path) -> Result<bool> {
     let watch = ask(&mounted.source, &Order::Watch { mountpoint }, ANSWER, &|| false).ok().flatten();
     if let (false, Some((_, mut wire))) = (mountpoints::detach(&mounted)?, watch) {
         // Afterwards all that was written is in the backing, and the log is complete.
-        let _ = wire.receive::<Response>(PATIENCE, &|| false);
+        let _ = wire.receive::<Response>(TIMEOUT, &|| false);
     }
     Ok(true)
 }
@@ -246,7 +246,7 @@ fn mount_over(path: &Path) -> Result<Mounted> {
 
 fn ask_mount(path: &Path, order: impl FnOnce(PathBuf) -> Order) -> Result<Response> {
     let mounted = mount_over(path)?;
-    let answer = ask(&mounted.source, &order(mounted.mountpoint), PATIENCE, &|| false).at(path)?;
+    let answer = ask(&mounted.source, &order(mounted.mountpoint), TIMEOUT, &|| false).at(path)?;
     answer
         .map(|(response, _)| response)
         .ok_or_else(|| Error::at(path, "its server has died; `eggsctl chaos umount` removes the mount"))

@@ -24,7 +24,7 @@ use crate::journal::{Log, LogPlace, Trace};
 use crate::kernel::Kernel;
 use crate::mountpoints;
 use crate::request::{Caller, MountId};
-use crate::socket::{Order, PATIENCE, POLL, Response, Wire};
+use crate::socket::{Order, POLL, Response, TIMEOUT, Wire};
 
 /// Lines of a log that wait for a terminal.
 pub(crate) const LOG_LINES_MAX: usize = 10_000;
@@ -250,7 +250,7 @@ impl Server {
 
     fn obey(self: &Arc<Server>, mut wire: Wire) -> std::io::Result<()> {
         let refused = |error: Error| Response::Refused(error.0);
-        let order = match wire.receive(PATIENCE, &|| false) {
+        let order = match wire.receive(TIMEOUT, &|| false) {
             Ok(Some(order)) => order,
             Ok(None) => return Ok(()),
             Err(error) => return wire.send(&refused(Error::at("the server is of another version", error))),
@@ -290,7 +290,7 @@ impl Server {
 
     /// Waits until a mount has ended. If the process ends with it, only that ends the wait.
     fn linger(&self, mount: Option<MountId>) {
-        self.wait(PATIENCE, |mounts| {
+        self.wait(TIMEOUT, |mounts| {
             !(mounts.is_ending && self.ends_process)
                 && mount.is_none_or(|mount| !mounts.live.contains_key(&mount))
         });

@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 /// How often a wait looks whether it should end.
 pub(crate) const POLL: Duration = Duration::from_millis(50);
 /// How long the other end may take for what needs no waiting. A busy machine needs that.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a server is asked. A connection carries one order.
 #[derive(Debug, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Wire {
             ));
         }
         stream.set_read_timeout(Some(POLL))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Wire { stream: BufReader::new(stream), line: Vec::new() })
     }
 

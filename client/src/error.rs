@@ -364,7 +364,7 @@ pub(crate) fn if_found<T>(result: Result<T>) -> Result<Option<T>> {
 }
 
 /// What a block service refused, for people.
-pub(crate) fn block_error_words(error: &pb::Error) -> String {
+pub(crate) fn block_error_message(error: &pb::Error) -> String {
     match BlockError::from_code(error.code) {
         Some(code) => code.to_string(),
         None => format!("{} (code {})", shortened(&error.message), error.code),

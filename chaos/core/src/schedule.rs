@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::{Asked, FileId, Op};
 
 /// A program may take this much longer for its next request than twice the recorded time. A busy machine needs that.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The requests of a trace, and whose turn it is. Clones share the requests, of which there may be millions.
 #[derive(Debug, Clone, Default)]
@@ -69,7 +69,7 @@ impl Schedule {
 
     /// How long other requests are held for the next one.
     pub fn patience(&self) -> Duration {
-        PATIENCE + 2 * self.time().saturating_sub(self.last)
+        TIMEOUT + 2 * self.time().saturating_sub(self.last)
     }
 }
 

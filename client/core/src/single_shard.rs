@@ -9,7 +9,7 @@ use eggs_proto::pb::write_result;
 use eggs_proto::{ServiceError, ShardError, pb};
 
 /// How long a call waits for the coordinator's locks. Then the coordinator is asked, whose queue is fair.
-const LOCKED_PATIENCE: Duration = Duration::from_millis(100);
+const LOCKED_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What follows an attempt to have a shard run an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Next {
 /// Decides what follows an attempt. `asked` is the shard's answer, or the error of the call. `waited` is the time since the first attempt.
 pub fn next<E>(asked: &Result<pb::WriteResult, E>, waited: Duration) -> Next {
     match asked.as_ref().ok().and_then(refusal) {
-        Some(ShardError::Locked) if waited < LOCKED_PATIENCE => Next::Repeat,
+        Some(ShardError::Locked) if waited < LOCKED_TIMEOUT => Next::Repeat,
         // A group refuses with `UnsupportedVersion` until it has heard that all hosts are upgraded.
         Some(ShardError::Locked | ShardError::UnsupportedVersion) => Next::Coordinator,
         _ => Next::Return,

@@ -194,14 +194,14 @@ impl Context {
         match tokio::time::timeout(first_word, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                self.out.remark(Self::waiting_words(shuckle, timeout));
+                self.out.remark(Self::waiting_message(shuckle, timeout));
                 connecting.await
             }
         }
     }
 
     /// Said when there is no answer yet.
-    fn waiting_words(shuckle: &[String], timeout: Duration) -> String {
+    fn waiting_message(shuckle: &[String], timeout: Duration) -> String {
         let here =
             |address: &String| ["127.", "localhost:", "[::1]:"].iter().any(|here| address.starts_with(here));
         let advice = match shuckle.iter().all(here) {

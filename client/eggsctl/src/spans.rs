@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::output::json_crc;
 
 /// ` domain=… path=… flags=…`, or a note that the disk is unknown.
-pub fn disk_words(disks: &Disks, service: u64) -> String {
+pub fn disk_message(disks: &Disks, service: u64) -> String {
     let Some(disk) = disks.get(service) else { return " (not in the cluster)".to_owned() };
     let mut words = format!(" domain={} address={} path={}", disk.failure_domain, disk.address, disk.path);
     if disk.flags != 0 {

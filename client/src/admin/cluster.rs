@@ -7,7 +7,7 @@ use eggs_wire::reason;
 use futures_util::{StreamExt, stream};
 
 use crate::Client;
-use crate::error::{ClientError, Result, block_error_words};
+use crate::error::{ClientError, Result, block_error_message};
 use crate::types::ShardState;
 
 const SHARDS_IN_FLIGHT: usize = 8;
@@ -50,7 +50,7 @@ impl Client {
                 Ok(Err(status)) => Err(unreachable(reason(&status))),
                 Ok(Ok(reply)) => match reply.into_inner() {
                     pb::BlockStatsReply { error: Some(error), .. } => {
-                        Err(unreachable(block_error_words(&error)))
+                        Err(unreachable(block_error_message(&error)))
                     }
                     reply => Ok(reply.block_services),
                 },

@@ -12,7 +12,7 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::types::UserRole;
 
 /// A revoke must work while a shard is down. After this time, it goes by the paths that the registry has stored.
-const LOOKUP_PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A user's role in a directory and everything below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,11 +43,11 @@ impl Client {
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
         let (grants, path) = (self.grants(Some(user)).await?, path.as_ref());
         let (stored, what) = (stored_path(path), String::from_utf8_lossy(path));
-        let now = match timeout(LOOKUP_PATIENCE, self.directory(path)).await {
+        let now = match timeout(LOOKUP_TIMEOUT, self.directory(path)).await {
             Ok(found) => found.map(|found| found.inode()),
             Err(_) => Err(ClientError::Unreachable {
                 tried: format!("the shards of {what}"),
-                after: LOOKUP_PATIENCE,
+                after: LOOKUP_TIMEOUT,
             }),
         };
         let former = grants.iter().filter(|grant| !stored.is_empty() && grant.path == stored);

@@ -37,9 +37,9 @@ const TRY_MAX: Duration = Duration::from_secs(15);
 const REGISTRY_TRY_MAX: Duration = Duration::from_secs(3);
 /// Disks come back within the time after which they count as stale; a full cluster does not. So a writer waits
 /// for that time, while the janitor continues with other repairs.
-pub(crate) const NO_SPACE_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the last host of an earlier version has been upgraded, or a cluster is new, shards do what is new within seconds.
-pub(crate) const UPGRADE_PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Session and sequence of a write; zeros in reads.
 type Ids = (SessionId, u64);
@@ -52,9 +52,9 @@ fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline)
     match ShardError::from_code(error.code) {
         Some(ShardError::NoBlockServices) => {
             let repairs = matches!(op, write_op::Op::PlaceReplacements(_));
-            !repairs && deadline.elapsed() < NO_SPACE_PATIENCE
+            !repairs && deadline.elapsed() < NO_SPACE_TIMEOUT
         }
-        Some(ShardError::UnsupportedVersion) => deadline.elapsed() < UPGRADE_PATIENCE,
+        Some(ShardError::UnsupportedVersion) => deadline.elapsed() < UPGRADE_TIMEOUT,
         Some(code) => code.retry() == Retry::Later,
         None => false,
     }

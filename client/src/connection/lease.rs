@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
 use crate::connection::ask::Deadline;
-use crate::connection::call::UPGRADE_PATIENCE;
+use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 
@@ -85,7 +85,7 @@ impl Client {
 
     /// Waits for that level, which a new cluster has within seconds.
     pub(crate) async fn need_leases(&self, what: &str) -> Result<()> {
-        let deadline = Deadline::new(UPGRADE_PATIENCE.min(self.shared.options.timeout));
+        let deadline = Deadline::new(UPGRADE_TIMEOUT.min(self.shared.options.timeout));
         while !self.has_leases().await {
             if !deadline.sleep(PAUSE).await {
                 let reason = "locks and keys must wait until all hosts have the new version";

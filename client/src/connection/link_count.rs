@@ -13,7 +13,7 @@ use crate::connection::ask::Deadline;
 use crate::connection::shared::Shared;
 
 /// Long enough for an election. The change of the name has succeeded, and its caller waits.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn mark(link: u64, named: bool, at: u64) -> pb::MarkLink {
     pb::MarkLink { link, named, at }
@@ -50,7 +50,7 @@ impl Shared {
                 writes.push(self.send_write(
                     shard(&batch[0]),
                     ops,
-                    Deadline::new(PATIENCE.min(self.options.timeout)),
+                    Deadline::new(TIMEOUT.min(self.options.timeout)),
                 ));
             }
         }

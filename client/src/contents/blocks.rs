@@ -22,7 +22,7 @@ use futures_util::{TryStreamExt as _, stream};
 use tracing::debug_span;
 
 use crate::connection::shared::Shared;
-use crate::error::block_error_words;
+use crate::error::block_error_message;
 use crate::metrics::Kind;
 
 /// A block service that breaks off or cannot be connected to is asked again for this long: a daemon that
@@ -144,10 +144,10 @@ impl Shared {
             Some(write_block_reply::Result::Error(error)) => match BlockError::from_code(error.code) {
                 // It moved to another host: the map will say.
                 Some(BlockError::UnknownBlockService) => {
-                    Err(WriteFailure::Transport(block_error_words(&error)))
+                    Err(WriteFailure::Transport(block_error_message(&error)))
                 }
-                Some(BlockError::Busy) => Err(WriteFailure::Busy(block_error_words(&error))),
-                _ => Err(WriteFailure::Refused(block_error_words(&error))),
+                Some(BlockError::Busy) => Err(WriteFailure::Busy(block_error_message(&error))),
+                _ => Err(WriteFailure::Refused(block_error_message(&error))),
             },
             None => Err(WriteFailure::Refused("empty reply".to_owned())),
         }
@@ -314,8 +314,8 @@ pub(crate) fn fetch_failure(error: &pb::Error) -> FetchFailure {
         Some(BlockError::UnknownBlock) => FetchFailure::Damaged(Damage::Missing),
         Some(BlockError::Corrupt) => FetchFailure::Damaged(Damage::Corrupt),
         // The ticket comes again from a shard, which may be away.
-        Some(BlockError::BadCertificate) => FetchFailure::Unreachable(block_error_words(error)),
-        Some(code) if code.retry() == Retry::Never => FetchFailure::Refused(block_error_words(error)),
-        _ => FetchFailure::Unreachable(block_error_words(error)),
+        Some(BlockError::BadCertificate) => FetchFailure::Unreachable(block_error_message(error)),
+        Some(code) if code.retry() == Retry::Never => FetchFailure::Refused(block_error_message(error)),
+        _ => FetchFailure::Unreachable(block_error_message(error)),
     }
 }

@@ -23,7 +23,7 @@ use crate::batches::{Cut, cut_up, in_order};
 use crate::connection::peer::Peer;
 use crate::connection::shared::Shared;
 use crate::contents::blocks::{client, fetch_failure, silent};
-use crate::error::block_error_words;
+use crate::error::block_error_message;
 use crate::metrics::Kind;
 
 /// Bytes of blocks in one request or answer: with what is said of each, well below the limit of a message.
@@ -64,7 +64,7 @@ impl Shared {
             let results = self.spread(Kind::BlockWrite, blocks, about, &BY_BYTES, write).await;
             let proof = |result: pb::ProvenBlock| match &result.result {
                 Some(proven_block::Result::Error(error)) if is_busy(error) => {
-                    Err(NotWritten::Busy(block_error_words(error)))
+                    Err(NotWritten::Busy(block_error_message(error)))
                 }
                 _ => proof_of(result).map_err(NotWritten::Failed),
             };
@@ -138,7 +138,7 @@ impl Shared {
         };
         match reply.error {
             Some(error) if is_busy(&error) => Ok(all_busy(error)),
-            Some(error) => Err(block_error_words(&error)),
+            Some(error) => Err(block_error_message(&error)),
             None if reply.results.len() != asked => Err("wrong number of results".to_owned()),
             None => Ok(reply.results),
         }
@@ -305,13 +305,13 @@ fn is_busy(error: &pb::Error) -> bool {
 
 /// The whole request was.
 fn refused(error: Option<pb::Error>) -> Result<(), String> {
-    error.map_or(Ok(()), |error| Err(block_error_words(&error)))
+    error.map_or(Ok(()), |error| Err(block_error_message(&error)))
 }
 
 fn proof_of(result: pb::ProvenBlock) -> Result<Bytes, String> {
     match result.result {
         Some(proven_block::Result::Proof(proof)) => Ok(proof),
-        Some(proven_block::Result::Error(error)) => Err(block_error_words(&error)),
+        Some(proven_block::Result::Error(error)) => Err(block_error_message(&error)),
         None => Err("empty reply".to_owned()),
     }
 }

@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 
 use crate::batches::{Cut, cut_up};
 use crate::connection::ask::Deadline;
-use crate::connection::call::NO_SPACE_PATIENCE;
+use crate::connection::call::NO_SPACE_TIMEOUT;
 use crate::connection::lease::PAUSE;
 use crate::contents::blocks_many::NotWritten;
 use crate::contents::eden::{Prepared, Spare};
@@ -405,7 +405,7 @@ impl Client {
             // Disks may be restarting. With the lease, the holder tries again by itself.
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
-            let deadline = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_PATIENCE));
+            let deadline = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_TIMEOUT));
             if is_full && queue.is_none() && deadline.sleep(PAUSE).await {
                 continue;
             }

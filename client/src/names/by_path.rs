@@ -8,7 +8,7 @@ use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardError, Time, level, names, pb, policy};
 use futures_util::future::BoxFuture;
 
-use crate::connection::call::UPGRADE_PATIENCE;
+use crate::connection::call::UPGRADE_TIMEOUT;
 use crate::error::{ClientError, Refusal, Result};
 use crate::names::listing::Listing;
 use crate::names::path::Path;
@@ -275,7 +275,7 @@ impl Client {
             fn are_known(map: &pb::ClusterMapReply) -> Option<()> {
                 (level::of_all(map, pb::StoreKind::StoreShard) >= LEVEL_PAST).then_some(())
             }
-            let patience = UPGRADE_PATIENCE.min(self.shared.options.timeout);
+            let patience = UPGRADE_TIMEOUT.min(self.shared.options.timeout);
             self.wait_for(patience, are_known).await?.ok_or_else(|| {
                 let reason = format_args!(
                     "a host of an earlier version would {would}; this works once all hosts are upgraded \

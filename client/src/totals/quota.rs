@@ -21,9 +21,9 @@ use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
 use crate::{Client, Directory};
 
 /// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
-const COUNT_PATIENCE: Duration = Duration::from_secs(10);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this time without the stored totals, the estimate is used.
-const STORED_PATIENCE: Duration = Duration::from_secs(1);
+const STORED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Counts for one refusal, while changes of this client make them doubtful.
 const COUNTS_MAX: usize = 3;
 /// A longer file always looks up what it replaces, so that it does not keep room from others that it does not need.
@@ -319,7 +319,7 @@ impl Client {
 
     /// `None`: the shard does not answer.
     async fn stored_usage(&self, directory: InodeId) -> Option<(pb::Quota, Amount)> {
-        let reports = timeout(STORED_PATIENCE, stale::reports(self, vec![directory])).await.ok()?.ok()?;
+        let reports = timeout(STORED_TIMEOUT, stale::reports(self, vec![directory])).await.ok()?.ok()?;
         let report = reports.first().copied().unwrap_or_default();
         let totals = report.totals.unwrap_or_default();
         Some((report.quota.unwrap_or_default(), Amount { bytes: totals.bytes, entries: totals.entries() }))
@@ -332,7 +332,7 @@ impl Client {
         if !self.shared.budgets.lock().begin_count(directory, since) {
             return;
         }
-        let found = match timeout(COUNT_PATIENCE, self.exact_usage(directory)).await {
+        let found = match timeout(COUNT_TIMEOUT, self.exact_usage(directory)).await {
             Ok(Ok(found)) => Some(found),
             _ => self.stored_usage(directory).await,
         };
@@ -358,7 +358,7 @@ impl Client {
             }
             (here == InodeId::ROOT).then(|| if path.is_empty() { "/".to_owned() } else { path })
         };
-        timeout(COUNT_PATIENCE, climb).await.ok().flatten().unwrap_or_else(|| format!("inode {directory}"))
+        timeout(COUNT_TIMEOUT, climb).await.ok().flatten().unwrap_or_else(|| format!("inode {directory}"))
     }
 
     /// The path of a directory that is granted to this user, or is above such a one. The user cannot list its parent, but may walk to it.

@@ -11,7 +11,7 @@ use crate::error::{ClientError, Result};
 use crate::upkeep::Upkeep;
 
 /// A shard that is away delays the other steps of its wave no longer than this.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Upkeep {
     /// Sends all steps at once, each in its own request, since it may be hundreds of rows.
@@ -21,7 +21,7 @@ impl Upkeep {
     ) -> Vec<(pb::MarkArea, Result<pb::MarkAreaReply>)> {
         let send = |step: pb::MarkArea| async move {
             let (shard, ops) = (InodeId(step.inode).shard(), vec![write_op::Op::MarkArea(step.clone())]);
-            let results = self.client.shared.shard_write_once(shard, ops, Deadline::new(PATIENCE)).await;
+            let results = self.client.shared.shard_write_once(shard, ops, Deadline::new(TIMEOUT)).await;
             let inode = InodeId(step.inode);
             let reply =
                 results.and_then(|mut results| match results.pop().and_then(|result| result.result) {

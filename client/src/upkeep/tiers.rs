@@ -17,7 +17,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, ShardError, ShardId, flags, p
 use crate::contents::blocks;
 use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::span_reader::{SpanReader, Wanted};
-use crate::error::{ClientError, Result, block_error_words, if_found};
+use crate::error::{ClientError, Result, block_error_message, if_found};
 use crate::names::by_path;
 use crate::types::Span;
 use crate::upkeep::{BlockVerdict, Upkeep};
@@ -231,7 +231,7 @@ impl Upkeep {
             .await
             .map_err(|status| unreachable(eggs_wire::reason(&status)))?;
         let mut reply = reply.into_inner();
-        reply.error.take().map_or(Ok(reply), |error| Err(unreachable(block_error_words(&error))))
+        reply.error.take().map_or(Ok(reply), |error| Err(unreachable(block_error_message(&error))))
     }
 
     /// The garbage comes last, because blocks of files become garbage, and never the reverse.

@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 100;
 /// The most paths that are remembered.
 const FOUND_MAX: usize = 1000;
 /// Grants and keys must be listed while a shard is down. So the paths of one list are checked for at most this long.
-const CHECK_PATIENCE: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKS_AT_ONCE: usize = 64;
 
 /// Finds the present paths of directories by their inodes, and remembers them.
@@ -86,7 +86,7 @@ impl DirectoryPaths {
         &self,
         stored: BTreeMap<InodeId, Vec<u8>>,
     ) -> Result<BTreeMap<InodeId, Option<Vec<u8>>>> {
-        let (deadline, mut present) = (Instant::now() + CHECK_PATIENCE, BTreeMap::new());
+        let (deadline, mut present) = (Instant::now() + CHECK_TIMEOUT, BTreeMap::new());
         let (mut waiting, mut running) = (stored.into_iter(), FuturesUnordered::new());
         loop {
             for (directory, path) in waiting.by_ref().take(CHECKS_AT_ONCE - running.len()) {

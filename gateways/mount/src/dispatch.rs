@@ -36,9 +36,9 @@ use crate::read::ReadFiles;
 use crate::write::WritableFiles;
 
 /// Contents may have to be put together from what is left of them.
-const DATA_PATIENCE: u32 = 2;
+const DATA_TIMEOUT_FACTOR: u32 = 2;
 /// Files that are open for writing answer within the grace time after something has moved last. Long ones take their time to be published.
-pub(crate) const WRITE_PATIENCE: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The client gives up by itself when the time is over, and says more than that there was no answer.
 const LATER: Duration = Duration::from_secs(5);
 
@@ -169,7 +169,7 @@ impl Mount {
             | Call::Rename { .. }
             | Call::SetAttributes { .. }
             | Call::SetXattr { .. }
-            | Call::RemoveXattr { .. } => WRITE_PATIENCE,
+            | Call::RemoveXattr { .. } => WRITE_TIMEOUT,
             _ => self.grace + LATER,
         }
     }
@@ -212,7 +212,7 @@ impl Mount {
     }
 
     pub fn data_patience(&self) -> Duration {
-        self.grace * DATA_PATIENCE + LATER
+        self.grace * DATA_TIMEOUT_FACTOR + LATER
     }
 
     /// Runs `work` in the background, in the span of the request that has caused it.

@@ -16,10 +16,10 @@ use crate::context::Context;
 /// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
 const TRIES: usize = 3;
 /// How long to try to read a block that a repair needs, since hosts may restart.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The same for a span that has lost too much. Its blocks are requested only once, since most cannot be read and there
 /// may be many such spans.
-const PATIENCE_LOST: Duration = Duration::from_secs(5);
+const LOST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Blocks that are missing or damaged, although their disk works.
 pub(crate) type Bad = BTreeSet<(BlockServiceId, BlockId)>;
@@ -262,13 +262,13 @@ async fn write_all(
     placement: &Placement,
     need: &Need,
 ) -> Result<Vec<bytes::Bytes>, Failed> {
-    let (block_bytes, patience) = (need.block_bytes, if need.lost() { Duration::ZERO } else { PATIENCE });
+    let (block_bytes, patience) = (need.block_bytes, if need.lost() { Duration::ZERO } else { TIMEOUT });
     let mut proofs = Vec::with_capacity(placement.blocks.len());
     for placed in &placement.blocks {
         let _memory = context.repair.memory(block_bytes).await;
         let began = Instant::now();
         let reading = context.upkeep.read_block(file, span, placed.index as usize, patience);
-        let pieces = if need.lost() { within(PATIENCE_LOST, reading).await } else { reading.await };
+        let pieces = if need.lost() { within(LOST_TIMEOUT, reading).await } else { reading.await };
         let pieces = pieces.map_err(Failed::Span)?;
         let read = began.elapsed();
         let written = context.upkeep.write_placed(placed, pieces).await;

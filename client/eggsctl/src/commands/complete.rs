@@ -1,7 +1,7 @@
 //! `complete`: prints names that fit at the end of a command line. The scripts of `completions` run it while somebody
 //! types.
 //!
-//! The answer comes within [`PATIENCE`], whatever the cluster does. Its first line is `only`, or `files` if files of
+//! The answer comes within [`TIMEOUT`], whatever the cluster does. Its first line is `only`, or `files` if files of
 //! this host fit as well. Each other line is a name, without quotes. Exit code 1: no name fits there.
 
 mod line;
@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::failure::{DONE, Failure, Outcome};
 
 /// The shell waits for the answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Nobody reads more names.
 const NAMES_MAX: usize = 1000;
 
@@ -73,7 +73,7 @@ fn shuckle(asked: &Asked, context: &Context) -> Option<Vec<String>> {
 /// The names that begin with what was typed, as far as they are found in time.
 async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
     let mut names = Vec::new();
-    let looked = tokio::time::timeout(PATIENCE, look(asked, shuckle, &mut names)).await;
+    let looked = tokio::time::timeout(TIMEOUT, look(asked, shuckle, &mut names)).await;
     names.retain(|name| name.starts_with(&asked.typed));
     if !names.is_empty() && !matches!(looked, Ok(Ok(true))) {
         // Shells insert what all names begin with. With this name that is nothing more than what was typed.
@@ -84,7 +84,7 @@ async fn names(asked: &Asked, shuckle: Vec<String>) -> Vec<String> {
 
 /// Returns false if there are more names.
 async fn look(asked: &Asked, shuckle: Vec<String>, names: &mut Vec<String>) -> Result<bool> {
-    let connect = || Client::builder().addresses(shuckle).timeout(PATIENCE).connect();
+    let connect = || Client::builder().addresses(shuckle).timeout(TIMEOUT).connect();
     match asked.kind {
         Kind::Path | Kind::Deleted => return paths(&connect().await?, asked, names).await,
         Kind::Disk => names.extend(disks(&connect().await?.cluster_map().await?, &asked.typed)),

@@ -60,7 +60,7 @@ struct GcRun {
 
 /// Says what to do about a directory that [`old_policies`] names. The policy of a deleted directory cannot be set, and only its inode is
 /// known.
-fn old_policy_words(path: &str) -> String {
+fn old_policy_message(path: &str) -> String {
     let what = format!("{path}: its policy was set by an earlier version and keeps everything");
     match path.starts_with('/') {
         true => format!("{what}; `eggsctl policy set {} keep=…` sets it again", quoted(path)),
@@ -96,7 +96,7 @@ impl GcStatus {
             out.line(escape(collection.state.as_bytes()))?;
         }
         for path in old_policies(client, &map).await {
-            out.line(old_policy_words(&path))?;
+            out.line(old_policy_message(&path))?;
         }
         if let Some(more) = more_old_policies(&collection) {
             out.line(more)?;
@@ -170,9 +170,9 @@ mod tests {
 
     #[test]
     fn old_policies_are_set_again_only_where_that_is_possible() {
-        let there = old_policy_words("/old data");
+        let there = old_policy_message("/old data");
         assert!(there.contains("`eggsctl policy set '/old data' keep=…`"), "{there}");
-        let deleted = old_policy_words("inode 0x1ee0000000000002");
+        let deleted = old_policy_message("inode 0x1ee0000000000002");
         assert!(deleted.contains("eggsctl purge") && !deleted.contains("policy set"), "{deleted}");
     }
 }

@@ -31,7 +31,7 @@ use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::logs::leave_terminal;
 
-const CACHE_PATIENCE: Duration = Duration::from_secs(2);
+const CACHE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 const INTERRUPTED: &str = "interrupted before it was mounted";
 
@@ -365,7 +365,7 @@ impl Mount {
             client.use_cache(&cache);
             if period.is_zero() { Ok(()) } else { cache.prune_every(period) }
         };
-        let opened = tokio::time::timeout(CACHE_PATIENCE, tokio::task::spawn_blocking(open)).await;
+        let opened = tokio::time::timeout(CACHE_TIMEOUT, tokio::task::spawn_blocking(open)).await;
         if let Ok(Ok(Err(error))) = opened {
             tracing::warn!(directory = %self.cache_dir.path().display(), %error, "this mount has no cache");
         }

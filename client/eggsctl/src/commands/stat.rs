@@ -13,7 +13,7 @@ use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
-use crate::spans::{disk_words, json_piece, json_span, piece_line};
+use crate::spans::{disk_message, json_piece, json_span, piece_line};
 
 /// Print everything about files and directories
 ///
@@ -76,13 +76,13 @@ async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Des
     let Inspection { metadata, details, pieces, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
     let kept = match is_past {
-        true => trees.kept_until(path, view.time()).await?.map(kept_words),
+        true => trees.kept_until(path, view.time()).await?.map(kept_message),
         false => None,
     };
     Ok(Description { path: path.clone(), metadata, details, pieces, kept, is_past })
 }
 
-fn kept_words(kept: KeptUntil) -> String {
+fn kept_message(kept: KeptUntil) -> String {
     match kept {
         KeptUntil::Expired => "no longer: it may be removed at any time".to_owned(),
         KeptUntil::Forever => "forever".to_owned(),
@@ -170,12 +170,12 @@ fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
             block.block,
             BlockServiceId(block.block_service),
             block.crc,
-            disk_words(disks, block.block_service)
+            disk_message(disks, block.block_service)
         )
     };
     let copy = span
         .copy_block()
-        .map(|copy| format!("  copy id={:#018x}{}", copy.block, disk_words(disks, copy.block_service)));
+        .map(|copy| format!("  copy id={:#018x}{}", copy.block, disk_message(disks, copy.block_service)));
     std::iter::once(first).chain(blocks.blocks.iter().enumerate().map(block)).chain(copy).collect()
 }
 

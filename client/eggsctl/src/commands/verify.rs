@@ -14,7 +14,7 @@ use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{count, size, with_path};
-use crate::spans::{disk_words, json_block};
+use crate::spans::{disk_message, json_block};
 
 /// The most findings and refusals in the JSON document; all are counted.
 const FINDINGS_MAX: usize = 10_000;
@@ -71,7 +71,7 @@ impl Verify {
                 Event::Verified { path, verified } if !verified.findings.is_empty() => {
                     let lines = match each {
                         true => verified.findings.iter().map(|finding| words(finding, &disks)).collect(),
-                        false => vec![file_words(verified)],
+                        false => vec![file_message(verified)],
                     };
                     for line in lines {
                         out.named_line("", &path.to_bytes(), None, line.as_bytes())?;
@@ -157,13 +157,13 @@ fn words(finding: &Finding, disks: &Disks) -> String {
         words += &format!(": span at {span}");
     }
     if let Some((index, service, block)) = finding.block {
-        words += &format!(": block {index} ({block}) on {service}{}", disk_words(disks, service.0));
+        words += &format!(": block {index} ({block}) on {service}{}", disk_message(disks, service.0));
     }
     format!("{words}: {}: {}", finding.kind, finding.message)
 }
 
 /// `: faults: 1 corrupt, 2 missing`.
-fn file_words(verified: &Verified) -> String {
+fn file_message(verified: &Verified) -> String {
     let mut kinds = BTreeMap::<&str, u64>::new();
     for finding in &verified.findings {
         *kinds.entry(finding.kind).or_default() += 1;
@@ -186,10 +186,10 @@ mod tests {
         let finding = |kind| Finding { span: None, block: None, kind, message: String::new() };
         let findings = ["missing", "corrupt", "missing"].map(finding).to_vec();
         let mut verified = Verified { findings, ..Verified::default() };
-        assert_eq!(file_words(&verified), ": faults: 1 corrupt, 2 missing");
+        assert_eq!(file_message(&verified), ": faults: 1 corrupt, 2 missing");
         verified.lost = true;
-        assert!(file_words(&verified).ends_with("; DATA IS LOST"));
+        assert!(file_message(&verified).ends_with("; DATA IS LOST"));
         verified.findings.push(finding("unreachable"));
-        assert!(file_words(&verified).ends_with("unless the unreachable disks come back"));
+        assert!(file_message(&verified).ends_with("unless the unreachable disks come back"));
     }
 }

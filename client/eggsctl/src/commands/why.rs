@@ -14,7 +14,7 @@ use crate::args::JsonFlag;
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, extend, json_crc, size, with_path};
-use crate::spans::{disk_words, json_block, json_piece, json_span, piece_line};
+use crate::spans::{disk_message, json_block, json_piece, json_span, piece_line};
 
 /// Read a file and explain how that went
 ///
@@ -157,8 +157,8 @@ impl Why {
                 fetch.offset,
                 u64::from(fetch.offset) + u64::from(fetch.length),
                 fetch.service,
-                disk_words(disks, fetch.service.0),
-                end_words(fetch)
+                disk_message(disks, fetch.service.0),
+                end_message(fetch)
             ));
         }
         let rebuilt = self.rebuilt(told, pieces, span);
@@ -227,7 +227,7 @@ fn of_span<'a>(told: &'a Explanation, span: &Span) -> impl Iterator<Item = &'a F
     told.fetches.iter().filter(move |fetch| blocks.contains(&fetch.block.0))
 }
 
-fn end_words(fetch: &FetchTold) -> String {
+fn end_message(fetch: &FetchTold) -> String {
     let late = if fetch.late { ", late: others were asked too" } else { "" };
     let end = match &fetch.end {
         FetchEnd::Came => format!("fetched in {}", ms(fetch.took)),

@@ -18,7 +18,7 @@ use crate::{Client, Directory, SMALL_FILE_BYTES_MAX};
 use eggs_client_core::holds::Urgency;
 
 /// How long a fresh cluster map is waited for.
-const MAP_PATIENCE: Duration = Duration::from_secs(1);
+const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Whether [`FileWriter::publish`] works. It does once all hosts have this version and the cluster has switched to it, which takes
@@ -27,7 +27,7 @@ impl Client {
     pub async fn publishes_on_condition(&self) -> bool {
         let map = self.shared.map();
         if !map.has_level_past {
-            self.shared.renew_within(map.fetched, MAP_PATIENCE).await;
+            self.shared.renew_within(map.fetched, MAP_TIMEOUT).await;
         }
         self.shared.map_at_hand().has_level_past
     }

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use crate::dispatch::Mount;
 
 /// A look-up waits for /proc this long at most. That takes microseconds, unless the host is busy.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
 #[cfg(target_arch = "x86_64")]
@@ -25,7 +25,7 @@ impl Mount {
     pub(super) async fn is_renaming(&self, thread: u32) -> bool {
         // As with `stat`, a reader of `syscall` may wait for a process in `exec` (MT-11).
         self.writable.shared.closers.lives(thread)
-            && matches!(timeout(PATIENCE, system_call(thread)).await, Ok(Some(call)) if RENAMES.contains(&call))
+            && matches!(timeout(TIMEOUT, system_call(thread)).await, Ok(Some(call)) if RENAMES.contains(&call))
     }
 }
 

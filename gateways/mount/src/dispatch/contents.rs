@@ -10,7 +10,7 @@ use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
 use crate::backend::errors::needs_logging;
-use crate::dispatch::{Mount, WRITE_PATIENCE};
+use crate::dispatch::{Mount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 use crate::write::file::WritableFile;
 
@@ -51,7 +51,7 @@ impl Mount {
         responder: Responder,
     ) {
         let (what, stores, caller) = (request.about(), request.stores(), responder.caller);
-        let id = self.wait(responder, (what, node), WRITE_PATIENCE);
+        let id = self.wait(responder, (what, node), WRITE_TIMEOUT);
         let mount = Arc::clone(self);
         self.spawn(async move {
             // The file may have lost its name when there is an answer.

@@ -7,7 +7,7 @@ use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Errno, NodeId, Reply};
 
 use crate::backend::errors::errno;
-use crate::dispatch::{Mount, WRITE_PATIENCE};
+use crate::dispatch::{Mount, WRITE_TIMEOUT};
 use crate::kernel::Responder;
 
 /// Lost names that are kept for `umount`. The log has all.
@@ -36,7 +36,7 @@ impl Mount {
 
     /// Takes an fsync of a directory, or of a file that is not open for writing.
     pub fn ask_sync(self: &Arc<Self>, node: NodeId, responder: Responder) {
-        let (id, mount) = (self.wait(responder, ("fsync", node), WRITE_PATIENCE), Arc::clone(self));
+        let (id, mount) = (self.wait(responder, ("fsync", node), WRITE_TIMEOUT), Arc::clone(self));
         self.spawn(async move { mount.respond(id, mount.sync_queues().await.map(|()| Reply::Done)) });
     }
 

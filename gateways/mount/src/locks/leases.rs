@@ -15,7 +15,7 @@ use crate::dispatch::Mount;
 /// The pause after the shard has not answered.
 const PAUSE: Duration = Duration::from_millis(500);
 /// An unmount waits this long for the shards. Otherwise the leases expire.
-const END_PATIENCE: Duration = Duration::from_secs(5);
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -36,7 +36,7 @@ impl Leases {
                 let _ = lease.end().await;
             }
         });
-        let _ = tokio::time::timeout(END_PATIENCE, join_all(ends)).await;
+        let _ = tokio::time::timeout(END_TIMEOUT, join_all(ends)).await;
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 const PROC: &str = "/proc";
 /// A close waits for /proc this long at most. That takes microseconds, but a busy host may need much longer to run a thread.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Threads that may look, or hang in /proc. When all hang, nothing is found out any more.
 const THREADS_MAX: usize = 16;
 /// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so each of its closes publishes.
@@ -79,7 +79,7 @@ impl Closers {
             return Closer::DONE;
         }
         let seen = match self.is_proc_ours {
-            true => timeout(PATIENCE, self.ask(question)).await.ok().flatten(),
+            true => timeout(TIMEOUT, self.ask(question)).await.ok().flatten(),
             false => Some(Err(io::Error::other("/proc belongs to another pid namespace"))),
         };
         if let Some(Err(error)) = &seen
@@ -103,7 +103,7 @@ impl Closers {
     /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun with `exec`, its other
     /// descriptors are not known. Then it counts as having one: if it had none, the handle is released now.
     pub async fn look_back(&self, question: CloseQuery) -> Closer {
-        match timeout(PATIENCE, self.ask(question)).await {
+        match timeout(TIMEOUT, self.ask(question)).await {
             Ok(Some(Ok(closer @ Closer::Living { .. }))) => closer,
             _ => Closer::Living { has_another: true, opener_has_it: false },
         }

@@ -37,7 +37,7 @@ const UPLOADS_MIB: u32 = 128;
 const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// A change waits this long to learn of quotas, at most. It does not need the directories above it otherwise.
-const QUOTAS_PATIENCE: Duration = Duration::from_secs(2);
+const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
 const MIB: u64 = 1 << 20;
 
 /// The files of a mount that are open for writing.
@@ -237,7 +237,7 @@ impl Shared {
 
     /// The same, for changes that need the policies only for their quotas. `None`: the cluster does not answer, or it is gone.
     pub async fn with_quotas(&self, inode: InodeId) -> Option<Directory> {
-        let policies = timeout(QUOTAS_PATIENCE.min(self.grace / 4), self.policies(inode)).await.ok()?.ok()?;
+        let policies = timeout(QUOTAS_TIMEOUT.min(self.grace / 4), self.policies(inode)).await.ok()?.ok()?;
         self.client.directory_with(inode, policies, "").ok()
     }
 

@@ -17,7 +17,7 @@ const RANGES_MAX: usize = 16_384;
 /// More unused ranges are not kept, because the shard has room for few.
 const KEPT_MAX: usize = 16;
 /// How long a call that must not block waits for another host to say whether it uses a range. That host may be dead.
-const TRY_PATIENCE: Duration = Duration::from_secs(10);
+const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a job that has failed.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -287,7 +287,7 @@ impl File {
         let blocker = Blocker { range: theirs.map_or(range, Range::from), pid: 0 };
         self.answer(|file, waiter| {
             waiter.request(&file.claim).filter(|request| *request == (action, range))?;
-            let is_late = file.now >= *waiter.queued_at.get_or_insert(file.now) + TRY_PATIENCE;
+            let is_late = file.now >= *waiter.queued_at.get_or_insert(file.now) + TRY_TIMEOUT;
             (!reply.queued || (action == LockAction::Try && is_late)).then(|| waiter.refusal(blocker))
         });
     }
