@@ -38,7 +38,7 @@ impl Recording {
                 break;
             }
             let wrong = |why: &dyn std::fmt::Display| {
-                Error::at(path, format!("line {number} is not that of a trace: {why}"))
+                Error::at(path, format!("line {number} is not a valid trace line: {why}"))
             };
             match serde_json::from_slice(&text).map_err(|error| wrong(&error))? {
                 _ if number > LINES_MAX => {

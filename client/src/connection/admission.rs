@@ -258,7 +258,7 @@ impl Shared {
         };
         match self.ask_once(Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), &attempt).await? {
             registry_reply::Result::Pass(pass) => Ok(pass),
-            _ => Err(ClientError::other_reply("a pass")),
+            _ => Err(ClientError::other_reply("an access token")),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, rounds, run, seed, until};
 use rustix::process::Signal;
 
-use super::{LATE, Scene, assert_has, finish, has, read};
+use super::{LATE, Scene, assert_has, finish, read};
 
 /// `chaos WORDS -- sh -c SCRIPT`, in which `$a` and `$b` are the mounts.
 fn with_script(scene: &Scene, words: &str, script: &str) -> Outcome {
@@ -20,7 +20,7 @@ fn trace_in(said: &str) -> &str {
 
 /// The wrong script of a rule fails within 20 seeds and for this reason, and the right one passes.
 fn check_rule(rule: &str, knobs: &str, reason: &str) {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let hunt = |options: &str, which: &str| {
         let mut command = scene.command(&format!("run --seed {} {knobs} {options} -- sh", seed()));
         run(
@@ -63,7 +63,7 @@ rules! {
 
 #[test]
 fn a_failure_is_shrunk_kept_and_replayed() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     fs::write(scene.directory("first").join("needed"), "former").unwrap();
     let script = r#"
         for n in 1 2 3; do t=$(mktemp -p "$a"); [ -e "$b/${t##*/}" ] || :; done
@@ -92,7 +92,7 @@ fn a_failure_is_shrunk_kept_and_replayed() {
 
 #[test]
 fn a_replay_has_the_recorded_order_and_time() {
-    let Some(mut scene) = Scene::new().filter(|_| has("perl")) else { return };
+    let mut scene = Scene::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--trace trace --meta-ttl 0 --rename-delay 1h"));
     fs::create_dir(b.join("lock")).unwrap();
     fs::create_dir(a.join("lock")).unwrap_err();
@@ -124,7 +124,7 @@ fn a_replay_has_the_recorded_order_and_time() {
 
 #[test]
 fn each_mount_runs_the_command() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let script = format!(
         r#"[ "$(pwd -P)" = "$CHAOS_MOUNT" ]; echo "$CHAOS_SEED $CHAOS_CLIENT" >>{}"#,
         scene.path("ran").display()
@@ -141,7 +141,7 @@ fn each_mount_runs_the_command() {
 
 #[test]
 fn what_is_no_finding_has_another_exit_code() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let broken = with_script(&scene, "run", "echo always; exit 3").code(2).stderr;
     assert_has(&broken, "  | always\neggsctl: chaos: the command failed with exit code 3 on a plain mirror");
     assert_has(
@@ -155,7 +155,7 @@ fn what_is_no_finding_has_another_exit_code() {
         ("run --from . -- true", "--work-dir"),
         ("run --clients 0 -- true", "--clients"),
         ("run --seeds 0 -- true", "at least 1"),
-        ("replay text -- true", "line 1 is not that of a trace"),
+        ("replay text -- true", "line 1 is not a valid trace line"),
         ("replay /dev/null -- true", "mounts"),
     ] {
         assert_has(&scene.chaos(words).code(2).stderr, reason);
@@ -165,7 +165,7 @@ fn what_is_no_finding_has_another_exit_code() {
 
 #[test]
 fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     for signal in [Signal::INT, Signal::HUP, Signal::KILL] {
         // The tests may run under `nohup`.
         let mut command = std::process::Command::new("env");
@@ -187,27 +187,25 @@ fn a_run_that_is_ended_leaves_nothing_that_a_sweep_does_not_take() {
 
 #[test]
 fn the_last_mount_of_a_run_is_unmounted_without_a_wait() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let script = format!(r#"'{}' chaos umount --mount "$a""#, binary("eggsctl").display());
     assert_has(&with_script(&scene, "run --clients 1 --seeds 1", &script).code(0).text(), "nothing found");
 }
 
 #[test]
 fn the_demos_show_their_races() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let race = finish(scene.command("demo race").env("LOG_DIR", "logs")).ok().text();
     assert_has(&race, "<- stale");
     assert_eq!(race.lines().last().unwrap().matches("final=two").count(), 3, "{race}");
     assert_has(&scene.log("b"), "but a ");
-    if has("python3") {
-        let venv = scene.chaos("demo venv").ok().text();
-        assert!(venv.contains("It broke") && venv.ends_with("It held.\n"), "{venv}");
-    }
+    let venv = scene.chaos("demo venv").ok().text();
+    assert!(venv.contains("It broke") && venv.ends_with("It held.\n"), "{venv}");
 }
 
 #[test]
 fn the_script_of_the_manual_is_caught() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let page = read(checkout().join("docs/use/chaos.md"));
     let script = page.split_once("$ cat test.sh\n").unwrap().1.split_once("$ eggsctl").unwrap().0;
     fs::write(scene.path("test.sh"), script).unwrap();
