@@ -315,7 +315,7 @@ impl Round {
                 let state = match waiting {
                     0 => "waiting for blocks that are still being written there".to_owned(),
                     files => {
-                        format!("{} being written there", text::count(files as u64, "file is", "files are"))
+                        format!("{} being written there", text::count(files, "file is", "files are"))
                     }
                 };
                 self.update(service, |_| {});
