@@ -10,7 +10,6 @@
 mod driving;
 mod handler;
 mod service;
-mod shard_host;
 mod shards;
 
 pub use eggs_replica::{Config, StartError, StoreService};

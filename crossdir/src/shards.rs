@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::Handle;
@@ -14,20 +15,22 @@ use eggs_daemon::Secret;
 use eggs_daemon::channel::{self, AddressError};
 use eggs_daemon::registry::MapWatch;
 use eggs_proto::balance::Balance;
-use eggs_proto::limits::PROTOCOL_VERSION;
+use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
+use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::room::FullHosts;
 use eggs_proto::{ClusterId, InodeId, ShardId, Time, pb};
-use eggs_wire::{Asker, entropy, reason};
+use eggs_wire::{Asker, Calls, Channel, entropy, reason};
 use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, ask, silent};
 use eggs_wire_core::leaders::{Leaders, Target};
 use eggs_wire_core::replies;
 use parking_lot::{Mutex, MutexGuard};
+use tonic::Status;
 
-use crate::shard_host::{ATTEMPT_TIMEOUT, ShardHost};
-
+/// How long one replica may take for a step. Then another one is tried.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that are kept. Hints may name any address between two maps, but 256 shards of nine replicas each have fewer.
 const CLIENTS_MAX: usize = 4096;
 
@@ -166,5 +169,68 @@ impl Shards {
             known.clients.insert(address.to_owned(), client.clone());
         }
         Ok(client)
+    }
+}
+
+/// The connection to one host of shards. Steps share a stream, because a call of gRPC costs more CPU than a step.
+#[derive(Debug, Clone)]
+struct ShardHost {
+    channel: Channel,
+    calls: Calls,
+}
+
+impl ShardHost {
+    fn new(channel: Channel) -> ShardHost {
+        let calls = Calls::new(channel.clone(), "/eggs.v1.ShardCalls/Open");
+        ShardHost { channel, calls }
+    }
+
+    /// Sends a step. The caller limits the time.
+    ///
+    /// A step never waits for the stream to open or to have room, so one that was abandoned is not sent later (XD-10). It takes an
+    /// ordinary call instead, as all steps do to hosts of 0.1.0 and 0.2.0, which have no such stream.
+    async fn call(&self, request: pb::ShardRequest) -> Result<pb::ShardReply, Status> {
+        if let Some(reply) = self.calls.call(&request).await? {
+            metrics::counter!("eggs_crossdir_joint_steps_total").increment(1);
+            return Ok(reply);
+        }
+        let mut client = ShardServiceClient::new(self.channel.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(client.call(request).await?.into_inner())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_daemon::{CancellationToken, server};
+    use eggs_proto::pb::shard_service_server::{ShardService, ShardServiceServer};
+    use tonic::{Request, Response};
+
+    use super::*;
+
+    /// Has the services of 0.1.0. The time in each reply is the shard of its request.
+    struct EarlierHost;
+
+    #[tonic::async_trait]
+    impl ShardService for EarlierHost {
+        async fn call(&self, request: Request<pb::ShardRequest>) -> Result<Response<pb::ShardReply>, Status> {
+            let header = pb::ReplyHeader { time: request.into_inner().shard.into(), ..Default::default() };
+            Ok(Response::new(pb::ShardReply { header: Some(header), ..Default::default() }))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_host_without_the_stream_answers_each_step_alone() {
+        let listener = server::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let host = ShardHost::new(channel::connect(&address, None).unwrap());
+        let routes = server::grpc(ShardServiceServer::new(EarlierHost));
+        tokio::spawn(server::serve(listener, routes, CancellationToken::new()));
+        // These are enough steps for an attempt to open the stream.
+        for shard in 0..32 {
+            let reply = host.call(pb::ShardRequest { shard, ..Default::default() }).await.unwrap();
+            assert_eq!(reply.header.unwrap().time, u64::from(shard));
+        }
     }
 }

@@ -164,7 +164,7 @@ sections! {
         Histogram "eggs_crossdir_request_seconds" ["op", "outcome"] "seconds":
             "Time to answer a request, by operation; the outcome is ok or error";
         Counter "eggs_crossdir_joint_steps_total" [] "steps":
-            "Steps of transactions that a shard answered in a call with other steps";
+            "Steps of transactions that a shard answered on the stream that steps share";
     }
     "Disks: eggs-blockd" {
         Histogram "eggs_block_seconds" ["operation"] "seconds":

@@ -1,10 +1,10 @@
-//! Steps of the coordinator that are ready at the same time go to their host in one call.
+//! Steps of the coordinator share a stream to their host. Coordinators of 0.2.0 and 0.3.0 send several in one call.
 
 use std::collections::BTreeSet;
 
 use eggs_daemon::{Secret, channel};
 use eggs_proto::errors::{ServiceError as _, ShardError};
-use eggs_proto::limits::{CLOCK_OFFSET_MAX, PROTOCOL_VERSION, STEPS_BYTES_MAX, STEPS_MAX};
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, PROTOCOL_VERSION, STEPS_BYTES_MAX, STEPS_MAX, STREAM_CALLS_MAX};
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::step_service_client::StepServiceClient;
 use eggs_proto::{InodeId, pb};
@@ -12,8 +12,8 @@ use eggs_tests::{Up, get, runtime, scratch};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-/// More than fit into one call.
-const AT_ONCE: usize = 3 * STEPS_MAX;
+/// More than the stream takes at once.
+const AT_ONCE: usize = 3 * STREAM_CALLS_MAX;
 
 fn joint_steps(up: &Up) -> u64 {
     let text = get(up.address(), "/metrics").body;
