@@ -15,8 +15,7 @@ use eggs_client::Guard;
 use eggs_trees::ClusterPath;
 use futures_util::stream::{self, LocalBoxStream, SelectAll, StreamExt as _};
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgrp, getpid, getppid, kill_process_group, set_parent_process_death_signal,
-    waitpid,
+    Pid, Signal, WaitOptions, getpid, getppid, kill_process_group, set_parent_process_death_signal, waitpid,
 };
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::signal::unix::{SignalKind, signal};
@@ -153,7 +152,7 @@ impl Job {
                 _ => {}
             }
         }
-        if self.wants_terminal && self.pass_terminal(getpgrp(), self.group) {
+        if self.wants_terminal && own_group().is_some_and(|own| self.pass_terminal(own, self.group)) {
             self.wants_terminal = false;
             self.signal(Signal::CONT);
         }
@@ -185,13 +184,22 @@ impl Drop for Job {
         if !self.is_done {
             self.signal(Signal::KILL);
         }
-        if self.pass_terminal(self.group, getpgrp()) {
+        if let Some(own) = own_group()
+            && self.pass_terminal(self.group, own)
+        {
             // Other programs of a pipeline may have asked for the terminal meanwhile.
-            let _ = kill_process_group(getpgrp(), Signal::CONT);
+            let _ = kill_process_group(own, Signal::CONT);
         }
         let _ = self.tell_watchdog("ended");
         let _ = self.watchdog.wait();
     }
+}
+
+/// `None`: the group has no id here, because its leader is outside this pid namespace. The terminal is not lent then, since it could
+/// not be taken back.
+fn own_group() -> Option<Pid> {
+    // SAFETY: the call has no arguments and cannot fail. That of rustix assumes that the result is never 0.
+    Pid::from_raw(unsafe { libc::getpgrp() })
 }
 
 fn is_ignored(kind: Signal) -> bool {

@@ -3,14 +3,17 @@
 mod access;
 mod chaos;
 mod containers;
+mod copies;
 mod cuts;
-mod encrypted;
+pub mod encrypted;
 mod full_disk;
 mod heavy_crash;
 mod limits;
+mod manual;
 mod monitoring;
 mod mount;
 mod mounts;
 mod partition;
+mod pid_namespace;
 mod setup;
 mod sync;

@@ -1,0 +1,29 @@
+//! Commands as the first process of a pid namespace, where the ids of their parent and their process group are 0.
+
+use std::process::Command;
+
+use eggs_tests::{TOO_LONG, Up, run, scratch};
+
+fn in_pid_namespace(inner: &Command) -> Command {
+    let mut outer = Command::new("unshare");
+    outer.args(["--pid", "--kill-child"]).arg(inner.get_program()).args(inner.get_args());
+    for (name, value) in inner.get_envs() {
+        match value {
+            Some(value) => outer.env(name, value),
+            None => outer.env_remove(name),
+        };
+    }
+    outer
+}
+
+#[test]
+fn lock_runs_its_command_and_releases_the_lock() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let lock = ctl.command(["lock", "/l", "--", "sh", "-c", "echo $PPID"]);
+    let outcome = run(&mut in_pid_namespace(&lock), b"", TOO_LONG).ok();
+    assert_eq!(outcome.text().trim(), "1");
+    ctl.ok("lock --wait 0 /l -- true");
+    up.stop();
+}
