@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use eggs_client::{Cached, View};
+use eggs_client::{Cached, Entry, Metadata, View};
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
-use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About as _, ClusterPath, Event, Operation, Result, TreePath, Trees};
 
 /// The most memory for one file.
@@ -62,26 +62,22 @@ struct CacheTree {
     sum: Mutex<CacheTotals>,
 }
 
-struct Node {
-    path: TreePath,
-    inode: InodeId,
-}
-
 impl CacheTree {
     async fn paths(self: &Arc<Self>, paths: &[ClusterPath]) -> Result {
-        let mut nodes = Vec::new();
+        let mut trees = Vec::new();
+        let mut files = Vec::new();
         for path in paths {
             match stat_behind_links(&self.view, path).await {
-                Ok(found) => nodes.push(Node { path: path.into(), inode: found.inode }),
+                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
+                Ok(found) => files.push((TreePath::from(path), found.inode)),
                 Err(error) => self.run.tolerate(error)?,
             }
         }
-        let (trees, files): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.inode.is_directory());
-        self.run.each(files, |file| self.file(file)).await?;
-        walk::visit(self.clone(), trees, &self.run).await
+        self.run.each(files, |(path, inode)| self.file(path, inode)).await?;
+        pages::visit(self.clone(), &self.view, trees, &self.run).await
     }
 
-    async fn file(&self, Node { path, inode }: Node) -> Result {
+    async fn file(&self, path: TreePath, inode: InodeId) -> Result {
         let file = match self.view.open_inode(inode).await {
             // It was removed after it was listed.
             Err(error) if error.is_not_found() => return Ok(()),
@@ -114,27 +110,17 @@ impl CacheTotals {
     }
 }
 
-impl Visitor for CacheTree {
-    type Node = Node;
+impl PageVisitor for CacheTree {
+    type State = ();
+    const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let mut listing = self.view.list_inode(node.inode, with_attributes());
-        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
-            let mut files = Vec::new();
-            for entry in page {
-                let path = node.path.join(&entry.name);
-                match entry.metadata {
-                    _ if entry.target.is_directory() => {
-                        entered.children.push(Node { path, inode: entry.target });
-                    }
-                    Some(found) if found.is_file() && found.special_file().is_none() => {
-                        files.push(Node { path, inode: entry.target });
-                    }
-                    _ => {}
-                }
-            }
-            entered.broken |= self.run.each(files, |file| self.file(file)).await?;
-        }
-        Ok(())
+    fn below(&self, _: &Node, _: &Entry) -> Option<()> {
+        Some(())
+    }
+
+    async fn page(&self, node: &Node, mut entries: Vec<Entry>) -> Result<bool> {
+        let is_regular = |found: &Metadata| found.is_file() && found.special_file().is_none();
+        entries.retain(|entry| entry.metadata.as_ref().is_some_and(is_regular));
+        self.run.each(entries, |entry| self.file(node.path.join(&entry.name), entry.target)).await
     }
 }

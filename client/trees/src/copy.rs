@@ -9,13 +9,14 @@ use eggs_client::{
 use eggs_proto::{InodeId, Time};
 
 use crate::error::unless_refused;
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::sending::{Original, Sending};
-use crate::walk::{self, Entered, Visitor, with_attributes};
+use crate::walk;
 use crate::{
     About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Result, TreePath, Trees, xattrs,
 };
@@ -62,17 +63,12 @@ pub(crate) struct CopyTree {
     shares: bool,
 }
 
-pub(crate) struct Node {
-    from: TreePath,
-    /// What `from` leads to. Below the operands nothing is looked up by its path: a tree may be deeper than paths are long.
-    source: InodeId,
-    to: TreePath,
-    /// Where `to` is; its own name is made there.
-    parent: Directory,
+pub(crate) struct Destination {
+    path: TreePath,
+    /// The parent of the copy until the directory is entered, and then the copy.
+    directory: Directory,
     attributes: NewAttributes,
     more: MoreAttributes,
-    /// The copy.
-    made: Option<InodeId>,
 }
 
 async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, recursive: bool) -> Result {
@@ -109,8 +105,9 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     if is_now && is_below(client, nearest, found.inode).await.about(&above)? {
         return Err(Error::refused(to, INTO_ITSELF));
     }
-    let node = copier.node(found.inode, Some(&found), source.into(), to.into(), parent);
-    walk::visit(copier.clone(), vec![node], &copier.transfer.run).await
+    let destination = copier.destination(Some(&found), to.into(), parent);
+    let root = Node::root(found.inode, source.into(), destination);
+    pages::visit(copier.clone(), &copier.view, vec![root], &copier.transfer.run).await
 }
 
 /// Whether it is a link, pipe, socket or device.
@@ -142,20 +139,18 @@ impl CopyTree {
         if !entry.target.is_directory() {
             return self.copy_entry(InodeId::NULL, path.clone(), path, &into, entry).await;
         }
-        let node = self.node(entry.target, entry.metadata.as_ref(), path.clone(), path, into);
-        walk::visit(self.clone(), vec![node], &self.transfer.run).await
+        let destination = self.destination(entry.metadata.as_ref(), path.clone(), into);
+        let root = Node::root(entry.target, path, destination);
+        pages::visit(self.clone(), &self.view, vec![root], &self.transfer.run).await
     }
 
-    fn node(
-        &self,
-        source: InodeId,
-        found: Option<&Metadata>,
-        from: TreePath,
-        to: TreePath,
-        parent: Directory,
-    ) -> Node {
-        let (attributes, more) = (self.attributes(found, 0o755), self.more(found));
-        Node { from, source, to, parent, attributes, more, made: None }
+    fn destination(&self, found: Option<&Metadata>, path: TreePath, parent: Directory) -> Destination {
+        Destination {
+            path,
+            directory: parent,
+            attributes: self.attributes(found, 0o755),
+            more: self.more(found),
+        }
     }
 
     /// The attributes of a copy.
@@ -297,44 +292,45 @@ impl CopyTree {
     }
 }
 
-impl Visitor for CopyTree {
-    type Node = Node;
+impl PageVisitor for CopyTree {
+    type State = Destination;
+    const NEEDS_EVERY_DIRECTORY: bool = true;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let directory = match node.to.name() {
-            Some(name) => make_or_find(&node.parent, name, node.attributes, node.more.clone()).await,
-            None => Ok(node.parent.clone()),
-        };
-        let directory = directory.about(&node.to)?;
-        node.made = Some(directory.inode());
-        let mut listing = self.view.list_inode(node.source, with_attributes());
-        while let Some(page) =
-            self.transfer.run.next_page(&mut listing, &node.from, &mut entered.broken).await?
-        {
-            let (below, files): (Vec<Entry>, Vec<Entry>) =
-                page.into_iter().partition(|entry| entry.target.is_directory());
-            entered.children.extend(below.into_iter().map(|entry| {
-                let (from, to) = (node.from.join(&entry.name), node.to.join(&entry.name));
-                self.node(entry.target, entry.metadata.as_ref(), from, to, directory.clone())
-            }));
-            entered.broken |= self.copy_files(node.source, &node.from, &node.to, &directory, files).await?;
+    async fn enter(&self, node: &mut Node<Destination>) -> Result {
+        let to = &mut node.state;
+        if let Some(name) = to.path.name() {
+            let made = make_or_find(&to.directory, name, to.attributes, to.more.clone()).await;
+            to.directory = made.about(&to.path)?;
         }
         Ok(())
     }
 
+    fn below(&self, node: &Node<Destination>, entry: &Entry) -> Option<Destination> {
+        let to = &node.state;
+        Some(self.destination(entry.metadata.as_ref(), to.path.join(&entry.name), to.directory.clone()))
+    }
+
+    async fn page(&self, node: &Node<Destination>, mut entries: Vec<Entry>) -> Result<bool> {
+        entries.retain(|entry| !entry.target.is_directory());
+        self.copy_files(node.inode, &node.path, &node.state.path, &node.state.directory, entries).await
+    }
+
     /// Sets the times last, because adding files changes them. A directory that existed before also gets the permissions and the owner.
-    async fn leave(&self, node: &Node, _: bool) -> Result {
-        let Some(made) = node.made.filter(|_| self.exactly) else { return Ok(()) };
-        let NewAttributes { mode, uid, gid, mtime } = node.attributes;
+    async fn leave(&self, node: &Node<Destination>) -> Result {
+        if !self.exactly {
+            return Ok(());
+        }
+        let to = &node.state;
+        let NewAttributes { mode, uid, gid, mtime } = to.attributes;
         let changes = AttributeChanges {
             mode: Some(mode),
             uid: Some(uid),
             gid: Some(gid),
             mtime: mtime.map(Time),
-            atime: node.more.atime,
+            atime: to.more.atime,
             ..AttributeChanges::default()
         };
-        self.view.client().set_attributes_inode(made, changes).await.about(&node.to)
+        self.view.client().set_attributes_inode(to.directory.inode(), changes).await.about(&to.path)
     }
 }
 

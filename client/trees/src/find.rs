@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use eggs_client::{Metadata, View, system_time};
+use eggs_client::{Entry, Metadata, View, system_time};
 use eggs_glob::Pattern;
 use eggs_proto::{InodeId, InodeType, SpecialFile};
 use parking_lot::Mutex;
 
 use crate::options::options;
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
-use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
@@ -74,16 +74,19 @@ impl Trees {
         options: &'a FindOptions,
     ) -> Operation<'a, Totals> {
         Box::pin(async move {
-            let (run, view, options) = (Run::new(self), view.clone(), options.clone());
-            let finder = Arc::new(FindTree { run, view, options, matched: Mutex::default() });
+            let finder = Arc::new(FindTree {
+                run: Run::new(self),
+                options: options.clone(),
+                matched: Mutex::default(),
+            });
             let result = async {
-                let found = stat_behind_links(&finder.view, path).await?;
-                let root = Node { path: path.into(), inode: found.inode, depth: 0 };
+                let found = stat_behind_links(view, path).await?;
+                let root = Node::root(found.inode, path.into(), ());
                 if finder.options.matches(path.name().unwrap_or(b"/"), &found) {
                     finder.report(&root.path, &found)?;
                 }
                 let roots = Some(root).filter(|_| finder.enters(found.inode, 0));
-                walk::visit(finder.clone(), roots.into_iter().collect(), &finder.run).await
+                pages::visit(finder.clone(), view, roots.into_iter().collect(), &finder.run).await
             };
             finder.run.finish(result.await, *finder.matched.lock())
         })
@@ -92,15 +95,8 @@ impl Trees {
 
 struct FindTree {
     run: Run,
-    view: View,
     options: FindOptions,
     matched: Mutex<Totals>,
-}
-
-struct Node {
-    path: TreePath,
-    inode: InodeId,
-    depth: u32,
 }
 
 impl FindTree {
@@ -114,26 +110,20 @@ impl FindTree {
     }
 }
 
-impl Visitor for FindTree {
-    type Node = Node;
+impl PageVisitor for FindTree {
+    type State = ();
+    const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let (mut listing, depth) = (self.view.list_inode(node.inode, with_attributes()), node.depth + 1);
-        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
-            for entry in page {
-                // An entry without metadata was removed after it was listed.
-                if let Some(found) = entry.metadata.filter(|found| self.options.matches(&entry.name, found)) {
-                    self.report(&node.path.join(&entry.name), &found)?;
-                }
-                if self.enters(entry.target, depth) {
-                    entered.children.push(Node {
-                        path: node.path.join(&entry.name),
-                        inode: entry.target,
-                        depth,
-                    });
-                }
+    fn below(&self, node: &Node, entry: &Entry) -> Option<()> {
+        self.enters(entry.target, node.depth + 1).then_some(())
+    }
+
+    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+        for entry in entries {
+            if let Some(found) = entry.metadata.filter(|found| self.options.matches(&entry.name, found)) {
+                self.report(&node.path.join(&entry.name), &found)?;
             }
         }
-        Ok(())
+        Ok(false)
     }
 }

@@ -12,17 +12,17 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use eggs_client::{Metadata, file_time};
-use eggs_proto::InodeId;
+use eggs_client::{Entry, Metadata, file_time};
+use eggs_proto::names;
 
 use crate::local::leftovers::{make_or_tidy, remove_leftovers};
 use crate::local::write::Attributes;
 use crate::local::{NO_NAME, ShortPath};
 use crate::overlap::{CopyEnds, Direction};
+use crate::pages::{self, Node, PageVisitor};
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::hard_links::LinkedFile;
-use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Event, Hint, Operation, Result, Trees};
 use files::{Downloader, Listed};
 use large::{begin_to_fill, is_half_filled};
@@ -86,10 +86,10 @@ async fn get(
     run.each(plan.files, fetch).await?;
     // With `into` it is below one that was there, and gets its attributes whenever it is filled.
     let half_filled = match &plan.trees[..] {
-        [Node { local, attributes: Some(_), .. }] if !into => begin_to_fill(local),
+        [root] if root.state.attributes.is_some() && !into => begin_to_fill(&root.state.local),
         _ => None,
     };
-    let visited = walk::visit(downloader.clone(), plan.trees, run).await;
+    let visited = pages::visit(downloader.clone(), &downloader.view, plan.trees, run).await;
     if let Some(note) = half_filled
         && !visited.as_ref().is_err_and(Error::is_final)
     {
@@ -108,15 +108,16 @@ struct GetPlan<'a> {
     recursive: bool,
     /// Each with the path of its copy.
     files: Vec<(ClusterPath, PathBuf)>,
-    trees: Vec<Node>,
+    trees: Vec<Node<Download>>,
 }
 
-pub(crate) struct Node {
-    path: ClusterPath,
-    inode: InodeId,
+pub(crate) struct Download {
+    source: ClusterPath,
     local: PathBuf,
     /// Attributes for the directory. None for an existing one that the caller named.
     attributes: Option<Attributes>,
+    /// The local directory was there when it was entered, and its files may be replaced.
+    may_overwrite: bool,
 }
 
 impl GetPlan<'_> {
@@ -155,7 +156,8 @@ impl GetPlan<'_> {
         CopyEnds::new(&local, source, Direction::OutOfCluster).check(view).await?;
         let is_ours = self.into || !self.is_directory || is_half_filled(&local);
         let attributes = is_ours.then(|| Attributes::of(&found));
-        self.trees.push(Node { path: source.clone(), inode: found.inode, local, attributes });
+        let download = Download { source: source.clone(), local, attributes, may_overwrite: false };
+        self.trees.push(Node::root(found.inode, source.into(), download));
         Ok(())
     }
 }
@@ -178,55 +180,62 @@ fn report_overwriting(
     Ok(())
 }
 
-impl Visitor for Downloader {
-    type Node = Node;
+impl PageVisitor for Downloader {
+    type State = Download;
+    const NEEDS_EVERY_DIRECTORY: bool = true;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let short = ShortPath::to(&node.local).about(node.local.display())?;
-        let may_overwrite = !self.no_clobber && short.path().is_dir();
-        match node.attributes {
-            Some(_) => make_or_tidy(short.path()).about(node.local.display())?,
+    async fn enter(&self, node: &mut Node<Download>) -> Result {
+        let Download { local, attributes, may_overwrite, .. } = &mut node.state;
+        let short = ShortPath::to(local).about(local.display())?;
+        *may_overwrite = !self.no_clobber && short.path().is_dir();
+        match attributes {
+            Some(_) => make_or_tidy(short.path()).about(local.display())?,
             None => remove_leftovers(short.path()),
-        }
-        let mut listing = self.view.list_inode(node.inode, with_attributes());
-        while let Some(page) =
-            self.transfer.run.next_page(&mut listing, &node.path, &mut entered.broken).await?
-        {
-            let mut files = Vec::with_capacity(page.len());
-            for entry in page {
-                // Names become local paths, and an invalid one could lead elsewhere.
-                if let Err(error) = eggs_proto::names::validate(&entry.name) {
-                    self.transfer.run.tolerate(Error::refused(node.path.join(&entry.name), error))?;
-                    entered.broken = true;
-                } else if entry.target.is_directory() {
-                    let attributes = entry.metadata.as_ref().map_or_else(Attributes::usual, Attributes::of);
-                    entered.children.push(Node {
-                        path: node.path.join(&entry.name),
-                        inode: entry.target,
-                        local: node.local.join(OsStr::from_bytes(&entry.name)),
-                        attributes: Some(attributes),
-                    });
-                } else {
-                    if may_overwrite {
-                        let name = OsStr::from_bytes(&entry.name);
-                        let (local, shown) = (short.path().join(name), node.local.join(name));
-                        report_overwriting(&self.transfer, &local, &shown, entry.metadata.as_ref())?;
-                    }
-                    files.push(entry);
-                }
-            }
-            let listed = Listed { path: &node.path, inode: node.inode, local: short.path() };
-            entered.broken |= self.get_files(listed, files).await?;
         }
         Ok(())
     }
 
+    fn below(&self, node: &Node<Download>, entry: &Entry) -> Option<Download> {
+        // `page` reports an invalid name.
+        names::validate(&entry.name).ok()?;
+        Some(Download {
+            source: node.state.source.join(&entry.name),
+            local: node.state.local.join(OsStr::from_bytes(&entry.name)),
+            attributes: Some(entry.metadata.as_ref().map_or_else(Attributes::usual, Attributes::of)),
+            may_overwrite: false,
+        })
+    }
+
+    async fn page(&self, node: &Node<Download>, entries: Vec<Entry>) -> Result<bool> {
+        let Download { source, local, may_overwrite, .. } = &node.state;
+        let short = ShortPath::to(local).about(local.display())?;
+        let mut files = Vec::with_capacity(entries.len());
+        let mut refused = false;
+        for entry in entries {
+            // Names become local paths, and an invalid one could lead elsewhere.
+            if let Err(error) = names::validate(&entry.name) {
+                self.transfer.run.tolerate(Error::refused(source.join(&entry.name), error))?;
+                refused = true;
+            } else if !entry.target.is_directory() {
+                if *may_overwrite {
+                    let name = OsStr::from_bytes(&entry.name);
+                    let file = short.path().join(name);
+                    report_overwriting(&self.transfer, &file, &local.join(name), entry.metadata.as_ref())?;
+                }
+                files.push(entry);
+            }
+        }
+        let listed = Listed { path: source, inode: node.inode, local: short.path() };
+        refused |= self.get_files(listed, files).await?;
+        Ok(refused)
+    }
+
     /// Sets the attributes after the directory was filled. It may have no write permission, and filling it changes its
     /// modification time.
-    async fn leave(&self, node: &Node, _: bool) -> Result {
-        let Some(attributes) = &node.attributes else { return Ok(()) };
-        let given = attributes.give_to_path(&node.local);
-        self.transfer.lacks(given.about(node.local.display())?);
+    async fn leave(&self, node: &Node<Download>) -> Result {
+        let Some(attributes) = &node.state.attributes else { return Ok(()) };
+        let given = attributes.give_to_path(&node.state.local);
+        self.transfer.lacks(given.about(node.state.local.display())?);
         Ok(())
     }
 }

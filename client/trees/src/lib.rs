@@ -59,6 +59,7 @@ mod observer;
 mod options;
 mod overlap;
 mod owner;
+mod pages;
 pub mod path;
 pub mod policy;
 mod policy_text;

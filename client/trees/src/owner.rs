@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_client::{AttributeChanges, Metadata};
-use eggs_proto::{InodeId, Time};
+use eggs_client::{AttributeChanges, Entry, Metadata};
+use eggs_proto::Time;
 
 use crate::error::unless_missing;
 use crate::options::options;
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
-use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{About, ClusterPath, Operation, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Operation, Result, Trees};
 
 const SET_USER: u32 = 0o4000;
 /// The set-group-id bit, with the permission without which it does not apply to programs.
@@ -37,10 +37,12 @@ impl Trees {
             let run = Run::new(self);
             let chown = Arc::new(Chown { run: run.clone(), options: options.clone(), changed: 0.into() });
             let result = async {
-                let found = stat_behind_links(&self.client.at(Time::ZERO), path).await?;
+                let view = self.client.at(Time::ZERO);
+                let found = stat_behind_links(&view, path).await?;
                 chown.change(&found).await.about(path)?;
                 if options.recursive && found.is_directory() {
-                    walk::visit(chown.clone(), vec![(found.inode, path.into())], &run).await?;
+                    let root = Node::root(found.inode, path.into(), ());
+                    pages::visit(chown.clone(), &view, vec![root], &run).await?;
                 }
                 Ok(())
             };
@@ -67,24 +69,20 @@ impl Chown {
     }
 }
 
-impl Visitor for Chown {
-    type Node = (InodeId, TreePath);
+impl PageVisitor for Chown {
+    type State = ();
+    const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    /// Changes the entries of a directory. Those that another program removes meanwhile are left out.
-    async fn enter(&self, (inode, path): &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
-        let (path, mut listing) = (&*path, self.run.client().list_inode(*inode, with_attributes()));
-        while let Some(page) = unless_missing(listing.next_page().await).about(path)?.flatten() {
-            let found: Vec<(TreePath, Metadata)> = page
-                .into_iter()
-                .filter_map(|entry| Some((path.join(&entry.name), entry.metadata?)))
-                .collect();
-            let below = found.iter().filter(|(_, found)| found.is_directory());
-            entered.children.extend(below.map(|(path, found)| (found.inode, path.clone())));
-            let change = |(path, found): (TreePath, Metadata)| async move {
-                unless_missing(self.change(&found).await).map(drop).about(&path)
-            };
-            entered.broken |= self.run.each(found, change).await?;
-        }
-        Ok(())
+    fn below(&self, _: &Node, entry: &Entry) -> Option<()> {
+        entry.metadata.is_some().then_some(())
+    }
+
+    /// Skips entries that another program removes meanwhile.
+    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+        let change = |entry: Entry| async move {
+            let Some(found) = &entry.metadata else { return Ok(()) };
+            unless_missing(self.change(found).await).map(drop).about(node.path.join(&entry.name))
+        };
+        self.run.each(entries, change).await
     }
 }

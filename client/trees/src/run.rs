@@ -65,21 +65,25 @@ impl Run {
         result.map_or_else(|error| self.tolerate(error).map(|()| true), |()| Ok(false))
     }
 
-    /// The next page of a directory. The past may lack names whose old versions were collected. That is reported after the last page,
-    /// and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
+    /// The next page of a directory. An error goes to [`Run::listing_failed`].
     pub(crate) async fn next_page(
         &self,
         listing: &mut Listing,
         path: impl Display,
         broken: &mut bool,
     ) -> Result<Option<Vec<Entry>>> {
-        match listing.next_page().await.about(path) {
-            Err(error) if listing.has_ended() => {
-                *broken = true;
-                self.tolerate(error).map(|()| None)
-            }
-            page => page,
+        let page = listing.next_page().await.about(path);
+        page.or_else(|error| self.listing_failed(listing, error, broken).map(|()| None))
+    }
+
+    /// Returns the error of a listing, unless it comes after the last page: history may lack names whose old versions were collected.
+    /// That is reported, and sets `broken`. The rest of the directory, and everything below it, can be read all the same.
+    pub(crate) fn listing_failed(&self, listing: &Listing, error: Error, broken: &mut bool) -> Result {
+        if !listing.has_ended() {
+            return Err(error);
         }
+        *broken = true;
+        self.tolerate(error)
     }
 
     /// Does `work` for every item, many at once. Returns true if some were refused.

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use eggs_client::{Census, Usage, View};
-use eggs_proto::InodeId;
+use eggs_client::{Census, Entry, Usage, View};
 use parking_lot::Mutex;
 
 use crate::options::options;
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
-use crate::walk::{self, Entered, Visitor, with_attributes};
+use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
@@ -40,17 +40,17 @@ impl Trees {
                     totals.lock().count(found.inode, Some(&found));
                     return run.report(Event::Summed { path: &path, totals: *totals.lock() });
                 }
-                let root = Node { path, inode: found.inode, depth: 0, totals: totals.clone(), above: None };
                 if view.time().is_unset() {
-                    let census = view.client().census().await.about(&root.path)?;
-                    let usage = census.usage(root.inode).await.about(&root.path)?;
+                    let census = view.client().census().await.about(&path)?;
+                    let usage = census.usage(found.inode).await.about(&path)?;
                     *totals.lock() = Totals::of(usage);
                     let visitor = ReadTree { run: run.clone(), census, options: options.clone() };
+                    let root = Node::root(found.inode, path, Totals::of(usage));
                     return walk::visit(Arc::new(visitor), vec![root], &run).await;
                 }
-                let visitor =
-                    SumTree { run: run.clone(), view: view.clone(), report_depth: options.report_depth };
-                walk::visit(Arc::new(visitor), vec![root], &run).await
+                let visitor = SumTree { run: run.clone(), report_depth: options.report_depth };
+                let root = Node::root(found.inode, path, Sums { own: totals.clone(), above: None });
+                pages::visit(Arc::new(visitor), view, vec![root], &run).await
             };
             run.finish(result.await, *totals.lock())
         })
@@ -64,12 +64,12 @@ struct ReadTree {
 }
 
 impl Visitor for ReadTree {
-    type Node = Node;
+    type Node = Node<Totals>;
     const IN_ORDER: bool = true;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+    async fn enter(&self, node: &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
         let has_past = |usage: Usage| self.options.with_deleted && usage.past_files > 0;
-        let usage = node.totals.lock().usage.unwrap_or_default();
+        let usage = node.state.usage.unwrap_or_default();
         if node.depth == self.options.report_depth || (usage.directories == 0 && !has_past(usage)) {
             return Ok(());
         }
@@ -80,61 +80,48 @@ impl Visitor for ReadTree {
                     path: node.path.join(&child.name),
                     inode: child.inode,
                     depth: node.depth + 1,
-                    totals: Arc::new(
-                        Totals { is_deleted: child.is_deleted, ..Totals::of(child.usage) }.into(),
-                    ),
-                    above: None,
+                    state: Totals { is_deleted: child.is_deleted, ..Totals::of(child.usage) },
                 }
             }),
         );
         Ok(())
     }
 
-    async fn leave(&self, node: &Node, _: bool) -> Result {
-        self.run.report(Event::Summed { path: &node.path, totals: *node.totals.lock() })
+    async fn leave(&self, node: &Self::Node, _: bool) -> Result {
+        self.run.report(Event::Summed { path: &node.path, totals: node.state })
     }
 }
 
 struct SumTree {
     run: Run,
-    view: View,
     report_depth: u32,
 }
 
-struct Node {
-    path: TreePath,
-    inode: InodeId,
-    depth: u32,
-    totals: Arc<Mutex<Totals>>,
+/// The totals of a directory so far, and those of its parent.
+struct Sums {
+    own: Arc<Mutex<Totals>>,
     above: Option<Arc<Mutex<Totals>>>,
 }
 
-impl Visitor for SumTree {
-    type Node = Node;
+impl PageVisitor for SumTree {
+    type State = Sums;
+    const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let mut listing = self.view.list_inode(node.inode, with_attributes());
-        while let Some(page) = self.run.next_page(&mut listing, &node.path, &mut entered.broken).await? {
-            for entry in page {
-                if entry.target.is_directory() {
-                    entered.children.push(Node {
-                        path: node.path.join(&entry.name),
-                        inode: entry.target,
-                        depth: node.depth + 1,
-                        totals: Arc::default(),
-                        above: Some(node.totals.clone()),
-                    });
-                } else if let Some(found) = &entry.metadata {
-                    node.totals.lock().count(found.inode, Some(found));
-                }
-            }
-        }
-        Ok(())
+    fn below(&self, node: &Node<Sums>, _: &Entry) -> Option<Sums> {
+        Some(Sums { own: Arc::default(), above: Some(node.state.own.clone()) })
     }
 
-    async fn leave(&self, node: &Node, _: bool) -> Result {
-        let totals = *node.totals.lock();
-        if let Some(above) = &node.above {
+    async fn page(&self, node: &Node<Sums>, entries: Vec<Entry>) -> Result<bool> {
+        let files = entries.into_iter().filter(|entry| !entry.target.is_directory());
+        for found in files.filter_map(|entry| entry.metadata) {
+            node.state.own.lock().count(found.inode, Some(&found));
+        }
+        Ok(false)
+    }
+
+    async fn leave(&self, node: &Node<Sums>) -> Result {
+        let totals = *node.state.own.lock();
+        if let Some(above) = &node.state.above {
             above.lock().add_directory(totals);
         }
         if node.depth > self.report_depth {

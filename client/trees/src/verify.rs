@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use eggs_client::Verified;
+use eggs_client::{Entry, Verified};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
 use crate::options::options;
+use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
-use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// The most memory for one file: a round of a span's blocks, decoded.
@@ -87,7 +87,7 @@ struct VerifyTree {
     sum: Mutex<Verification>,
 }
 
-struct Node {
+struct File {
     path: TreePath,
     inode: InodeId,
     size: u64,
@@ -95,22 +95,22 @@ struct Node {
 
 impl VerifyTree {
     async fn paths(self: &Arc<Self>, paths: &[ClusterPath]) -> Result {
-        let (view, mut files, mut trees) = (self.run.client().at(Time::ZERO), Vec::new(), Vec::new());
+        let view = self.run.client().at(Time::ZERO);
+        let mut files = Vec::new();
+        let mut trees = Vec::new();
         for path in paths {
             match stat_behind_links(&view, path).await {
                 Ok(found) if found.is_directory() && !self.options.recursive => {
                     let error = Error::refused(path, "is a directory").with_hint(Hint::VerifyRecursively);
                     self.run.tolerate(self.refused(&path.into(), error))?;
                 }
-                Ok(found) => {
-                    let nodes = if found.is_directory() { &mut trees } else { &mut files };
-                    nodes.push(Node { path: path.into(), inode: found.inode, size: found.size });
-                }
+                Ok(found) if found.is_directory() => trees.push(Node::root(found.inode, path.into(), ())),
+                Ok(found) => files.push(File { path: path.into(), inode: found.inode, size: found.size }),
                 Err(error) => self.run.tolerate(self.refused(&path.into(), error))?,
             }
         }
         self.files(files).await?;
-        walk::visit(self.clone(), trees, &self.run).await
+        pages::visit(self.clone(), &view, trees, &self.run).await
     }
 
     /// Counts and reports a path that could not be verified.
@@ -120,12 +120,12 @@ impl VerifyTree {
     }
 
     /// Returns true if a file was refused.
-    async fn files(&self, files: Vec<Node>) -> Result<bool> {
+    async fn files(&self, files: Vec<File>) -> Result<bool> {
         self.run.progress().expect_bytes(files.iter().map(|file| file.size).sum());
         self.run.each(files, |file| self.file(file)).await
     }
 
-    async fn file(&self, Node { path, inode, size }: Node) -> Result {
+    async fn file(&self, File { path, inode, size }: File) -> Result {
         let _room = self.budget.room((2 * size).min(FILE_BYTES_MAX)).await;
         let mut counter = self.run.progress().counter(0, 1.0);
         let verified = match self.run.client().verify(inode, !self.options.no_repair, &mut counter).await {
@@ -139,25 +139,25 @@ impl VerifyTree {
     }
 }
 
-impl Visitor for VerifyTree {
-    type Node = Node;
+impl PageVisitor for VerifyTree {
+    type State = ();
+    const NEEDS_EVERY_DIRECTORY: bool = false;
 
-    async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let mut listing = self.run.client().list_inode(node.inode, with_attributes());
-        let refused = |error| self.refused(&node.path, Error::of(&node.path, error));
-        while let Some(page) = listing.next_page().await.map_err(refused)? {
-            let mut files = Vec::with_capacity(page.len());
-            for entry in page {
-                let size = entry.metadata.map_or(0, |found| found.size);
-                let below = Node { path: node.path.join(&entry.name), inode: entry.target, size };
-                if entry.target.is_directory() {
-                    entered.children.push(below);
-                } else if entry.target.is_file() {
-                    files.push(below);
-                }
-            }
-            entered.broken |= self.files(files).await?;
-        }
-        Ok(())
+    fn below(&self, _: &Node, _: &Entry) -> Option<()> {
+        Some(())
+    }
+
+    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+        let file = |entry: Entry| File {
+            path: node.path.join(&entry.name),
+            inode: entry.target,
+            size: entry.metadata.map_or(0, |found| found.size),
+        };
+        let files = entries.into_iter().filter(|entry| entry.target.is_file()).map(file).collect();
+        self.files(files).await
+    }
+
+    fn not_listed(&self, path: &TreePath, error: Error) -> Error {
+        self.refused(path, error)
     }
 }

@@ -92,10 +92,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("f");
         let file = File::create(&path).unwrap();
-        if fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).is_err() {
-            eggs_testkit::skip("this file system has no extended attributes");
-            return;
-        }
+        fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).unwrap();
         let mut wanted = vec![("user.a".into(), "b\0c".into()), ("user.empty".into(), Bytes::new())];
         assert!(give(&file, &wanted));
         assert_eq!(more(&wanted).xattrs.len(), 2);

@@ -5,6 +5,7 @@ mod past;
 mod read;
 mod remove;
 mod undelete;
+mod vanished;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,8 @@ use eggs_embedded::{Cluster, Config};
 use eggs_trees::{ClusterPath, Error, Event, Trees};
 use parking_lot::Mutex;
 use tempfile::TempDir;
+
+eggs_testkit::isolate_process!();
 
 struct World {
     client: Client,

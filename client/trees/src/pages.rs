@@ -1,0 +1,125 @@
+//! Lists the directories of a tree in parallel, and calls a visitor for each page of entries.
+//!
+//! Other programs may remove entries during the walk. One rule, [`skips_vanished`], says what a directory means that is gone when its
+//! turn comes. Operations that read deleted entries, merge two listings or need an order use [`walk`] directly.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use eggs_client::{Entry, View};
+use eggs_proto::InodeId;
+
+use crate::run::Run;
+use crate::walk::{self, Entered, Visitor, with_attributes};
+use crate::{Error, Result, TreePath};
+
+/// A directory, with the visitor's state for it.
+pub(crate) struct Node<S = ()> {
+    pub(crate) inode: InodeId,
+    /// Only for messages and events: a tree may be deeper than paths are long.
+    pub(crate) path: TreePath,
+    /// 0 for a directory that the caller has named.
+    pub(crate) depth: u32,
+    pub(crate) state: S,
+}
+
+impl<S> Node<S> {
+    pub(crate) fn root(inode: InodeId, path: TreePath, state: S) -> Node<S> {
+        Node { inode, path, depth: 0, state }
+    }
+}
+
+/// The work on the entries of each directory.
+pub(crate) trait PageVisitor: Send + Sync + 'static {
+    type State: Send + Sync + 'static;
+
+    /// Whether it copies or deletes by what is listed, so that a vanished directory must never pass for an empty one.
+    const NEEDS_EVERY_DIRECTORY: bool;
+
+    /// Runs before the first page.
+    fn enter(&self, _node: &mut Node<Self::State>) -> impl Future<Output = Result> + Send {
+        ready(Ok(()))
+    }
+
+    /// The state for a directory in `node`. With `None` it is not visited.
+    fn below(&self, node: &Node<Self::State>, entry: &Entry) -> Option<Self::State>;
+
+    /// Works on a page, which includes directories. Returns true if it has reported a refusal.
+    ///
+    /// An entry lacks its metadata if its inode has vanished, or is outside the user's grants.
+    fn page(
+        &self,
+        node: &Node<Self::State>,
+        entries: Vec<Entry>,
+    ) -> impl Future<Output = Result<bool>> + Send;
+
+    /// Runs when everything below the directory is done.
+    fn leave(&self, _node: &Node<Self::State>) -> impl Future<Output = Result> + Send {
+        ready(Ok(()))
+    }
+
+    /// Sees the error of a directory that cannot be listed, and returns the error to report.
+    fn not_listed(&self, _path: &TreePath, error: Error) -> Error {
+        error
+    }
+}
+
+/// Visits the trees below `roots`. Errors are handled as in [`walk::visit`].
+pub(crate) async fn visit<V: PageVisitor>(
+    visitor: Arc<V>,
+    view: &View,
+    roots: Vec<Node<V::State>>,
+    run: &Run,
+) -> Result {
+    let pager = Pager { visitor, view: view.clone(), run: run.clone() };
+    walk::visit(Arc::new(pager), roots, run).await
+}
+
+/// Whether a directory that is not found is skipped, as if it had been removed before the walk. It is an error instead if the caller has
+/// named it, if it is missing from history, or if the visitor needs every directory.
+fn skips_vanished<V: PageVisitor>(view: &View, node: &Node<V::State>) -> bool {
+    node.depth > 0 && view.time().is_unset() && !V::NEEDS_EVERY_DIRECTORY
+}
+
+struct Pager<V> {
+    visitor: Arc<V>,
+    view: View,
+    run: Run,
+}
+
+impl<V: PageVisitor> Pager<V> {
+    fn child(&self, node: &Node<V::State>, entry: &Entry) -> Option<Node<V::State>> {
+        if !entry.target.is_directory() {
+            return None;
+        }
+        let state = self.visitor.below(node, entry)?;
+        Some(Node { inode: entry.target, path: node.path.join(&entry.name), depth: node.depth + 1, state })
+    }
+}
+
+impl<V: PageVisitor> Visitor for Pager<V> {
+    type Node = Node<V::State>;
+
+    async fn enter(&self, node: &mut Self::Node, entered: &mut Entered<Self::Node>) -> Result {
+        self.visitor.enter(node).await?;
+        let may_vanish = skips_vanished::<V>(&self.view, node);
+        let mut listing = self.view.list_inode(node.inode, with_attributes());
+        loop {
+            let page = match listing.next_page().await {
+                Ok(Some(page)) => page,
+                Ok(None) => return Ok(()),
+                Err(error) if may_vanish && error.is_not_found() => return Ok(()),
+                Err(error) => {
+                    let error = self.visitor.not_listed(&node.path, Error::of(&node.path, error));
+                    return self.run.listing_failed(&listing, error, &mut entered.broken);
+                }
+            };
+            entered.children.extend(page.iter().filter_map(|entry| self.child(node, entry)));
+            entered.broken |= self.visitor.page(node, page).await?;
+        }
+    }
+
+    async fn leave(&self, node: &Self::Node, _: bool) -> Result {
+        self.visitor.leave(node).await
+    }
+}

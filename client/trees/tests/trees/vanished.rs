@@ -1,0 +1,84 @@
+//! A directory is removed after its parent was listed, and before it is listed itself.
+
+use std::fs;
+use std::sync::Once;
+
+use eggs_client::Refusal;
+use eggs_proto::Time;
+use eggs_trees::{CopyOptions, Error, Event, FindOptions, Location, SyncOptions, Trees, VerifyOptions};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+
+use crate::{World, path};
+
+const GONE: &str = "/d/gone";
+
+/// Creates [`GONE`], and returns operations that remove it at the first event for which `is_due` holds.
+async fn removing(world: &World, is_due: fn(Event<'_>) -> bool) -> Trees {
+    world.client.mkdir(GONE, None).await.unwrap();
+    let client = world.client.clone();
+    let runtime = Handle::current();
+    let once = Once::new();
+    Trees::new(&world.client).observer(move |event: Event<'_>| {
+        if is_due(event) {
+            once.call_once(|| {
+                block_in_place(|| runtime.block_on(client.rmdir(GONE))).unwrap();
+            });
+        }
+    })
+}
+
+fn assert_missing(error: &Error) {
+    assert_eq!(error.subject(), GONE, "{error}");
+    assert_eq!(error.refusal(), Some(Refusal::NotFound), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_skip_a_vanished_directory_unless_it_was_named() {
+    let world = World::start().await;
+    world.files(&["/d/a", "/d/stays/b"]).await;
+    let view = world.client.at(Time::ZERO);
+    let finds_it =
+        |event: Event<'_>| matches!(event, Event::Matched { path, .. } if path.to_string() == GONE);
+
+    let trees = removing(&world, finds_it).await;
+    let found = trees.find(&view, &path("/d"), &FindOptions::new()).await.unwrap();
+    assert_eq!(found.files, 2);
+    assert!(!world.exists(GONE).await);
+
+    let trees = removing(&world, |event| matches!(event, Event::Verified { .. })).await;
+    let verified = trees.verify(&[path("/d")], &VerifyOptions::new().recursive(true)).await.unwrap();
+    assert_eq!((verified.files, verified.refused), (2, 0));
+    assert!(!world.exists(GONE).await);
+
+    let trees = removing(&world, finds_it).await;
+    let failed = trees.find(&view, &path(GONE), &FindOptions::new()).await.unwrap_err();
+    assert_missing(failed.error());
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_never_take_a_vanished_directory_for_an_empty_one() {
+    let world = World::start().await;
+    world.files(&["/d/a", "/d/stays/b"]).await;
+    let local = world.folder.path().join("copy");
+    fs::create_dir_all(local.join("gone")).unwrap();
+    fs::write(local.join("gone/kept"), "kept").unwrap();
+    fs::write(local.join("a"), "other contents").unwrap();
+
+    let trees = removing(&world, |event| matches!(event, Event::Overwriting(_))).await;
+    let failed = trees.get(&[path("/d")], &local, &CopyOptions::new().recursive(true)).await.unwrap_err();
+    assert_missing(failed.error());
+    assert!(local.join("stays/b").exists());
+
+    fs::remove_file(local.join("a")).unwrap();
+    let trees = removing(&world, |event| matches!(event, Event::WouldSync { .. })).await;
+    let source = Location::Cluster(path("/d"));
+    let destination = Location::Local(local.clone());
+    // Only a dry run has an event at the right moment. It finds its removals as a real run does.
+    let options = SyncOptions::new().delete(true).dry_run(true);
+    let failed = trees.sync(&source, &destination, &options).await.unwrap_err();
+    assert_missing(failed.error());
+    assert_eq!(failed.summary().removed, 0);
+    world.stop().await;
+}
