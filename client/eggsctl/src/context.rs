@@ -11,7 +11,7 @@ use eggs_client::{
     PeerSettings, Program, Refusal, Replace,
 };
 use eggs_report::view::is_closed;
-use eggs_trees::{Event, Trees, own_attributes};
+use eggs_trees::{ClusterPath, Event, Trees, own_attributes};
 
 use crate::cache::PeerArgs;
 use crate::failure::{Failure, Outcome, was_denied};
@@ -107,9 +107,15 @@ impl Context {
             Some(client) => client.clone(),
             None => self.connect_as_user().await?,
         };
-        match self.find_secret(&client).await? {
-            Some(path) => self.connect_with_secret(&path).await,
-            None => Ok(client),
+        let Some(path) = self.find_secret(&client).await? else { return Ok(client) };
+        let secret = eggs_embedded::load_secret(&path).map_err(|error| Failure::refused("", error))?;
+        match self.connect(Some(secret)).await {
+            // A secret that was copied into the directory has nothing beside it that names its cluster.
+            Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => {
+                let _ = self.no_secret.set(path);
+                Ok(client)
+            }
+            connected => connected.map_err(Failure::from),
         }
     }
 
@@ -123,8 +129,8 @@ impl Context {
         }
     }
 
-    /// The secret that `up` has made: in the data directory of this cluster if `up` runs it here, else in the usual one. A closed
-    /// cluster knows who asks, and decides by that.
+    /// The secret that `up` has made: in the data directory of this cluster if `up` runs it here, else in the
+    /// default one, unless that holds another cluster. A closed cluster knows who asks, and decides by that.
     async fn find_secret(&self, client: &Client) -> Outcome<Option<PathBuf>> {
         let map = client.cluster_map().await?;
         if is_closed(&map) {
@@ -138,8 +144,10 @@ impl Context {
             }
         };
         let path = data.join("secret");
+        let stored = eggs_daemon::DataDirectory::peek(&data, "embedded").ok().flatten();
+        let is_foreign = stored.is_some_and(|cluster| cluster != client.cluster_id());
         // Another user may run the cluster on this host.
-        if File::open(&path).is_ok() {
+        if !is_foreign && File::open(&path).is_ok() {
             return Ok(Some(path));
         }
         let _ = self.no_secret.set(path);
@@ -216,7 +224,7 @@ impl Context {
     pub fn explain_refusal(&self) {
         if let Some(path) = self.no_secret.get().filter(|_| was_denied()) {
             self.out.remark(format_args!(
-                "this changes the cluster and needs its secret: name its file with --secret-file (not found, or not readable: {})",
+                "this changes the cluster and needs its secret: name its file with --secret-file (not found, not readable, or of another cluster: {})",
                 path.display()
             ));
         }
@@ -247,6 +255,19 @@ impl Context {
 /// The library's error with the path that was typed.
 pub fn failure(subject: impl fmt::Display, error: ClientError) -> Failure {
     eggs_trees::Error::of(subject, error).into()
+}
+
+/// As [`failure`], for a lock or key. If its directory is missing, the failure names that directory.
+pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: ClientError) -> Failure {
+    let directory = path.parent();
+    // A lock is also not found behind a dangling link.
+    if error.is_not_found()
+        && let Err(missing) = client.directory(&directory).await
+        && missing.is_not_found()
+    {
+        return failure(&directory, missing);
+    }
+    failure(path, error)
 }
 
 /// Options for a new file of this user.

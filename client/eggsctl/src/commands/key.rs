@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
 use crate::args::{self, JsonFlag};
-use crate::context::Context;
+use crate::context::{Context, failure_in_directory};
 use crate::failure::{Failure, Outcome};
 use crate::locked_command;
 use crate::output::{extend, hex, table, with_path};
@@ -122,7 +122,11 @@ async fn key(context: &Context, path: &ClusterPath, number: Option<u64>) -> Outc
     if path.means_directory() {
         return Err(Failure::Usage(format!("{path}: the path of a key does not end with /")));
     }
-    let key = context.client().await?.key(path.as_bytes()).await.about(path)?;
+    let client = context.client().await?;
+    let key = match client.key(path.as_bytes()).await {
+        Ok(key) => key,
+        Err(error) => return Err(failure_in_directory(client, path, error).await),
+    };
     Ok(match number {
         Some(number) => key.if_number(number),
         None => key,

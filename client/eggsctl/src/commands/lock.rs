@@ -7,7 +7,7 @@ use clap::Args;
 use eggs_proto::lease::FILE_CLAIMS_MAX;
 use eggs_trees::{ClusterPath, own_attributes, times};
 
-use crate::context::{Context, failure};
+use crate::context::{Context, failure_in_directory};
 use crate::failure::Outcome;
 use crate::{args, locked_command};
 
@@ -45,7 +45,8 @@ fn time_or_zero(text: &str) -> Result<Duration, String> {
 
 impl Lock {
     pub async fn run(self, context: &Context) -> Outcome {
-        let mut lock = context.client().await?.lock(self.path.as_bytes()).attributes(own_attributes(0o644));
+        let client = context.client().await?;
+        let mut lock = client.lock(self.path.as_bytes()).attributes(own_attributes(0o644));
         lock = lock
             .shared(self.shared)
             .lifetime(self.ttl)
@@ -53,7 +54,10 @@ impl Lock {
         if let Some(slots) = self.slots {
             lock = lock.slots(slots);
         }
-        let guard = lock.take().await.map_err(|error| failure(&self.path, error))?;
+        let guard = match lock.take().await {
+            Ok(guard) => guard,
+            Err(error) => return Err(failure_in_directory(client, &self.path, error).await),
+        };
         locked_command::run(context, &self.path, guard, &self.command).await
     }
 }

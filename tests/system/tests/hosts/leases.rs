@@ -109,7 +109,7 @@ fn slots_shared_locks_exit_codes_and_terminals() {
     reader.stop();
 
     ctl.refused("lock /d -- true", &["is a directory"]);
-    ctl.refused("lock /no/l -- true", &["no such file"]);
+    ctl.refused("lock /no/l -- true", &["/no: no such file"]);
     for (words, code) in [("-- /no", 127), ("-- /", 126), ("--ttl 10ms -- true", 2), ("", 2), ("-- true", 0)]
     {
         let _ = ctl.with(&format!("lock --wait 0 /l {words}"), &[]).code(code);
@@ -197,7 +197,7 @@ fn keys_are_set_compared_watched_and_expire() {
     replaced.ends_with(Some(1));
 
     ctl.ok("rmdir /d");
-    ctl.refused("key get /d/a", &["no such file"]);
+    ctl.refused("key get /d/a", &["/d: no such file"]);
     ctl.ok("undelete /d");
     assert_eq!(ctl.ok("key get /d/a").text(), "theirs");
     ctl.ok("key rm /d/a");
