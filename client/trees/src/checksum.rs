@@ -20,7 +20,7 @@ pub enum Algorithm {
 options! {
     /// Options of [`Trees::checksum`].
     pub struct ChecksumOptions {
-        /// CRC-32 at first.
+        /// CRC-32 by default.
         algorithm: Algorithm,
         /// Reads the file even for its CRC-32.
         always_read: bool,

@@ -35,7 +35,7 @@ pub struct Revision {
 pub enum Earlier {
     /// Whether it was there, and what it led to.
     Known,
-    /// Nothing: the version before may have been removed for good.
+    /// Nothing: the version before may have been removed permanently.
     NotKept,
     /// Nothing: the cluster did not say.
     Unread(Error),
@@ -73,7 +73,7 @@ impl Trees {
             let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
             if history.next.is_none() {
                 history.check_kept(Time::ZERO.next()).await.about(path)?;
-                return Err(Error::refused(path, "no such file or directory, now or in the past"));
+                return Err(Error::refused(path, "no such file or directory, now or in history"));
             }
             Ok(history)
         })
@@ -105,7 +105,7 @@ impl History {
         }
     }
 
-    /// Refuses an instant of which something in the directory was removed for good, so that it is unknown whether the name was there.
+    /// Refuses an instant of which something in the directory was removed permanently, so that it is unknown whether the name was there.
     async fn check_kept(&self, at: Time) -> eggs_client::Result<()> {
         let directory = self.client.names_in(self.versions.directory(), self.path.parent().to_string())?;
         unless_missing(directory.at(at).lookup(self.path.name().unwrap_or_default()).await).map(drop)

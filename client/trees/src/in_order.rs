@@ -15,7 +15,7 @@ use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Event, Operation, Result, Totals, TreePath, Trees};
 
 options! {
-    /// Options of [`Trees::walk`]. All are off at first.
+    /// Options of [`Trees::walk`]. All are off by default.
     pub struct WalkOptions {
         /// Reports and counts nothing but directories.
         only_directories: bool,

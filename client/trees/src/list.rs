@@ -18,7 +18,7 @@ use crate::{About, ClusterPath, Error, Event, ListedEntry, Operation, Result, To
 const LINKS_AT_ONCE: usize = 16;
 
 options! {
-    /// Options of [`Trees::list`]. All are off at first.
+    /// Options of [`Trees::list`]. All are off by default.
     pub struct ListingOptions {
         /// Lists a directory itself instead of its contents.
         itself: bool,

@@ -1,4 +1,4 @@
-//! Removes deleted entries for good.
+//! Removes deleted entries permanently.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub struct Purged {
 }
 
 impl Trees {
-    /// Removes deleted entries for good: they disappear from the past, and their space becomes free.
+    /// Removes deleted entries permanently: they disappear from history, and their space becomes free.
     ///
     /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
     /// that exists, this purges all that was deleted in it and below. What exists now and what a snapshot keeps is not touched.

@@ -17,7 +17,7 @@ use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees}
 const NAMES_AT_ONCE: usize = 256;
 
 options! {
-    /// Options of [`Trees::remove`]. All are off at first.
+    /// Options of [`Trees::remove`]. All are off by default.
     pub struct RemoveOptions {
         /// Removes a directory with everything in it.
         recursive: bool,

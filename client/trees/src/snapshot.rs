@@ -103,7 +103,7 @@ impl Trees {
         })
     }
 
-    /// Removes a snapshot. What only this one kept is soon removed for good, so this fails if a path could mean several directories.
+    /// Removes a snapshot. What only this one kept is soon removed permanently, so this fails if a path could mean several directories.
     pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
             let client = &self.client;

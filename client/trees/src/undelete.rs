@@ -20,7 +20,7 @@ use crate::transfer::Transfer;
 use crate::{About, ClusterPath, Error, Hint, Operation, Result, Trees};
 
 options! {
-    /// Options of [`Trees::undelete`]. All are off at first.
+    /// Options of [`Trees::undelete`]. All are off by default.
     pub struct UndeleteOptions {
         /// Restores what had the path at this instant, instead of what was deleted last.
         at: Time,

@@ -17,7 +17,7 @@ use crate::{ClusterPath, Error, Event, Hint, Operation, Result, TreePath, Trees}
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 options! {
-    /// Options of [`Trees::verify`]. All are off at first.
+    /// Options of [`Trees::verify`]. All are off by default.
     pub struct VerifyOptions {
         /// Verifies directories with everything in them.
         recursive: bool,

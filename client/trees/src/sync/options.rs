@@ -11,7 +11,7 @@ use crate::options::options;
 use crate::{ClusterPath, Error, Result, TreePath};
 
 options! {
-    /// Options of [`Trees::sync`](crate::Trees::sync). All are off at first.
+    /// Options of [`Trees::sync`](crate::Trees::sync). All are off by default.
     pub struct SyncOptions {
         /// Removes what the source does not have, after everything was copied. Nothing is removed if a part of the source could not be
         /// read or copied, or if the source is empty.

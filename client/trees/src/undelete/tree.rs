@@ -272,7 +272,7 @@ impl UndeleteTree {
             true => Ok(()),
             false => Err(Error::refused(
                 path,
-                "has hard links and was written since, so only a copy from the past has the old contents",
+                "has hard links and was written since, so only a copy from history has the old contents",
             )),
         }
     }
