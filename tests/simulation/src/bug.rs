@@ -27,9 +27,13 @@ use prost::Message;
 
 use crate::WorkloadKind;
 use crate::check::placeholders;
+use crate::violation::Check;
 
 macro_rules! bugs {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal, seed $seed:literal $(of $workload:ident)?;)*) => {
+    ($(
+        $(#[$doc:meta])*
+        $variant:ident = $name:literal, caught by $check:ident, seed $seed:literal $(of $workload:ident)?;
+    )*) => {
         /// A bug to plant.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug { $($(#[$doc])* $variant,)* }
@@ -48,6 +52,11 @@ macro_rules! bugs {
                 match self { $(Bug::$variant => [$(WorkloadKind::$workload,)? WorkloadKind::Names][0],)* }
             }
 
+            /// The check that must catch it. What other checks find does not count.
+            pub fn check(self) -> Check {
+                match self { $(Bug::$variant => Check::$check,)* }
+            }
+
             /// A seed that caught it when this was recorded, with the default options.
             pub fn seed(self) -> u64 {
                 match self { $(Bug::$variant => $seed,)* }
@@ -58,209 +67,209 @@ macro_rules! bugs {
 
 bugs! {
     /// The shards' logs say that they are durable and are not.
-    SkipFsync = "skip-fsync", seed 1;
+    SkipFsync = "skip-fsync", caught by Consensus, seed 1;
     /// A shard answers a write before it is in the log.
-    AckBeforeCommit = "ack-before-commit", seed 1;
+    AckBeforeCommit = "ack-before-commit", caught by Edges, seed 1;
     /// Shards run a coordinator's step again when it is repeated.
-    NoTransactionCheck = "no-transaction-check", seed 1;
+    NoTransactionCheck = "no-transaction-check", caught by Tree, seed 1;
     /// Shards do not remember the last reply of a session (C rows).
-    NoSessionCheck = "no-session-check", seed 1;
+    NoSessionCheck = "no-session-check", caught by Retries, seed 1;
     /// Whoever thinks that it leads answers reads without asking the others.
-    StaleReads = "stale-reads", seed 5;
+    StaleReads = "stale-reads", caught by Edges, seed 5;
     /// Stores do not write down whom they voted for.
-    ForgetVote = "forget-vote", seed 1;
+    ForgetVote = "forget-vote", caught by Consensus, seed 1;
     /// Stores that start again apply their last entries once more.
-    ApplyTwice = "apply-twice", seed 1;
+    ApplyTwice = "apply-twice", caught by Replicas, seed 1;
     /// Snapshots come without the sessions' last answers.
-    SnapshotWithoutSessions = "snapshot-without-sessions", seed 1;
+    SnapshotWithoutSessions = "snapshot-without-sessions", caught by Replicas, seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", seed 8;
+    DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 8;
     /// Stores believe their state after a power cut as they do after a killed process.
-    BelieveAfterPowerCut = "believe-after-power-cut", seed 1;
+    BelieveAfterPowerCut = "believe-after-power-cut", caught by Replicas, seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
-    DeleteAtOnce = "delete-at-once", seed 1;
+    DeleteAtOnce = "delete-at-once", caught by TurnSize, seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
-    GapIsLoss = "gap-is-loss", seed 2;
+    GapIsLoss = "gap-is-loss", caught by Daemons, seed 2;
     /// A log that has lost a file is opened as if an earlier version had purged it.
-    LossIsGap = "loss-is-gap", seed 2;
+    LossIsGap = "loss-is-gap", caught by Daemons, seed 2;
     /// A directory that was moved still says it belongs to its old parent.
-    NoSetOwner = "no-set-owner", seed 1;
+    NoSetOwner = "no-set-owner", caught by Tree, seed 1;
     /// Of an exchange only the one name changes: the other is unlocked as it was.
-    HalfExchange = "half-exchange", seed 1;
+    HalfExchange = "half-exchange", caught by Edges, seed 1;
     /// Of several directories to be made, the last one is not.
-    HalfPath = "half-path", seed 1;
+    HalfPath = "half-path", caught by Edges, seed 1;
     /// Now and then a shard loses an entry of the dead map.
-    ForgetDeadMap = "forget-dead-map", seed 1;
+    ForgetDeadMap = "forget-dead-map", caught by Edges, seed 1;
     /// A shard's clock now and then goes back.
-    ClockGoesBack = "clock-goes-back", seed 1;
+    ClockGoesBack = "clock-goes-back", caught by Edges, seed 1;
     /// A death still owns what was undeleted from it.
-    UndeleteKeepsDeath = "undelete-keeps-death", seed 2;
+    UndeleteKeepsDeath = "undelete-keeps-death", caught by Tree, seed 2;
     /// A file is purged, and nobody knows its blocks any more.
-    PurgeForgetsBlocks = "purge-forgets-blocks", seed 1;
+    PurgeForgetsBlocks = "purge-forgets-blocks", caught by Blocks, seed 1;
     /// A purged name stays in the dead map.
-    PurgeKeepsName = "purge-keeps-name", seed 1;
+    PurgeKeepsName = "purge-keeps-name", caught by Rows, seed 1;
     /// Readers believe a name that a move has locked.
-    UnresolvedMoves = "unresolved-moves", seed 1;
+    UnresolvedMoves = "unresolved-moves", caught by Edges, seed 1;
     /// Clients tell servers the time of their own clocks.
-    ClientClocks = "client-clocks", seed 1;
+    ClientClocks = "client-clocks", caught by Clock, seed 1;
     /// The coordinator takes every directory for one of the root's when it looks for loops.
-    UnclearedMoves = "uncleared-moves", seed 1;
+    UnclearedMoves = "uncleared-moves", caught by Tree, seed 1;
     /// The coordinator does not take up what it had begun before it stopped.
-    NoRecovery = "no-recovery", seed 1;
+    NoRecovery = "no-recovery", caught by Tree, seed 1;
     /// A block service proves a block before it is durable.
-    ProofBeforeSync = "proof-before-sync", seed 1;
+    ProofBeforeSync = "proof-before-sync", caught by Blocks, seed 1;
     /// A client forgets after each span which hosts are silent.
-    ForgetSilence = "forget-silence", seed 2;
+    ForgetSilence = "forget-silence", caught by LateBlocks, seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", seed 3;
+    IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 3;
     /// Copies are swapped in whatever the span has by now.
-    SwapBlindly = "swap-blindly", seed 5;
+    SwapBlindly = "swap-blindly", caught by Blocks, seed 5;
     /// Copies are swapped in that nobody has written.
-    SwapUnproven = "swap-unproven", seed 1;
+    SwapUnproven = "swap-unproven", caught by Blocks, seed 1;
     /// What copies took the place of is not listed to be erased.
-    SwapForgetsBlocks = "swap-forgets-blocks", seed 1;
+    SwapForgetsBlocks = "swap-forgets-blocks", caught by Blocks, seed 1;
     /// Which blocks of a file in writing were moved is not remembered: its writer has no proofs of the copies.
-    ForgetMoved = "forget-moved", seed 1;
+    ForgetMoved = "forget-moved", caught by Answers, seed 1;
     /// A janitor calls a disk empty when it has no file of its own share.
-    ShareIsDisk = "share-is-disk", seed 1;
+    ShareIsDisk = "share-is-disk", caught by Repair, seed 1;
     /// A client does not tell the shards that it is still writing.
-    SilentWriters = "silent-writers", seed 1;
+    SilentWriters = "silent-writers", caught by Silence, seed 1;
     /// A block of a living file is listed to be erased now and then.
-    EraseLive = "erase-live", seed 1;
+    EraseLive = "erase-live", caught by Blocks, seed 1;
     /// Stores with the new program do what is new before the log of the group says so.
-    EarlyEffects = "early-effects", seed 2;
+    EarlyEffects = "early-effects", caught by Replicas, seed 2;
     /// Old programs open directories that are closed to them.
-    OpenDirectories = "open-directories", seed 1;
+    OpenDirectories = "open-directories", caught by Daemons, seed 1;
     /// A shard makes an ordinary file where a placeholder is asked for.
-    PlaceholderStays = "placeholder-stays", seed 1;
+    PlaceholderStays = "placeholder-stays", caught by Rows, seed 1;
     /// A removal does not say since when the past of its directory is whole.
-    WholeSinceStays = "whole-since-stays", seed 1;
+    WholeSinceStays = "whole-since-stays", caught by Past, seed 1;
     /// Attributes are changed, and what they were is not kept.
-    ForgetAttributes = "forget-attributes", seed 1;
+    ForgetAttributes = "forget-attributes", caught by Edges, seed 1;
     /// The collector takes what only a snapshot keeps.
-    IgnorePin = "ignore-pin", seed 1;
+    IgnorePin = "ignore-pin", caught by Kept, seed 1;
     /// The collector takes the names through which the directory of a snapshot was reached.
-    ForgetWay = "forget-way", seed 1;
+    ForgetWay = "forget-way", caught by Kept, seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", seed 3;
+    OwnerFirst = "owner-first", caught by Tree, seed 3;
     /// Of the places where a directory was, only today's says how long its past is kept.
-    OnlyTodaysPlace = "only-todays-place", seed 11;
+    OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 11;
     /// A name that has lost old versions says that it was not there.
-    ThinnedIsAbsent = "thinned-is-absent", seed 3;
+    ThinnedIsAbsent = "thinned-is-absent", caught by Edges, seed 3;
     /// An order to collect says that the snapshots were read later than they were.
-    LateOrder = "late-order", seed 1;
+    LateOrder = "late-order", caught by Kept, seed 1;
     /// The collector looks at a directory long after something in it is due.
-    LateLooks = "late-looks", seed 1;
+    LateLooks = "late-looks", caught by Looks, seed 1;
     /// A shard alone collects a removed directory that still has dead entries.
-    CollectFilled = "collect-filled", seed 1;
+    CollectFilled = "collect-filled", caught by Tree, seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
-    BlocksFirst = "blocks-first", seed 1;
+    BlocksFirst = "blocks-first", caught by Blocks, seed 1;
     /// What a replica says of the leader gets lost on its way to the client.
-    LostHint = "lost-hint", seed 1;
+    LostHint = "lost-hint", caught by Routing, seed 1;
     /// Replicas that do not lead pass no request on.
-    NoPassingOn = "no-passing-on", seed 2;
+    NoPassingOn = "no-passing-on", caught by Cuts, seed 2;
     /// Clients give a write the numbers of the one before.
-    ReusedSequence = "reused-sequence", seed 1;
+    ReusedSequence = "reused-sequence", caught by Answers, seed 1;
     /// The registry says that a user was removed, and has not logged it.
-    UserStays = "user-stays", seed 1;
+    UserStays = "user-stays", caught by Access, seed 1;
     /// The registry does not tell the ports which users were removed.
-    PassesStay = "passes-stay", seed 1;
+    PassesStay = "passes-stay", caught by Access, seed 1;
     /// The registry lets a host in, and does not log that the number of its invitation was used.
-    NumberStays = "number-stays", seed 1;
+    NumberStays = "number-stays", caught by Access, seed 1;
     /// The registry does not remember its answers, so it runs a write again when that is repeated.
-    RegistryForgetsAnswers = "registry-forgets-answers", seed 1;
+    RegistryForgetsAnswers = "registry-forgets-answers", caught by Retries, seed 1;
     /// Services do not look at the role of a user.
-    IgnoreRoles = "ignore-roles", seed 1;
+    IgnoreRoles = "ignore-roles", caught by Access, seed 1;
     /// A shard whose disk is almost full also refuses what needs no room.
-    FullRefusesAll = "full-refuses-all", seed 4;
+    FullRefusesAll = "full-refuses-all", caught by FullDisk, seed 4;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
-    CountsStay = "counts-stay", seed 1;
+    CountsStay = "counts-stay", caught by Safety, seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
-    UncountedIsSafe = "uncounted-is-safe", seed 1;
+    UncountedIsSafe = "uncounted-is-safe", caught by Safety, seed 1;
     /// A store keeps its ballast when another program has filled its disk.
-    KeepBallast = "keep-ballast", seed 1;
+    KeepBallast = "keep-ballast", caught by Daemons, seed 1;
     /// A file is purged although it has loans.
-    PurgeIgnoresLoans = "purge-ignores-loans", seed 1 of Loans;
+    PurgeIgnoresLoans = "purge-ignores-loans", caught by Loans, seed 1 of Loans;
     /// A writer publishes its file before the shards of its lenders have made the loans.
-    LinkBeforeLend = "link-before-lend", seed 1 of Loans;
+    LinkBeforeLend = "link-before-lend", caught by Loans, seed 1 of Loans;
     /// The loans of a purged file are returned while other files still borrow from it.
-    ReturnEarly = "return-early", seed 3 of Loans;
+    ReturnEarly = "return-early", caught by Loans, seed 3 of Loans;
     /// The janitor forgets a loan that it has not returned.
-    ReturnLost = "return-lost", seed 1 of Loans;
+    ReturnLost = "return-lost", caught by Loans, seed 1 of Loans;
     /// A piece begins one byte too early in its source.
-    PieceOffByOne = "piece-off-by-one", seed 1 of Loans;
+    PieceOffByOne = "piece-off-by-one", caught by Contents, seed 1 of Loans;
     /// A restripe gives a published file pieces.
-    SwapBringsPieces = "swap-brings-pieces", seed 1 of Loans;
+    SwapBringsPieces = "swap-brings-pieces", caught by Loans, seed 1 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
-    RemoveLockedName = "remove-locked-name", seed 1;
+    RemoveLockedName = "remove-locked-name", caught by Tree, seed 1;
     /// A shard alone changes directories that a transaction has locked.
-    IgnoreDirectoryLock = "ignore-directory-lock", seed 1;
+    IgnoreDirectoryLock = "ignore-directory-lock", caught by Tree, seed 1;
     /// A directory is said to have entries when all of them are locked, and may be gone already.
-    LockedIsNotEmpty = "locked-is-not-empty", seed 1;
+    LockedIsNotEmpty = "locked-is-not-empty", caught by Edges, seed 1;
     /// A shard alone removes a directory that still belongs to another one.
-    RemoveNotOwned = "remove-not-owned", seed 1;
+    RemoveNotOwned = "remove-not-owned", caught by Tree, seed 1;
     /// A directory that a shard alone has removed is not owned by its death.
-    RemovedUnowned = "removed-unowned", seed 1;
+    RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard alone removes a directory with entries.
-    RemoveFilled = "remove-filled", seed 1;
+    RemoveFilled = "remove-filled", caught by Tree, seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
-    MoveApart = "move-apart", seed 1;
+    MoveApart = "move-apart", caught by Tree, seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
-    UndeleteShares = "undelete-shares", seed 1;
+    UndeleteShares = "undelete-shares", caught by Edges, seed 1;
     /// A move that finds a loop does not see that its new parent is gone.
-    OneLook = "one-look", seed 1;
+    OneLook = "one-look", caught by Edges, seed 1;
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
-    AskBoth = "ask-both", seed 1;
+    AskBoth = "ask-both", caught by Edges, seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
-    EarlyCommands = "early-commands", seed 1;
+    EarlyCommands = "early-commands", caught by Replicas, seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
-    OldTimers = "old-timers", seed 1 of Leases;
+    OldTimers = "old-timers", caught by Leases, seed 1 of Leases;
     /// A shard grants a hold, and lets others pass it.
-    HoldNotKept = "hold-not-kept", seed 2 of Holds;
+    HoldNotKept = "hold-not-kept", caught by Holds, seed 2 of Holds;
     /// A shard applies a queue whose lease has ended.
-    LateQueue = "late-queue", seed 2 of Holds;
+    LateQueue = "late-queue", caught by Holds, seed 2 of Holds;
     /// A shard goes on with a queue after it has refused one of its operations.
-    QueueGoesOn = "queue-goes-on", seed 2 of Holds;
+    QueueGoesOn = "queue-goes-on", caught by Holds, seed 2 of Holds;
     /// A holder answers from memory without looking at its clock.
-    HoldsForEver = "holds-for-ever", seed 2 of Holds;
+    HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
     /// A holder answers a sync before its queue is durable.
-    SyncSkipsQueue = "sync-skips-queue", seed 2 of Holds;
+    SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
     /// An anchor goes with its last living name.
-    AnchorGoesEarly = "anchor-goes-early", seed 1 of Links;
+    AnchorGoesEarly = "anchor-goes-early", caught by Links, seed 1 of Links;
     /// A mount gives a lock back before it publishes.
-    UnlockFirst = "unlock-first", seed 1 of Locks;
+    UnlockFirst = "unlock-first", caught by MountLocks, seed 1 of Locks;
     /// A mount grants a lock without moving the file to its newest version.
-    NoRefresh = "no-refresh", seed 1 of Locks;
+    NoRefresh = "no-refresh", caught by MountLocks, seed 1 of Locks;
     /// A mount locks the version that a program has opened, not the file.
-    LocksByVersion = "locks-by-version", seed 1 of Locks;
+    LocksByVersion = "locks-by-version", caught by MountLocks, seed 1 of Locks;
     /// The publications of a mount do not carry the end of its lease.
-    MountUnfenced = "mount-unfenced", seed 2 of Locks;
+    MountUnfenced = "mount-unfenced", caught by MountLocks, seed 2 of Locks;
     /// The end of a lease is applied although a renewal came first.
-    EndIgnoresRenewal = "end-ignores-renewal", seed 1 of Leases;
+    EndIgnoresRenewal = "end-ignores-renewal", caught by Leases, seed 1 of Leases;
     /// A shard takes a publication after the end of its lease.
-    LatePublication = "late-publication", seed 1 of Leases;
+    LatePublication = "late-publication", caught by Leases, seed 1 of Leases;
     /// Clients lock the version of a file, not its identity.
-    GuardsByVersion = "guards-by-version", seed 1 of Leases;
+    GuardsByVersion = "guards-by-version", caught by Leases, seed 1 of Leases;
     /// A holder counts the lifetime from the reply to its renewal.
-    TrustFromReply = "trust-from-reply", seed 3 of Leases;
+    TrustFromReply = "trust-from-reply", caught by Leases, seed 3 of Leases;
     /// A key that was removed begins again with the number 1.
-    KeyNumberRestarts = "key-number-restarts", seed 1 of Leases;
+    KeyNumberRestarts = "key-number-restarts", caught by Leases, seed 1 of Leases;
     /// A key is put whatever number it has.
-    KeyIgnoresCondition = "key-ignores-condition", seed 1 of Leases;
+    KeyIgnoresCondition = "key-ignores-condition", caught by Leases, seed 1 of Leases;
     /// A host proves an object before the bucket has it.
-    ProofBeforePut = "proof-before-put", seed 1 of Tiers;
+    ProofBeforePut = "proof-before-put", caught by Tiers, seed 1 of Tiers;
     /// The eden file of a repair also lists the copy of its span, which is erased if the repair is given up.
-    RepairTakesCopy = "repair-takes-copy", seed 1 of Tiers;
+    RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 1 of Tiers;
     /// A copy that was dropped is not listed to be erased.
-    DropForgetsCopy = "drop-forgets-copy", seed 1 of Tiers;
+    DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", seed 1 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 1 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
-    OldTotalsWin = "old-totals-win", seed 2;
-    /// An inode counts as told once its own directory has its report.
-    ToldAtParent = "told-at-parent", seed 1;
+    OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
+    /// An inode counts as propagated once its own directory has its report.
+    ToldAtParent = "told-at-parent", caught by Totals, seed 1;
     /// A file that is moved within a shard is not counted in its new directory.
-    MoveLosesBytes = "move-loses-bytes", seed 1;
+    MoveLosesBytes = "move-loses-bytes", caught by Totals, seed 1;
 }
 
 impl Bug {

@@ -17,6 +17,7 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
+use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
 
 #[derive(Debug, Clone)]
@@ -51,7 +52,7 @@ pub(crate) enum Fault {
 }
 
 impl World {
-    pub(crate) fn fault(&mut self, fault: Fault) -> Result<(), String> {
+    pub(crate) fn fault(&mut self, fault: Fault) -> Result<(), Violation> {
         match fault {
             Fault::Next | Fault::Flap(..) | Fault::ClockBack(..) if !self.chaos => {}
             Fault::Next => {

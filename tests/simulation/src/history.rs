@@ -10,6 +10,8 @@ use std::fmt;
 use bytes::Bytes;
 use eggs_proto::{InodeId, Time, pb};
 
+use crate::violation::{Check, Violation};
+
 /// A name in a directory.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Edge {
@@ -226,7 +228,7 @@ pub(crate) struct History {
     /// The contents of the files that operations have composed of others.
     pub composed: BTreeMap<u32, Vec<u8>>,
     /// What a client found wrong while it ran.
-    pub failures: Vec<String>,
+    pub failures: Vec<Violation>,
 }
 
 /// Ids begin here, so that no uid of genesis is one.
@@ -266,9 +268,9 @@ impl History {
         self.composed.get(&id).cloned().or_else(|| Some(contents(seed, id, self.get(id)?.size)))
     }
 
-    pub fn fail(&mut self, what: String) {
-        if self.failures.len() < 50 {
-            self.failures.push(what);
+    pub fn fail(&mut self, check: Check, what: String) {
+        if self.failures.iter().filter(|failure| failure.check == check).count() < 50 {
+            self.failures.push(check.violated(what));
         }
     }
 }

@@ -24,6 +24,7 @@ mod release;
 mod settling;
 mod store;
 mod trace;
+mod violation;
 mod world;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 
 pub use bug::Bug;
+pub use violation::{Check, Violation};
 
 use history::Outcome;
 use trace::Trace;
@@ -311,12 +313,19 @@ impl fmt::Display for Totals {
 #[derive(Debug, Clone)]
 pub struct Failure {
     pub seed: u64,
-    /// What, in words; at least one.
-    pub wrong: Vec<String>,
+    /// What the checks have found; at least one.
+    pub wrong: Vec<Violation>,
     /// The last events.
     pub trace: Vec<String>,
     pub trace_hash: u64,
     pub events: u64,
+}
+
+impl Failure {
+    /// The first thing that `check` has found.
+    pub fn found_by(&self, check: Check) -> Option<&Violation> {
+        self.wrong.iter().find(|violation| violation.check == check)
+    }
 }
 
 impl fmt::Display for Failure {
@@ -342,7 +351,7 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Failure> {
     let result = std::panic::catch_unwind(attempt).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        Err(vec![format!("panic: {}", text.unwrap_or_default())])
+        Err(vec![Check::Panic.violated(text.unwrap_or_default())])
     });
     result.map_err(|wrong| Failure {
         seed,
@@ -353,16 +362,27 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Failure> {
     })
 }
 
-fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<String>> {
-    let one = |wrong: String| vec![wrong];
-    let mut world = World::new(seed, options, trace.clone()).map_err(one)?;
-    world.run_clients().map_err(one)?;
-    world.quiet().map_err(one)?;
-    let virtual_ms = world.kernel.now / kernel::MILLISECOND;
-    if trace.prints() {
+/// Runs the clients, lets the cluster settle, and checks it. An error is a violation that has ended the run.
+fn run_and_check(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+    world.run_clients()?;
+    world.quiet()?;
+    world.report.virtual_ms = world.kernel.now / kernel::MILLISECOND;
+    if world.kernel.trace.prints() {
         world.common.history.borrow().operations.iter().for_each(|operation| println!("{operation}"));
     }
-    check::run(&mut world)?;
+    check::run(world, wrong)
+}
+
+fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<Violation>> {
+    let mut world = World::new(seed, options, trace.clone()).map_err(|violation| vec![violation])?;
+    let mut wrong = Vec::new();
+    let ended = run_and_check(&mut world, &mut wrong);
+    wrong.append(&mut world.common.history.borrow_mut().failures);
+    let ended_by = ended.err().filter(|violation| !wrong.contains(violation));
+    wrong.extend(ended_by);
+    if !wrong.is_empty() {
+        return Err(wrong);
+    }
     let history = world.common.history.borrow();
     let count = |outcome| history.operations.iter().filter(|operation| operation.outcome == outcome).count();
     let mut kinds: BTreeMap<String, [usize; 3]> = BTreeMap::new();
@@ -376,7 +396,6 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<S
         kinds,
         trace_hash: trace.hash(),
         events: trace.events(),
-        virtual_ms,
         replicas: world.cluster.replicas,
         lease: world.cluster.lease,
         acknowledged: count(Outcome::Acknowledged),

@@ -99,9 +99,15 @@ fn main() -> ExitCode {
             }
         }
         Err(failure) => {
-            caught.push(seed);
+            let expected = options.bug.and_then(|bug| failure.found_by(bug.check()));
+            if options.bug.is_none() || expected.is_some() {
+                caught.push(seed);
+            }
             if options.bug.is_some() && all > 1 {
-                println!("seed {seed}: caught: {}", failure.wrong[0]);
+                match expected {
+                    Some(violation) => println!("seed {seed}: caught: {violation}"),
+                    None => println!("seed {seed}: only other checks fire: {}", failure.wrong[0]),
+                }
                 return;
             }
             println!("the last events:");
@@ -113,7 +119,9 @@ fn main() -> ExitCode {
     println!("{totals}");
     println!("{all} seeds in {:.1} s on {jobs} threads", begun.elapsed().as_secs_f64());
     match options.bug {
-        Some(bug) => println!("{bug}: {} of {all} seeds caught it: {caught:?}", caught.len()),
+        Some(bug) => {
+            println!("{bug}: {} of {all} seeds caught it by {:?}: {caught:?}", caught.len(), bug.check())
+        }
         None if caught.is_empty() => println!("{all} seeds, nothing wrong"),
         None => println!("{} of {all} seeds fail: {caught:?}", caught.len()),
     }

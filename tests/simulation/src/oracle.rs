@@ -10,6 +10,8 @@ use eggs_consensus_core::eraftpb::{Entry, MessageType};
 use eggs_consensus_core::{GroupId, Membership, PeerBatch, PeerMessage};
 use eggs_proto::StoreId;
 
+use crate::violation::{Check, Violation};
+
 /// Failures kept; one is enough to fail a run.
 const FAILURES_MAX: usize = 20;
 
@@ -32,7 +34,7 @@ pub(crate) struct Oracle {
     memberships: BTreeMap<(GroupId, u64), (Vec<StoreId>, Vec<StoreId>)>,
     /// How far each store's log was looked at: committed index, last index and term.
     looked: BTreeMap<(StoreId, GroupId), (u64, u64, u64)>,
-    pub failures: Vec<String>,
+    pub failures: Vec<Violation>,
     /// Messages between stores.
     pub messages: u64,
     pub snapshots_sent: u64,
@@ -53,7 +55,7 @@ pub(crate) struct LogEnds {
 impl Oracle {
     fn fail(&mut self, what: String) {
         if self.failures.len() < FAILURES_MAX {
-            self.failures.push(what);
+            self.failures.push(Check::Consensus.violated(what));
         }
     }
 

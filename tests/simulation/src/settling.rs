@@ -5,6 +5,7 @@ use eggs_proto::limits::LEVEL;
 use eggs_proto::{ShardId, StoreId, pb};
 
 use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
+use crate::violation::{Check, Violation};
 use crate::world::{Node, World, with_store};
 
 /// A cluster that is not at rest by then never is.
@@ -12,7 +13,7 @@ const QUIET_MAX: u64 = 900 * SECOND;
 
 impl World {
     /// No more faults; everything is up and what is on its way arrives, every group is as it is to be.
-    pub fn quiet(&mut self) -> Result<(), String> {
+    pub fn quiet(&mut self) -> Result<(), Violation> {
         self.chaos = false;
         self.common.janitor_rests.set(true);
         self.ambush = false;
@@ -79,11 +80,11 @@ impl World {
                         ));
                     }
                     self.note_groups();
-                    return Err(format!("the cluster does not come to rest: {why}"));
+                    return Err(Check::Progress.violated(format!("the cluster does not come to rest: {why}")));
                 }
             }
             if !self.turn()? {
-                return Err("nothing happens any more".to_owned());
+                return Err(Check::Progress.violated("nothing happens any more"));
             }
         }
     }

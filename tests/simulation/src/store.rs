@@ -24,6 +24,7 @@ use rand::{Rng, RngCore};
 use crate::bug::Bug;
 use crate::kernel::{Envelope, Kernel, NodeId, PeerEnvelope, Timer};
 use crate::nodes::{Cluster, Me, address, node_at, turn_delay};
+use crate::violation::Check;
 
 pub(crate) use crash::StateAfter;
 use crash::new_stores;
@@ -422,7 +423,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let restored = replicas.state_mut().take_restored_rows();
         if restored > MemoryState::RESTORED_ROWS_MAX {
             let what = format!("{} has deleted or restored {restored} rows in one turn (CO-14)", me.id);
-            kernel.oracle.failures.push(what);
+            kernel.oracle.failures.push(Check::TurnSize.violated(what));
         }
         // What was sent before the disk failed is sent.
         unsent.extend(self.send(kernel, me, mail));

@@ -23,6 +23,7 @@ use crate::nodes::registry::Registry;
 use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me, Process};
+use crate::violation::{Check, Violation};
 
 /// The network when nothing in particular is wrong with it.
 pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
@@ -137,7 +138,7 @@ pub(crate) struct World {
 impl World {
     // ---- lives ----
 
-    pub(crate) fn start(&mut self, id: NodeId) -> Result<(), String> {
+    pub(crate) fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         if std::mem::replace(&mut self.up[id.0], true) {
             return Ok(());
         }
@@ -145,7 +146,9 @@ impl World {
         node.me().life += 1;
         let life = node.me().life;
         self.kernel.note(format_args!("start {id} (life {life})"));
-        node.process().start(&mut self.kernel).map_err(|why| format!("{id} does not start: {why}"))
+        node.process()
+            .start(&mut self.kernel)
+            .map_err(|why| Check::Daemons.violated(format!("{id} does not start: {why}")))
     }
 
     pub(crate) fn crash(&mut self, id: NodeId) {
@@ -181,7 +184,7 @@ impl World {
 
     // ---- events ----
 
-    pub(crate) fn turn(&mut self) -> Result<bool, String> {
+    pub(crate) fn turn(&mut self) -> Result<bool, Violation> {
         let Some(event) = self.kernel.next() else { return Ok(false) };
         let to = match &event {
             Event::Deliver(envelope) => Some(envelope.to),
@@ -225,7 +228,7 @@ impl World {
         }
     }
 
-    fn dispatch_to_spoiled(&mut self, node: NodeId, event: Event) -> Result<(), String> {
+    fn dispatch_to_spoiled(&mut self, node: NodeId, event: Event) -> Result<(), Violation> {
         // What raft cannot read it panics of: the process ends then.
         let attempt = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.dispatch(event)));
         attempt.unwrap_or_else(|panic| {
@@ -236,7 +239,7 @@ impl World {
         })
     }
 
-    fn dispatch(&mut self, event: Event) -> Result<(), String> {
+    fn dispatch(&mut self, event: Event) -> Result<(), Violation> {
         match event {
             Event::Deliver(envelope) => {
                 let to = envelope.to;
@@ -295,7 +298,7 @@ impl World {
     }
 
     /// A daemon whose storage failed ends, and is started again; so does one whose hour has come.
-    fn stopped(&mut self, id: NodeId, result: Result<(), String>) -> Result<(), String> {
+    fn stopped(&mut self, id: NodeId, result: Result<(), String>) -> Result<(), Violation> {
         let Err(why) = result else {
             let Some(left) = self.armed.get_mut(&id) else { return Ok(()) };
             *left = left.saturating_sub(1);
@@ -311,18 +314,18 @@ impl World {
             self.crash_for(id);
             return Ok(());
         }
-        Err(format!("{id} stopped: {why}"))
+        Err(Check::Daemons.violated(format!("{id} stopped: {why}")))
     }
 
     // ---- the run ----
 
     /// Until every client has done its part.
-    pub fn run_clients(&mut self) -> Result<(), String> {
+    pub fn run_clients(&mut self) -> Result<(), Violation> {
         let mut watch_at = 0;
         loop {
             if self.kernel.now >= watch_at {
                 watch_at = self.kernel.now + 100 * MILLISECOND;
-                crate::check::tiers::watch(self)?;
+                crate::check::tiers::watch(self).map_err(|why| Check::Tiers.violated(why))?;
             }
             let done = |(at, (node, up)): (usize, (&Node, &bool))| match node {
                 Node::Client(client) => self.janitors.contains(&NodeId(at)) || (*up && client.is_done()),
@@ -332,9 +335,12 @@ impl World {
                 return Ok(());
             }
             if !self.turn()? || self.kernel.now > CHAOS_MAX || self.kernel.trace.events() > EVENTS_MAX {
-                return Err("the clients do not come to an end".to_owned());
+                return Err(Check::Progress.violated("the clients do not come to an end"));
             }
-            if let Some(failure) = self.common.history.borrow().failures.first() {
+            // A run with a planted bug goes on after other findings, so that the bug's own check is reached.
+            let expected = self.cluster.bug.map(crate::Bug::check);
+            let ends_run = |failure: &&Violation| expected.is_none_or(|check| check == failure.check);
+            if let Some(failure) = self.common.history.borrow().failures.iter().find(ends_run) {
                 return Err(failure.clone());
             }
         }
@@ -413,7 +419,7 @@ impl World {
     }
 
     /// Lets the world go on for a while.
-    pub fn run_for(&mut self, duration: u64) -> Result<(), String> {
+    pub fn run_for(&mut self, duration: u64) -> Result<(), Violation> {
         let until = self.kernel.now + duration;
         while self.kernel.next_at().is_some_and(|at| at <= until) {
             self.turn()?;
@@ -437,9 +443,11 @@ impl World {
     pub fn begin_task<T: 'static>(
         &mut self,
         task: impl AsyncFnOnce(Port) -> T + 'static,
-    ) -> Result<Receiver<T>, String> {
+    ) -> Result<Receiver<T>, Violation> {
         let (id, (sender, result)) = (self.nodes.len() - 1, channel());
-        let Node::Client(client) = &mut self.nodes[id] else { return Err("no client".to_owned()) };
+        let Node::Client(client) = &mut self.nodes[id] else {
+            return Err(Check::Progress.violated("no client"));
+        };
         client.me.life += 1;
         self.up[id] = true;
         client.begin(&mut self.kernel, |port| Box::pin(async move { _ = sender.send(task(port).await) }));
@@ -447,19 +455,22 @@ impl World {
     }
 
     /// Runs the task that was begun to its end.
-    pub fn end_task<T>(&mut self, result: &Receiver<T>) -> Result<T, String> {
+    pub fn end_task<T>(&mut self, result: &Receiver<T>) -> Result<T, Violation> {
         loop {
             if let Ok(result) = result.try_recv() {
                 return Ok(result);
             }
             if !self.turn()? || self.kernel.trace.events() > EVENTS_MAX {
-                return Err("the audit does not come to an end".to_owned());
+                return Err(Check::Progress.violated("the audit does not come to an end"));
             }
         }
     }
 
     /// Runs one more task in the place of a client, to its end.
-    pub fn run_task<T: 'static>(&mut self, task: impl AsyncFnOnce(Port) -> T + 'static) -> Result<T, String> {
+    pub fn run_task<T: 'static>(
+        &mut self,
+        task: impl AsyncFnOnce(Port) -> T + 'static,
+    ) -> Result<T, Violation> {
         let result = self.begin_task(task)?;
         self.end_task(&result)
     }

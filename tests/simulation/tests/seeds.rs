@@ -1,21 +1,22 @@
-//! Many seeds, one seed twice, and every planted bug found.
+//! A few seeds of each workload, one seed twice, and every planted bug caught by its check.
 //!
-//! `EGGS_SIM_SEEDS=1..5000` runs other seeds than those of every day; a failure prints the command that
-//! replays it.
+//! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;
 
-use eggs_simulation::{Bug, Options, Totals, WorkloadKind, run};
+use eggs_simulation::{Bug, Failure, Options, Totals, WorkloadKind, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn seeds(count: u64) -> std::ops::RangeInclusive<u64> {
-    let Ok(given) = std::env::var("EGGS_SIM_SEEDS") else { return 1..=count };
-    let parsed = given.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..=b.parse().ok()?));
-    parsed.unwrap_or_else(|| panic!("EGGS_SIM_SEEDS={given} is not a range such as 1..200"))
-}
+/// Seeds of each workload. Some checks run only for some seeds: `Looks` needs a multiple of 3.
+const SEEDS: [u64; 2] = [3, 4];
+/// The seeds that are tried for a bug whose recorded seed misses it.
+const BUG_SEEDS_MAX: u64 = 50;
+/// The search for a bug ends after this many runs in which only other checks have fired.
+const MISMATCHES_MAX: usize = 4;
 
 /// Calls `each` for all items, on every core.
 fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Sync) {
@@ -31,16 +32,15 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Tiers};
-    for (workload, count) in
-        [(Names, 8), (Loans, 8), (Links, 2), (Leases, 2), (Locks, 2), (Holds, 3), (Tiers, 3)]
-    {
-        run_seeds(workload, count);
+    for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers] {
+        run_seeds(workload);
     }
 }
 
-fn run_seeds(workload: WorkloadKind, count: u64) {
-    let (totals, failures) = (Mutex::new(Totals::default()), Mutex::new(Vec::new()));
-    on_all_cores(seeds(count), |seed| match run(seed, &Options { workload, ..Options::default() }) {
+fn run_seeds(workload: WorkloadKind) {
+    let totals = Mutex::new(Totals::default());
+    let failures = Mutex::new(Vec::new());
+    on_all_cores(SEEDS.into_iter(), |seed| match run(seed, &Options { workload, ..Options::default() }) {
         Ok(report) => totals.lock().unwrap().add(&report),
         Err(failure) => failures.lock().unwrap().push(failure),
     });
@@ -91,18 +91,48 @@ fn without_faults_every_client_is_answered() {
     }
 }
 
-/// The checkers are checked: each planted bug must be found by its seed, or within a few others. Most changes of a core change what
-/// a seed does, so a seed that misses only costs time.
+/// Tests the checks. It fails only after all bugs have run, and lists every one that was missed.
 #[test]
 fn every_planted_bug_is_caught() {
-    const SEEDS: u64 = 50;
-    on_all_cores(Bug::ALL.iter().copied(), |bug| {
-        let options = Options { bug: Some(bug), ..Options::default() };
-        let mut seeds = std::iter::once(bug.seed()).chain((1..=SEEDS).filter(|&seed| seed != bug.seed()));
-        let failure = seeds.find_map(|seed| run(seed, &options).err());
-        let failure = failure.unwrap_or_else(|| panic!("{bug} is not caught by seeds 1 to {SEEDS}"));
-        if failure.seed != bug.seed() {
-            println!("{bug} is now caught by seed {}: record that in src/bug.rs", failure.seed);
-        }
+    let missed = Mutex::new(BTreeSet::new());
+    on_all_cores(Bug::ALL.iter().copied(), |bug| match catch(bug) {
+        Ok(seed) if seed == bug.seed() => {}
+        Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),
+        Err(report) => _ = missed.lock().unwrap().insert(report),
     });
+    let missed = Vec::from_iter(missed.into_inner().unwrap());
+    assert!(
+        missed.is_empty(),
+        "{} bugs are not caught by their checks:\n{}",
+        missed.len(),
+        missed.join("\n")
+    );
+}
+
+/// Returns a seed with which the bug's own check fires, or a report of what has fired instead.
+///
+/// Most changes of a core change what a seed does, so other seeds are tried after the recorded one.
+fn catch(bug: Bug) -> Result<u64, String> {
+    let options = Options { bug: Some(bug), ..Options::default() };
+    let others = (1..=BUG_SEEDS_MAX).filter(|&seed| seed != bug.seed());
+    let seeds = std::iter::once(bug.seed()).chain(others);
+    let mut fired = Vec::new();
+    for failure in seeds.filter_map(|seed| run(seed, &options).err()).take(MISMATCHES_MAX) {
+        if failure.found_by(bug.check()).is_some() {
+            return Ok(failure.seed);
+        }
+        fired.extend(first_of_each_check(&failure));
+    }
+    if fired.is_empty() {
+        fired.push(format!("  no check fired with seeds 1 to {BUG_SEEDS_MAX}"));
+    }
+    Err(format!("{bug}: expected {:?}\n{}", bug.check(), fired.join("\n")))
+}
+
+fn first_of_each_check(failure: &Failure) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let firsts = failure.wrong.iter().filter(|violation| seen.insert(violation.check));
+    firsts
+        .map(|first| format!("  seed {}: {:?}: {:.240}", failure.seed, first.check, first.message))
+        .collect()
 }

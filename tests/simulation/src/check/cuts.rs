@@ -15,6 +15,7 @@ use crate::client::calls::Calls;
 use crate::client::files::NewFile;
 use crate::faults::Partition;
 use crate::kernel::{MILLISECOND, NodeId, SECOND};
+use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
 /// The check takes minutes of virtual time, so only one run in so many has it.
@@ -29,7 +30,7 @@ const LASTS: u64 = 30 * SECOND;
 /// Directories that are made in one turn, on several shards.
 const DIRECTORIES: usize = 4;
 
-pub(crate) fn check(world: &mut World) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     if world.cluster.replicas < 3
         || !world.seed.is_multiple_of(ONE_IN) && world.cluster.bug != Some(Bug::NoPassingOn)
     {
@@ -61,11 +62,15 @@ fn voters(world: &mut World, group: GroupId) -> Vec<usize> {
 }
 
 /// A client starts while it does not reach the machine that leads a group.
-fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), String> {
-    let Some(&machine) = voters(world, group).first() else { return Err(format!("{group} is not led")) };
+fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
+    let Some(&machine) = voters(world, group).first() else {
+        return Err(Check::Cuts.violated(format!("{group} is not led")));
+    };
     let client = NodeId(world.nodes.len() - 1);
     let partition = Partition::between(&[client], &world.on_machine(machine), true);
-    let during = |why| format!("while a client does not reach host{machine}: {why}");
+    let during = |Violation { check, message }| {
+        check.violated(format!("while a client does not reach host{machine}: {message}"))
+    };
     world.cut(&partition);
     let calls = work(world, "client").map_err(during)?;
     world.mend(&partition);
@@ -81,15 +86,18 @@ fn client_is_cut(world: &mut World, group: GroupId) -> Result<(), String> {
         known = calls.port.leaders(|leaders| leaders.clone());
     }
     match world.passed_for.contains(&client) {
-        true => Err(format!("a client reaches host{machine} again, and its requests are still passed on")),
+        true => Err(Check::Cuts
+            .violated(format!("a client reaches host{machine} again, and its requests are still passed on"))),
         false => Ok(()),
     }
 }
 
 /// The machine that leads a group and that of a follower lose all messages in one direction or in both. So do the first and a host of
 /// disks.
-fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), String> {
-    let [leader, follower, ..] = voters(world, group)[..] else { return Err(format!("{group} is not led")) };
+fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), Violation> {
+    let [leader, follower, ..] = voters(world, group)[..] else {
+        return Err(Check::Cuts.violated(format!("{group} is not led")));
+    };
     let (from, to) = if world.kernel.chance(500) { (leader, follower) } else { (follower, leader) };
     let both = world.kernel.chance(500);
     let disks = world.nodes.iter().position(|node| matches!(node, Node::Blocks(_))).map(NodeId);
@@ -97,8 +105,10 @@ fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), String> {
         Partition::between(&world.on_machine(from), &world.on_machine(to), both),
         Partition::between(&world.on_machine(leader), disks.as_slice(), true),
     ];
-    let during = |why| format!("while host{from} does not reach host{to} (both ways: {both}): {why}");
-    let before = world.map().ok_or("no registry leads")?;
+    let during = |Violation { check, message }| {
+        check.violated(format!("while host{from} does not reach host{to} (both ways: {both}): {message}"))
+    };
+    let before = world.map().ok_or_else(|| Check::Cuts.violated("no registry leads"))?;
     partitions.iter().for_each(|partition| world.cut(partition));
     work(world, "begun").map_err(during)?;
     world.run_for(SETTLED_AFTER)?;
@@ -107,24 +117,34 @@ fn machines_are_cut(world: &mut World, group: GroupId) -> Result<(), String> {
     work(world, "lasts").map_err(during)?;
     match world.kernel.oracle.elections() - elections {
         0 => {}
-        more => return Err(during(format!("leaders do not stay, there were {more} more elections"))),
+        more => {
+            return Err(during(
+                Check::Cuts.violated(format!("leaders do not stay, there were {more} more elections")),
+            ));
+        }
     }
-    let map = world.map().ok_or("no registry leads")?;
+    let map = world.map().ok_or_else(|| Check::Cuts.violated("no registry leads"))?;
     if alive(&map) != alive(&before) {
-        return Err(during(format!("alive were {:?}, and are {:?}", alive(&before), alive(&map))));
+        return Err(during(Check::Cuts.violated(format!(
+            "alive were {:?}, and are {:?}",
+            alive(&before),
+            alive(&map)
+        ))));
     }
     let disks = disks.map(|id| world.nodes[id.0].me().machine);
     let is_cut =
         |host: &str| [Some(from), Some(to), disks].iter().flatten().any(|at| host == format!("host{at}"));
     let cut = pb::Cut { from: format!("host{from}"), to: format!("host{to}") };
     if !map.cuts.contains(&cut) || !map.cuts.iter().all(|cut| is_cut(&cut.from) && is_cut(&cut.to)) {
-        return Err(during(format!("the map has the cuts {:?}", map.cuts)));
+        return Err(during(Check::Cuts.violated(format!("the map has the cuts {:?}", map.cuts))));
     }
     world.quiet()?;
     world.run_for(SETTLED_AFTER)?;
     match world.map().map(|map| map.cuts).unwrap_or_default()[..] {
         [] => Ok(()),
-        ref cuts => Err(format!("the network is mended, and the map has the cuts {cuts:?}")),
+        ref cuts => {
+            Err(Check::Cuts.violated(format!("the network is mended, and the map has the cuts {cuts:?}")))
+        }
     }
 }
 
@@ -137,7 +157,7 @@ fn alive(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
 }
 
 /// A new client makes directories across shards, writes a file into each, and looks at every shard.
-fn work(world: &mut World, name: &'static str) -> Result<Calls, String> {
+fn work(world: &mut World, name: &'static str) -> Result<Calls, Violation> {
     run(world, async move |calls| {
         let until = || calls.port.now() + PATIENCE;
         let deadline = until();
@@ -179,10 +199,10 @@ async fn look(calls: &Calls, patience: u64) -> Result<(), String> {
 fn run(
     world: &mut World,
     client: impl AsyncFnOnce(&Calls) -> Result<(), String> + 'static,
-) -> Result<Calls, String> {
+) -> Result<Calls, Violation> {
     world.run_task(async move |port| {
         let calls = Calls::new(port);
-        client(&calls).await?;
+        client(&calls).await.map_err(|why| Check::Cuts.violated(why))?;
         let complaint = calls.complaints.borrow_mut().pop();
         complaint.map_or(Ok(calls), Err)
     })?

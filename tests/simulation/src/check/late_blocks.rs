@@ -8,6 +8,7 @@ use crate::client::calls::Calls;
 use crate::client::files::{BLOCK_TIMEOUT, FileError, policies};
 use crate::history::contents;
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
 /// One span of six blocks.
@@ -23,7 +24,7 @@ const USUAL_WAIT_MAX: u64 = 500 * MILLISECOND;
 /// A host that is back gets blocks again within this time.
 const RETURN_MAX: u64 = 3 * SECOND;
 
-pub(crate) fn check(world: &mut World) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     let hosts = world.select(|node| matches!(node, Node::Blocks(_)));
     let Some(&host) = hosts.choose(&mut world.kernel.rng) else {
         return Ok(());
@@ -33,7 +34,9 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let waits = write_files(world, 0)?;
     world.kernel.slow_disks.remove(&host);
     if waits.iter().any(|&(_, has_moved)| has_moved) {
-        return Err(format!("blocks were moved while the disks of {host} were only busy"));
+        return Err(
+            Check::LateBlocks.violated(format!("blocks were moved while the disks of {host} were only busy"))
+        );
     }
 
     let thaw = world.kernel.now + TROUBLE;
@@ -41,13 +44,14 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
     let waits = write_files(world, thaw)?;
     let long: Vec<u64> = waits.iter().map(|&(took, _)| took).filter(|&took| took > USUAL_WAIT_MAX).collect();
     if long.len() > 1 || long.iter().any(|&took| took > FIRST_WAIT_MAX) {
-        return Err(format!("while {host} was frozen, spans have waited {long:?} ns for their blocks"));
+        return Err(Check::LateBlocks
+            .violated(format!("while {host} was frozen, spans have waited {long:?} ns for their blocks")));
     }
     Ok(())
 }
 
 /// Returns [`Calls::waits`] of a new client. No host may count as silent soon after `thaw`.
-fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String> {
+fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, Violation> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
     world.run_task(async move |port| {
         let calls = Calls::join(port).await;
@@ -56,7 +60,7 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String>
             match calls.write_spans(InodeId::ROOT, attributes, &bytes, &policies(), Some(1), until).await {
                 Ok(_) => {}
                 Err(error @ FileError::Wrong(_)) => {
-                    return Err(format!("a writer beside a slow host: {error:?}"));
+                    return Err(Check::LateBlocks.violated(format!("a writer beside a slow host: {error:?}")));
                 }
                 // With too many disks away nothing can be written.
                 Err(_) => break,
@@ -64,7 +68,7 @@ fn write_files(world: &mut World, thaw: u64) -> Result<Vec<(u64, bool)>, String>
         }
         while calls.port.now() < thaw || !calls.avoided(0).is_empty() {
             if calls.port.now() > thaw + RETURN_MAX {
-                return Err("a host that answers counts as silent".to_owned());
+                return Err(Check::LateBlocks.violated("a host that answers counts as silent"));
             }
             calls.port.sleep(SECOND).await;
         }

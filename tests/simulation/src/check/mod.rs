@@ -19,7 +19,7 @@
 //! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
-//! with half a network; [`run`] adds the audit of every file and the rebuilding of every state.
+//! with partial network failures; [`run`] adds the audit of every file and the rebuilding of every state.
 
 pub(crate) mod access;
 pub(crate) mod cuts;
@@ -52,129 +52,137 @@ use eggs_proto::limits::EDEN_DEADLINE;
 use crate::client::calls::Calls;
 use crate::client::files::FileError;
 use crate::kernel::{Kernel, SECOND};
+use crate::violation::{Check, Violation};
 use crate::world::{CLIENT_AHEAD, Node, World, with_store};
 use facts::Facts;
 
-/// All checks; what is wrong, in words.
-pub(crate) fn run(world: &mut World) -> Result<(), Vec<String>> {
+/// Runs all checks, and adds their findings to `wrong`. An error has kept the remaining checks from running.
+pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
     if world.cluster.workload == crate::WorkloadKind::Links {
-        return of_links(world);
+        return of_links(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Holds {
-        return of_rows(world, Vec::new());
+        return of_rows(world, wrong);
     }
-    let mut wrong = Vec::new();
     // As faults have left it: with what is lost and damaged, every file reads back.
-    let facts = Facts::read(world).map_err(|error| vec![error])?;
-    audit(world, &facts, &mut wrong);
-    totals::check(world, false, &mut wrong);
+    let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
+    audit(world, &facts, wrong);
+    Check::Totals.run(wrong, |found| totals::check(world, false, found));
     wrong.extend(repaired::work_off(world).err());
-    totals::check(world, true, &mut wrong);
-    let facts = Facts::read(world).map_err(|error| vec![error])?;
+    Check::Totals.run(wrong, |found| totals::check(world, true, found));
+    let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
     world.report.files = facts.files.len();
     world.report.versions = facts.versions.values().map(Vec::len).sum();
-    tree::check(world, &facts, &mut wrong);
-    let changes = edges::check(&world.common.history.borrow(), &facts, &mut wrong);
-    let searched = registers::check(&world.common.history.borrow(), &changes, &mut wrong);
+    Check::Tree.run(wrong, |found| tree::check(world, &facts, found));
+    let changes =
+        Check::Edges.run(wrong, |found| edges::check(&world.common.history.borrow(), &facts, found));
+    let searched = Check::Registers
+        .run(wrong, |found| registers::check(&world.common.history.borrow(), &changes, found));
     world.report.searched = [searched.registers, searched.operations, searched.too_large];
-    loans::check(&facts, &mut wrong);
-    past::check(&facts, &mut wrong);
-    kept::check(world, &facts, &mut wrong);
-    leases::check(&world.common.leases.borrow(), &mut wrong);
-    replicas::check(world, &mut wrong);
-    access::check(world, &mut wrong);
-    repaired::check(world, &facts, &mut wrong);
+    Check::Loans.run(wrong, |found| loans::check(&facts, found));
+    Check::Past.run(wrong, |found| past::check(&facts, found));
+    Check::Kept.run(wrong, |found| kept::check(world, &facts, found));
+    Check::Leases.run(wrong, |found| leases::check(&world.common.leases.borrow(), found));
+    Check::Replicas.run(wrong, |found| replicas::check(world, found));
+    Check::Access.run(wrong, |found| access::check(world, found));
+    Check::Blocks.run(wrong, |found| repaired::check(world, &facts, found));
+    Check::Tiers.run(wrong, |found| tiers::check(world, &facts, found));
     if wrong.is_empty() {
-        audit(world, &facts, &mut wrong);
+        audit(world, &facts, wrong);
     }
     if wrong.is_empty() {
         let checks = [safety::check, silence::check, late_blocks::check];
         wrong.extend(checks.iter().find_map(|check| check(world).err()));
     }
     if wrong.is_empty() {
-        expiry(world, &mut wrong);
+        expiry(world, wrong);
     }
     if wrong.is_empty() {
         wrong.extend(rest::check(world).and_then(|()| cuts::check(world)).err());
     }
     if wrong.is_empty() {
-        rebuild(world, &mut wrong);
+        rebuild(world, wrong);
     }
-    wrong.extend(world.common.history.borrow().failures.iter().cloned());
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+    Ok(())
 }
 
 /// The checks of the workload `links`.
-fn of_links(world: &mut World) -> Result<(), Vec<String>> {
-    let mut wrong = Vec::new();
-    links::check(world, false, &mut wrong);
-    totals::check(world, false, &mut wrong);
+fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+    Check::Links.run(wrong, |found| links::check(world, false, found));
+    Check::Totals.run(wrong, |found| totals::check(world, false, found));
     // The collector may purge a last link only after the first silence.
     for _ in 0..3 {
         world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
         wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
     }
-    links::check(world, true, &mut wrong);
-    totals::check(world, true, &mut wrong);
+    Check::Links.run(wrong, |found| links::check(world, true, found));
+    Check::Totals.run(wrong, |found| totals::check(world, true, found));
     of_rows(world, wrong)
 }
 
-/// The checks that need no history, and what the clients have found themselves.
-fn of_rows(world: &mut World, mut wrong: Vec<String>) -> Result<(), Vec<String>> {
-    let mut facts = Facts::read(world).map_err(|error| vec![error])?;
-    totals::check(world, false, &mut wrong);
+/// The checks that need no history.
+fn of_rows(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+    let mut facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
+    Check::Totals.run(wrong, |found| totals::check(world, false, found));
     facts.files.retain(|file, _| !file.is_link());
     world.report.files = facts.files.len();
-    audit(world, &facts, &mut wrong);
-    repaired::check(world, &facts, &mut wrong);
-    replicas::check(world, &mut wrong);
-    rebuild(world, &mut wrong);
-    wrong.extend(world.common.history.borrow().failures.iter().cloned());
-    if wrong.is_empty() { Ok(()) } else { Err(wrong) }
+    audit(world, &facts, wrong);
+    Check::Blocks.run(wrong, |found| repaired::check(world, &facts, found));
+    Check::Tiers.run(wrong, |found| tiers::check(world, &facts, found));
+    Check::Replicas.run(wrong, |found| replicas::check(world, found));
+    rebuild(world, wrong);
+    Ok(())
 }
 
 /// Only the clocks of machines move the cluster's time. Asked whenever a node has taken in a request.
-pub(crate) fn clock(node: &mut Node, kernel: &Kernel) -> Result<(), String> {
+pub(crate) fn clock(node: &mut Node, kernel: &Kernel) -> Result<(), Violation> {
     let lead = with_store!(node, |host| host.store.clock.lead(host.me.wall(kernel))).unwrap_or_default();
     // Those jump by seconds, too.
     if lead <= Duration::from_nanos(CLIENT_AHEAD as u64 / 4) {
         return Ok(());
     }
-    Err(format!("the time of {} is {lead:?} ahead of its clock", node.me().id))
+    Err(Check::Clock.violated(format!("the time of {} is {lead:?} ahead of its clock", node.me().id)))
 }
 
 /// Files whose writers went away lose them when their time is over; what only policies kept is collected, and nothing else changes.
-fn expiry(world: &mut World, wrong: &mut Vec<String>) {
+fn expiry(world: &mut World, wrong: &mut Vec<Violation>) {
     world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
     if let Err(error) = world.quiet() {
         return wrong.push(error);
     }
     let facts = Facts::read(world);
     for (file, _) in facts.iter().flat_map(|facts| &facts.eden).filter(|(_, expired)| !expired) {
-        wrong.push(format!("file {file} in writing is past its deadline and has not expired"));
+        wrong.push(
+            Check::Expiry
+                .violated(format!("file {file} in writing is past its deadline and has not expired")),
+        );
     }
     wrong.extend(looks::check(world).err());
     wrong.extend(repaired::work_off(world).err());
     match Facts::read(world) {
         Ok(facts) => {
             for (file, _) in facts.eden.iter().take(5) {
-                wrong.push(format!("of file {file}, which nobody writes, something is left for ever"));
+                wrong
+                    .push(Check::Expiry.violated(format!(
+                        "of file {file}, which nobody writes, something is left for ever"
+                    )));
             }
-            tree::check(world, &facts, wrong);
-            totals::check(world, true, wrong);
-            loans::check(&facts, wrong);
-            past::check(&facts, wrong);
-            kept::check(world, &facts, wrong);
-            replicas::check(world, wrong);
-            access::check(world, wrong);
-            repaired::check(world, &facts, wrong);
+            Check::Tree.run(wrong, |found| tree::check(world, &facts, found));
+            Check::Totals.run(wrong, |found| totals::check(world, true, found));
+            Check::Loans.run(wrong, |found| loans::check(&facts, found));
+            Check::Past.run(wrong, |found| past::check(&facts, found));
+            Check::Kept.run(wrong, |found| kept::check(world, &facts, found));
+            Check::Replicas.run(wrong, |found| replicas::check(world, found));
+            Check::Access.run(wrong, |found| access::check(world, found));
+            Check::Blocks.run(wrong, |found| repaired::check(world, &facts, found));
+            Check::Tiers.run(wrong, |found| tiers::check(world, &facts, found));
         }
-        Err(error) => wrong.push(error),
+        Err(error) => wrong.push(Check::Rows.violated(error)),
     }
 }
 
 /// Every file that has or had a name reads back byte for byte.
-fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
+fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<Violation>) {
     let files: Vec<(InodeId, u64, Vec<u8>)> = facts
         .files
         .iter()
@@ -192,7 +200,7 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
                 Err(FileError::GaveUp) => "no answer".to_owned(),
                 Err(error) => format!("{error:?}"),
             };
-            found.push(format!("file {inode}: {problem}"));
+            found.push(Check::Contents.violated(format!("file {inode}: {problem}")));
         }
         found
     });
@@ -200,12 +208,12 @@ fn audit(world: &mut World, facts: &Facts, wrong: &mut Vec<String>) {
 }
 
 /// Snapshot and log alone give the state that is served.
-fn rebuild(world: &mut World, wrong: &mut Vec<String>) {
+fn rebuild(world: &mut World, wrong: &mut Vec<Violation>) {
     let kernel = &mut world.kernel;
     for (at, node) in world.nodes.iter_mut().enumerate() {
         let rebuilt = with_store!(node, |host| host.store.rebuild_equals(kernel, &host.me));
         if let Some(Err(error)) = rebuilt {
-            wrong.push(format!("n{at} rebuilt from snapshots and log: {error}"));
+            wrong.push(Check::Rebuild.violated(format!("n{at} rebuilt from snapshots and log: {error}")));
         }
     }
 }

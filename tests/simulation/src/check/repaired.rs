@@ -9,6 +9,7 @@ use super::facts::Facts;
 use crate::client::janitor::finish;
 use crate::kernel::SECOND;
 use crate::nodes::blocks::Disk;
+use crate::violation::{Check, Violation};
 use crate::world::{Node, World};
 
 /// Rounds of the janitor after which nothing may be left to do: some for the disks that are away to be given up, and one
@@ -16,7 +17,7 @@ use crate::world::{Node, World};
 const ROUNDS_MAX: usize = 80;
 
 /// Gives the cluster room, and lets a janitor work until nothing is left to do.
-pub(crate) fn work_off(world: &mut World) -> Result<(), String> {
+pub(crate) fn work_off(world: &mut World) -> Result<(), Violation> {
     // Disks that were given up are no place for repair.
     for host in world.select(|node| matches!(node, Node::Blocks(_))) {
         world.add_disk(host);
@@ -26,7 +27,9 @@ pub(crate) fn work_off(world: &mut World) -> Result<(), String> {
     let outcome = world.run_task(async move |port| finish(port, common, ROUNDS_MAX).await)?;
     // Followers hear of the last of it a little later.
     world.quiet()?;
-    outcome.map_err(|left| format!("repair does not come to an end; the last round found {left:?}"))
+    outcome.map_err(|left| {
+        Check::Repair.violated(format!("repair does not come to an end; the last round found {left:?}"))
+    })
 }
 
 /// To be asked of a world that was worked off.
@@ -53,7 +56,6 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     for disk in disks.values() {
         unknown(disk, facts, wrong);
     }
-    super::tiers::check(world, facts, wrong);
     for (file, service, block) in world.common.missing.borrow().iter() {
         let disk = world.disks().find(|disk| disk.identity.service == *service);
         if !disk.is_some_and(|disk| disk.damaged.contains(block)) {

@@ -10,6 +10,7 @@ use rand::seq::IndexedRandom;
 
 use crate::client::calls::Calls;
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::{Check, Violation};
 use crate::world::World;
 
 /// Everything is asleep by then, whatever the planner still levels.
@@ -20,7 +21,7 @@ const SILENCE: u64 = 10 * SECOND;
 /// was not before; elections take up to two (1.2 s), and one may come to nothing.
 pub(crate) const WAKE_MAX: u64 = 5 * SECOND;
 
-pub(crate) fn check(world: &mut World) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     let begun = world.kernel.now;
     loop {
         let before = world.kernel.oracle.messages;
@@ -31,7 +32,8 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
         }
         if world.kernel.now - begun > ASLEEP_AFTER_MAX {
             let awake = world.awake();
-            return Err(format!("the cluster is at rest, and its stores said {said} things: {awake:?}"));
+            return Err(Check::Rest
+                .violated(format!("the cluster is at rest, and its stores said {said} things: {awake:?}")));
         }
     }
     if world.cluster.replicas >= 3 {
@@ -41,14 +43,16 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
 }
 
 /// Returns how long a group takes to answer whose leader died asleep.
-fn wake(world: &mut World) -> Result<u64, String> {
+fn wake(world: &mut World) -> Result<u64, Violation> {
     // People may have left some with fewer.
     let three = |shard: &ShardId| {
         world.leading((*shard).into()).is_some_and(|(_, status)| status.membership.voters.len() >= 3)
     };
     let shards: Vec<ShardId> = world.cluster.shards().filter(three).collect();
     let Some(&shard) = shards.choose(&mut world.kernel.rng) else { return Ok(0) };
-    let Some((leader, _)) = world.leading(shard.into()) else { return Err(format!("{shard} is not led")) };
+    let Some((leader, _)) = world.leading(shard.into()) else {
+        return Err(Check::Rest.violated(format!("{shard} is not led")));
+    };
     let died_before = world.kernel.rng.random_range(0..3) * 700 * MILLISECOND;
     // The client knows its way.
     let gate = Rc::new(Cell::new(false));
@@ -70,10 +74,13 @@ fn wake(world: &mut World) -> Result<u64, String> {
     world.start(leader)?;
     match took {
         Some(took) if took <= WAKE_MAX => Ok(took),
-        Some(took) => Err(format!(
+        Some(took) => Err(Check::Rest.violated(format!(
             "shard {shard} slept when its leader died, and took {} ms to answer",
             took / MILLISECOND
-        )),
-        None => Err(format!("shard {shard} slept when its leader died, and does not answer")),
+        ))),
+        None => {
+            Err(Check::Rest
+                .violated(format!("shard {shard} slept when its leader died, and does not answer")))
+        }
     }
 }

@@ -11,6 +11,7 @@ use eggs_shuckle_core::safety::Safety;
 use prost::Message;
 
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::{Check, Violation};
 use crate::world::World;
 
 /// After a change, the map is looked at for this long.
@@ -19,10 +20,12 @@ const LOOK: u64 = 200 * MILLISECOND;
 /// By then it must give a number.
 const KNOWN_AFTER: u64 = 60 * SECOND;
 
-pub(crate) fn check(world: &mut World) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     let mut spans: Vec<(InodeId, pb::Blocks)> = Vec::new();
     for shard in world.cluster.shards() {
-        let host = world.shard_host(shard).ok_or_else(|| format!("shard {shard} is not led"))?;
+        let host = world
+            .shard_host(shard)
+            .ok_or_else(|| Check::Safety.violated(format!("shard {shard} is not led")))?;
         // The rows of files in writing come before those of spans.
         let mut garbage = BTreeSet::new();
         for (key, value) in host.store.rows(shard.into()) {
@@ -41,11 +44,12 @@ pub(crate) fn check(world: &mut World) -> Result<(), String> {
     world.move_to_rack();
     let begun = world.kernel.now;
     loop {
-        let is_known = world.map().map_or(Ok(false), |map| is_true(&map, &spans))?;
+        let is_known = world.map().map_or(Ok(false), |map| is_true(&map, &spans));
+        let is_known = is_known.map_err(|why| Check::Safety.violated(why))?;
         match world.kernel.now - begun {
             waited if waited >= WATCHED && is_known => return Ok(()),
             waited if waited >= KNOWN_AFTER => {
-                return Err("what the cluster can lose stays unknown".to_owned());
+                return Err(Check::Safety.violated("what the cluster can lose stays unknown"));
             }
             _ => world.run_for(LOOK)?,
         }

@@ -13,6 +13,7 @@ use crate::client::calls::{Calls, refusal};
 use crate::client::files::{FileError, Written, one, policies};
 use crate::history::contents;
 use crate::kernel::SECOND;
+use crate::violation::{Check, Violation};
 use crate::world::World;
 
 /// Two spans, both in blocks.
@@ -30,7 +31,7 @@ struct Silent {
     written: Written,
 }
 
-pub(crate) fn check(world: &mut World) -> Result<(), String> {
+pub(crate) fn check(world: &mut World) -> Result<(), Violation> {
     let bytes = contents(world.seed, u32::MAX, SIZE);
     let begun = world.run_task(async move |port| begin(&Calls::join(port).await, &bytes).await)??;
     // With too many disks away nothing can be written.
@@ -46,7 +47,7 @@ fn now(calls: &Calls) -> Duration {
     Duration::from_nanos(calls.port.now())
 }
 
-async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, String> {
+async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, Violation> {
     let (asked, until) = (now(calls), calls.port.now() + PATIENCE);
     let attributes = pb::NewAttributes::default();
     match calls.write_spans(InodeId::ROOT, attributes, bytes, &policies(), None, until).await {
@@ -55,12 +56,14 @@ async fn begin(calls: &Calls, bytes: &[u8]) -> Result<Option<Silent>, String> {
             keeper.begin(InodeId(written.eden.file), written.eden.cookie, asked);
             Ok(Some(Silent { keeper, written }))
         }
-        Err(error @ FileError::Wrong(_)) => Err(format!("a writer that is to be silent: {error:?}")),
+        Err(error @ FileError::Wrong(_)) => {
+            Err(Check::Silence.violated(format!("a writer that is to be silent: {error:?}")))
+        }
         Ok(None) | Err(_) => Ok(None),
     }
 }
 
-async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, String> {
+async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, Violation> {
     let asked = now(calls);
     for (shard, files) in silent.keeper.due(asked) {
         if calls.port.cluster.bug == Some(Bug::SilentWriters) {
@@ -76,9 +79,10 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, String> {
             });
             let until = calls.port.now() + PATIENCE;
             let results = calls.write(shard, vec![keep], until).await;
-            let result = results.map_err(|_| "nobody answers a silent writer".to_owned())?;
+            let result = results.map_err(|_| Check::Silence.violated("nobody answers a silent writer"))?;
             if let Some(error) = result.first().and_then(refusal) {
-                return Err(format!("the file of a writer that lives is not kept: {error:?}"));
+                return Err(Check::Silence
+                    .violated(format!("the file of a writer that lives is not kept: {error:?}")));
             }
             silent.keeper.kept(file, asked);
         }
@@ -87,17 +91,19 @@ async fn keep(calls: &Calls, mut silent: Silent) -> Result<Silent, String> {
 }
 
 /// It goes on with its last span, and gives the file up: nothing of it is to be found later.
-async fn end(calls: &Calls, silent: Silent) -> Result<(), String> {
+async fn end(calls: &Calls, silent: Silent) -> Result<(), Violation> {
     let Written { eden, certify, .. } = silent.written;
     let (file, cookie) = (eden.file, eden.cookie);
     let certify = Op::ExtendEden(pb::ExtendEden { file, cookie, certify, span: None, ..Default::default() });
     for op in [certify, Op::AbandonEden(pb::AbandonEden { file, cookie })] {
         let until = calls.port.now() + PATIENCE;
         let results = calls.write(InodeId(file).shard(), vec![op], until).await;
-        let results = results.map_err(|_| "nobody answers a writer that was silent".to_owned())?;
-        let result = one(results).map_err(|error| format!("{error:?}"))?;
+        let results =
+            results.map_err(|_| Check::Silence.violated("nobody answers a writer that was silent"))?;
+        let result = one(results).map_err(|error| Check::Silence.violated(format!("{error:?}")))?;
         if let Some(error) = refusal(&result) {
-            return Err(format!("a writer that was silent for long has lost its file: {error:?}"));
+            return Err(Check::Silence
+                .violated(format!("a writer that was silent for long has lost its file: {error:?}")));
         }
     }
     Ok(())

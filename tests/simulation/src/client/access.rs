@@ -18,6 +18,7 @@ use super::calls::{Calls, GaveUp, refusal};
 use super::port::Port;
 use super::workload::{Common, SHARED_NAMES};
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::Check;
 
 /// An answer that takes longer is not waited for.
 const PATIENCE: u64 = 10 * SECOND;
@@ -46,7 +47,7 @@ pub(crate) async fn run(life: u64, port: Port, common: Rc<Common>) {
             keeper.invitation().await;
         }
         for complaint in keeper.calls.complaints.take() {
-            keeper.fail(complaint);
+            keeper.common.history.borrow_mut().fail(complaint.check, complaint.message);
         }
         let pause = keeper.calls.port.below(2000) as u64 * MILLISECOND;
         keeper.calls.port.sleep(pause).await;
@@ -59,7 +60,7 @@ impl Keeper {
     }
 
     fn fail(&self, what: String) {
-        self.common.history.borrow_mut().fail(what);
+        self.common.history.borrow_mut().fail(Check::Access, what);
     }
 
     /// The secret of a login, or the number of an invitation.

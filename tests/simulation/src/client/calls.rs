@@ -41,6 +41,7 @@ use super::probing::Probes;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, node_at, request_header, whole_map};
+use crate::violation::{Check, Violation};
 
 /// A connection that loses a message is noticed after a while, and closed.
 const CALL_TIMEOUT: u64 = SECOND;
@@ -117,7 +118,7 @@ pub(crate) struct Calls {
     pub port: Port,
     pub map: Rc<RefCell<KnownMap>>,
     /// Answers that are not the first ones, and requests that went the wrong way.
-    pub complaints: Rc<RefCell<Vec<String>>>,
+    pub complaints: Rc<RefCell<Vec<Violation>>>,
     pub(super) probes: Rc<RefCell<Probes>>,
     /// Of each span that was written: how long its blocks took, and whether some were moved from a silent host.
     pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
@@ -199,7 +200,8 @@ impl Calls {
         }
         let trail = &RefCell::new(Trail::default());
         let attempt = |address: Arc<str>, pass_on| {
-            self.complaints.borrow_mut().extend(trail.borrow_mut().goes_to(&address));
+            let detour = trail.borrow_mut().goes_to(&address);
+            self.complaints.borrow_mut().extend(detour.map(|what| Check::Routing.violated(what)));
             let asked = node_at(&address).map(|node| attempt(node, pass_on));
             async move {
                 match asked {
@@ -320,7 +322,7 @@ impl Calls {
                 && again != answer
             {
                 let what = format!("{op:?} was answered {answer:?}, and again {again:?}");
-                self.complaints.borrow_mut().push(what);
+                self.complaints.borrow_mut().push(Check::Retries.violated(what));
             }
         }
         self.port.answered(lane);
@@ -436,9 +438,9 @@ impl Calls {
     /// Waits before repeating a request that a full disk has refused. Complains unless the request `adds` something.
     async fn wait_for_room(&self, adds: bool, op: &impl Debug, until: u64) -> Result<(), GaveUp> {
         if !adds {
-            self.complaints
-                .borrow_mut()
-                .push(format!("{op:?} needs no room, and was refused for lack of it"));
+            self.complaints.borrow_mut().push(
+                Check::FullDisk.violated(format!("{op:?} needs no room, and was refused for lack of it")),
+            );
         }
         self.port.sleep(ROOM_PAUSE).await;
         if self.port.now() < until { Ok(()) } else { Err(GaveUp) }
@@ -532,7 +534,7 @@ impl Calls {
             Err(GaveUp) => {}
             other => {
                 let what = format!("{ops:?} of shard {shard} was answered {first:?}, and again {other:?}");
-                self.complaints.borrow_mut().push(what);
+                self.complaints.borrow_mut().push(Check::Retries.violated(what));
             }
         }
     }
@@ -555,7 +557,9 @@ impl Calls {
                 })
             }
             other => {
-                self.complaints.borrow_mut().push(format!("a move was resolved with {other:?}"));
+                self.complaints
+                    .borrow_mut()
+                    .push(Check::Answers.violated(format!("a move was resolved with {other:?}")));
                 Err(GaveUp)
             }
         }
@@ -633,7 +637,7 @@ impl Calls {
                 && again != answer
             {
                 let what = format!("{op:?} was answered {answer:?}, and again {again:?}");
-                self.complaints.borrow_mut().push(what);
+                self.complaints.borrow_mut().push(Check::Retries.violated(what));
             }
         }
         self.port.answered(lane);

@@ -26,6 +26,7 @@ use super::workload::Workload;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::Check;
 
 const STEPS: usize = 30;
 const NAMES: usize = 5;
@@ -90,7 +91,10 @@ impl Workload {
             .run()
             .await;
         }
-        seen.take().wrong.into_iter().for_each(|wrong| self.common.history.borrow_mut().fail(wrong));
+        seen.take()
+            .wrong
+            .into_iter()
+            .for_each(|wrong| self.common.history.borrow_mut().fail(Check::Holds, wrong));
         self.end(id, Outcome::Acknowledged, Vec::new());
     }
 

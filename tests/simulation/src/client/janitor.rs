@@ -33,6 +33,7 @@ use super::workload::Common;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
+use crate::violation::Check;
 
 /// A disk is given up when it was away for so long: longer than a host is down by itself.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(12);
@@ -168,7 +169,7 @@ impl Janitor {
         for shard in self.calls.port.cluster.shards() {
             match self.look_at(shard, &mut queue, &mut living).await {
                 Ok(silent) => found.silent += silent,
-                Err(FileError::Wrong(what)) => self.common.history.borrow_mut().fail(what),
+                Err(FileError::Wrong(what)) => self.common.history.borrow_mut().fail(Check::Repair, what),
                 Err(_) => found.silent += 1,
             }
         }
@@ -178,7 +179,7 @@ impl Janitor {
             let Some((span, urgency)) = queue.pop() else { break };
             found.lost += usize::from(urgency.redundancy < 0);
             if let Err(FileError::Wrong(what)) = self.repair(span).await {
-                self.common.history.borrow_mut().fail(what);
+                self.common.history.borrow_mut().fail(Check::Repair, what);
             }
         }
         if !self.does_the_rest {
@@ -403,7 +404,7 @@ impl Janitor {
         for marked in &page.files {
             let file = pb::StoredFile { file: marked.file, ..Default::default() };
             if let Err(FileError::Wrong(what)) = self.calls.replace_contents(&file, self.until()).await {
-                self.common.history.borrow_mut().fail(what);
+                self.common.history.borrow_mut().fail(Check::Repair, what);
             }
         }
         Ok(page.files.len())

@@ -20,6 +20,7 @@ use crate::bug::Bug;
 use crate::check::leases::Grant;
 use crate::history::{Edge, Outcome};
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::Check;
 
 /// Few, so that clients meet. One has its locks on the shard that it is published on.
 const FILES: usize = 2;
@@ -186,7 +187,11 @@ impl Workload {
         match refusal(&written) {
             None => return written.result,
             Some(ShardError::LeaseEnded) if !holding.tenure.is_trusted(self.steady()) => {}
-            Some(error) => self.fail(holding.id, &format!("LE-1: {error}, under {:?}", holding.tenure)),
+            Some(error) => self.fail_check(
+                Check::Leases,
+                holding.id,
+                &format!("LE-1: {error}, under {:?}", holding.tenure),
+            ),
         }
         None
     }
@@ -248,7 +253,11 @@ impl Workload {
         let Reply::ListKeys(listed) = self.read_from(shard, list).await? else { return None };
         let found = listed.keys.first().map_or(0, |key| key.number);
         if (1..known).contains(&found) {
-            self.fail(id, &format!("LE-3: {key:?} has the number {found} after {known}"));
+            self.fail_check(
+                Check::Leases,
+                id,
+                &format!("LE-3: {key:?} has the number {found} after {known}"),
+            );
         }
         self.port().sleep(self.port().below(300) as u64 * MILLISECOND).await;
         let (expected, lifetime_ms) = (Some(found), if self.port().chance(30) { LIFETIME_MS } else { 0 });
@@ -265,7 +274,11 @@ impl Workload {
         let number = self.write_to(shard, op).await.filter(|written| refusal(written).is_none())?.time;
         let witness = &mut *self.common.leases.borrow_mut();
         if number <= known || (found != 0 && !witness.replaced.insert((key.clone(), found))) {
-            self.fail(id, &format!("LE-3: {key:?} went from {found} to {number}, after another change"));
+            self.fail_check(
+                Check::Leases,
+                id,
+                &format!("LE-3: {key:?} went from {found} to {number}, after another change"),
+            );
         }
         witness.numbers.entry(key).and_modify(|known| *known = number.max(*known)).or_insert(number);
         Some(())
@@ -283,7 +296,7 @@ impl Workload {
         while self.await_change(shard, op.clone()).await? != 0 {}
         // Clocks run at most 4% fast.
         if self.steady() - sent < LIFETIME * 95 / 100 {
-            self.fail(id, "LE-1: a key went early");
+            self.fail_check(Check::Leases, id, "LE-1: a key went early");
         }
         Some(())
     }

@@ -11,6 +11,7 @@ use eggs_proto::{InodeId, pb};
 
 use super::workload::{SHARED_NAMES, Workload};
 use crate::history::{Edge, Outcome};
+use crate::violation::Check;
 
 /// Few enough that most shared names are taken.
 const DIRECTORIES: usize = 4;
@@ -72,7 +73,7 @@ impl Workload {
             self.common
                 .history
                 .borrow_mut()
-                .fail(format!("LN-4: {edge:?} has save {} after save {saves:?}", found.gid));
+                .fail(Check::Links, format!("LN-4: {edge:?} has save {} after save {saves:?}", found.gid));
         }
         Some((edge, found))
     }

@@ -13,6 +13,7 @@ use super::files::{FileError, one};
 use super::workload::{MODE_BITS, OWN_NAMES, SHARED_NAMES, Workload};
 use crate::history::{Claim, Edge, Expect, Outcome};
 use crate::kernel::MILLISECOND;
+use crate::violation::Check;
 
 /// A name is not told of an instant: its directory cannot be read then any more, or what had the name was purged.
 fn not_kept(edge: Edge, at: Time) -> Claim {
@@ -127,14 +128,14 @@ impl Workload {
         match self.calls.read_file(inode, attributes.size, until).await {
             Ok(bytes) => {
                 if self.common.history.borrow().contents(self.common.seed, attributes.uid) != Some(bytes) {
-                    return self.fail(id, "the bytes are not the ones written");
+                    return self.fail_check(Check::Contents, id, "the bytes are not the ones written");
                 }
                 self.end(id, Outcome::Acknowledged, Vec::new());
             }
             Err(FileError::GaveUp | FileError::Blocks(_)) => self.gave_up(id),
             Err(FileError::Refused(ShardError::NotFound, _)) => self.purged(id, inode),
             Err(FileError::Refused(error, _)) => self.fail(id, &format!("refused with {error:?}")),
-            Err(FileError::Wrong(what)) => self.fail(id, &what),
+            Err(FileError::Wrong(what)) => self.fail_check(Check::Contents, id, &what),
         }
     }
 

@@ -26,6 +26,7 @@ use super::workload::Workload;
 use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::violation::Check;
 
 /// Of each `PERIOD` operations of all clients, this many in a row are mounts, so that they meet.
 const MOUNTS: usize = 3;
@@ -116,7 +117,7 @@ impl Mount {
     }
 
     fn fail(&self, what: String) {
-        self.workload.common.history.borrow_mut().fail(what);
+        self.workload.common.history.borrow_mut().fail(Check::MountLocks, what);
     }
 
     fn step(self: &Rc<Self>, key: Key, event: Event) {

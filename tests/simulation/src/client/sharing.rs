@@ -23,6 +23,7 @@ use super::calls::{Calls, GaveUp};
 use super::workload::Common;
 use crate::bug::Bug;
 use crate::kernel::SECOND;
+use crate::violation::Check;
 
 /// How long a call may take.
 const PATIENCE: u64 = 3 * SECOND;
@@ -183,7 +184,7 @@ impl Member {
                 reply.spans.iter().flat_map(|span| &span.blocks).flat_map(|blocks| &blocks.blocks);
             if blocks.any(|there| there.block == block && there.block_service == disk.0) {
                 let what = format!("{by} calls disk {disk} empty, and {file} has block {block:#x} there");
-                self.common.history.borrow_mut().fail(what);
+                self.common.history.borrow_mut().fail(Check::Repair, what);
             }
         }
     }

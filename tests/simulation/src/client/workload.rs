@@ -18,6 +18,7 @@ use crate::WorkloadKind;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
 use crate::kernel::MILLISECOND;
 use crate::nodes::bucket::SharedBucket;
+use crate::violation::Check;
 
 /// Names everybody uses.
 pub(crate) const SHARED_NAMES: &[&str] = &["a", "b", "c", "d", "e"];
@@ -113,7 +114,7 @@ pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>
             workload.look_everywhere(&edge).await;
         }
         for complaint in workload.calls.complaints.take() {
-            workload.common.history.borrow_mut().fail(complaint);
+            workload.common.history.borrow_mut().fail(complaint.check, complaint.message);
         }
         let pause = workload.port().below(30) as u64 * MILLISECOND;
         workload.port().sleep(pause).await;
@@ -295,10 +296,15 @@ impl Workload {
         self.end(id, Outcome::Refused, vec![because]);
     }
 
+    /// Records an answer that operation `id` cannot have.
     pub(super) fn fail(&self, id: u32, what: &str) {
+        self.fail_check(Check::Answers, id, what);
+    }
+
+    pub(super) fn fail_check(&self, check: Check, id: u32, what: &str) {
         let mut history = self.common.history.borrow_mut();
         let operation = history.get(id).map(|operation| operation.what.clone()).unwrap_or_default();
-        history.fail(format!("operation {id} ({operation}): {what}"));
+        history.fail(check, format!("operation {id} ({operation}): {what}"));
     }
 
     /// Own names are changed by nobody else: what is claimed of them must fit the model here and now.

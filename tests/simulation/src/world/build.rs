@@ -23,6 +23,7 @@ use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me};
 use crate::release::Release;
 use crate::trace::Trace;
+use crate::violation::{Check, Violation};
 use crate::{Options, Report, WorkloadKind};
 
 /// They share repair and scrub.
@@ -53,7 +54,7 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
 }
 
 impl World {
-    pub fn new(seed: u64, options: &Options, trace: Trace) -> Result<World, String> {
+    pub fn new(seed: u64, options: &Options, trace: Trace) -> Result<World, Violation> {
         let mut kernel = Kernel::new(seed, trace);
         let mut id = [0; 16];
         kernel.rng.fill_bytes(&mut id);
@@ -140,7 +141,7 @@ impl World {
         self.skews = self.clocks.iter().map(|(skew, _)| *skew).collect();
     }
 
-    fn build(&mut self, options: &Options, release: Release) -> Result<(), String> {
+    fn build(&mut self, options: &Options, release: Release) -> Result<(), Violation> {
         let replicas = self.cluster.replicas as usize;
         let spare = match replicas {
             1 => 1,
@@ -156,7 +157,7 @@ impl World {
             self.add(Node::Registry(Box::new(registry)));
         }
         if let Node::Registry(first) = &mut self.nodes[0] {
-            first.found(&mut self.kernel)?;
+            first.found(&mut self.kernel).map_err(|why| Check::Daemons.violated(why))?;
         }
         for machine in 0..machines {
             let me = self.me_on(machine);

@@ -15,6 +15,7 @@ use crate::bug::Bug;
 use crate::kernel::{Kernel, MICROSECOND, Timer};
 use crate::nodes::encode;
 use crate::store::Waiter;
+use crate::violation::Check;
 
 #[derive(Default)]
 pub(super) struct Leases {
@@ -96,7 +97,8 @@ impl ShardStore {
             }
         }
         for (shard, command) in self.leases.timers.due(now) {
-            kernel.oracle.failures.extend(command.ops.iter().find_map(|op| self.early_end(shard, op, now)));
+            let early = command.ops.iter().find_map(|op| self.early_end(shard, op, now));
+            kernel.oracle.failures.extend(early.map(|why| Check::Leases.violated(why)));
             self.store.propose(kernel, &self.me, shard.into(), encode(&command))?;
         }
         self.arm(kernel);
@@ -112,7 +114,7 @@ impl ShardStore {
                 continue;
             };
             let proposed = self.store.propose(kernel, &self.me, directory.shard().into(), encode(&command));
-            kernel.oracle.failures.extend(proposed.err());
+            kernel.oracle.failures.extend(proposed.err().map(|why| Check::Daemons.violated(why)));
         }
     }
 
