@@ -3,11 +3,12 @@
 use crate::Protocol;
 use crate::scenario::{Directory, ROOT};
 use crate::state::{Phase, Reply, State, has};
+use crate::violation::{Check, Violation};
 
 impl Protocol {
-    pub(crate) fn check_always(&self, state: &State) -> Result<(), String> {
-        if let Some(wrong) = state.wrong {
-            return Err(wrong.to_owned());
+    pub(crate) fn check_always(&self, state: &State) -> Result<(), Violation> {
+        if let Some(check) = state.wrong {
+            return Err(check.violated("the last action has violated it"));
         }
         let directories = self.scenario.parents.len();
         for directory in 0..directories {
@@ -16,7 +17,8 @@ impl Protocol {
                 at = state.owner[at].map_or(usize::from(ROOT), usize::from);
             }
             if at != usize::from(ROOT) {
-                return Err(format!("directory {directory} is its own ancestor, or below one that is"));
+                return Err(Check::NoLoop
+                    .violated(format!("directory {directory} is its own ancestor, or below one that is")));
             }
         }
         for (edge, name) in self.scenario.edges.iter().enumerate() {
@@ -29,35 +31,39 @@ impl Protocol {
             // A revived directory is locked until it has its name.
             let living = state.owner[directory].is_some() && state.locked[directory].is_none();
             if names > 1 || (living && names == 0) {
-                return Err(format!("XD-12: directory {directory} has {names} names to be seen"));
+                return Err(Check::OneVisibleName
+                    .violated(format!("XD-12: directory {directory} has {names} names to be seen")));
             }
             self.check_owned(state, directory as Directory, names)?;
         }
         for transaction in 0..state.begun {
             let Some(reply) = state.rows[transaction].finished else { continue };
             if (reply == Reply::Done) != has(state.made, transaction) {
-                return Err(format!("{transaction} is recorded as {reply:?}, which it is not"));
+                return Err(Check::TrueRecord
+                    .violated(format!("{transaction} is recorded as {reply:?}, which it is not")));
             }
             if state.answered[transaction].is_some_and(|told| told != reply) {
-                return Err(format!("{transaction} is recorded as {reply:?}, its caller was told otherwise"));
+                return Err(Check::TrueRecord.violated(format!(
+                    "{transaction} is recorded as {reply:?}, its caller was told otherwise"
+                )));
             }
         }
         Ok(())
     }
 
-    pub(crate) fn check_end(&self, state: &State) -> Result<(), String> {
+    pub(crate) fn check_end(&self, state: &State) -> Result<(), Violation> {
         let ops = self.scenario.ops.len();
         if let Some(stuck) = (0..ops).find(|&t| t >= state.begun || state.rows[t].finished.is_none()) {
-            return Err(format!("{stuck} waits for ever"));
+            return Err(Check::Finishes.violated(format!("{stuck} waits for ever")));
         }
         if let Some(stuck) = (0..ops).find(|&t| state.driver.jobs[t].phase != Phase::None) {
-            return Err(format!("{stuck} waits for ever, recorded as finished"));
+            return Err(Check::Finishes.violated(format!("{stuck} waits for ever, recorded as finished")));
         }
         if (0..ops).any(|t| state.answered[t] != state.rows[t].finished) {
-            return Err("a caller was told nothing, or not what is recorded".to_owned());
+            return Err(Check::TrueRecord.violated("a caller was told nothing, or not what is recorded"));
         }
         if !state.driver.queue.is_empty() || state.edges.iter().any(|edge| edge.locked_by.is_some()) {
-            return Err("a lock is left".to_owned());
+            return Err(Check::NoLockLeft.violated("a lock is left"));
         }
         for directory in 1..self.scenario.parents.len() {
             let owner = state.owner[directory];
@@ -67,7 +73,8 @@ impl Protocol {
             });
             let names = self.names(state, directory, false);
             if names != usize::from(owner.is_some()) || agrees != owner.is_some() {
-                return Err(format!("directory {directory} of {owner:?} has {names} names"));
+                return Err(Check::OwnerHasName
+                    .violated(format!("directory {directory} of {owner:?} has {names} names")));
             }
         }
         self.check_dead_at_the_end(state)

@@ -4,6 +4,7 @@ use crate::Protocol;
 use crate::Weakness::{DeathStaysOwned, PurgeUnlocked};
 use crate::scenario::{Directory, EdgeId, Op, Transaction};
 use crate::state::{Reply, State, Step, bit, has};
+use crate::violation::{Check, Violation};
 
 /// The death of a name, and whether the dead edge owns the directory that died.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -84,7 +85,7 @@ impl Protocol {
 
     fn disown(&self, state: &mut State, death: usize) {
         if has(state.undeleted, death) {
-            state.must_not_be("what died once was undeleted twice");
+            state.violate(Check::UndeletedOnce);
         }
         state.undeleted |= bit(death);
         if !self.is(DeathStaysOwned) {
@@ -163,7 +164,7 @@ impl Protocol {
             (Step::RemoveDirectory, true) | (Step::ReviveDirectory, false) => {
                 self.ended(state, transaction, Reply::Refused);
             }
-            _ => state.must_not_be("a step was refused that cannot be"),
+            _ => state.violate(Check::StepSucceeds),
         }
     }
 
@@ -177,7 +178,7 @@ impl Protocol {
             (Step::UnlockDirectory, true) | (Step::LockDirectory, false) => {
                 self.ended(state, transaction, Reply::Refused);
             }
-            _ => state.must_not_be("a step was refused that cannot be"),
+            _ => state.violate(Check::StepSucceeds),
         }
     }
 
@@ -189,33 +190,36 @@ impl Protocol {
         state: &State,
         directory: Directory,
         names: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), Violation> {
         let purged = has(state.purged, directory);
         let owned = self.deaths_of(state, directory).filter(|death| death.is_for_anybody()).count();
         if names + owned > 1 {
-            return Err(format!(
+            return Err(Check::OwnedOnce.violated(format!(
                 "SH-16: directory {directory} has {names} names and {owned} deaths that own it"
-            ));
+            )));
         }
         let here = purged && !self.is_without_entries(state, directory);
         let comes_back = purged && (names > 0 || state.owner[usize::from(directory)].is_some());
         if here || comes_back {
-            return Err(format!("directory {directory} is purged, and is there, or something in it"));
+            return Err(Check::PurgedIsGone
+                .violated(format!("directory {directory} is purged, and is there, or something in it")));
         }
         Ok(())
     }
 
-    pub(crate) fn check_dead_at_the_end(&self, state: &State) -> Result<(), String> {
+    pub(crate) fn check_dead_at_the_end(&self, state: &State) -> Result<(), Violation> {
         if state.locked.iter().any(Option::is_some)
             || state.deaths.iter().any(|death| matches!(death, Death::Owned(Some(_))))
         {
-            return Err("a lock is left on a directory or a dead name".to_owned());
+            return Err(Check::NoLockLeft.violated("a lock is left on a directory or a dead name"));
         }
         for directory in 1..self.scenario.parents.len() as Directory {
             let removed = state.owner[usize::from(directory)].is_none() && !has(state.purged, directory);
             let owned = self.deaths_of(state, directory).filter(|death| death.is_for_anybody()).count();
             if owned != usize::from(removed) {
-                return Err(format!("SH-16: {owned} deaths own directory {directory}, removed: {removed}"));
+                return Err(Check::OwnedOnce.violated(format!(
+                    "SH-16: {owned} deaths own directory {directory}, removed: {removed}"
+                )));
             }
         }
         Ok(())

@@ -9,6 +9,7 @@ use crate::Weakness::{
 };
 use crate::scenario::{Directory, Op, ROOT, TRANSACTIONS_MAX, Transaction};
 use crate::state::{Driver, Job, Lost, Phase, Proposal, Reply, Set, Stage, State, Step, bit, has};
+use crate::violation::Check;
 
 impl Protocol {
     // ---- queues ----
@@ -157,7 +158,7 @@ impl Protocol {
         let was_true = reply == Reply::Loop && has(state.was_loop, transaction);
         let newest = state.driver.stage == Stage::Made { number: state.number };
         if newest && !was_true && !self.reasons(state, transaction).contains(&reply) {
-            state.must_not_be("a move was refused for what is not so");
+            state.violate(Check::TrueRefusal);
         }
     }
 
@@ -215,7 +216,7 @@ impl Protocol {
             | (Step::LockEdge | Step::RemoveDirectory, false) => {
                 self.ended(state, transaction, Reply::Refused);
             }
-            _ => state.must_not_be("a step was refused that cannot be"),
+            _ => state.violate(Check::StepSucceeds),
         }
     }
 

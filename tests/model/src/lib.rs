@@ -97,12 +97,14 @@ mod scenario;
 mod search;
 mod shard;
 mod state;
+mod violation;
 
 pub use scenario::{
     DeathId, Directory, EdgeId, EdgeName, Op, ROOT, Removal, Scenario, TRANSACTIONS_MAX, Transaction,
 };
 pub use search::{Model, SearchResult, search};
 pub use state::{Proposal, Reply, State, Step};
+pub use violation::{Check, Violation};
 
 use state::{Driver, Phase, STEPS, Set, Stage, bit, has};
 
@@ -348,7 +350,7 @@ impl Model for Protocol {
         state
     }
 
-    fn always(&self, state: &State) -> Result<(), String> {
+    fn always(&self, state: &State) -> Result<(), Violation> {
         self.check_always(state)
     }
 
@@ -359,7 +361,7 @@ impl Model for Protocol {
         actions.iter().all(need_not_happen)
     }
 
-    fn at_the_end(&self, state: &State) -> Result<(), String> {
+    fn at_the_end(&self, state: &State) -> Result<(), Violation> {
         self.check_end(state)
     }
 }

@@ -5,6 +5,8 @@ use std::collections::hash_map::Entry;
 use std::fmt::{Debug, Write as _};
 use std::hash::Hash;
 
+use crate::violation::{Check, Violation};
+
 /// What is searched.
 pub trait Model {
     type State: Clone + Eq + Hash + Debug;
@@ -16,12 +18,12 @@ pub trait Model {
     fn after(&self, state: &Self::State, action: Self::Action) -> Self::State;
     /// # Errors
     /// What must never be.
-    fn always(&self, state: &Self::State) -> Result<(), String>;
+    fn always(&self, state: &Self::State) -> Result<(), Violation>;
     /// Whether nothing has to happen any more. Actions that may but need not happen, such as a crash, do not count.
     fn is_end(&self, actions: &[Self::Action]) -> bool;
     /// # Errors
     /// What must not be so in the end.
-    fn at_the_end(&self, state: &Self::State) -> Result<(), String>;
+    fn at_the_end(&self, state: &Self::State) -> Result<(), Violation>;
 }
 
 /// The result of a search.
@@ -32,7 +34,7 @@ pub struct SearchResult {
     pub depth: usize,
     pub ends: usize,
     /// What is wrong, and the actions that led to it.
-    pub counterexample: Option<String>,
+    pub counterexample: Option<Violation>,
 }
 
 /// Searches all states, or those up to the first bad one.
@@ -76,7 +78,8 @@ pub fn search<M: Model>(model: &M, states_max: usize) -> SearchResult {
         level = next;
         depth += 1;
     }
-    let circle = search.circle().map(|at| trace(model, &search.parents, at, "a run that never ends"));
+    let endless = Check::Terminates.violated("a run that never ends");
+    let circle = search.circle().map(|at| trace(model, &search.parents, at, &endless));
     search.found(depth, circle)
 }
 
@@ -89,7 +92,7 @@ struct Search<A> {
 }
 
 impl<A> Search<A> {
-    fn found(&self, depth: usize, counterexample: Option<String>) -> SearchResult {
+    fn found(&self, depth: usize, counterexample: Option<Violation>) -> SearchResult {
         SearchResult { states: self.parents.len(), depth, ends: self.ends, counterexample }
     }
 
@@ -120,20 +123,25 @@ impl<A> Search<A> {
     }
 }
 
-fn trace<M: Model>(model: &M, parents: &[Option<(usize, M::Action)>], mut at: usize, wrong: &str) -> String {
+fn trace<M: Model>(
+    model: &M,
+    parents: &[Option<(usize, M::Action)>],
+    mut at: usize,
+    wrong: &Violation,
+) -> Violation {
     let mut actions = Vec::new();
     while let Some((parent, action)) = parents[at] {
         actions.push(action);
         at = parent;
     }
     let mut state = model.first();
-    let mut text = format!("{wrong}\n");
+    let mut text = format!("{}\n", wrong.message);
     for action in actions.into_iter().rev() {
         state = model.after(&state, action);
         let _ = writeln!(text, "  {action:?}");
     }
     let _ = writeln!(text, "  {state:?}");
-    text
+    wrong.check.violated(text)
 }
 
 #[cfg(test)]
@@ -166,16 +174,16 @@ mod tests {
             state.wrapping_add(action)
         }
 
-        fn always(&self, &state: &u8) -> Result<(), String> {
-            if state == self.bad { Err("bad".to_owned()) } else { Ok(()) }
+        fn always(&self, &state: &u8) -> Result<(), Violation> {
+            if state == self.bad { Err(Check::NoLoop.violated("bad")) } else { Ok(()) }
         }
 
         fn is_end(&self, actions: &[u8]) -> bool {
             actions.is_empty()
         }
 
-        fn at_the_end(&self, &state: &u8) -> Result<(), String> {
-            if state == 9 { Ok(()) } else { Err("stuck".to_owned()) }
+        fn at_the_end(&self, &state: &u8) -> Result<(), Violation> {
+            if state == 9 { Ok(()) } else { Err(Check::Finishes.violated("stuck")) }
         }
     }
 
@@ -184,8 +192,8 @@ mod tests {
         let all = search(&Steps { bad: 20, back: false }, 100);
         assert_eq!((all.states, all.ends, all.counterexample), (10, 1, None));
         let bad = search(&Steps { bad: 5, back: false }, 100).counterexample.unwrap();
-        assert_eq!(bad.lines().count(), 5, "{bad}");
+        assert_eq!(bad.message.lines().count(), 5, "{bad:?}");
         let circle = search(&Steps { bad: 20, back: true }, 100).counterexample.unwrap();
-        assert!(circle.contains("never ends"), "{circle}");
+        assert_eq!(circle.check, Check::Terminates);
     }
 }

@@ -4,6 +4,7 @@ use crate::dead::Death;
 use crate::scenario::{
     DEATHS_MAX, DIRECTORIES_MAX, Directory, EDGES_MAX, Op, Scenario, TRANSACTIONS_MAX, Transaction,
 };
+use crate::violation::Check;
 
 /// A set of directories or transactions: bit n stands for number n.
 pub type Set = u16;
@@ -50,7 +51,7 @@ pub struct State {
     pub made: Set,
     /// Deaths that were undone.
     pub undeleted: Set,
-    pub wrong: Option<&'static str>,
+    pub wrong: Option<Check>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -325,8 +326,8 @@ impl State {
         self.owner[usize::from(directory)].is_some() && self.locked[usize::from(directory)].is_none()
     }
 
-    pub fn must_not_be(&mut self, wrong: &'static str) {
-        self.wrong.get_or_insert(wrong);
+    pub fn violate(&mut self, check: Check) {
+        self.wrong.get_or_insert(check);
     }
 
     /// Answers a caller. Repeated answers must be the same (XD-9).
@@ -334,7 +335,7 @@ impl State {
         match self.answered[transaction] {
             None => self.answered[transaction] = Some(reply),
             Some(told) if told == reply => {}
-            Some(_) => self.must_not_be("a caller was told two things"),
+            Some(_) => self.violate(Check::OneAnswer),
         }
     }
 

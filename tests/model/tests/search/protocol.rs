@@ -12,7 +12,9 @@ fn all_is_well(what: &str, scenarios: Vec<Scenario>, without: &[Weakness]) {
     for scenario in scenarios {
         let name = scenario.to_string();
         let found = search(&Protocol::new(scenario, without), STATES_MAX);
-        assert_eq!(found.counterexample, None, "{name}, without {without:?}");
+        if let Some(wrong) = found.counterexample {
+            panic!("{name}, without {without:?}: {:?}: {}", wrong.check, wrong.message);
+        }
         states += found.states;
     }
     println!(

@@ -8,7 +8,7 @@ use Weakness::{
     RefusedKeepNoLocks, RemoveLocked, RemoveNotOwned, RemoveWithLocked, ReplaceUnlocked, SetSameOwner,
     StepBeforeRecorded, UndeleteShares, ViewBeforeTakeOver,
 };
-use eggs_crossdir_model::{Protocol, Scenario, Weakness, search};
+use eggs_crossdir_model::{Check, Protocol, Scenario, Violation, Weakness, search};
 
 /// The most states of one scenario.
 const STATES_MAX: usize = 1_000_000;
@@ -24,50 +24,49 @@ fn into_what_leaves(crashes: u8) -> Scenario {
     Scenario::new(&[0, 1], crashes).moved(1, 0, 2).moved(2, 1, 0)
 }
 
-fn goes_wrong(scenario: Scenario, without: &[Weakness], wrong: &str) {
+fn goes_wrong(scenario: Scenario, without: &[Weakness], expected: Check) {
     let found = search(&Protocol::new(scenario, without), STATES_MAX);
-    let trace = found.counterexample.unwrap_or_else(|| panic!("without {without:?} nothing goes wrong"));
-    assert!(trace.contains(wrong), "without {without:?}, not for {wrong:?} but: {trace}");
-    println!("without {without:?}, {} states: {trace}", found.states);
+    let Violation { check, message } =
+        found.counterexample.unwrap_or_else(|| panic!("without {without:?} nothing goes wrong"));
+    assert_eq!(check, expected, "without {without:?}: {message}");
+    println!("without {without:?}, {} states: {check:?}: {message}", found.states);
 }
-
-const LOOP: &str = "its own ancestor";
 
 #[test]
 fn without_claims_there_are_loops() {
-    goes_wrong(swap(0), &[ClearUnchecked], LOOP);
-    goes_wrong(swap(0), &[ClaimWhenRecorded], LOOP);
-    goes_wrong(swap(0), &[ForgetWhatWasOver], LOOP);
-    goes_wrong(swap(1), &[StepBeforeRecorded], LOOP);
+    goes_wrong(swap(0), &[ClearUnchecked], Check::NoLoop);
+    goes_wrong(swap(0), &[ClaimWhenRecorded], Check::NoLoop);
+    goes_wrong(swap(0), &[ForgetWhatWasOver], Check::NoLoop);
+    goes_wrong(swap(1), &[StepBeforeRecorded], Check::NoLoop);
 }
 
 #[test]
 fn an_exchange_is_two_moves() {
     // The directory that goes below the first one is meanwhile moved below the second.
     let exchange = |crashes| Scenario::new(&[0, 0, 1], crashes).exchange((3, 1), (2, 0)).moved(1, 0, 2);
-    goes_wrong(exchange(0), &[ClaimOneOfTwo], LOOP);
-    goes_wrong(exchange(0), &[ClearUnchecked], LOOP);
-    goes_wrong(exchange(1), &[DropClaims], LOOP);
+    goes_wrong(exchange(0), &[ClaimOneOfTwo], Check::NoLoop);
+    goes_wrong(exchange(0), &[ClearUnchecked], Check::NoLoop);
+    goes_wrong(exchange(1), &[DropClaims], Check::NoLoop);
 }
 
 #[test]
 fn a_new_driver_has_to_know_what_was_cleared() {
-    goes_wrong(swap(1), &[DropClaims], LOOP);
-    goes_wrong(swap(2), &[AnyDriverClears], LOOP);
-    goes_wrong(swap(2), &[ViewBeforeTakeOver], LOOP);
-    goes_wrong(swap(1).lingering(), &[ViewBeforeTakeOver], "waits for ever");
-    goes_wrong(swap(3), &[LateView], LOOP);
-    goes_wrong(swap(2), &[IgnoreReplaced], "waits for ever");
+    goes_wrong(swap(1), &[DropClaims], Check::NoLoop);
+    goes_wrong(swap(2), &[AnyDriverClears], Check::NoLoop);
+    goes_wrong(swap(2), &[ViewBeforeTakeOver], Check::NoLoop);
+    goes_wrong(swap(1).lingering(), &[ViewBeforeTakeOver], Check::Finishes);
+    goes_wrong(swap(3), &[LateView], Check::NoLoop);
+    goes_wrong(swap(2), &[IgnoreReplaced], Check::Finishes);
 }
 
 #[test]
 fn refusals_have_to_be_true_and_durable() {
-    goes_wrong(into_what_leaves(0), &[RefuseUnchecked], "refused for what is not so");
-    goes_wrong(into_what_leaves(1), &[AnswerBeforeRecorded], "told two things");
-    goes_wrong(into_what_leaves(1), &[AnyDriverFinishes], "waits for ever");
+    goes_wrong(into_what_leaves(0), &[RefuseUnchecked], Check::TrueRefusal);
+    goes_wrong(into_what_leaves(1), &[AnswerBeforeRecorded], Check::OneAnswer);
+    goes_wrong(into_what_leaves(1), &[AnyDriverFinishes], Check::Finishes);
     // The second move wants the old name of the first one's directory.
     let same_name = Scenario::new(&[0, 1], 1).rename(1, (0, 1), (2, 9)).rename(2, (1, 2), (0, 1));
-    goes_wrong(same_name, &[RefusedKeepNoLocks, ClearedKeepTheirPlace], "waits for ever");
+    goes_wrong(same_name, &[RefusedKeepNoLocks, ClearedKeepTheirPlace], Check::Finishes);
 }
 
 #[test]
@@ -76,12 +75,12 @@ fn the_dead_are_owned_once() {
     for new in [0, 1] {
         let both = [dead(0).undelete(0, new).purge(0), dead(0).undelete(0, new)];
         for scenario in both {
-            goes_wrong(scenario, &[DeathStaysOwned], "SH-16");
+            goes_wrong(scenario, &[DeathStaysOwned], Check::OwnedOnce);
         }
     }
     // The directory has a dead entry.
     let inside = Scenario::new(&[0, 1], 0).dead(1).dead(2).purge(0);
-    goes_wrong(inside, &[PurgeUnlocked], "is purged, and is there, or something in it");
+    goes_wrong(inside, &[PurgeUnlocked], Check::PurgedIsGone);
 }
 
 #[test]
@@ -90,22 +89,22 @@ fn what_a_shard_removes_by_itself_does_not_disturb_a_move() {
     let below_itself =
         Scenario::new(&[0, 0, 2], 0).may_go(3, 2).may_go(2, 0).moved(1, 0, 3).undelete(1, 1).undelete(0, 2);
     for weakness in [UndeleteShares, OneLook] {
-        goes_wrong(below_itself.clone(), &[weakness], "refused for what is not so");
+        goes_wrong(below_itself.clone(), &[weakness], Check::TrueRefusal);
     }
     let moved = || Scenario::new(&[0, 0], 0).moved(1, 0, 2);
-    goes_wrong(moved().may_go(1, 0), &[RemoveLocked], "SH-16");
-    goes_wrong(moved().may_go(1, 2), &[RemoveNotOwned], "a step was refused that cannot be");
+    goes_wrong(moved().may_go(1, 0), &[RemoveLocked], Check::OwnedOnce);
+    goes_wrong(moved().may_go(1, 2), &[RemoveNotOwned], Check::StepSucceeds);
     let out_of_it = Scenario::new(&[0, 1], 0).moved(2, 1, 0).may_go(1, 0);
-    goes_wrong(out_of_it, &[RemoveWithLocked], "a name in directory 1, which is removed");
+    goes_wrong(out_of_it, &[RemoveWithLocked], Check::RemovedIsEmpty);
 }
 
 #[test]
 fn a_replaced_directory_is_locked_and_an_owner_that_stays_is_not_set() {
-    goes_wrong(Scenario::new(&[0, 0, 2], 0).moved_over(1, 2), &[ReplaceUnlocked], "directory 2 has 0 names");
+    goes_wrong(Scenario::new(&[0, 0, 2], 0).moved_over(1, 2), &[ReplaceUnlocked], Check::OneVisibleName);
     // In this one, a shard may remove the moved directory from its new name.
     let mut all = Scenario::every_replacement(2, 0).into_iter();
     let removed = all.find(|scenario| !scenario.removals.is_empty()).unwrap();
-    goes_wrong(removed, &[SetSameOwner], "a step was refused that cannot be");
+    goes_wrong(removed, &[SetSameOwner], Check::StepSucceeds);
 }
 
 #[test]
