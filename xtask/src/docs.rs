@@ -21,7 +21,7 @@ const EXAMPLES: &[(&str, &str)] = &[("docs/use/libraries.md", "client/examples/f
 const CRATES: &[&str] = &[
     "base/consensus/machine",
     "base/consensus/core",
-    "consensus",
+    "base/consensus",
     "shard/core",
     "shard",
     "crossdir/core",
@@ -31,18 +31,18 @@ const CRATES: &[&str] = &[
     "blockd/core",
     "blockd",
     "base/wire/core",
-    "wire",
+    "base/wire",
     "client/core",
     "janitor/core",
     "client",
     "gateways/mount/core",
-    "mount",
+    "gateways/mount",
     "chaos/core",
-    "daemon",
-    "dashboard",
-    "s3",
+    "base/daemon",
+    "gateways/dashboard",
+    "gateways/s3",
     "deploy/embedded",
-    "simulation",
+    "tests/simulation",
 ];
 
 #[derive(Debug, Args)]
@@ -100,8 +100,8 @@ fn section(list: &mut String, name: &str, invariants: &[String]) {
     if invariants.is_empty() {
         return;
     }
-    // Links lead from docs/ to the file.
-    let _ = writeln!(list, "\n**[{name}](../{name}/src/lib.rs)**\n");
+    // Links lead from docs/internals/ to the file.
+    let _ = writeln!(list, "\n**[{name}](../../{name}/src/lib.rs)**\n");
     for invariant in invariants {
         let _ = writeln!(list, "- {invariant}");
     }
@@ -145,14 +145,20 @@ fn plain(text: &str) -> String {
 #[cfg(test)]
 fn unlisted(root: &std::path::Path) -> Result<Vec<String>> {
     let mut unlisted = Vec::new();
-    for part in ["", "core", "machine", "embedded"] {
-        for entry in std::fs::read_dir(root)? {
-            let path = entry?.path().join(part);
-            let Ok(source) = std::fs::read_to_string(path.join("src/lib.rs")) else { continue };
-            let name = path.strip_prefix(root)?.to_string_lossy().trim_end_matches('/').to_owned();
+    let mut directories = vec![root.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory)? {
+            let path = entry?.path();
+            let name = path.strip_prefix(root)?.to_string_lossy().into_owned();
+            let has_crates = ["base", "gateways", "deploy", "tests"].contains(&name.as_str());
+            if !has_crates && !path.join("Cargo.toml").exists() {
+                continue;
+            }
+            let source = std::fs::read_to_string(path.join("src/lib.rs")).unwrap_or_default();
             if !invariants(&source).is_empty() && !CRATES.contains(&name.as_str()) {
                 unlisted.push(name);
             }
+            directories.push(path);
         }
     }
     Ok(unlisted)
