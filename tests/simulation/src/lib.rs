@@ -1,9 +1,10 @@
 //! A whole cluster in one deterministic thread: every core, under faults, from one seed.
 //!
 //! Reading order: [`kernel`] (virtual clock, event queue, network), [`store`], [`log_files`] and [`disk`]
-//! (what a crash leaves), `nodes/` (each daemon's shell in plain calls), `client/` (workload, and the janitor), [`world`] (the loop),
-//! [`faults`] (never more than the code of every span bears: [`redundancy`]) and [`settling`] (how it comes to rest), `check/` (what must hold; `check/edges.rs` says how a history is checked), [`bug`] (bugs planted to
-//! see the checkers find them).
+//! (what a crash leaves), `nodes/` (each daemon's shell in plain calls), `client/` (workload, and the
+//! janitor), [`world`] (the loop), [`faults`] (never more than the code of every span bears: [`redundancy`])
+//! and [`settling`] (how it comes to rest), `check/` (what must hold; `check/edges.rs` says how a history is
+//! checked), [`bug`] (bugs planted to see the checkers find them, each with its [`Check`]).
 //!
 //! One seed makes one run: the same seed and options give the same events in the same order, which the
 //! hash of the trace says. All chance comes from one generator, all time from one clock; nothing here
@@ -38,7 +39,8 @@ use history::Outcome;
 use trace::Trace;
 use world::World;
 
-/// What the clients of a run do. Each kind has runs of its own, so a change of one does not move the seeds of the others.
+/// What the clients of a run do. Each kind has runs of its own, so a change of one does not move the seeds of
+/// the others.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum WorkloadKind {
     /// Names, whole files and the past
@@ -167,8 +169,8 @@ pub struct Report {
     pub files: usize,
     /// Versions of edges, living and dead.
     pub versions: usize,
-    /// Histories of one edge or mode that were searched for an order, how many operations are in them, and how many
-    /// searches were given up.
+    /// Histories of one edge or mode that were searched for an order, how many operations are in them, and
+    /// how many searches were given up.
     pub searched: [usize; 3],
     /// How long a group took to answer whose leader died asleep; 0: not tried.
     pub wake_ms: u64,

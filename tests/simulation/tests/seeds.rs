@@ -11,7 +11,7 @@ use eggs_simulation::{Bug, Failure, Options, Totals, WorkloadKind, run};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds of each workload. Some checks run only for some seeds: `Looks` needs a multiple of 3.
+/// Seeds of each workload. The check `Looks` runs only for multiples of 3, and `Cuts` for even seeds.
 const SEEDS: [u64; 2] = [3, 4];
 /// The seeds that are tried for a bug whose recorded seed misses it.
 const BUG_SEEDS_MAX: u64 = 50;
