@@ -1,0 +1,31 @@
+//! The examples of the manual that need `curl`, `aws` or a bucket.
+
+use eggs_testkit::{BucketServer, Software};
+use eggs_tests::manual::Reader;
+use eggs_tests::{reserve_port, scratch};
+
+#[test]
+fn cache() {
+    Reader::default().follow("docs/use/cache.md");
+}
+
+#[test]
+fn s3() {
+    let mut reader = Reader::default();
+    // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to Amazon.
+    reader.set("HTTPS_PROXY", format!("http://{}", reserve_port()));
+    reader.follow("docs/use/s3.md");
+}
+
+#[test]
+fn cloud() {
+    let directory = scratch();
+    let server = BucketServer::start(Software::Minio, directory.path());
+    let mut reader = Reader::default();
+    reader.set("BUCKET", format!("s3://{}", BucketServer::BUCKET));
+    reader.set("AWS_ENDPOINT_URL", format!("http://{}", server.address()));
+    for (name, value) in server.variables(server.address()) {
+        reader.set(name, value);
+    }
+    reader.follow("docs/use/cloud.md");
+}
