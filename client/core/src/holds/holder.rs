@@ -254,7 +254,7 @@ impl Holder {
             queued_at: now.steady,
             what: What::Change(Box::new(change)),
         });
-        self.bytes = self.bytes + bytes;
+        self.bytes += bytes;
         self.last_change = sequence;
         self.used_at = now.steady;
         self.reserve(now.steady, shared);

@@ -36,7 +36,9 @@ pub(super) fn misread<T: Table + ?Sized>(
 
 /// [`Bug::HoldNotKept`], after an operation.
 pub(super) fn spoil<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Result<(), TableError> {
-    let Bug::HoldNotKept = bug;
+    if bug != Bug::HoldNotKept {
+        return Ok(());
+    }
     let Op::TakeHold(take) = op else { return Ok(()) };
     edit(tx, &directory_key(InodeId(take.directory)), |row: &mut pb::DirectoryRow| row.held_by = 0)
 }
