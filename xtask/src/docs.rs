@@ -22,6 +22,7 @@ const CRATES: &[&str] = &[
     "base/consensus/machine",
     "base/consensus/core",
     "base/consensus",
+    "base/consensus/service",
     "shard/core",
     "shard",
     "crossdir/core",
