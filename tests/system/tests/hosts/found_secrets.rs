@@ -1,0 +1,43 @@
+//! A secret or login that `eggsctl` finds by itself counts only for its own cluster.
+
+use std::fs;
+
+use eggs_tests::{Daemons, Home, Up, remove_folder, scratch};
+
+#[test]
+fn having_tried_up_changes_no_answer_of_another_cluster() {
+    let folder = scratch();
+    let daemons = Daemons::start(folder.path());
+    let ctl = daemons.ctl();
+    let answers = || {
+        let link = ctl.run(["dashboard"]).code(0).text();
+        let refused = ctl.run(["user", "add", "ann", "--role", "reader"]).code(1);
+        assert!(refused.stderr.contains("--secret-file"), "{}", refused.stderr);
+        assert!(!refused.stderr.contains("another cluster secret"), "{}", refused.stderr);
+        link
+    };
+    let before = answers();
+
+    let data = Home::current().path().join(".local/share/eggsfs");
+    let secret = data.join("secret");
+    let up = Up::start(&data);
+    assert_eq!(answers(), before);
+    let _ = up.ctl().run(["login", &up.ctl().add_user("bob", "admin")]).code(0);
+    assert_eq!(answers(), before);
+    up.stop();
+    assert_eq!(answers(), before);
+
+    // A secret that is named is used, even if it is the wrong one.
+    let named = ctl.with_secret(&secret).run(["dashboard"]).code(1);
+    assert!(named.stderr.contains("another cluster secret"), "{}", named.stderr);
+
+    // Without this file, only the cluster can tell that the secret is not its own.
+    fs::remove_file(data.join("FORMAT")).unwrap();
+    assert_eq!(answers(), before);
+
+    // A copy of the right secret is still found there.
+    remove_folder(&data);
+    fs::create_dir(&data).unwrap();
+    fs::copy(daemons.secret(), &secret).unwrap();
+    ctl.add_user("ann", "reader");
+}
