@@ -38,6 +38,9 @@ use crate::command_line::{Cli, Command};
 use crate::context::Context;
 use crate::failure::{DONE, Failure};
 
+#[cfg(test)]
+eggs_testkit::isolate_process!();
+
 /// How long background work of the library may take after a command is over.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Tasks that were interrupted get this long to remove their temporary files.

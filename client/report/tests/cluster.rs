@@ -7,6 +7,8 @@ use eggs_embedded::{Cluster, Config};
 use eggs_proto::GroupId;
 use eggs_report::{Doctor, Error, Kind, ReplicaChange, Status, Wait};
 
+eggs_testkit::isolate_process!();
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_reads_the_state_and_the_findings() {
     let folder = tempfile::tempdir().unwrap();

@@ -25,6 +25,8 @@ use eggs_proto::Time;
 use eggs_proto::pb::{SpanPolicy, SpanRule};
 use tempfile::TempDir;
 
+eggs_testkit::isolate_process!();
+
 /// Ends a test that hangs.
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -3,24 +3,30 @@
 //! They need only `eggsctl` and a POSIX shell with its basic commands, and pass as any user. They are threads of one
 //! process, so none may change the environment, the working directory or the umask. Each takes seconds.
 
+mod access;
 mod compat;
 mod copies;
 mod dashboard;
 mod dead;
 mod everyday;
 mod exchange;
+mod failures;
 mod fsck;
+mod isolation;
 mod json_forms;
 mod lifecycle;
 mod links;
+mod manual;
 mod past;
 mod placeholders;
 mod publish;
 mod quotas;
-mod reference;
+mod s3;
 mod snapshots;
 mod sync;
 mod together;
 mod totals;
 mod tour;
 mod verify;
+
+eggs_testkit::isolate_process!();

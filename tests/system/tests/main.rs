@@ -7,3 +7,5 @@ mod foreign;
 mod hosts;
 mod root;
 mod upgrade;
+
+eggs_testkit::isolate_process!();

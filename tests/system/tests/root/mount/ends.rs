@@ -8,12 +8,12 @@ use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{
-    MountedDirectory, OtherUser, Outcome, Process, TOO_LONG, Up, Watchdog, can_mount, checkout, is_mounted,
-    program, run, scratch, until,
+    MountedDirectory, OtherUser, Outcome, Process, TOO_LONG, Up, Watchdog, checkout, is_mounted, program,
+    run, scratch, until,
 };
 use rustix::process::Signal;
 
-use super::{InBackground, has};
+use super::InBackground;
 
 /// Runs `eggsctl` under a name that mount(8) or umount(8) calls.
 fn helper(name: &str, words: &[&str]) -> Outcome {
@@ -47,9 +47,6 @@ fn unfinished(path: &Path) -> File {
 
 #[test]
 fn mount_and_umount_find_their_helpers() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -78,9 +75,6 @@ fn mount_and_umount_find_their_helpers() {
 
 #[test]
 fn what_is_not_stored_at_the_end_is_said() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -120,9 +114,6 @@ fn what_is_not_stored_at_the_end_is_said() {
 
 #[test]
 fn only_dead_mounts_are_replaced() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -167,13 +158,11 @@ fn only_dead_mounts_are_replaced() {
 
 #[test]
 fn users_mount_with_fusermount3() {
-    if !can_mount() || !has("fusermount3") {
-        return;
-    }
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
     let mut script = Command::new("unshare");
+    eggs_tests::Home::remove_from(&mut script);
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     script
         .arg(checkout().join("tests/system/tests/root/mount/user.sh"))

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use eggs_tests::{
-    Daemons, MountedDirectory, OtherUser, Process, TOO_LONG, Up, Watchdog, binary, bytes, can_mount,
-    checkout, is_mounted, run, scratch, until,
+    Daemons, MountedDirectory, OtherUser, Process, TOO_LONG, Up, Watchdog, binary, bytes, checkout,
+    is_mounted, run, scratch, until,
 };
 use rustix::io::{Errno, FdFlags};
 use rustix::mount::UnmountFlags;
@@ -21,7 +21,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::replaced::{begin_removal, is_stale};
-use super::{InBackground, has, names};
+use super::{InBackground, names};
 
 /// A bind mount, as the volume of a container is.
 struct Bound(PathBuf);
@@ -88,9 +88,6 @@ impl InBackground {
 
 #[test]
 fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -143,9 +140,6 @@ fn bind_mounts_and_working_directories_outlive_a_process_and_open_files_do_not()
 
 #[test]
 fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -177,9 +171,6 @@ fn a_volume_keeps_its_path_and_ignores_removals_that_have_ended() {
 
 #[test]
 fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -204,9 +195,6 @@ fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
 
 #[test]
 fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -229,9 +217,6 @@ fn umount_waits_for_a_closed_file_that_is_read_through_a_copy() {
 
 #[test]
 fn no_request_waits_for_ever_while_no_process_can_answer() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let mount = InBackground::new(&up.ctl(), folder.path());
@@ -264,9 +249,6 @@ fn no_request_waits_for_ever_while_no_process_can_answer() {
 /// Linux 7.3 ends such a wait by itself, so only older kernels put MT-18 to the test here.
 #[test]
 fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
     let ctl = daemons.ctl();
@@ -305,9 +287,6 @@ fn a_process_dies_even_if_a_notice_waits_for_one_of_its_requests() {
 
 #[test]
 fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     up.ctl().run_with(["put", "-", "/f"], b"f").ok();
@@ -341,9 +320,6 @@ fn a_process_that_hangs_is_replaced_even_after_an_upgrade() {
 
 #[test]
 fn umount_leaves_the_copies_of_a_mount() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -374,9 +350,6 @@ fn umount_leaves_the_copies_of_a_mount() {
 
 #[test]
 fn only_the_second_signal_of_a_user_ends_a_mount_at_once() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -472,9 +445,6 @@ impl Systemd {
 
 #[test]
 fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     up.ctl().ok("mkdir /volume");
@@ -528,12 +498,10 @@ fn systemd_keeps_the_connection_and_hears_that_the_mount_answers() {
 
 #[test]
 fn users_mount_in_a_user_namespace() {
-    if !can_mount() {
-        return;
-    }
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     let mut script = Command::new("unshare");
+    eggs_tests::Home::remove_from(&mut script);
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
     script
         .arg(checkout().join("tests/system/tests/root/mount/namespace.sh"))
