@@ -1,21 +1,18 @@
-//! The process under test: `eggsctl up` of the release build, in a scratch directory, on a free port.
+//! The cluster that is measured: how each suite starts it, its clients, and its costs.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use eggs_client::{Client, ClientBuilder, ClusterSecret, Options};
-use rustix::process::{Pid, Signal, kill_process};
+use eggs_tests::{Process, Up, measured_program};
 
-use super::{measure, process};
+use super::measure;
 
 /// A start that takes longer has failed: rebuilding the state of a million files takes a minute where others work too.
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// A drain that takes longer has failed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// From the start of a cluster until it is measured. A new one uses all that its version can do by then, and the work that a start
 /// leaves for later is done. Clusters of earlier versions wait as long, so that none is measured earlier than another.
@@ -67,7 +64,7 @@ pub struct Cluster {
 
 #[derive(Debug)]
 struct Own {
-    child: process::Process,
+    up: Up,
     took: Duration,
 }
 
@@ -134,19 +131,24 @@ impl Cluster {
         replicas: u16,
         change: impl FnOnce(&mut Command),
     ) -> Result<Cluster> {
-        let first = free_ports(replicas)?;
-        let addrs: Vec<String> = (0..replicas).map(|n| format!("127.0.0.1:{}", first + n)).collect();
-        let began = Instant::now();
-        let mut command = Command::new(eggsctl);
-        command.args(["up", "--listen", &addrs[0], "--data"]).arg(data);
+        ensure!(eggsctl.is_file(), "there is no {}", eggsctl.display());
+        let mut command = Up::command_of(measured_program(eggsctl), data, &[]);
         if replicas > 1 {
             command.args(["--replicas", &replicas.to_string()]);
         }
         change(&mut command);
-        command.env_remove("EGGS_SHUCKLE").stdin(Stdio::null());
-        let (child, ready) = process::start(&mut command, "ready", READY_TIMEOUT)?;
-        let own = Some(Own { child, took: ready - began });
-        Ok(Cluster { addrs, began: Some(began), own, daemons: Vec::new(), secret: None })
+        let began = Instant::now();
+        let up = Up::ready_within(Process::spawn("up", &mut command), data, READY_TIMEOUT);
+        let took = began.elapsed();
+        let first = up.address();
+        let addrs = (0..replicas).map(|host| format!("{}:{}", first.ip(), first.port() + host)).collect();
+        Ok(Cluster {
+            addrs,
+            began: Some(began),
+            own: Some(Own { up, took }),
+            daemons: Vec::new(),
+            secret: None,
+        })
     }
 
     /// From running the program to the line that says ready.
@@ -163,7 +165,7 @@ impl Cluster {
 
     /// The process, when it is ours.
     pub fn pid(&self) -> Option<u32> {
-        self.own.as_ref().map(|own| own.child.0.id())
+        self.own.as_ref().map(|own| own.up.id())
     }
 
     /// Of the first shuckle.
@@ -201,17 +203,17 @@ impl Cluster {
     }
 
     /// Drains it, as an operator would.
-    pub fn stop(self) -> Result<()> {
-        let Some(own) = self.own else { return Ok(()) };
-        kill_process(Pid::from_child(&own.child.0), Signal::TERM)?;
-        let status = process::wait(own.child, STOP_TIMEOUT).context("the cluster on SIGTERM")?;
-        ensure!(status.success(), "the cluster ended with {status} on SIGTERM");
-        Ok(())
+    pub fn stop(self) {
+        if let Some(own) = self.own {
+            own.up.stop();
+        }
     }
 
     /// Ends it as a crash does.
-    pub fn crash(self) -> Result<()> {
-        Ok(self.own.map_or(Ok(()), |mut own| own.child.0.kill())?)
+    pub fn crash(self) {
+        if let Some(own) = self.own {
+            own.up.kill();
+        }
     }
 }
 
@@ -223,17 +225,4 @@ pub fn secret(data: &Path) -> Result<ClusterSecret> {
         anyhow::Ok(u8::from_str_radix(pair, 16)?)
     });
     Ok(ClusterSecret::new(bytes.collect::<Result<Vec<u8>>>()?))
-}
-
-/// The first of `count` free ports in a row.
-fn free_ports(count: u16) -> Result<u16> {
-    for _ in 0..100 {
-        let listener = TcpListener::bind("127.0.0.1:0").context("no free port")?;
-        let first = listener.local_addr()?.port();
-        let Some(last) = first.checked_add(count - 1) else { continue };
-        if (first + 1..=last).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return Ok(first);
-        }
-    }
-    bail!("no {count} free ports in a row")
 }

@@ -73,7 +73,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         }
     }
     load.close().await;
-    cluster.stop()
+    cluster.stop();
+    Ok(())
 }
 
 /// The two directories between which a worker moves its thing; made when they are not there.

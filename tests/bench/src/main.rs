@@ -2,9 +2,10 @@
 //!
 //! Each suite starts `eggsctl up` in a directory of its own, loads it from this process through the client library
 //! over the real wire protocol, and counts the CPU of both processes. A row's name, clients and unit never change
-//! their meaning: figures are compared over months. docs/internals/benchmarks.md says what every row is.
+//! their meaning: figures are compared over months. `rows.txt`, which `--help` prints, says what every row is.
+//! The harness of the tests starts and ends all processes, networks and mounts, and panics if one of them fails.
 //!
-//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (the process under test), `process` (how it begins and ends),
+//! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
 //! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount`, `tiers` and `s3`.
 
@@ -20,7 +21,6 @@ mod measure;
 mod meta;
 mod million;
 mod mount;
-mod process;
 mod replicated;
 mod report;
 mod s3;
@@ -46,7 +46,7 @@ use turn::Turn;
 
 /// Loads a release build of a cluster through the client library and prints the figures
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask bench", max_term_width = 100)]
+#[command(name = "cargo xtask bench", max_term_width = 100, after_long_help = include_str!("rows.txt"))]
 struct Bench {
     /// What to measure
     suite: Suite,
@@ -100,7 +100,7 @@ enum Suite {
     Hosts,
     /// The past: reading it, bringing it back, snapshots, collection
     Time,
-    /// A mount, beside the disk, an empty FUSE filesystem, the client library, and others that are mounted (needs root)
+    /// A mount, beside the disk, the client library, and others that are mounted (needs root)
     Mount,
     /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are taken from PATH)
     Tiers,
@@ -179,9 +179,9 @@ impl Setup {
     }
 
     /// Stops a cluster when the other builds have done their last measurement, which removing its data would slow down.
-    async fn stop(&self, cluster: Cluster) -> Result<()> {
+    async fn stop(&self, cluster: Cluster) {
         self.turn.pass().await;
-        cluster.stop()
+        cluster.stop();
     }
 
     /// Runs a command of `eggsctl` on a cluster, and waits until it has ended.

@@ -40,7 +40,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     bench.unlink().await?;
     bench.read().await?;
     bench.load.close().await;
-    cluster.stop()
+    cluster.stop();
+    Ok(())
 }
 
 struct Bench<'a> {

@@ -43,7 +43,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let cluster = Cluster::start(&setup.eggsctl, &directory)?;
     put(&cluster, "all", DIRECTORIES, FILES).await?;
     let loaded = measure::peak_mib(cluster.pid().context("not our cluster")?)?;
-    cluster.stop()?;
+    cluster.stop();
     report.row(ROWS[0], 0, "MiB", &[loaded.into()]);
     let [mut killed, mut existing, mut ratios] = [const { Vec::<Sample>::new() }; 3];
     let [mut killed_memory, mut rebuilt, mut memory] = [const { Vec::<Sample>::new() }; 3];
@@ -51,17 +51,17 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         // A start reads all that was written to the state since the one before: that has to be the same in both.
         let cluster = Cluster::start(&setup.eggsctl, &directory)?;
         put(&cluster, &format!("stopped-{run}"), AT_ONCE, LAST_FILES).await?;
-        cluster.stop()?;
+        cluster.stop();
         let (orderly, started) = costs(setup, &directory).await?;
         put(&started, &format!("killed-{run}"), AT_ONCE, LAST_FILES).await?;
-        started.crash()?;
+        started.crash();
         let (after_kill, started) = costs(setup, &directory).await?;
-        started.stop()?;
+        started.stop();
         for name in ["shard/state", "shard/state.clean"] {
             remove(&directory.join(name))?;
         }
         let (rebuild, started) = costs(setup, &directory).await?;
-        started.stop()?;
+        started.stop();
         killed.push(after_kill.cpu_seconds.into());
         killed_memory.push(after_kill.peak_mib.into());
         existing.push(orderly.cpu_seconds.into());

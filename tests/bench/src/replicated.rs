@@ -60,12 +60,13 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     one_tree(setup, report, &loads.1, "", create).await?;
     loads.0.close().await;
     loads.1.close().await;
-    single.stop()?;
+    single.stop();
     // After the work, everything is to be as quiet as before it.
     let (percent, mib) = rest(setup, &replicated).await?;
     report.row("idle_cpu_percent_after", 0, "%", &[percent.into()]);
     report.row("idle_rss_mib_after", 0, "MiB", &[mib.into()]);
-    replicated.stop()
+    replicated.stop();
+    Ok(())
 }
 
 /// What it costs that a tree has one leader: clients in one tree, and on different shards, in turns. The names of the rows end with

@@ -62,7 +62,7 @@ async fn used(setup: &Setup, report: &mut Report) -> Result<()> {
         // One turn for all that follows, so that the starts of each build come after the same work.
         setup.turn.pass().await;
         fill(&cluster).await?;
-        cluster.stop()?;
+        cluster.stop();
         existing.push(start_and_end(setup, &directory, Cluster::stop)?);
         start_and_end(setup, &directory, Cluster::crash)?;
         crashed.push(start_and_end(setup, &directory, Cluster::stop)?);
@@ -74,12 +74,12 @@ async fn used(setup: &Setup, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-fn start_and_end(setup: &Setup, directory: &Path, end: impl Fn(Cluster) -> Result<()>) -> Result<Sample> {
+fn start_and_end(setup: &Setup, directory: &Path, end: impl Fn(Cluster)) -> Result<Sample> {
     // The fsyncs of a start would wait for what was written before.
     rustix::fs::sync();
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
     let took = cluster.took().as_secs_f64();
-    end(cluster)?;
+    end(cluster);
     Ok(took.into())
 }
 

@@ -49,7 +49,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         ensure!(setup.takes_turns, "the new cluster does not use all that its version can do");
         eprintln!("left out: the past, which this cluster cannot read");
         client.close().await;
-        return cluster.stop();
+        cluster.stop();
+        return Ok(());
     }
     read(setup, report, &client).await?;
     if setup.wants_any(&["snapshot_20000", "undelete_20000"]) {
@@ -59,7 +60,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         totals::run(setup, report, &cluster, &client).await?;
     }
     client.close().await;
-    cluster.stop()?;
+    cluster.stop();
     let data = setup.scratch.fresh("collecting")?;
     let cluster = Cluster::start_to_collect(&setup.eggsctl, &data)?;
     let secret = Some(secret(&data)?);
@@ -69,7 +70,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         beside_creates(setup, report, &cluster, &client).await?;
     }
     client.close().await;
-    cluster.stop()
+    cluster.stop();
+    Ok(())
 }
 
 /// Writes the files `file-0`…; again, if they are there.

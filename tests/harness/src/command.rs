@@ -8,37 +8,66 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::other_user::become_user;
-use crate::{OtherUser, binary};
+use crate::{Home, OtherUser, binary};
 
 /// No single step of a test takes this long on any machine.
 pub const TOO_LONG: Duration = Duration::from_secs(60);
 /// The variable by which block services report at most 8 GiB. So health does not depend on how full the machine's disk is.
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
+/// The variable by which a new cluster keeps deleted files for less than an hour.
+pub(crate) const GRACE_SECONDS: &str = "EGGS_TEST_GRACE_SECONDS";
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// Between two looks of [`until`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// A program without the settings of whoever runs the tests.
+/// Why programs are started, which decides their environment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// As by [`program`].
+    Test,
+    /// As by [`measured_program`].
+    Benchmark,
+}
+
+impl Purpose {
+    /// The program `name` in `folder`, or the one under test.
+    pub(crate) fn program(self, folder: Option<&Path>, name: &str) -> Command {
+        match self {
+            Purpose::Test => program_in(folder, name),
+            Purpose::Benchmark => measured_program(&program_path(folder, name)),
+        }
+    }
+}
+
+fn program_path(folder: Option<&Path>, name: &str) -> PathBuf {
+    folder.map_or_else(|| binary(name), |folder| folder.join(name))
+}
+
+/// A program as a user runs it, for benchmarks: with the user's settings, and without test hooks.
+pub fn measured_program(path: &Path) -> Command {
+    let mut command = Command::new(path);
+    command.env_remove("EGGS_SHUCKLE").env_remove(DISK_BYTES.0).env_remove(GRACE_SECONDS);
+    command
+}
+
+/// A program with the [`Home`] of the calling test, and without the settings of the user who runs it.
 pub fn program(name: &str) -> Command {
     program_in(None, name)
 }
 
 /// As [`program`]; with a folder, the program of that name there.
 pub(crate) fn program_in(folder: Option<&Path>, name: &str) -> Command {
-    let mut command = Command::new(folder.map_or_else(|| binary(name), |folder| folder.join(name)));
+    let mut command = Command::new(program_path(folder, name));
     for (name, _) in std::env::vars_os() {
         if ["EGGS", "AWS_", "AZURE_", "GCP_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
         {
             command.env_remove(name);
         }
     }
-    command.env_remove("XDG_DATA_HOME").env_remove("NOTIFY_SOCKET").env("TZ", "UTC");
+    command.env_remove("NOTIFY_SOCKET").env("TZ", "UTC");
     command.env(DISK_BYTES.0, DISK_BYTES.1);
-    // What killed copies leave there is of nobody's interest.
-    command.env("XDG_STATE_HOME", std::env::temp_dir().join("eggs-tests-state"));
-    // Whoever runs the tests may be logged in to a cluster.
-    command.env("XDG_CONFIG_HOME", std::env::temp_dir().join("eggs-tests-config"));
+    Home::current().give_to(&mut command);
     command
 }
 
@@ -111,11 +140,12 @@ impl Outcome {
     }
 
     /// What was said on standard error, but for progress and the word that there is no answer yet: clusters that are busy, start or
-    /// elect may take that long.
+    /// elect may take that long. The warning about [`DISK_BYTES`] is left out, too, since [`program`] causes it.
     fn complaints(&self) -> Vec<&str> {
         self.stderr
             .lines()
             .filter(|line| !line.contains("no cluster answers at") && !line.ends_with(" so far"))
+            .filter(|line| !line.contains(DISK_BYTES.0))
             .collect()
     }
 
@@ -166,6 +196,8 @@ impl Outcome {
 #[derive(Debug, Clone)]
 pub struct Ctl {
     address: String,
+    /// That of the test, also if another thread runs the command.
+    home: Home,
     folder: PathBuf,
     secret: Option<PathBuf>,
     login: Option<PathBuf>,
@@ -180,7 +212,8 @@ impl Ctl {
     pub fn new(address: impl Display) -> Ctl {
         Ctl {
             address: address.to_string(),
-            folder: std::env::temp_dir(),
+            home: Home::current(),
+            folder: Home::current().path().to_owned(),
             secret: None,
             login: None,
             programs: None,
@@ -238,6 +271,7 @@ impl Ctl {
     /// What runs it.
     pub fn command(&self, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = program_in(self.programs.as_deref(), "eggsctl");
+        self.home.give_to(&mut command);
         command.current_dir(&self.folder).env("EGGS_SHUCKLE", &self.address).args(arguments);
         command.envs(self.variables.iter().cloned());
         if let Some(secret) = &self.secret {

@@ -1,176 +1,105 @@
-//! The separate daemons as children, nothing replicated: shuckle, shard, crossdir, two disk hosts.
+//! [`Hosts`] with [`Layout::Single`], whose daemons are addressed by name alone.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use eggs_client::{Client, Options};
-use rustix::process::Signal;
 
-use crate::{Ctl, Process, TOO_LONG, json, problems, program, reserve_port, until};
+use crate::hosts::SINGLE_PARTS;
+use crate::{Ctl, Hosts, HostsConfig, Layout, Process, TOO_LONG, json, problems, until};
 
-/// How long a restarted shuckle may be away for others: they ask again every second.
-pub const SHUCKLE_RESTART: Duration = Duration::from_secs(30);
+/// The only host.
+const HOST: usize = 0;
 
-const NAMES: [&str; 5] = ["shuckle", "shard", "crossdir", "blockd-a", "blockd-b"];
-/// The host that all but the disks are on.
-const HOST: &str = "host-a";
-const DISKS_PER_HOST: usize = 4;
-
-/// A cluster of daemons that find each other through shuckle.
+/// Shuckle, shard, crossdir and two block services, without replication. Methods without a comment are those of
+/// [`Hosts`].
 #[derive(Debug)]
-pub struct Daemons {
-    root: PathBuf,
-    running: BTreeMap<&'static str, Process>,
-    addresses: BTreeMap<&'static str, SocketAddr>,
-    /// Whether the cluster is founded closed.
-    closed: bool,
-}
+pub struct Daemons(Hosts);
 
 impl Daemons {
-    /// Starts all of them in folders of `root`, and waits until the cluster is healthy.
-    ///
-    /// # Panics
-    /// When it does not become so.
+    /// Starts all of them in directories of `root`, and waits until the cluster is healthy.
     pub fn start(root: &Path) -> Daemons {
-        Daemons::start_with(root, false)
+        Daemons::start_with(root, HostsConfig::new(1))
     }
 
-    /// The same, of a cluster that is closed from the beginning.
-    ///
-    /// # Panics
-    /// When it does not become healthy.
+    /// The same for a cluster that is closed from the beginning.
     pub fn start_closed(root: &Path) -> Daemons {
-        Daemons::start_with(root, true)
+        Daemons::start_with(root, HostsConfig { closed: true, ..HostsConfig::new(1) })
     }
 
-    fn start_with(root: &Path, closed: bool) -> Daemons {
-        std::fs::create_dir_all(root).expect("a folder");
-        let (running, addresses) = (BTreeMap::new(), BTreeMap::new());
-        let mut daemons = Daemons { root: root.to_owned(), running, addresses, closed };
-        for name in NAMES {
+    fn start_with(root: &Path, config: HostsConfig) -> Daemons {
+        let mut daemons = Daemons(Hosts::prepare(root, HostsConfig { layout: Layout::Single, ..config }));
+        for name in SINGLE_PARTS {
             daemons.launch(name);
         }
         daemons.wait_until_healthy();
         daemons
     }
 
-    /// Every daemon's name.
+    /// The daemons that run from the beginning.
     pub fn names() -> [&'static str; 5] {
-        NAMES
+        SINGLE_PARTS
     }
 
+    /// The address of the registry.
     pub fn shuckle(&self) -> SocketAddr {
-        self.addresses["shuckle"]
+        self.address("shuckle")
     }
 
-    /// # Panics
-    /// When there is no daemon of this name.
-    pub fn address(&self, name: &str) -> SocketAddr {
-        self.addresses[name]
-    }
-
-    pub fn secret(&self) -> PathBuf {
-        self.root.join("secret")
-    }
-
-    pub fn data(&self, name: &str) -> PathBuf {
-        self.root.join(name)
-    }
-
+    /// Commands that have neither the secret nor a login.
     pub fn ctl(&self) -> Ctl {
         Ctl::new(self.shuckle())
     }
 
-    /// # Panics
-    /// When it is not to be reached.
+    /// A client that has neither the secret nor a login.
     pub async fn client(&self) -> Client {
         Client::connect(Options::new(self.shuckle().to_string())).await.expect("connect")
     }
 
+    pub fn address(&self, name: &str) -> SocketAddr {
+        self.0.address(HOST, name)
+    }
+
+    pub fn secret(&self) -> PathBuf {
+        self.0.secret()
+    }
+
+    pub fn data(&self, name: &str) -> PathBuf {
+        self.0.data(HOST, name)
+    }
+
+    pub fn disk(&self, name: &str, number: usize) -> PathBuf {
+        self.0.disk(HOST, name, number)
+    }
+
     pub fn process(&mut self, name: &str) -> &mut Process {
-        self.running.get_mut(name).expect("a running daemon")
+        self.0.process(HOST, name)
     }
 
-    /// SIGKILL.
     pub fn kill(&mut self, name: &'static str) {
-        self.running.remove(name).expect("a running daemon").kill();
+        assert!(self.0.is_running(HOST, name), "{name} does not run");
+        self.0.kill(HOST, name);
     }
 
-    /// SIGTERM, and exit code 0.
-    ///
-    /// # Panics
-    /// When it does not end so.
     pub fn stop(&mut self, name: &'static str) {
-        let mut process = self.running.remove(name).expect("a running daemon");
-        process.signal(Signal::TERM);
-        let status = process.wait(TOO_LONG);
-        assert!(status.success(), "{name}: {status}: {}", process.said());
+        self.0.stop(HOST, name);
     }
 
-    /// Starts a daemon (also `janitor-NAME`, and other hosts of disks, `blockd-NAME`, each a failure domain: they are not there
-    /// from the beginning), at the address it had before if it had one; returns when it listens.
-    ///
-    /// # Panics
-    /// When it does not start.
     pub fn launch(&mut self, name: &'static str) {
-        self.launch_with(name, &[]);
+        self.0.launch(HOST, name);
     }
 
-    /// The same, with more options.
-    ///
-    /// # Panics
-    /// When it does not start.
     pub fn launch_with(&mut self, name: &'static str, options: &[&str]) {
-        self.addresses.entry(name).or_insert_with(reserve_port);
-        let process = Process::spawn(name, self.command(name).args(options));
-        process.wait_for("its address", TOO_LONG, listening_address);
-        self.running.insert(name, process);
+        self.0.launch_with(HOST, name, options);
     }
 
-    /// Starts a daemon without waiting for it.
     pub fn spawn(&self, name: &'static str) -> Process {
-        Process::spawn(name, &mut self.command(name))
+        self.0.spawn(HOST, name, &[])
     }
 
-    /// What starts a daemon.
     pub fn command(&self, name: &'static str) -> Command {
-        let (binary, options) = self.arguments(name);
-        let mut command = program(binary);
-        let listen = self.addresses.get(name).map_or_else(|| "127.0.0.1:0".to_owned(), ToString::to_string);
-        command.arg("--listen").arg(listen).arg("--secret-file").arg(self.secret()).args(options);
-        if name != "shuckle" {
-            command.arg("--shuckle").arg(self.shuckle().to_string());
-        }
-        command
-    }
-
-    fn arguments(&self, name: &str) -> (&'static str, Vec<OsString>) {
-        let data = || vec!["--host".into(), HOST.into(), "--data".into(), self.data(name).into_os_string()];
-        match name {
-            "shuckle" if self.closed => ("eggs-shuckle", [data(), vec!["--closed".into()]].concat()),
-            "shuckle" => ("eggs-shuckle", data()),
-            "shard" => ("eggs-shard", data()),
-            "crossdir" => ("eggs-crossdir", data()),
-            janitor if janitor.starts_with("janitor") => ("eggs-janitor", janitor_options(janitor)),
-            host => {
-                let mut options = vec!["--failure-domain".into(), host.into()];
-                for n in 0..DISKS_PER_HOST {
-                    let mut disk = self.disk(host, n).into_os_string();
-                    disk.push(":FLASH");
-                    options.extend(["--disk".into(), disk]);
-                }
-                ("eggs-blockd", options)
-            }
-        }
-    }
-
-    /// A disk of a host.
-    pub fn disk(&self, host: &str, n: usize) -> PathBuf {
-        self.root.join(host).join(format!("disk-{n}"))
+        self.0.command(HOST, name)
     }
 
     /// All shards served, a coordinator, all disks writable.
@@ -180,25 +109,8 @@ impl Daemons {
     pub fn wait_until_healthy(&self) {
         until("a healthy cluster", TOO_LONG, || {
             let status = json(self.shuckle(), "/api/v1/status");
-            let disks = status["block_service_counts"]["ok"] == 2 * DISKS_PER_HOST;
+            let disks = status["block_service_counts"]["ok"] == 2 * Layout::Single.disks();
             (problems(&status).is_empty() && disks).then_some(())
         });
     }
-}
-
-/// Quick to act; the one called `janitor-slow` is not quick to repair, `janitor-spread` soon tries again to spread a span, and
-/// `janitor-patient` gives up no disk.
-fn janitor_options(name: &str) -> Vec<OsString> {
-    let rate = if name.ends_with("slow") { "1" } else { "0" };
-    let spread: &[&str] = if name.ends_with("spread") { &["--spread-interval", "1s"] } else { &[] };
-    let lost_after = if name.ends_with("patient") { "0s" } else { "1s" };
-    let quick = ["--host", name, "--lost-after", lost_after, "--garbage-interval", "1s"];
-    let options = [&quick[..], &["--repair-rate", rate, "--log", "info"], spread].concat();
-    options.into_iter().map(OsString::from).collect()
-}
-
-/// From the line that says where it listens.
-pub(crate) fn listening_address(line: &str) -> Option<SocketAddr> {
-    let rest = line.split_once("address=")?.1;
-    rest.split_whitespace().next()?.parse().ok()
 }

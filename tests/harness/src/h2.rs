@@ -128,6 +128,34 @@ impl Connection {
         self.send(&frame.bytes()).then_some(stream)
     }
 
+    /// Begins a PUT with one frame of its body, and returns the number of its stream, which stays open.
+    pub fn put(&mut self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> u32 {
+        let stream = self.next;
+        self.next += 2;
+        assert!(self.send(&headers_frame("PUT", path, headers, stream).bytes()));
+        assert!(self.send(&Frame { kind: DATA, flags: 0, stream, payload: body.to_vec() }.bytes()));
+        stream
+    }
+
+    /// Marks the body of a stream as complete.
+    pub fn finish(&mut self, stream: u32) {
+        assert!(self.send(&Frame { kind: DATA, flags: END_STREAM, stream, payload: Vec::new() }.bytes()));
+    }
+
+    /// Abandons a stream with the code NO_ERROR, and waits until the server has read that.
+    pub fn reset(&mut self, stream: u32) {
+        assert!(self.send(&Frame { kind: RST_STREAM, flags: 0, stream, payload: vec![0; 4] }.bytes()));
+        assert!(self.send(&Frame { kind: PING, flags: 0, stream: 0, payload: vec![0; 8] }.bytes()));
+        let deadline = Instant::now() + crate::TOO_LONG;
+        loop {
+            let frame = self.frame(deadline).expect("the answer to a ping");
+            if frame.kind == PING && frame.flags & ACK != 0 {
+                return;
+            }
+            self.acknowledge(frame);
+        }
+    }
+
     /// Reads until the stream ends: the bytes of its data. `None`: reset, closed or nothing in time.
     pub fn answer(&mut self, stream: u32, patience: Duration) -> Option<Vec<u8>> {
         let deadline = Instant::now() + patience;
@@ -178,15 +206,13 @@ impl Connection {
 }
 
 fn request_headers(path: &str, stream: u32) -> Frame {
+    headers_frame("POST", path, &[("content-type", "application/grpc"), ("te", "trailers")], stream)
+}
+
+fn headers_frame(method: &str, path: &str, more: &[(&str, &str)], stream: u32) -> Frame {
+    let pseudo = [(":method", method), (":scheme", "http"), (":path", path), (":authority", "localhost")];
     let mut headers = Vec::new();
-    for (name, value) in [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":path", path),
-        (":authority", "localhost"),
-        ("content-type", "application/grpc"),
-        ("te", "trailers"),
-    ] {
+    for (name, value) in pseudo.iter().chain(more) {
         // Literal without indexing, new name, no Huffman.
         headers.push(0);
         for text in [name, value] {

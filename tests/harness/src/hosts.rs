@@ -1,4 +1,4 @@
-//! A replicated cluster as processes: each host runs shuckle, shard, crossdir and blockd.
+//! A cluster of separate daemons: each host runs shuckle, shard, crossdir and blockd, as its [`Layout`] says.
 //!
 //! Hosts are addresses of the loopback (127.0.0.1, .2, .3), or namespaces of a [`Network`]. All of a host is in one
 //! folder, which may be deleted while it is down: the machine with its disks is lost then.
@@ -6,30 +6,22 @@
 //! All hosts of an open cluster have the secret from the beginning. The first host of a closed one founds it alone, and invites the
 //! others ([`HostsConfig::closed`]).
 
+mod layout;
+mod whole;
+
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use eggs_client::{Client, ClusterSecret, Options};
 use eggs_daemon::Secret;
 use rustix::process::Signal;
 
-use crate::command::{PAUSE_MAX, program_in};
-use crate::daemons::listening_address;
-use crate::{Ctl, Network, Outcome, Process, TOO_LONG, reserve_ports, run, runtime, write_private};
+use crate::{Ctl, Network, Outcome, Process, Purpose, TOO_LONG, reserve_ports, run, write_private};
+pub(crate) use layout::SINGLE_PARTS;
+pub use layout::{Layout, PARTS};
 
-/// What runs on each host, in the order of a start; the number is added to the host's first port.
-pub const PARTS: [&str; 4] = ["shuckle", "shard", "crossdir", "blockd"];
-/// RS(4,2) still finds six of them when one host of three is away.
-const DISKS_PER_HOST: usize = 3;
-/// Heartbeats come each second.
-const FRESH: Duration = Duration::from_millis(2500);
-const IMPATIENT: Duration = Duration::from_secs(3);
-/// Entries that a follower may be behind its leader and count as caught up: heartbeats are a second old.
-const BEHIND_MAX: u64 = 5000;
 const SECRET: &str = "5e55104e5e55104e5e55104e5e55104e5e55104e5e55104e5e55104e5e55104e\n";
 
 /// How to start a cluster of several hosts.
@@ -48,6 +40,8 @@ pub struct HostsConfig {
     pub programs: Option<PathBuf>,
     /// Whether the cluster is closed from the beginning. Then the other hosts must be invited, so use [`Hosts::prepare`].
     pub closed: bool,
+    pub layout: Layout,
+    pub purpose: Purpose,
 }
 
 impl HostsConfig {
@@ -60,6 +54,8 @@ impl HostsConfig {
             replica: Vec::new(),
             programs: None,
             closed: false,
+            layout: Layout::Replicated,
+            purpose: Purpose::Test,
         }
     }
 }
@@ -71,6 +67,8 @@ pub struct Hosts {
     config: HostsConfig,
     /// The first port of each host.
     first: Vec<SocketAddr>,
+    /// The addresses of parts that were launched beyond those of the layout.
+    added: BTreeMap<(usize, String), SocketAddr>,
     /// Where each host has its programs, as in [`HostsConfig::programs`].
     programs: Vec<Option<PathBuf>>,
     running: BTreeMap<(usize, &'static str), Process>,
@@ -97,15 +95,24 @@ impl Hosts {
     pub fn prepare(root: &Path, config: HostsConfig) -> Hosts {
         let first = (0..config.hosts).map(|host| match &config.network {
             Some(network) => SocketAddr::new(network.address(host).into(), 5000),
-            None => reserve_ports(loopback(host), PARTS.len() as u16),
+            None => reserve_ports(loopback(host), config.layout.parts().len() as u16),
         });
         let first = first.collect();
         let programs = vec![config.programs.clone(); config.hosts];
-        let hosts = Hosts { root: root.to_owned(), config, first, programs, running: BTreeMap::new() };
+        let hosts = Hosts {
+            root: root.to_owned(),
+            config,
+            first,
+            added: BTreeMap::new(),
+            programs,
+            running: BTreeMap::new(),
+        };
         for host in 0..hosts.count() {
             std::fs::create_dir_all(hosts.folder(host)).expect("a folder");
         }
-        write_private(&hosts.secret(), SECRET);
+        if hosts.config.layout == Layout::Replicated {
+            write_private(&hosts.secret(), SECRET);
+        }
         hosts
     }
 
@@ -115,7 +122,10 @@ impl Hosts {
 
     /// As it is called in the cluster.
     pub fn name(&self, host: usize) -> String {
-        format!("host-{}", host + 1)
+        match self.config.layout {
+            Layout::Replicated => format!("host-{}", host + 1),
+            Layout::Single => "host-a".to_owned(),
+        }
     }
 
     pub fn secret(&self) -> PathBuf {
@@ -151,7 +161,10 @@ impl Hosts {
 
     /// All that a host has.
     pub fn folder(&self, host: usize) -> PathBuf {
-        self.root.join(self.name(host))
+        match self.config.layout {
+            Layout::Replicated => self.root.join(self.name(host)),
+            Layout::Single => self.root.clone(),
+        }
     }
 
     pub fn data(&self, host: usize, part: &str) -> PathBuf {
@@ -161,9 +174,15 @@ impl Hosts {
     /// # Panics
     /// When there is no such part.
     pub fn address(&self, host: usize, part: &str) -> SocketAddr {
-        let number = PARTS.iter().position(|name| *name == part).expect("a part");
+        self.find_address(host, part).expect("a part")
+    }
+
+    fn find_address(&self, host: usize, part: &str) -> Option<SocketAddr> {
+        let Some(number) = self.config.layout.parts().iter().position(|name| *name == part) else {
+            return self.added.get(&(host, part.to_owned())).copied();
+        };
         let first = self.first[host];
-        SocketAddr::new(first.ip(), first.port() + u16::try_from(number).expect("few parts"))
+        Some(SocketAddr::new(first.ip(), first.port() + u16::try_from(number).expect("few parts")))
     }
 
     /// Gives a host on the loopback other ports: what it runs from now on is at other addresses.
@@ -171,7 +190,7 @@ impl Hosts {
     /// # Panics
     /// When there are no free ones.
     pub fn renumber(&mut self, host: usize) {
-        self.first[host] = reserve_ports(loopback(host), PARTS.len() as u16);
+        self.first[host] = reserve_ports(loopback(host), self.config.layout.parts().len() as u16);
     }
 
     /// Gives a host other programs, as in [`HostsConfig::programs`]: what it runs from now on is of another version.
@@ -197,8 +216,14 @@ impl Hosts {
         Client::connect(options).await.expect("connect")
     }
 
-    pub fn process(&mut self, host: usize, part: &'static str) -> &mut Process {
-        self.running.get_mut(&(host, part)).expect("a running daemon")
+    pub fn process(&mut self, host: usize, part: &str) -> &mut Process {
+        let found = self.running.iter_mut().find(|(key, _)| **key == (host, part));
+        found.expect("a running daemon").1
+    }
+
+    /// The processes of all hosts.
+    pub fn processes(&mut self) -> impl Iterator<Item = &mut Process> {
+        self.running.values_mut()
     }
 
     pub fn is_running(&self, host: usize, part: &'static str) -> bool {
@@ -207,12 +232,12 @@ impl Hosts {
 
     /// SIGKILL for all processes of a host.
     pub fn kill_host(&mut self, host: usize) {
-        for part in PARTS {
+        for &part in self.config.layout.parts() {
             if let Some(process) = self.running.get_mut(&(host, part)) {
                 process.send_kill();
             }
         }
-        for part in PARTS {
+        for &part in self.config.layout.parts() {
             self.kill(host, part);
         }
     }
@@ -224,21 +249,28 @@ impl Hosts {
         }
     }
 
+    /// SIGTERM; it ends with 0.
+    ///
+    /// # Panics
+    /// When it does not.
+    pub fn stop(&mut self, host: usize, part: &'static str) {
+        self.running.remove(&(host, part)).expect("a running daemon").stop();
+    }
+
     /// SIGTERM for all of a host, at once; each ends with 0.
     ///
     /// # Panics
     /// When one does not.
     pub fn stop_host(&mut self, host: usize) {
         let mut stopping = Vec::new();
-        for part in PARTS {
+        for &part in self.config.layout.parts() {
             if let Some(mut process) = self.running.remove(&(host, part)) {
                 process.signal(Signal::TERM);
-                stopping.push((part, process));
+                stopping.push(process);
             }
         }
-        for (part, mut process) in stopping {
-            let status = process.wait(TOO_LONG);
-            assert!(status.success(), "{part} of host {host}: {status}: {}", process.said());
+        for mut process in stopping {
+            process.wait_for_success(TOO_LONG);
         }
     }
 
@@ -256,7 +288,7 @@ impl Hosts {
     /// When its folder cannot be made.
     pub fn spawn_host(&mut self, host: usize) {
         std::fs::create_dir_all(self.folder(host)).expect("a folder");
-        for part in PARTS {
+        for &part in self.config.layout.parts() {
             if !self.is_running(host, part) {
                 let process = self.spawn(host, part, &[]);
                 self.running.insert((host, part), process);
@@ -270,7 +302,8 @@ impl Hosts {
     /// When it does not start.
     pub fn launch_host(&mut self, host: usize) {
         std::fs::create_dir_all(self.folder(host)).expect("a folder");
-        let waiting: Vec<_> = PARTS.iter().map(|part| (*part, self.spawn(host, part, &[]))).collect();
+        let waiting: Vec<_> =
+            self.config.layout.parts().iter().map(|part| (*part, self.spawn(host, part, &[]))).collect();
         for (part, process) in waiting {
             self.listens(host, part, process);
         }
@@ -281,7 +314,19 @@ impl Hosts {
     /// # Panics
     /// When it does not start.
     pub fn launch(&mut self, host: usize, part: &'static str) {
-        let process = self.spawn(host, part, &[]);
+        self.launch_with(host, part, &[]);
+    }
+
+    /// The same with more options. On the loopback, the part may also be a further `janitor-NAME`, or with
+    /// [`Layout::Single`] a `blockd-NAME`. It keeps its address when it is launched again.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub fn launch_with(&mut self, host: usize, part: &'static str, more: &[&str]) {
+        if self.find_address(host, part).is_none() {
+            self.added.insert((host, part.to_owned()), reserve_ports(loopback(host), 1));
+        }
+        let process = self.spawn(host, part, more);
         self.listens(host, part, process);
     }
 
@@ -305,51 +350,6 @@ impl Hosts {
         self.on_host(host, || run(&mut command, b"", TOO_LONG))
     }
 
-    fn command(&self, host: usize, part: &str) -> std::process::Command {
-        let mut command = program_in(self.programs[host].as_deref(), &format!("eggs-{part}"));
-        command.arg("--listen").arg(self.address(host, part).to_string());
-        command.arg("--secret-file").arg(self.secret_of(host));
-        command.args(self.arguments(host, part));
-        command
-    }
-
-    fn arguments(&self, host: usize, part: &str) -> Vec<OsString> {
-        let name: OsString = self.name(host).into();
-        let mut arguments: Vec<OsString> = match part {
-            "blockd" => vec!["--host".into(), name],
-            _ => vec!["--host".into(), name, "--data".into(), self.data(host, part).into()],
-        };
-        let shuckles: OsString = self.shuckles().join(",").into();
-        let further = match part {
-            "shuckle" => {
-                let replicas: OsString = self.config.replicas.to_string().into();
-                arguments.extend(["--replicas".into(), replicas]);
-                // The others cannot answer the first host of a closed cluster before they have its secret.
-                if self.config.closed && host == 0 {
-                    arguments.push("--closed".into());
-                } else {
-                    arguments.extend(["--peers".into(), shuckles]);
-                }
-                &self.config.shuckle[..]
-            }
-            "blockd" => {
-                arguments.extend(["--shuckle".into(), shuckles]);
-                for n in 0..DISKS_PER_HOST {
-                    let mut disk = self.folder(host).join(format!("disk-{n}")).into_os_string();
-                    disk.push(":FLASH");
-                    arguments.extend(["--disk".into(), disk]);
-                }
-                &[]
-            }
-            _ => {
-                arguments.extend(["--shuckle".into(), shuckles]);
-                &self.config.replica[..]
-            }
-        };
-        arguments.extend(further.iter().map(OsString::from));
-        arguments
-    }
-
     /// Runs it in the host's network.
     pub fn on_host<T: Send>(&self, host: usize, run: impl FnOnce() -> T + Send) -> T {
         match &self.config.network {
@@ -365,75 +365,12 @@ impl Hosts {
             None => run(),
         }
     }
+}
 
-    /// Every group led and with all the replicas it is to have, all of them caught up; every disk there.
-    ///
-    /// # Panics
-    /// When it does not become so.
-    pub fn wait_until_whole(&self) {
-        let mut last = String::new();
-        let deadline = std::time::Instant::now() + 2 * TOO_LONG;
-        while !self.is_whole(&mut last) {
-            assert!(std::time::Instant::now() < deadline, "the cluster does not become whole:\n{last}");
-            std::thread::sleep(PAUSE_MAX);
-        }
-    }
-
-    fn is_whole(&self, last: &mut String) -> bool {
-        let outcome = self.on_client(|| self.ctl().run(["status", "--check", "--timeout", "5s"]));
-        *last = format!("{}{}", outcome.text(), outcome.stderr);
-        if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
-            return false;
-        }
-        // The registry believes for a while in what was heard of before a fault: its stores must be those of now.
-        match self.on_client(|| runtime().block_on(self.what_is_old())) {
-            Some(what) => {
-                last.push_str(&what);
-                false
-            }
-            None => true,
-        }
-    }
-
-    /// These hosts have no janitor, so files that were written while one of them was away stay exposed.
-    fn only_lacks_a_janitor(&self) -> bool {
-        let status = self.on_client(|| self.ctl().run(["status", "--json", "--timeout", "5s"]));
-        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
-        let problems = status["problems"].as_array().map(Vec::as_slice);
-        matches!(problems, Some([only]) if only.as_str().is_some_and(|text| text.contains("until a janitor runs")))
-    }
-
-    /// What the cluster's map says that is not so any more, or not yet.
-    async fn what_is_old(&self) -> Option<String> {
-        let (shuckle, secret) = (self.shuckles(), self.client_secret());
-        let options = Options { shuckle, secret, timeout: IMPATIENT, ..Options::default() };
-        let map = match Client::connect(options).await {
-            Ok(client) => client.cluster_map().await,
-            Err(error) => Err(error),
-        };
-        let map = match map {
-            Ok(map) => map,
-            Err(error) => return Some(error.to_string()),
-        };
-        let running = self.running.keys().filter(|(_, part)| *part != "blockd");
-        let now: Vec<u64> = running
-            .map(|(host, part)| u64::from_str_radix(&self.store(*host, part), 16).expect("a store"))
-            .collect();
-        let is_heard_of = |id: &u64| {
-            let fresh = |at: u64| map.now.saturating_sub(at) < u64::try_from(FRESH.as_nanos()).unwrap_or(0);
-            map.stores.iter().any(|store| store.id == *id && store.alive && fresh(store.last_seen))
-        };
-        if let Some(silent) = now.iter().find(|id| !is_heard_of(id)) {
-            return Some(format!("store {silent:016x} is not heard of"));
-        }
-        let behind = |place: &eggs_proto::pb::GroupPlace| {
-            let reached = |progress: &eggs_proto::pb::ReplicaProgress| {
-                progress.matched_index + BEHIND_MAX >= place.applied_index
-            };
-            !place.voters.iter().all(|voter| now.contains(voter)) || !place.progress.iter().all(reached)
-        };
-        map.groups.iter().find(|place| behind(place)).map(|place| format!("{place:?}"))
-    }
+/// The address in the line with which a daemon reports where it listens.
+pub fn listening_address(line: &str) -> Option<SocketAddr> {
+    let rest = line.split_once("address=")?.1;
+    rest.split_whitespace().next()?.parse().ok()
 }
 
 fn loopback(host: usize) -> Ipv4Addr {

@@ -1,17 +1,22 @@
-//! What tests with real programs need: the binaries, processes that never outlive a test, clusters,
+//! What tests and benchmarks with real programs need: the binaries, processes that never outlive a test, clusters,
 //! trees of odd files, plain HTTP and HTTP/2.
 //!
 //! Tests are in `tests/`, a file for each theme. They start the real binaries (built once for a run, or
 //! those in `EGGS_BIN_DIR`) on reserved ports in scratch directories. Every wait has a deadline; chance comes
 //! from a seed that is printed and can be set with `EGGS_TEST_SEED`.
+//!
+//! This crate is built without optimisation, so code that a benchmark times does not belong here.
 
+mod archive;
 mod binaries;
 mod command;
 mod daemons;
 mod h2;
 mod hosts;
 mod http;
+mod inspect;
 mod load;
+pub mod manual;
 mod mounted;
 mod net;
 mod other_user;
@@ -24,21 +29,23 @@ mod tree;
 mod up;
 mod vandal;
 
+pub use archive::unpack;
 pub use binaries::{binary, checkout, old_programs};
-pub use command::{Ctl, DISK_BYTES, Outcome, TOO_LONG, program, run, until};
-pub use daemons::{Daemons, SHUCKLE_RESTART};
-pub use eggs_testkit::{reserve_port, reserve_ports};
+pub use command::{Ctl, DISK_BYTES, Outcome, Purpose, TOO_LONG, measured_program, program, run, until};
+pub use daemons::Daemons;
+pub use eggs_testkit::{Home, reserve_port, reserve_ports};
 pub use h2::{Connection, Frame, answer_bytes, grpc_message, request_bytes};
-pub use hosts::{Hosts, HostsConfig, PARTS};
+pub use hosts::{Hosts, HostsConfig, Layout, PARTS, listening_address};
 pub use http::{Page, get, json, problems, send_raw};
+pub use inspect::{assert_totals_are_right, blocks, now, until_hard_links_are_allowed, until_propagated};
 pub use load::{Load, LoadOptions, LoadReport, Phase};
-pub use mounted::{MountedDirectory, Watchdog, can_mount, is_mounted};
+pub use mounted::{MountedDirectory, Readiness, Watchdog, is_mounted};
 pub use net::{Cut, Loss, Network};
 pub use other_user::OtherUser;
 pub use process::{Process, forget_peak, peak_bytes};
 pub use seed::{bytes, rng, seed};
 pub use slow_disk::SlowDisk;
-pub use stored::{StoredBlock, stored_blocks};
+pub use stored::{StoredBlock, flip_block, stored_blocks};
 pub use tap::Tap;
 pub use tree::{Tree, assert_same_tree, listing, odd_names};
 pub use up::Up;

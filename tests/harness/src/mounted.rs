@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 
-use crate::{Ctl, Process, TOO_LONG};
+use crate::{Ctl, Process, TOO_LONG, until};
 
 /// Connections of the kernel with mount processes, by the minor numbers of their mounts.
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
@@ -20,25 +20,11 @@ const LIMIT: Duration = Duration::from_secs(240);
 /// Longer than a mount waits for programs that use it. Other tests make network namespaces, in each of which the mount is used, too.
 const END: Duration = Duration::from_secs(90);
 
-/// Whether this process may mount. If not, it says so.
-pub fn can_mount() -> bool {
-    // Root in a container may lack CAP_SYS_ADMIN, which is bit 21.
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let capabilities = capabilities.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok());
-    let can = capabilities.is_some_and(|bits| bits & 1 << 21 != 0)
-        && rustix::process::geteuid().is_root()
-        && std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok();
-    if !can {
-        eggs_testkit::skip("mounting needs root, the right to mount, and /dev/fuse");
-    }
-    can
-}
-
 /// Cuts a mount off after a while, unless it is dropped before.
 #[derive(Debug)]
 pub struct Watchdog {
     connection: PathBuf,
+    limit: Duration,
     /// The thread ends when this is gone.
     end: Option<Sender<()>>,
     /// Whether it had to do something.
@@ -51,21 +37,37 @@ impl Watchdog {
     /// # Panics
     /// When there is none.
     pub fn over(mountpoint: &Path) -> Watchdog {
+        Watchdog::over_for(mountpoint, LIMIT)
+    }
+
+    /// Of the mount whose device has these major and minor numbers; `None` if that is not a FUSE mount.
+    pub fn over_device((major, minor): (u32, u32), limit: Duration) -> Option<Watchdog> {
+        let connection = Path::new(CONNECTIONS).join(minor.to_string());
+        // Disks have other major numbers.
+        (major == 0 && connection.exists()).then(|| Watchdog::start(connection, limit))
+    }
+
+    fn over_for(mountpoint: &Path, limit: Duration) -> Watchdog {
         let connection = Path::new(CONNECTIONS).join(minor_number(mountpoint).expect("a mount"));
         if !connection.exists() {
             // A sandbox may not have it.
             let mounted = Command::new("mount").args(["-t", "fusectl", "fusectl", CONNECTIONS]).status();
             assert!(mounted.is_ok_and(|status| status.success()), "no way to cut mounts off");
         }
-        let ((end, ended), watched) = (channel::<()>(), connection.clone());
+        Watchdog::start(connection, limit)
+    }
+
+    fn start(connection: PathBuf, limit: Duration) -> Watchdog {
+        let (end, ended) = channel::<()>();
+        let watched = connection.clone();
         let watching = std::thread::spawn(move || {
-            let is_late = ended.recv_timeout(LIMIT) == Err(RecvTimeoutError::Timeout);
+            let is_late = ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
             if is_late {
                 cut(&watched);
             }
             is_late
         });
-        Watchdog { connection, end: Some(end), watching: Some(watching) }
+        Watchdog { connection, limit, end: Some(end), watching: Some(watching) }
     }
 
     /// Everything that waits for the mount gets an error now.
@@ -82,14 +84,15 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         drop(self.end.take());
         let was_late = self.watching.take().is_some_and(|watching| watching.join().unwrap_or(true));
-        assert!(!was_late || std::thread::panicking(), "the mount was cut off after {LIMIT:?}");
+        assert!(!was_late || std::thread::panicking(), "the mount was cut off after {:?}", self.limit);
     }
 }
 
 /// From the line of the table of mounts that the kernel shows last.
 fn minor_number(mountpoint: &Path) -> Option<String> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let line = table.lines().rfind(|line| line.split(' ').nth(4) == mountpoint.to_str())?;
+    let escaped = mountpoint.to_str()?.replace(' ', r"\040");
+    let line = table.lines().rfind(|line| line.split(' ').nth(4) == Some(escaped.as_str()))?;
     Some(line.split(' ').nth(2)?.split_once(':')?.1.to_owned())
 }
 
@@ -98,7 +101,16 @@ pub fn is_mounted(mountpoint: &Path) -> bool {
     minor_number(mountpoint).is_some()
 }
 
-/// `eggsctl mount --foreground` as a child.
+/// How a program shows that its mount is ready.
+#[derive(Debug, Clone, Copy)]
+pub enum Readiness {
+    /// It prints `mounted`, as `eggsctl mount` does.
+    Printed,
+    /// The mount appears in the kernel's table, and answers.
+    Answers,
+}
+
+/// `eggsctl mount --foreground`, or another FUSE program, as a child.
 #[derive(Debug)]
 pub struct MountedDirectory {
     mountpoint: PathBuf,
@@ -137,10 +149,36 @@ impl MountedDirectory {
         let mountpoint = mountpoint.canonicalize().expect("a mountpoint");
         let mut command = ctl.command(["mount", "--foreground"]);
         command.arg("--cache-dir").arg(mountpoint.with_extension("cache"));
-        let process = Process::spawn("mount", command.args(options).arg(&mountpoint).arg(path));
-        process.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));
-        let watchdog = Some(Watchdog::over(&mountpoint));
-        MountedDirectory { mountpoint, process, watchdog }
+        command.args(options).arg(&mountpoint).arg(path);
+        MountedDirectory::start_program(&mut command, &mountpoint, Readiness::Printed, LIMIT)
+    }
+
+    /// Runs any program that mounts at `mountpoint`, a canonical path. The mount is cut off after `limit`.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn start_program(
+        command: &mut Command,
+        mountpoint: &Path,
+        readiness: Readiness,
+        limit: Duration,
+    ) -> MountedDirectory {
+        let mut process = Process::spawn("mount", command);
+        match readiness {
+            Readiness::Printed => {
+                process.wait_for("mounted", TOO_LONG, |line| line.starts_with("mounted ").then_some(()));
+            }
+            Readiness::Answers => {
+                until("the mount appears", TOO_LONG, || {
+                    assert!(process.is_running(), "the mount did not start: {}", process.said());
+                    is_mounted(mountpoint).then_some(())
+                });
+                let _watchdog = Watchdog::over_for(mountpoint, TOO_LONG);
+                rustix::fs::statfs(mountpoint).expect("an answer of the mount");
+            }
+        }
+        let watchdog = Some(Watchdog::over_for(mountpoint, limit));
+        MountedDirectory { mountpoint: mountpoint.to_owned(), process, watchdog }
     }
 
     pub fn path(&self) -> &Path {
@@ -149,6 +187,16 @@ impl MountedDirectory {
 
     pub fn process(&mut self) -> &mut Process {
         &mut self.process
+    }
+
+    /// Unmounts, and waits until the program has ended with 0.
+    ///
+    /// # Panics
+    /// When it does not, within `limit`.
+    pub fn unmount(mut self, limit: Duration) {
+        rustix::mount::unmount(&self.mountpoint, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
+            .expect("unmount");
+        self.process.wait_for_success(limit);
     }
 
     /// SIGTERM: it unmounts, and exits with 0.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Packets are dropped at the bridge's ports by classic BPF filters of `tc`, so nobody is told: no carrier is
-//! lost, no connection is reset. Needs root and `ip`/`tc` (iproute2); where it may not, [`Network::new`] says so.
+//! lost, no connection is reset. Needs root and `ip`/`tc` (iproute2).
 
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
@@ -18,10 +18,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::Tap;
+use crate::{Home, Tap};
 
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 const NAMES: &str = "eggs-test-";
@@ -55,19 +56,25 @@ pub enum Loss {
 }
 
 impl Network {
-    /// `None`, and a line that says why, where it may not be had.
-    pub fn new(hosts: usize) -> Option<Network> {
+    /// # Panics
+    /// When this process may not make network namespaces.
+    pub fn new(hosts: usize) -> Network {
+        let network = Network::without_filters(hosts).expect("network namespaces");
+        network.prepare_filters().expect("packet filters");
+        network
+    }
+
+    /// A network that cannot drop packets, and so spends no time on filters. For benchmarks.
+    ///
+    /// # Errors
+    /// When this process may not make network namespaces.
+    pub fn without_filters(hosts: usize) -> Result<Network, String> {
         remove_abandoned();
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let network = Network { prefix: format!("{NAMES}{}-{number}", std::process::id()), hosts };
-        match network.build() {
-            Ok(()) => Some(network),
-            Err(why) => {
-                eggs_testkit::skip(format_args!("no network namespaces here: {why}"));
-                None
-            }
-        }
+        network.build()?;
+        Ok(network)
     }
 
     fn build(&self) -> Result<(), String> {
@@ -83,7 +90,13 @@ impl Network {
             ip(&["-n", &name, "address", "add", &format!("{address}/24"), "dev", "eth0"])?;
             ip(&["-n", &name, "link", "set", "lo", "up"])?;
             ip(&["-n", &name, "link", "set", "eth0", "up"])?;
-            tc(&["-n", &hub, "qdisc", "add", "dev", &port, "clsact"])?;
+        }
+        Ok(())
+    }
+
+    fn prepare_filters(&self) -> Result<(), String> {
+        for host in 0..self.hosts {
+            tc(&["-n", &self.hub(), "qdisc", "add", "dev", &port(host), "clsact"])?;
         }
         // Whether packets can be dropped is better known now.
         self.drop_packets(0, "ingress", &everything())?;
@@ -245,18 +258,19 @@ fn if_from(source: Ipv4Addr) -> String {
 }
 
 fn ip(arguments: &[&str]) -> Result<(), String> {
-    command("ip", arguments)
+    command("ip", arguments).map(drop)
 }
 
 fn tc(arguments: &[&str]) -> Result<(), String> {
-    command("tc", arguments)
+    command("tc", arguments).map(drop)
 }
 
-fn command(program: &str, arguments: &[&str]) -> Result<(), String> {
+/// Runs a program, and returns what it prints.
+fn command(program: &str, arguments: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(format!("{program} {}: {said}", arguments.join(" ")))
@@ -269,7 +283,9 @@ fn enter(namespace: &str) {
 }
 
 fn inside<T: Send>(namespace: &str, run: impl FnOnce() -> T + Send) -> T {
+    let home = Home::current();
     let run = || {
+        home.enter();
         enter(namespace);
         run()
     };
@@ -293,14 +309,33 @@ fn remove(prefix: &str) {
     }
 }
 
-/// Those of tests that were killed.
+/// The id of the process that has made a namespace. `None`: the harness has not made it.
+fn process_of(namespace: &str) -> Option<&str> {
+    namespace.strip_prefix(NAMES)?.split('-').next()
+}
+
+/// Removes the namespaces of runs that were killed, and ends the daemons in them.
 fn remove_abandoned() {
     for name in namespaces() {
-        let Some(process) = name.strip_prefix(NAMES).and_then(|rest| rest.split('-').next()) else {
+        if process_of(&name).is_none_or(|process| Path::new("/proc").join(process).exists()) {
             continue;
-        };
-        if !Path::new("/proc").join(process).exists() {
-            remove(&format!("{NAMES}{process}"));
         }
+        // Errors are ignored, since another run may do the same at this moment.
+        let daemons = command("ip", &["netns", "pids", &name]).unwrap_or_default();
+        for daemon in daemons.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
+            let _ = kill_process(daemon, Signal::KILL);
+        }
+        let _ = ip(&["netns", "delete", &name]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_namespaces_of_the_harness_are_removed() {
+        assert_eq!(process_of("eggs-test-17-0-hub"), Some("17"));
+        assert_eq!(process_of("other-17-0-hub"), None);
     }
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::process::geteuid;
 use tempfile::TempDir;
 
-use crate::{TOO_LONG, binary, run, scratch};
+use crate::{Home, TOO_LONG, binary, run, scratch};
 
 /// The id of a user who need not exist. It is not that of `nobody`, which in containers also stands for all users that are unknown there.
 const OTHER: u32 = 54_321;
@@ -21,15 +21,11 @@ pub struct OtherUser {
 }
 
 impl OtherUser {
-    /// `None`, and a line that says why, if the tests do not run as root.
-    ///
     /// # Panics
-    /// When the folder cannot be made, or the program does not run there.
-    pub fn new() -> Option<OtherUser> {
-        if !geteuid().is_root() {
-            eggs_testkit::skip("only root can run programs as another user");
-            return None;
-        }
+    /// When the tests do not run as root, the folder cannot be made, or the program does not run there.
+    #[expect(clippy::new_without_default, reason = "it makes a directory and runs a program")]
+    pub fn new() -> OtherUser {
+        assert!(geteuid().is_root(), "only root can run programs as another user");
         let user = OtherUser { home: scratch() };
         chown(user.home(), Some(OTHER), Some(OTHER)).expect("chown");
         let (built, own) = (binary("eggsctl"), user.home().join("eggsctl"));
@@ -38,7 +34,7 @@ impl OtherUser {
         let mut version = Command::new(own);
         become_user(&mut version, user.home());
         run(version.arg("--version"), b"", TOO_LONG).ok();
-        Some(user)
+        user
     }
 
     /// The user's folder.
@@ -54,6 +50,7 @@ impl OtherUser {
 
 /// Lets the user with this folder run a command, which finds the user's own settings there.
 pub(crate) fn become_user(command: &mut Command, home: &Path) {
+    Home::remove_from(command);
     command.uid(OTHER).gid(OTHER).current_dir(home).env("HOME", home);
     command.env("XDG_CONFIG_HOME", home.join("config")).env("XDG_STATE_HOME", home.join("state"));
 }

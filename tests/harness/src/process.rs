@@ -177,6 +177,24 @@ impl Process {
         }
     }
 
+    /// Waits until it ends with exit code 0.
+    ///
+    /// # Panics
+    /// When it fails, or does not end within `limit`.
+    pub fn wait_for_success(&mut self, limit: Duration) {
+        let status = self.wait(limit);
+        assert!(status.success(), "{}: {status}: {}", self.name, self.said());
+    }
+
+    /// Sends SIGTERM, and waits until it ends with exit code 0.
+    ///
+    /// # Panics
+    /// When it does not.
+    pub fn stop(&mut self) {
+        self.signal(Signal::TERM);
+        self.wait_for_success(crate::TOO_LONG);
+    }
+
     /// SIGKILL, without waiting for its end.
     pub fn send_kill(&mut self) {
         if self.status.is_none() {

@@ -1,25 +1,29 @@
 //! Chance from one seed.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::OnceLock;
 
 use rand::{RngCore as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
-/// The seed of this run: `EGGS_TEST_SEED`, else a new one; printed when first asked for.
+/// The seed of this run: `EGGS_TEST_SEED`, else a new one; printed once in each test.
 ///
 /// # Panics
 /// When the variable is no number.
 pub fn seed() -> u64 {
     static SEED: OnceLock<u64> = OnceLock::new();
-    *SEED.get_or_init(|| {
-        let seed = match std::env::var("EGGS_TEST_SEED") {
-            Ok(text) => text.parse().expect("EGGS_TEST_SEED is a number"),
-            Err(_) => RandomState::new().build_hasher().finish() >> 32,
-        };
+    thread_local! {
+        static IS_PRINTED: Cell<bool> = const { Cell::new(false) };
+    }
+    let seed = *SEED.get_or_init(|| match std::env::var("EGGS_TEST_SEED") {
+        Ok(text) => text.parse().expect("EGGS_TEST_SEED is a number"),
+        Err(_) => RandomState::new().build_hasher().finish() >> 32,
+    });
+    if !IS_PRINTED.replace(true) {
         println!("seed {seed}: EGGS_TEST_SEED={seed} plays it again");
-        seed
-    })
+    }
+    seed
 }
 
 /// A source of chance for one part of a test; parts do not disturb each other.

@@ -27,12 +27,11 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it than others. `None` where that is not allowed (it takes
-    /// root and a loop device); says so.
+    /// A file system of at most `bytes` at the folder `at`, as fast as memory for now. Root has no more of it than others.
     ///
     /// # Panics
-    /// When there is no room for it.
-    pub fn mount(at: &Path, bytes: u64) -> Option<SlowDisk> {
+    /// Without root, a loop device or room for it.
+    pub fn mount(at: &Path, bytes: u64) -> SlowDisk {
         let memory = Path::new("/dev/shm");
         let folder = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
         let number = DISKS.fetch_add(1, Ordering::Relaxed);
@@ -40,12 +39,13 @@ impl SlowDisk {
         std::fs::File::create(&image).and_then(|file| file.set_len(bytes)).expect("an image");
         std::fs::create_dir_all(at).expect("a folder");
         let disk = SlowDisk { image, at: at.to_owned(), cycle: None };
-        let made =
-            does(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", "nodiscard"]).arg(&disk.image))
-                && does(Command::new("mount").args(["-o", "loop"]).arg(&disk.image).arg(at))
-                && does(Command::new("fsfreeze").arg("--freeze").arg(at))
-                && does(Command::new("fsfreeze").arg("--unfreeze").arg(at));
-        made.then_some(disk)
+        must_succeed(
+            Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", "nodiscard"]).arg(&disk.image),
+        );
+        must_succeed(Command::new("mount").args(["-o", "loop"]).arg(&disk.image).arg(at));
+        must_succeed(Command::new("fsfreeze").arg("--freeze").arg(at));
+        must_succeed(Command::new("fsfreeze").arg("--unfreeze").arg(at));
+        disk
     }
 
     /// The bytes that are free.
@@ -99,20 +99,6 @@ impl Drop for SlowDisk {
     }
 }
 
-/// Runs to its end; says why it did not work.
-fn does(command: &mut Command) -> bool {
-    match command.stdin(Stdio::null()).output() {
-        Ok(output) if output.status.success() => true,
-        Ok(output) => {
-            eggs_testkit::skip(format_args!(
-                "{command:?}: {}",
-                String::from_utf8_lossy(&output.stderr).trim()
-            ));
-            false
-        }
-        Err(error) => {
-            eggs_testkit::skip(format_args!("{command:?}: {error}"));
-            false
-        }
-    }
+fn must_succeed(command: &mut Command) {
+    drop(crate::run(command, b"", crate::TOO_LONG).code(0));
 }

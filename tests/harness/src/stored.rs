@@ -1,6 +1,7 @@
 //! Blocks where they lie on a disk, found by the public layout of its segments: to be counted and damaged.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_blockd_core::record::{Kind, Seal};
@@ -46,4 +47,13 @@ pub fn stored_blocks(disk: &Path) -> Vec<StoredBlock> {
         }));
     }
     blocks
+}
+
+/// Damages one bit in the middle of a block.
+pub fn flip_block(block: &StoredBlock) {
+    let file = fs::File::options().read(true).write(true).open(&block.file).unwrap();
+    let at = u64::from(block.extent.data_at + block.size / 2);
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 16], at).unwrap();
 }

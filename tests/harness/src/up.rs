@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use eggs_client::{Client, Options};
-use rustix::process::Signal;
 
-use crate::command::program_in;
+use crate::command::{GRACE_SECONDS, program_in};
 use crate::{Ctl, OtherUser, Process, TOO_LONG, program, reserve_ports};
 
 /// Each host of `up` has a port.
@@ -61,7 +61,7 @@ impl Up {
     /// When it does not start.
     pub fn start_to_collect_with(data: &Path, seconds: u64, options: &[&str]) -> Up {
         let mut command = Up::command(data, options);
-        Up::ready(Process::spawn("up", command.env("EGGS_TEST_GRACE_SECONDS", seconds.to_string())), data)
+        Up::ready(Process::spawn("up", command.env(GRACE_SECONDS, seconds.to_string())), data)
     }
 
     /// Starts a new cluster that another user runs.
@@ -83,7 +83,11 @@ impl Up {
 
     /// What starts it.
     pub fn command(data: &Path, options: &[&str]) -> Command {
-        let mut command = program("eggsctl");
+        Up::command_of(program("eggsctl"), data, options)
+    }
+
+    /// The same with another `eggsctl`, or another environment.
+    pub fn command_of(mut command: Command, data: &Path, options: &[&str]) -> Command {
         let first = reserve_ports(Ipv4Addr::LOCALHOST, HOSTS_MAX).to_string();
         command.arg("up").arg("--data").arg(data).args(["--listen", &first]).args(options);
         command
@@ -94,7 +98,15 @@ impl Up {
     /// # Panics
     /// When it does not come to that.
     pub fn ready(process: Process, data: &Path) -> Up {
-        process.wait_for("ready", TOO_LONG, |line| line.starts_with("ready in ").then_some(()));
+        Up::ready_within(process, data, TOO_LONG)
+    }
+
+    /// The same for a start that may take up to `limit`.
+    ///
+    /// # Panics
+    /// When it does not become ready.
+    pub fn ready_within(process: Process, data: &Path, limit: Duration) -> Up {
+        process.wait_for("ready", limit, |line| line.starts_with("ready in ").then_some(()));
         let address = process.wait_for("address", TOO_LONG, |line| {
             let address =
                 line.trim_start().strip_prefix("dashboard")?.trim_start().strip_prefix("http://")?;
@@ -105,6 +117,11 @@ impl Up {
 
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The id of its process.
+    pub fn id(&self) -> u32 {
+        self.process.id()
     }
 
     pub fn data(&self) -> &Path {
@@ -135,8 +152,6 @@ impl Up {
     /// # Panics
     /// When it does not.
     pub fn stop(mut self) {
-        self.process.signal(Signal::TERM);
-        let status = self.process.wait(TOO_LONG);
-        assert!(status.success(), "{status}: {}", self.process.said());
+        self.process.stop();
     }
 }

@@ -62,7 +62,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         std::fs::remove_file(&copy)?;
     }
     client.close().await;
-    setup.stop(cluster).await?;
+    setup.stop(cluster).await;
     std::fs::remove_file(&source)?;
     report.row(ROWS[0], 1, "MB/s", &puts);
     report.row(ROWS[1], 1, "of library", &put_ratios);

@@ -57,7 +57,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
             ratio.push((degraded[run as usize].value / gets[run as usize].value).into());
         }
         client.close().await;
-        setup.stop(cluster).await?;
+        setup.stop(cluster).await;
         let [put_row, written_row, fsyncs_row, get_row, degraded_row, ratio_row] = rows;
         report.row(put_row, 1, "MB/s", &puts);
         report.row(written_row, 1, "B/B", &written);

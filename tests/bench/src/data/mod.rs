@@ -7,12 +7,11 @@
 //! Builds take turns after a whole run, of writing and reading. A disk is slow for a while after much was written to it, so a build that
 //! wrote right after another one would be behind.
 //!
-//! `raw`: those limits. `direct`: what segments do to a disk, buffered and around the page cache. `large`: one file of 1 GiB in two
+//! `raw`: those limits. `large`: one file of 1 GiB in two
 //! codes, whole and with as many disks gone as the code allows. `command`: such a file by `eggsctl`. `small`: many files of 1 KiB,
 //! 64 KiB and 1 MiB. `slow`: reads of 4 KiB while one disk is slow. `repair`: a lost disk's blocks made anew.
 
 mod command;
-mod direct;
 pub mod large;
 mod proxy;
 pub mod raw;
@@ -44,15 +43,9 @@ const TOLD_AFTER: Duration = Duration::from_millis(1500);
 
 pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let random = random_bytes();
-    // The machine is the same for all builds.
-    if !setup.takes_turns {
-        // These rows are read beside what the machine itself can do.
-        if setup.wants_any(&["put_1gib", "get_1gib"]) {
-            raw::rows(setup, report, &random)?;
-        }
-        if setup.rows.is_empty() {
-            direct::rows(setup, report, &random)?;
-        }
+    // These rows are read beside what the machine itself can do, which is the same for all builds.
+    if !setup.takes_turns && setup.wants_any(&["put_1gib", "get_1gib"]) {
+        raw::rows(setup, report, &random)?;
     }
     large::run(setup, report, &random).await?;
     if setup.wants_any(&command::ROWS) {

@@ -68,7 +68,7 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         rates.push(raw::sample(then_left, (began.elapsed() - waited).as_secs_f64(), 0.0).value.into());
         begins.push(waited.as_secs_f64().into());
         client.close().await;
-        setup.stop(cluster).await?;
+        setup.stop(cluster).await;
     }
     report.row(ROWS[0], 1, "MB/s", &rates);
     report.row(ROWS[1], 1, "s", &begins);

@@ -3,15 +3,14 @@
 //! The slow disk is a block service of its own behind a proxy that holds its answers back. The code is RS(4,2) over
 //! exactly six disks, so that the slow one holds a block of every span: of data in two thirds of them.
 
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use eggs_client::{Client, CreateOptions, Options};
+use eggs_tests::{Process, TOO_LONG, listening_address, measured_program};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -19,7 +18,6 @@ use super::proxy::Proxy;
 use super::{Code, coded_directory, large, until};
 use crate::Setup;
 use crate::cluster::Cluster;
-use crate::process::{self, Process};
 use crate::report::{Report, Sample};
 
 const CODE: Code = Code { data: 4, parity: 2 };
@@ -63,7 +61,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         report.row(rows[1], 1, "ms", &p99);
     }
     drop(disk);
-    setup.stop(cluster).await
+    setup.stop(cluster).await;
+    Ok(())
 }
 
 async fn reads(client: &Client, path: &str, random: &Bytes, seed: u64) -> Result<Vec<Duration>> {
@@ -88,27 +87,15 @@ fn start_disk(
     data: &Path,
     proxy: SocketAddr,
 ) -> Result<(Process, SocketAddr)> {
-    let mut command = Command::new(setup.eggsctl.with_file_name("eggs-blockd"));
+    let mut command = measured_program(&setup.eggsctl.with_file_name("eggs-blockd"));
     command
         .args(["--listen", "127.0.0.1:0", "--host", "slow", "--failure-domain", "slow"])
         .args(["--advertise", &proxy.to_string(), "--shuckle", cluster.address()?])
         .arg("--secret-file")
         .arg(data.join("secret"))
         .arg("--disk")
-        .arg(format!("{}:FLASH", setup.scratch.path().join("slow-disk").display()))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped());
-    let mut child = process::spawn(&mut command)?;
-    let mut log = BufReader::new(child.0.stderr.take().context("no log")?).lines();
-    for line in log.by_ref().map_while(Result::ok) {
-        let address = line.split_whitespace().find_map(|word| word.strip_prefix("address="));
-        if let Some(address) = address.and_then(|address| address.parse().ok()) {
-            // It must never wait for a reader of its log.
-            std::thread::spawn(move || log.map_while(Result::ok).for_each(drop));
-            return Ok((child, address));
-        }
-    }
-    let status = child.0.wait()?;
-    anyhow::bail!("eggs-blockd ended: {status}")
+        .arg(format!("{}:FLASH", setup.scratch.path().join("slow-disk").display()));
+    let process = Process::spawn("eggs-blockd", &mut command);
+    let address = process.wait_for("its address", TOO_LONG, listening_address);
+    Ok((process, address))
 }

@@ -82,7 +82,8 @@ pub async fn run(setup: &Setup, report: &mut Report, random: &Bytes) -> Result<(
         report.row(get_row, 1, "files/s", &gets);
     }
     client.close().await;
-    setup.stop(cluster).await
+    setup.stop(cluster).await;
+    Ok(())
 }
 
 fn contents(rows: &Rows, random: &Bytes, n: usize) -> Bytes {

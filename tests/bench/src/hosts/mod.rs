@@ -1,14 +1,13 @@
 //! Suite `hosts`: three hosts as they are in reality, each with its own daemons, address and network.
 //!
 //! Every host runs eggs-shuckle, eggs-shard, eggs-crossdir and eggs-blockd as separate processes, and the clients are threads of this
-//! process in a fourth network (`network` has a picture). Packets between them take no time, 0.1 ms or 0.5 ms one way; `slow` says what
+//! process in a fourth network. Packets between them take no time, 0.1 ms or 0.5 ms one way; `slow` says what
 //! that costs. The CPU of a row is that of all daemons together, without the clients.
 //!
 //! All hosts still share the processor cores of this machine. So the rates of 16 clients say how much work an operation is, and only
 //! those of one client how long it takes on machines of their own.
 
-mod daemons;
-mod network;
+mod balanced;
 mod slow;
 
 use std::net::TcpStream;
@@ -17,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use eggs_tests::Network;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -28,9 +28,9 @@ use super::load::{Load, Worker, Workspace};
 use super::measure::median;
 use super::replicated::one_tree;
 use super::report::{Report, Sample};
-use daemons::Hosts;
-use network::{Network, inside};
+use slow::SlowCable;
 
+const HOSTS: usize = 3;
 /// One way, and as the names of rows have it.
 const DELAYS: [(Duration, &str); 3] =
     [(Duration::ZERO, "0ms"), (Duration::from_micros(100), "0.1ms"), (Duration::from_micros(500), "0.5ms")];
@@ -106,14 +106,14 @@ pub async fn run(setup: &Arc<Setup>, report: &mut Report) -> Result<()> {
 
 /// Ends early if the sender of `unwanted` is dropped, as when another build has failed.
 fn run_in_network(setup: &Setup, report: &mut Report, unwanted: oneshot::Receiver<()>) -> Result<()> {
-    let mut network = Network::new()?;
-    let clients = network.clients();
-    inside(&clients, || {
+    let network = Network::without_filters(HOSTS).map_err(anyhow::Error::msg);
+    let network = Arc::new(network.context("no network namespaces: they need root and iproute2")?);
+    network.on_client(|| {
         // Its threads are in the namespace of the thread that makes it.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         runtime.block_on(async {
             tokio::select! {
-                measured = measure(setup, report, &mut network) => measured,
+                measured = measure(setup, report, &network) => measured,
                 stopped = interrupted() => stopped,
                 _ = unwanted => bail!("another build has failed"),
             }
@@ -131,17 +131,17 @@ async fn interrupted() -> Result<()> {
     bail!("interrupted")
 }
 
-async fn measure(setup: &Setup, report: &mut Report, network: &mut Network) -> Result<()> {
+async fn measure(setup: &Setup, report: &mut Report, network: &Arc<Network>) -> Result<()> {
     let programs = setup.eggsctl.parent().context("eggsctl is in no folder")?;
     let contents = random_bytes().slice(..MIB);
     let clients_max = CLIENTS.into_iter().max().unwrap_or(1);
     for (delay, shown) in DELAYS {
-        network.delay(delay)?;
-        let hosts = Hosts::start(network, programs, &setup.scratch.fresh("hosts")?).await?;
-        let load = Load::new(setup, &hosts.cluster, "hosts", clients_max).await?;
+        let _cable = if delay.is_zero() { None } else { Some(SlowCable::connect(network, delay)?) };
+        let (_hosts, cluster) = balanced::start(network, programs, &setup.scratch.fresh("hosts")?).await?;
+        let load = Load::new(setup, &cluster, "hosts", clients_max).await?;
         let mut trips = Vec::<Sample>::new();
         for _ in 0..setup.runs {
-            trips.push(round_trip(&hosts.cluster)?.into());
+            trips.push(round_trip(&cluster)?.into());
         }
         report.row(format!("round_trip_{shown}"), 0, "ms", &trips);
         for (operation, name) in OPERATIONS {

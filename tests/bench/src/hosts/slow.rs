@@ -19,16 +19,23 @@ use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result};
+use eggs_tests::{Network, TOO_LONG, run};
 use rustix::process::setpriority_process;
 use rustix::thread::set_current_timer_slack;
 
+use super::HOSTS;
+
+/// Packets that wait in a device while the thread is busy. More are lost.
+const QUEUE: usize = 4096;
 /// What the device is called in every namespace.
-pub const DEVICE: &str = "slow";
+const DEVICE: &str = "slow";
 /// Where `struct ifreq` has the flags: after the name.
 const IFREQ_FLAGS: usize = 16;
 /// `struct virtio_net_hdr`, which is before each packet. It says how a large segment is to be cut. The receiving device needs the same.
@@ -60,7 +67,7 @@ struct Packet {
 }
 
 /// Makes the device in the namespace of this thread. It exists as long as the file is open.
-pub fn open_device() -> io::Result<File> {
+fn open_device() -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open("/dev/net/tun")?;
     let mut request = [0_u8; size_of::<libc::ifreq>()];
@@ -77,17 +84,36 @@ pub fn open_device() -> io::Result<File> {
     Ok(file)
 }
 
+/// Sends what the namespace of this thread has for the others through a new device. The routes go with the device.
+fn divert(own: Ipv4Addr, all: &[Ipv4Addr]) -> Result<File> {
+    let device = open_device().context("cannot make a TUN device")?;
+    let ip = |words: String| run(Command::new("ip").args(words.split(' ')), b"", TOO_LONG).ok();
+    ip(format!("link set {DEVICE} txqueuelen {QUEUE} up"));
+    // The kernel prefers the route to one address over that of the bridge.
+    for other in all.iter().filter(|&&other| other != own) {
+        ip(format!("route add {other} dev {DEVICE} src {own}"));
+    }
+    Ok(device)
+}
+
 impl SlowCable {
-    /// Connects devices. The host with number N, from 0, has the address `network` + N + 1.
-    pub fn start(devices: Vec<File>, network: Ipv4Addr, delay: Duration) -> SlowCable {
+    /// Delays every packet between the hosts and the clients of a network.
+    pub fn connect(network: &Network, delay: Duration) -> Result<SlowCable> {
+        let mut addresses: Vec<Ipv4Addr> = (0..HOSTS).map(|host| network.address(host)).collect();
+        addresses.push(network.client_address());
+        let mut devices = Vec::new();
+        for host in 0..HOSTS {
+            devices.push(network.on_host(host, || divert(network.address(host), &addresses))?);
+        }
+        devices.push(network.on_client(|| divert(network.client_address(), &addresses))?);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
-            if let Err(error) = carry(&devices, network, delay, &stopped) {
+            if let Err(error) = carry(&devices, &addresses, delay, &stopped) {
                 eprintln!("packets no longer pass between the hosts: {error}");
             }
         });
-        SlowCable { stop, thread: Some(thread) }
+        Ok(SlowCable { stop, thread: Some(thread) })
     }
 }
 
@@ -100,7 +126,7 @@ impl Drop for SlowCable {
     }
 }
 
-fn carry(devices: &[File], network: Ipv4Addr, delay: Duration, stop: &AtomicBool) -> io::Result<()> {
+fn carry(devices: &[File], addresses: &[Ipv4Addr], delay: Duration, stop: &AtomicBool) -> io::Result<()> {
     setpriority_process(None, PRIORITY)?;
     // By default the kernel lets a thread sleep 50 µs longer than it asked for.
     set_current_timer_slack(NonZeroU64::new(1))?;
@@ -115,7 +141,7 @@ fn carry(devices: &[File], network: Ipv4Addr, delay: Duration, stop: &AtomicBool
             for _ in 0..BATCH.min(HELD_MAX.saturating_sub(held.len())) {
                 let Some(length) = read(device, &mut buffer)? else { break };
                 let packet = &buffer[..length];
-                if let Some(to) = receiver(packet, network).filter(|&to| to < devices.len()) {
+                if let Some(to) = receiver(packet, addresses) {
                     held.push_back(Packet { due: Instant::now() + delay, to, bytes: packet.into() });
                 }
             }
@@ -151,11 +177,11 @@ fn read(mut device: &File, buffer: &mut [u8]) -> io::Result<Option<usize>> {
 }
 
 /// The number of the host that a packet is for. `None`: it is not a packet of IPv4 to a host.
-fn receiver(packet: &[u8], network: Ipv4Addr) -> Option<usize> {
+fn receiver(packet: &[u8], addresses: &[Ipv4Addr]) -> Option<usize> {
     let packet = packet.get(HEADER_BYTES..)?;
     let address: [u8; 4] = packet.get(DESTINATION..)?.first_chunk().copied()?;
-    let host = u32::from_be_bytes(address).checked_sub(u32::from(network) + 1)?;
-    if packet[0] >> 4 == 4 { usize::try_from(host).ok() } else { None }
+    let host = addresses.iter().position(|known| known.octets() == address)?;
+    (packet[0] >> 4 == 4).then_some(host)
 }
 
 /// What a call of the system has returned, as a result.
@@ -169,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_receiver_is_in_the_packet() {
-        let network = Ipv4Addr::new(10, 78, 0, 0);
+        let network = &[1, 2, 3, 4].map(|host| Ipv4Addr::new(10, 78, 0, host));
         let packet = |version: u8, to: [u8; 4]| {
             let mut packet = vec![0; HEADER_BYTES + 20];
             packet[HEADER_BYTES] = (version << 4) | 5;

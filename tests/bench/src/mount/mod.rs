@@ -1,6 +1,6 @@
 //! Suite `mount`: what programs get from a mounted cluster, beside what they could get.
 //!
-//! Every place does the same [`phases`]: the mount, one with `--durable fsync`, a directory of the disk, an empty FUSE filesystem (`bin/eggs-empty-fuse.rs`), the
+//! Every place does the same [`phases`]: the mount, one with `--durable fsync`, a directory of the disk, the
 //! client library, and whatever else is mounted on this host and named with `--beside`. The places take turns within each round, and
 //! ratios are those of one round: what else the machine does meets all of them. Each round begins with another place, because what one
 //! leaves to be done in the background slows down the next.
@@ -13,11 +13,10 @@ pub mod mounted;
 mod phases;
 mod posix;
 
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use eggs_tests::{Readiness, measured_program};
 use tokio::runtime::Handle;
 
 use super::cluster::Cluster;
@@ -78,8 +77,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         ["mount", "library"].map(|name| format!("/bench-{name}-{}", std::process::id()));
     client.make(&for_mount).directory().await?;
     client.make(&for_library).directory().await?;
-    let [mountpoint, deferring, empty, ext4] =
-        ["mount", "fsync", "empty", "ext4"].map(|name| scratch.join(name));
+    let [mountpoint, deferring, ext4] = ["mount", "fsync", "ext4"].map(|name| scratch.join(name));
 
     let mut mount = local("", &mountpoint, &contents)?;
     mount.mounted = Some(mount_cluster(setup, &cluster, (&for_mount, "close"), &mountpoint)?);
@@ -89,10 +87,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     let mut library = Contestant::new("_library", for_library, files);
     library.rival = Some(Rival::Library);
     std::fs::create_dir(&ext4)?;
-    let empty_mount = mount_empty(&empty)?;
-    let files = Posix { contents: contents.clone(), keeps_contents: false };
-    let empty = Contestant::new("_empty_fuse", text(&empty)?, files);
-    let mut places = vec![mount, fsync, library, local("_ext4", &ext4, &contents)?, empty];
+    let mut places = vec![mount, fsync, library, local("_ext4", &ext4, &contents)?];
     for beside in &setup.beside {
         places.push(beside.place(scratch, &contents)?);
     }
@@ -103,17 +98,15 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
             rows(report, &places, phase, turn.threads);
         }
     }
-    for place in places {
-        place.mounted.map_or(Ok(()), Mounted::end)?;
-    }
-    empty_mount.end()?;
+    places.into_iter().filter_map(|place| place.mounted).for_each(Mounted::end);
     client.close().await;
-    cluster.stop()
+    cluster.stop();
+    Ok(())
 }
 
 /// A directory of this host.
 fn local(suffix: &str, directory: &Path, contents: &Contents) -> Result<Contestant> {
-    let files = Posix { contents: contents.clone(), keeps_contents: true };
+    let files = Posix { contents: contents.clone() };
     Ok(Contestant::new(suffix, text(directory)?, files))
 }
 
@@ -128,7 +121,7 @@ fn mount_cluster(
     (directory, durable): (&str, &str),
     mountpoint: &Path,
 ) -> Result<Mounted> {
-    let mut command = Command::new(&setup.eggsctl);
+    let mut command = measured_program(&setup.eggsctl);
     command.args([
         "mount",
         "--foreground",
@@ -139,16 +132,7 @@ fn mount_cluster(
         "--cache-dir",
     ]);
     command.arg(mountpoint.with_extension("cache")).arg(mountpoint).arg(directory);
-    command.env_remove("EGGS_SHUCKLE").stdin(Stdio::null());
-    Mounted::start(command, mountpoint)
-}
-
-/// Mounts a filesystem that does nothing. Its program ends with its standard input, so that it does not outlive this one. Signals of the
-/// terminal must not end it before.
-fn mount_empty(mountpoint: &Path) -> Result<Mounted> {
-    let mut command = Command::new(std::env::current_exe()?.with_file_name("eggs-empty-fuse"));
-    command.arg(mountpoint).stdin(Stdio::piped()).process_group(0);
-    Mounted::start(command, mountpoint)
+    Mounted::start(command, mountpoint, Readiness::Printed)
 }
 
 fn take_turns(setup: &Setup, places: &mut [Contestant]) -> Result<()> {

@@ -49,8 +49,6 @@ impl Contents {
 #[derive(Debug)]
 pub struct Posix {
     pub contents: Contents,
-    /// Whether the filesystem keeps what is written. The empty one does not.
-    pub keeps_contents: bool,
 }
 
 impl Files for Posix {
@@ -74,7 +72,7 @@ impl Files for Posix {
                 let read = std::fs::read(path)?;
                 ensure!(read.len() == SMALL_BYTES, "{} bytes were read", read.len());
                 let is_right = read == self.contents.random[..SMALL_BYTES];
-                ensure!(is_right || !self.keeps_contents, "not what was written");
+                ensure!(is_right, "not what was written");
             }
             Operation::WriteLarge(path) => {
                 let mut file = new_file(path)?;
@@ -111,7 +109,7 @@ impl Posix {
             length += read as u64;
         }
         ensure!(length == GIB, "{length} bytes were read");
-        ensure!(crc.finalize() == self.contents.large_crc || !self.keeps_contents, "not what was written");
+        ensure!(crc.finalize() == self.contents.large_crc, "not what was written");
         Ok(())
     }
 }
@@ -140,7 +138,7 @@ mod tests {
         let at = folder.path().join("turn").to_str().unwrap().to_owned();
         let contents =
             Contents { random: Bytes::from(vec![7; SMALL_BYTES]), large_crc: 0, archive: PathBuf::new() };
-        let files = Posix { contents, keeps_contents: true };
+        let files = Posix { contents };
         for path in directories(&at, 2) {
             files.operate(&Operation::Mkdir(path)).unwrap();
         }

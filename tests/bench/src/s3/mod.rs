@@ -83,7 +83,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     for (system, _) in &servers.endpoints {
         println!("{}: {}", system.name(), system.promise());
     }
-    servers.stop()
+    servers.stop();
+    Ok(())
 }
 
 /// The figures of one round, and how they compare. More is better in all rows that have a ratio.

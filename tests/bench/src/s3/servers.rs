@@ -8,12 +8,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use eggs_testkit::reserve_port;
+use eggs_tests::{Process, reserve_port};
 
 use super::endpoint::{BUCKET, Endpoint, OTHER_BUCKET, REGION, output, program};
 use crate::Setup;
 use crate::cluster::Cluster;
-use crate::process::{self, Process};
 
 /// Made up, in the form that Garage asks for.
 const KEY_ID: &str = "GK0123456789abcdef01234567";
@@ -127,8 +126,8 @@ impl Servers {
         Ok(Servers { endpoints, cluster, _peers: peers })
     }
 
-    pub fn stop(self) -> Result<()> {
-        self.cluster.stop()
+    pub fn stop(self) {
+        self.cluster.stop();
     }
 }
 
@@ -149,13 +148,15 @@ impl Peer {
             System::SeaweedFs => self.seaweedfs(address)?,
             _ => self.juicefs(address)?,
         }
-        let processes = self.processes.iter().map(|process| process.0.id()).collect();
+        let processes = self.processes.iter().map(Process::id).collect();
         let endpoint = Endpoint { address, key_id: KEY_ID.to_owned(), secret: SECRET.to_owned(), processes };
+        let sample = self.folder.join("sample");
+        std::fs::write(&sample, [b'x'; 64 << 10])?;
         for bucket in [BUCKET, OTHER_BUCKET] {
             self.until(|| output(endpoint.s5cmd().args(["mb", &format!("s3://{bucket}")])))?;
             // SeaweedFS makes the volumes of a bucket for its first object.
             let first = format!("s3://{bucket}/first");
-            self.until(|| output(endpoint.s5cmd().arg("cp").arg(self.folder.join("log")).arg(&first)))?;
+            self.until(|| output(endpoint.s5cmd().arg("cp").arg(&sample).arg(&first)))?;
         }
         Ok(endpoint)
     }
@@ -166,7 +167,8 @@ impl Peer {
         command
             .envs(["MINIO_BROWSER", "MINIO_UPDATE", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")))
             .env("MINIO_CI_CD", "on");
-        self.spawn(command.envs((disks != "data").then_some(("MINIO_STORAGE_CLASS_STANDARD", "EC:2"))))
+        self.spawn(command.envs((disks != "data").then_some(("MINIO_STORAGE_CLASS_STANDARD", "EC:2"))));
+        Ok(())
     }
 
     fn garage(&mut self, address: SocketAddr) -> Result<()> {
@@ -178,7 +180,7 @@ impl Peer {
              [s3_api]\ns3_region = '{REGION}'\napi_bind_addr = '{address}'\n"
         );
         std::fs::write(self.folder.join("garage.toml"), settings)?;
-        self.spawn(self.command("garage --config=garage.toml server").env("RUST_LOG", "warn"))?;
+        self.spawn(self.command("garage --config=garage.toml server").env("RUST_LOG", "warn"));
         let garage = |words: &str| {
             self.until(|| output(&mut self.command(&format!("garage --config=garage.toml {words}"))))
         };
@@ -201,7 +203,7 @@ impl Peer {
              -s3 -s3.port={} -s3.port.grpc={s3_rpc} -s3.port.iceberg=0 -s3.localSocket=s3.sock",
             address.port()
         ));
-        self.spawn(server.envs([("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)]))?;
+        self.spawn(server.envs([("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)]));
         self.until(|| Ok(TcpStream::connect(address)?))?;
         let commands = self.folder.join("commands");
         std::fs::write(&commands, "fs.configure -locationPrefix=/ -fsync -apply\n")?;
@@ -219,7 +221,8 @@ impl Peer {
         self.spawn(&mut self.command(&format!(
             "juicefs --no-agent gateway --no-usage-report --no-banner --multi-buckets --log=gateway.log --metrics=127.0.0.1:0 \
              --cache-size=0 --cache-dir=cache --backup-meta=0 {names} {address}"
-        )))
+        )));
+        Ok(())
     }
 
     fn redis(&mut self) -> Result<SocketAddr> {
@@ -228,7 +231,7 @@ impl Peer {
             "redis-server --bind 127.0.0.1 --port {} --appendonly yes --appendfsync always",
             address.port()
         );
-        self.spawn(self.command(&words).args(["--save", ""]))?;
+        self.spawn(self.command(&words).args(["--save", ""]));
         self.until(|| Ok(TcpStream::connect(address)?))?;
         Ok(address)
     }
@@ -242,10 +245,9 @@ impl Peer {
         command
     }
 
-    fn spawn(&mut self, command: &mut Command) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.folder.join("log"))?;
-        self.processes.push(process::spawn(command.stdout(log.try_clone()?).stderr(log))?);
-        Ok(())
+    fn spawn(&mut self, command: &mut Command) {
+        let name = command.get_program().display().to_string();
+        self.processes.push(Process::spawn(&name, command));
     }
 
     /// Repeats `work` until the server has started.
@@ -256,7 +258,7 @@ impl Peer {
                 Err(_) if began.elapsed() < START_MAX => std::thread::sleep(Duration::from_millis(200)),
                 done => {
                     return done.with_context(|| {
-                        std::fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+                        self.processes.iter().map(Process::said).collect::<Vec<_>>().join("\n")
                     });
                 }
             }

@@ -140,7 +140,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
             systems.rotate_left(1);
         }
     }
-    stage.cluster.stop()
+    stage.cluster.stop();
+    Ok(())
 }
 
 /// The figures of one round, and EggsFS over the best peer. More is better in all rows that have a ratio.
@@ -234,7 +235,8 @@ impl Turn<'_> {
         let servers = serving.map(|&host| self.stage.serve(host, None)).collect::<Result<Vec<Server>>>()?;
         let sent = self.sent(files, |turn| turn.stream("four_hosts", &hosts, files).map(drop))?;
         self.add("four_hosts_sent", HOSTS, "times", sent);
-        servers.into_iter().try_for_each(Server::stop)
+        servers.into_iter().for_each(Server::stop);
+        Ok(())
     }
 
     /// One peer has the file. It and the bucket each get half of the rate, so that both together need no more CPU than other rows.
@@ -264,7 +266,8 @@ impl Turn<'_> {
         ensure!(sent < 0.05, "the peer has the file, but the bucket has sent {sent:.2} of it");
         let both = self.stream("hybrid", &[Host { number: 3, ..host }], files)?;
         self.add("hybrid_ratio", 1, "of faster alone", both / bucket.max(peer));
-        server.stop()
+        server.stop();
+        Ok(())
     }
 
     /// Three passes in one mount, over twice the size of its cache. Half of the bytes is the most that can hit.

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use eggs_testkit::{BucketServer, Fault, Proxy, Software, reserve_port};
-use rustix::process::{Pid, Signal, kill_process};
+use eggs_tests::{Process, Readiness};
+use rustix::process::Signal;
 
 use crate::Setup;
 use crate::cluster::Cluster;
 use crate::mount::mounted::{Mounted, guarded};
-use crate::process::{self, Process};
 
 /// How much later the bucket answers each request.
 const DELAY: Duration = Duration::from_millis(20);
@@ -120,7 +120,7 @@ impl Stage<'_> {
         let mounts = hosts.iter().zip(&places).map(|(&host, place)| self.mount(host, place));
         let mounts = mounts.collect::<Result<Vec<Mounted>>>()?;
         let done = guard_all(&places, Box::new(|| work(&places)))?;
-        mounts.into_iter().try_for_each(Mounted::end)?;
+        mounts.into_iter().for_each(Mounted::end);
         places.iter().try_for_each(std::fs::remove_dir)?;
         Ok(done)
     }
@@ -141,8 +141,8 @@ impl Stage<'_> {
         };
         command.args(words.split(' ')).arg(place);
         match host.system {
-            System::Eggs => Mounted::start(command, place),
-            _ => Mounted::start_silent(command, place),
+            System::Eggs => Mounted::start(command, place, Readiness::Printed),
+            _ => Mounted::start(command, place, Readiness::Answers),
         }
     }
 
@@ -155,7 +155,9 @@ impl Stage<'_> {
         );
         let mut command = self.command(System::Eggs);
         command.args(words.split(' ')).arg("--cache-dir").arg(self.cache(host));
-        Ok(Server(process::start(&mut command, "serving", PATIENCE)?.0))
+        let process = Process::spawn("cache serve", &mut command);
+        process.wait_for("its start", PATIENCE, |line| line.starts_with("serving").then_some(()));
+        Ok(Server(process))
     }
 }
 
@@ -164,9 +166,9 @@ pub struct Server(Process);
 
 impl Server {
     /// Ends it so that it leaves the registry's list. Later mounts would still ask one that was killed.
-    pub fn stop(self) -> Result<()> {
-        kill_process(Pid::from_child(&self.0.0), Signal::TERM)?;
-        process::wait(self.0, PATIENCE).map(drop)
+    pub fn stop(mut self) {
+        self.0.signal(Signal::TERM);
+        self.0.wait(PATIENCE);
     }
 }
 

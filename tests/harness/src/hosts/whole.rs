@@ -1,0 +1,87 @@
+//! Waits until a cluster of [`Hosts`] has recovered from its start, or from a fault.
+
+use std::time::Duration;
+
+use eggs_client::{Client, Options};
+
+use super::Hosts;
+use super::layout::has_store;
+use crate::command::PAUSE_MAX;
+use crate::{TOO_LONG, runtime};
+
+/// Heartbeats come each second.
+const FRESH: Duration = Duration::from_millis(2500);
+const IMPATIENT: Duration = Duration::from_secs(3);
+/// Entries that a follower may be behind its leader and count as caught up: heartbeats are a second old.
+const BEHIND_MAX: u64 = 5000;
+
+impl Hosts {
+    /// Every group led and with all the replicas it is to have, all of them caught up; every disk there.
+    ///
+    /// # Panics
+    /// When it does not become so.
+    pub fn wait_until_whole(&self) {
+        let mut last = String::new();
+        let deadline = std::time::Instant::now() + 2 * TOO_LONG;
+        while !self.is_whole(&mut last) {
+            assert!(std::time::Instant::now() < deadline, "the cluster does not become whole:\n{last}");
+            std::thread::sleep(PAUSE_MAX);
+        }
+    }
+
+    fn is_whole(&self, last: &mut String) -> bool {
+        let outcome = self.on_client(|| self.ctl().run(["status", "--check", "--timeout", "5s"]));
+        *last = format!("{}{}", outcome.text(), outcome.stderr);
+        if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
+            return false;
+        }
+        // The registry believes for a while in what was heard of before a fault: its stores must be those of now.
+        match self.on_client(|| runtime().block_on(self.what_is_old())) {
+            Some(what) => {
+                last.push_str(&what);
+                false
+            }
+            None => true,
+        }
+    }
+
+    /// These hosts have no janitor, so files that were written while one of them was away stay exposed.
+    fn only_lacks_a_janitor(&self) -> bool {
+        let status = self.on_client(|| self.ctl().run(["status", "--json", "--timeout", "5s"]));
+        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
+        let problems = status["problems"].as_array().map(Vec::as_slice);
+        matches!(problems, Some([only]) if only.as_str().is_some_and(|text| text.contains("until a janitor runs")))
+    }
+
+    /// What the cluster's map says that is not so any more, or not yet.
+    async fn what_is_old(&self) -> Option<String> {
+        let (shuckle, secret) = (self.shuckles(), self.client_secret());
+        let options = Options { shuckle, secret, timeout: IMPATIENT, ..Options::default() };
+        let map = match Client::connect(options).await {
+            Ok(client) => client.cluster_map().await,
+            Err(error) => Err(error),
+        };
+        let map = match map {
+            Ok(map) => map,
+            Err(error) => return Some(error.to_string()),
+        };
+        let running = self.running.keys().filter(|(_, part)| has_store(part));
+        let now: Vec<u64> = running
+            .map(|(host, part)| u64::from_str_radix(&self.store(*host, part), 16).expect("a store"))
+            .collect();
+        let is_heard_of = |id: &u64| {
+            let fresh = |at: u64| map.now.saturating_sub(at) < u64::try_from(FRESH.as_nanos()).unwrap_or(0);
+            map.stores.iter().any(|store| store.id == *id && store.alive && fresh(store.last_seen))
+        };
+        if let Some(silent) = now.iter().find(|id| !is_heard_of(id)) {
+            return Some(format!("store {silent:016x} is not heard of"));
+        }
+        let behind = |place: &eggs_proto::pb::GroupPlace| {
+            let reached = |progress: &eggs_proto::pb::ReplicaProgress| {
+                progress.matched_index + BEHIND_MAX >= place.applied_index
+            };
+            !place.voters.iter().all(|voter| now.contains(voter)) || !place.progress.iter().all(reached)
+        };
+        map.groups.iter().find(|place| behind(place)).map(|place| format!("{place:?}"))
+    }
+}

@@ -1,0 +1,60 @@
+//! Questions to a running cluster, and waits for its background work, that tests of several tiers share.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_client::Client;
+use eggs_client::upkeep::Upkeep;
+use serde_json::Value;
+
+use crate::{Ctl, TOO_LONG, Up, runtime, stored_blocks, until};
+
+/// After all that was done, and before all that will be.
+pub fn now(up: &Up) -> u64 {
+    runtime().block_on(async {
+        let client = up.client().await;
+        client.resolve("/").await.unwrap();
+        client.now().0
+    })
+}
+
+/// The number of blocks on all disks.
+pub fn blocks(up: &Up) -> usize {
+    let disks = std::fs::read_dir(up.data().join("disks")).unwrap();
+    disks.map(|disk| stored_blocks(&disk.unwrap().path()).len()).sum()
+}
+
+/// Waits until all changes have reached the root.
+pub async fn until_propagated(client: &Client) {
+    let told = async {
+        loop {
+            let (mut pages, mut left) = (Upkeep::new(client).unpropagated(), 0);
+            while let Some(page) = pages.next().await.unwrap() {
+                left += page.untold.len() + page.awaited.len();
+            }
+            if left == 0 {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(TOO_LONG, told).await.expect("the janitor tells all totals");
+}
+
+/// `du` of every directory equals what listings add up to.
+pub fn assert_totals_are_right(ctl: &Ctl) {
+    let by_path = |command: &str| {
+        let Value::Array(rows) = ctl.ok(command).json() else { panic!("no array") };
+        BTreeMap::from_iter(rows.into_iter().map(|row| (format!("{}{}", row["path"], row["path_hex"]), row)))
+    };
+    assert_eq!(by_path("du --json /"), by_path("du --json --at now /"));
+}
+
+/// Waits until a new cluster has its policies.
+pub fn until_hard_links_are_allowed(up: &Up) {
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    until("hard links are allowed", TOO_LONG, || {
+        runtime.block_on(client.directory("/")).unwrap().allows_hard_links().then_some(())
+    });
+}
