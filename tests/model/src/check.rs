@@ -23,7 +23,8 @@ impl Protocol {
         }
         for (edge, name) in self.scenario.edges.iter().enumerate() {
             if state.edges[edge].target.is_some() && state.owner[usize::from(name.parent)].is_none() {
-                return Err(format!("a name in directory {}, which is removed", name.parent));
+                let message = format!("a name in directory {}, which is removed", name.parent);
+                return Err(Check::RemovedIsEmpty.violated(message));
             }
         }
         for directory in 1..directories {
