@@ -13,7 +13,6 @@ mod connections;
 mod grpc;
 mod pages;
 mod port;
-mod range;
 
 use std::fmt;
 use std::io;
@@ -47,7 +46,6 @@ pub use self::grpc::grpc;
 use self::grpc::is_grpc;
 pub use self::pages::Pages;
 use self::port::{Member, Port};
-pub use self::range::range_of;
 use crate::secret::Secret;
 use crate::{BoxFuture, descriptors};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State as With};
+use axum::extract::{Path, Request, State};
 use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
@@ -11,13 +11,14 @@ use axum::{Json, Router};
 use eggs_client::{Cache, ClientError, ListOptions, Peer, Refusal};
 use eggs_daemon::server::caller_of;
 use eggs_proto::access::Needs;
+use eggs_transfer::Error as TransferError;
 use eggs_wire::bulk;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::files;
-use crate::server::State;
+use crate::server::Shared;
 
 /// Files in one answer of `/api/cache`.
 const PAGE: u32 = 256;
@@ -60,7 +61,17 @@ impl From<ClientError> for Failure {
     }
 }
 
-pub(crate) fn router(state: &Arc<State>) -> Router {
+impl From<TransferError> for Failure {
+    fn from(error: TransferError) -> Failure {
+        match error {
+            TransferError::Busy => Failure(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+            TransferError::Cut | TransferError::Silent => Failure(StatusCode::BAD_REQUEST, error.to_string()),
+            TransferError::Cluster(error) => error.into(),
+        }
+    }
+}
+
+pub(crate) fn router(state: &Arc<Shared>) -> Router {
     let api = Router::new()
         .route(bulk::READ_PIECE, post(read_piece))
         .route("/api/files/{*path}", any(files::answer))
@@ -76,7 +87,8 @@ pub(crate) fn router(state: &Arc<State>) -> Router {
         .merge(eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus()))
 }
 
-/// A browser of the local user would pass for that user. It names the page that makes a request, or at least its kind; programs do neither.
+/// A browser of the local user would pass for that user. It names the page that makes a request, or at least
+/// its kind; programs do neither.
 async fn guard(request: Request, next: Next) -> Response {
     let is_of_page = request.headers().contains_key(header::ORIGIN)
         || request.headers().contains_key(header::REFERER)
@@ -96,7 +108,7 @@ async fn guard(request: Request, next: Next) -> Response {
     response
 }
 
-async fn read_piece(With(state): With<Arc<State>>, request: Request) -> Response {
+async fn read_piece(State(state): State<Arc<Shared>>, request: Request) -> Response {
     metrics::counter!("eggs_cache_peer_requests_total").increment(1);
     match bulk::only(bulk::parts(tonic::body::Body::new(request.into_body()))).await {
         Ok(request) => bulk::respond(ReceiverStream::new(state.home.answer(request))).into_response(),
@@ -114,13 +126,13 @@ pub(crate) fn json_peer(peer: &Peer) -> Value {
     json!({ "id": peer.address, "host": peer.host, "capacity_bytes": peer.capacity_bytes, "used_bytes": peer.used_bytes })
 }
 
-async fn peers(With(state): With<Arc<State>>) -> Answer {
+async fn peers(State(state): State<Arc<Shared>>) -> Answer {
     let peers = Value::from_iter(state.config.client.peers().await?.iter().map(json_peer));
     Ok(Json(json!({ "peers": peers })).into_response())
 }
 
 /// Sends this cache's heartbeat now, and answers with the peer if the registry has heard of it lately.
-async fn heartbeat(With(state): With<Arc<State>>, Path(id): Path<String>) -> Answer {
+async fn heartbeat(State(state): State<Arc<Shared>>, Path(id): Path<String>) -> Answer {
     state.heartbeat().await?;
     let peer = state
         .config
@@ -135,11 +147,13 @@ async fn heartbeat(With(state): With<Arc<State>>, Path(id): Path<String>) -> Ans
 }
 
 /// A cache knows no names, so this looks for the files of one directory in it.
-async fn cached_files(With(state): With<Arc<State>>, uri: Uri) -> Answer {
-    let (client, after) = (&state.config.client, parameter(&uri, "after").unwrap_or_default().into());
+async fn cached_files(State(state): State<Arc<Shared>>, uri: Uri) -> Answer {
+    let client = &state.config.client;
+    let after = parameter(&uri, "after").unwrap_or_default().into();
     let options = ListOptions { after, page: PAGE, ..ListOptions::default() };
     let mut listing = client.list(parameter(&uri, "path").unwrap_or_else(|| b"/".to_vec()), options).await?;
-    let (page, mut files) = (listing.next_page().await?.unwrap_or_default(), Vec::new());
+    let page = listing.next_page().await?.unwrap_or_default();
+    let mut files = Vec::new();
     for entry in page.iter().filter(|entry| entry.target.is_file()) {
         let Ok(file) = client.open_inode(entry.target).await else { continue };
         let cached = file.cached(0..file.size()).await?.cached;
@@ -154,7 +168,7 @@ async fn cached_files(With(state): With<Arc<State>>, uri: Uri) -> Answer {
     Ok(Json(json!({ "files": files, "after": after })).into_response())
 }
 
-async fn stats(With(state): With<Arc<State>>) -> Answer {
+async fn stats(State(state): State<Arc<Shared>>) -> Answer {
     let usage = |cache: &Cache| {
         let cache = cache.clone();
         async {
@@ -165,8 +179,9 @@ async fn stats(With(state): With<Arc<State>>) -> Answer {
                 .map_or((0, 0), |usage| (usage.used, usage.capacity))
         }
     };
-    let (own, for_peers, all) =
-        (usage(&state.config.own).await, usage(&state.config.for_peers).await, state.config.client.metrics());
+    let own = usage(&state.config.own).await;
+    let for_peers = usage(&state.config.for_peers).await;
+    let all = state.config.client.metrics();
     let counted = &all.cache;
     Ok(Json(json!({
         "local": {
@@ -191,7 +206,7 @@ async fn stats(With(state): With<Arc<State>>) -> Answer {
     .into_response())
 }
 
-async fn health(With(state): With<Arc<State>>) -> Response {
+async fn health(State(state): State<Arc<Shared>>) -> Response {
     let is_registered = *state.is_registered.lock();
     let status = if is_registered { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(json!({ "state": if is_registered { "healthy" } else { "unavailable" }, "registry": is_registered }))).into_response()

@@ -9,9 +9,9 @@ use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::HEARTBEAT_INTERVAL;
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::pb;
+use eggs_transfer::Budget;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::{api, files};
@@ -33,10 +33,10 @@ pub struct Config {
 }
 
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct Shared {
     pub config: Config,
     pub home: Home,
-    pub memory: Arc<Semaphore>,
+    pub budget: Budget,
     pub own_entry: Mutex<pb::PeerCache>,
     /// Whether the registry has answered the last heartbeat.
     pub is_registered: Mutex<bool>,
@@ -93,25 +93,23 @@ pub fn serve<'a>(
             address: config.advertised.clone(),
             ..Default::default()
         };
-        let (home, memory) =
-            (Home::new(&config.client, &config.for_peers), Arc::new(Semaphore::new(files::MEMORY_BYTES_MAX)));
-        let state = Arc::new(State {
+        let home = Home::new(&config.client, &config.for_peers);
+        let state = Arc::new(Shared {
             config,
             home,
-            memory,
+            budget: files::budget(),
             own_entry: own_entry.into(),
             is_registered: false.into(),
         });
-        let (router, listener) = (api::router(&state), listener.into_std().map_err(local)?);
+        let router = api::router(&state);
+        let listener = listener.into_std().map_err(local)?;
         let cluster = Arc::new(OnceLock::from(state.config.client.cluster_id()));
         let mut secret = state.heartbeat().await?;
         ready();
         loop {
             secret.gate().learn_closed();
-            let (routes, until) = (
-                Routes::from(router.clone()).encrypted(&secret, &cluster, &state.config.advertised),
-                stop.child_token(),
-            );
+            let routes = Routes::from(router.clone()).encrypted(&secret, &cluster, &state.config.advertised);
+            let until = stop.child_token();
             let port = listener.try_clone().and_then(TcpListener::from_std).map_err(local)?;
             let serving = tokio::spawn(server::serve(port, routes, until.clone()));
             let changed = stop.run_until_cancelled(state.until_another(&secret)).await;
@@ -127,12 +125,13 @@ pub fn serve<'a>(
     })
 }
 
-impl State {
+impl Shared {
     /// Returns the secret of the peers.
     pub async fn heartbeat(&self) -> Result<Secret, ClientError> {
         if let Ok(Some(usage)) = timeout(USAGE_MAX, self.home.usage()).await {
             let mut entry = self.own_entry.lock();
-            (entry.capacity_bytes, entry.used_bytes) = (usage.capacity, usage.used);
+            entry.capacity_bytes = usage.capacity;
+            entry.used_bytes = usage.used;
             metrics::gauge!("eggs_cache_peer_capacity_bytes").set(usage.capacity as f64);
             metrics::gauge!("eggs_cache_peer_used_bytes").set(usage.used as f64);
         }

@@ -26,17 +26,17 @@ use eggs_proto::InodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::State;
+use crate::Shared;
+use crate::caller::{Who, guard};
 use crate::error::{Code, Error, Result};
-use crate::visitor::{Who, guard};
 
 const DESCRIPTION: &str = include_str!("../openapi.yaml");
 /// The longest JSON of a request. It has two paths at most.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
-type Routes = Router<Arc<State>>;
+type Routes = Router<Arc<Shared>>;
 
-/// What the requests of all visitors share.
+/// What the requests of all callers share.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     answer: answer::Recent,
@@ -45,7 +45,7 @@ pub(crate) struct Resources {
     trees: changes::Running,
 }
 
-pub(crate) fn router(state: &Arc<State>) -> Router {
+pub(crate) fn router(state: &Arc<Shared>) -> Router {
     let description = async |_: Who| ([(header::CONTENT_TYPE, "application/yaml")], DESCRIPTION);
     Router::new()
         .route("/openapi.yaml", get(description))

@@ -1,7 +1,7 @@
-//! A client of the cluster for each visitor (DB-2).
+//! A client of the cluster for each caller (DB-2).
 //!
-//! The client shows a pass that this daemon signs, with the visitor's name and role. So shards and the registry decide what the visitor
-//! may do, and record the visitor's name, as they do for `eggsctl`.
+//! The client shows a pass that this daemon signs, with the caller's name and role. So shards and the
+//! registry decide what the caller may do, and record the caller's name, as they do for `eggsctl`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use tokio::sync::OnceCell;
 
 use crate::error::{Code, Result};
 
-/// Each client has connections to many hosts. When there are this many, the one that was idle for longest makes room.
+/// Each client has connections to many hosts. When there are this many, the one that was idle for longest
+/// makes room.
 const CLIENTS_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 /// People do not wait as long as programs.
@@ -34,7 +35,7 @@ pub(crate) struct Clients {
 /// Name, role, number and grants of a pass. `None` is anybody in an open cluster.
 type User = Option<(String, Role, u64, Vec<(u64, i32)>)>;
 
-/// The client of one visitor. Its pass is renewed while a request holds this.
+/// The client of one caller. Its pass is renewed while a request holds this.
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: OnceCell<Client>,
@@ -46,8 +47,8 @@ impl Clients {
         Clients { secret: secret.clone(), advertised: advertised.to_owned(), all: Mutex::default() }
     }
 
-    /// Connects if this visitor has no client yet. Without a pass, the client shows nothing, so its work must end when the
-    /// cluster closes (`Who::while_let_in`).
+    /// Connects if this caller has no client yet. Without a pass, the client shows nothing, so its work must
+    /// end when the cluster closes (`Who::while_let_in`).
     pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<Connection>)> {
         let connection = self.connection(pass)?;
         if let Some(((trust, shown), pass)) = connection.shown.as_ref().zip(pass) {
@@ -87,7 +88,8 @@ impl Clients {
         trust.show(&pass.sign(&pass::key(&self.secret.to_array())));
     }
 
-    /// Drops idle clients, and renews the passes of the others, because a transfer may take longer than a pass lasts.
+    /// Drops idle clients, and renews the passes of the others, because a transfer may take longer than a
+    /// pass lasts.
     pub fn sweep(&self) {
         let mut all = self.all.lock();
         all.retain(|_, (connection, used)| Arc::strong_count(connection) > 1 || used.elapsed() < IDLE_MAX);

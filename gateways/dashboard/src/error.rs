@@ -1,4 +1,4 @@
-//! Refusals and failures as the API sends them: a status, a code for programs and words for people.
+//! Refusals and failures as the API sends them: a status, a code for programs and a message for people.
 
 use std::fmt;
 
@@ -6,6 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use eggs_client::{ClientError, Refusal};
+use eggs_transfer::Error as TransferError;
 use eggs_trees::ErrorKind;
 use serde::Serialize;
 
@@ -30,13 +31,13 @@ pub(crate) enum Code {
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Error {
     #[serde(rename = "error")]
-    pub words: String,
+    pub message: String,
     pub code: Code,
 }
 
 impl Code {
-    pub fn with(self, words: impl fmt::Display) -> Error {
-        Error { words: words.to_string(), code: self }
+    pub fn with(self, message: impl fmt::Display) -> Error {
+        Error { message: message.to_string(), code: self }
     }
 
     fn of(error: &ClientError) -> Code {
@@ -79,6 +80,17 @@ impl IntoResponse for Error {
 impl From<ClientError> for Error {
     fn from(error: ClientError) -> Error {
         Code::of(&error).with(error)
+    }
+}
+
+impl From<TransferError> for Error {
+    fn from(error: TransferError) -> Error {
+        match error {
+            // Downloads wait without a deadline of their own.
+            TransferError::Busy => Code::Busy.with("too many uploads at a time"),
+            TransferError::Cut | TransferError::Silent => Code::Invalid.with(error),
+            TransferError::Cluster(error) => error.into(),
+        }
     }
 }
 

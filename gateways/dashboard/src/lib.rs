@@ -1,28 +1,30 @@
 //! The dashboard on the port of the registry: its page, its logins and its HTTP API (`openapi.yaml`).
 //!
-//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link for a cookie, `visitor` finds out who sends a request,
-//! `clients` connects to the cluster as that user, and `api` has the routes. The routes of earlier versions, which only show the cluster
-//! map, are in `eggs-shuckle`.
+//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link for a cookie, `caller` finds
+//! out who sends a request, `clients` connects to the cluster as that user, and `api` has the routes. The
+//! routes of earlier versions, which only show the cluster map, are in `eggs-shuckle`.
 //!
 //! Invariants, each with a test that shows it.
 //!
 //! - **DB-1** A link logs in one browser, once (`a_link_logs_in_once`).
-//! - **DB-2** The dashboard asks the cluster with the name and role of its visitor, and a session ends when that user is removed or gets
-//!   another role (`each_route_needs_its_role`, `a_session_ends_with_the_role_of_its_user`).
-//! - **DB-3** A page of another site can neither read files nor change anything (`other_sites_trigger_nothing`).
+//! - **DB-2** The dashboard asks the cluster with the name and role of its caller, and a session ends when
+//!   that user is removed or gets another role (`each_route_needs_its_role`,
+//!   `a_session_ends_with_the_role_of_its_user`).
+//! - **DB-3** A page of another site can neither read files nor change anything
+//!   (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod api;
 mod args;
+mod caller;
 mod clients;
 mod error;
 pub mod link;
 mod page;
 mod sessions;
 mod text;
-mod visitor;
 
 use std::fmt;
 use std::path::Path;
@@ -33,7 +35,7 @@ use axum::Router;
 use axum::http::HeaderMap;
 use eggs_daemon::server::Pages;
 use eggs_daemon::{BoxFuture, Secret};
-use eggs_proto::access::{Caller, Role};
+use eggs_proto::access::{self, Role};
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::BrowserCertificate;
 use tokio_util::task::AbortOnDropHandle;
@@ -47,7 +49,8 @@ const CERTIFICATE_FILE: &str = "dashboard.pem";
 /// How often passes are renewed, and unused sessions and clients are dropped. It is much less than an epoch.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The replica of the registry in this process. It also answers while the registry has no leader, which a client does not.
+/// The replica of the registry in this process. It also answers while the registry has no leader, which a
+/// client does not.
 pub trait Registry: fmt::Debug + Send + Sync + 'static {
     fn cluster(&self) -> Option<ClusterId>;
 
@@ -58,11 +61,11 @@ pub trait Registry: fmt::Debug + Send + Sync + 'static {
 /// The dashboard of one replica of the registry. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Dashboard {
-    state: Arc<State>,
+    state: Arc<Shared>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Shared {
     registry: Box<dyn Registry>,
     secret: Secret,
     advertised: String,
@@ -76,7 +79,7 @@ struct State {
 impl Dashboard {
     /// Must be called within a tokio runtime. `directory` and `advertised` are those of the registry.
     pub fn new(registry: impl Registry, secret: &Secret, directory: &Path, advertised: &str) -> Dashboard {
-        let state = Arc::new_cyclic(|state| State {
+        let state = Arc::new_cyclic(|state| Shared {
             registry: Box::new(registry),
             secret: secret.clone(),
             advertised: advertised.to_owned(),
@@ -97,7 +100,8 @@ impl Dashboard {
         args.files().map_or(Ok(()), |(chain, key)| self.state.certificate.use_files(chain, key))
     }
 
-    /// The page and the API, to be merged with the other routes of the port. The port also needs the dashboard as its [`Pages`].
+    /// The page and the API, to be merged with the other routes of the port. The port also needs the
+    /// dashboard as its [`Pages`].
     pub fn router(&self) -> Router {
         page::router().nest("/api/v1", api::router(&self.state))
     }
@@ -112,16 +116,16 @@ impl Pages for Dashboard {
         page::is_file(path) || path == "/api/v1/session"
     }
 
-    fn visitor(&self, headers: &HeaderMap) -> Option<Caller> {
-        let State { sessions, secret, .. } = &*self.state;
+    fn visitor(&self, headers: &HeaderMap) -> Option<access::Caller> {
+        let Shared { sessions, secret, .. } = &*self.state;
         Some(match sessions.find(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
             Some(pass) => pass.caller(),
-            None => Caller::known("browser whose session has ended", Role::Stranger),
+            None => access::Caller::known("browser whose session has ended", Role::Stranger),
         })
     }
 }
 
-async fn sweep(state: Weak<State>) {
+async fn sweep(state: Weak<Shared>) {
     loop {
         tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(state) = state.upgrade() else { return };

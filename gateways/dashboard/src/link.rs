@@ -12,7 +12,7 @@ use eggs_wire::{Purpose, Trust};
 use serde::{Deserialize, Serialize};
 use tower::ServiceExt as _;
 
-use crate::visitor::REQUEST_HEADER;
+use crate::caller::REQUEST_HEADER;
 
 /// A replica that is silent for this long is away, and the next one is asked.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -42,15 +42,16 @@ pub struct Link {
 }
 
 impl Link {
-    /// What to open. `address` is `HOST:PORT` of the replica that has answered. Browsers do not send the token, which is in the fragment.
+    /// What to open. `address` is `HOST:PORT` of the replica that has answered. Browsers do not send the
+    /// token, which is in the fragment.
     pub fn url(&self, address: &str) -> String {
         let fragment = self.token.as_ref().map(|token| format!("#login={token}"));
         format!("https://{address}/{}", fragment.unwrap_or_default())
     }
 }
 
-/// A link for the user of `client`, or for a lower `role`, and the address of the replica at which it works. That is `address`, or
-/// else the first one that answers.
+/// A link for the user of `client`, or for a lower `role`, and the address of the replica at which it works.
+/// That is `address`, or else the first one that answers.
 pub fn ask<'a>(
     client: &'a Client,
     address: Option<&'a str>,
@@ -76,7 +77,8 @@ pub fn ask<'a>(
     })
 }
 
-/// The addresses that the client was given come first, because those of the map mean nothing behind a forwarded port.
+/// The addresses that the client was given come first, because those of the map mean nothing behind a
+/// forwarded port.
 async fn replicas(client: &Client) -> Result<Vec<String>, ClientError> {
     let mut addresses = client.options().shuckle.clone();
     for store in client.cluster_map().await?.stores {

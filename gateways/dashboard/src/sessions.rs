@@ -1,7 +1,7 @@
 //! Links, and the sessions that browsers get for them (DB-1).
 //!
-//! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica only, so they need no quorum and
-//! end with the process (ADR 0054).
+//! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica
+//! only, so they need no quorum and end with the process (ADR 0054).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,9 +16,11 @@ use crate::error::{Code, Result};
 
 pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those of another.
+/// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those
+/// of another.
 const PER_USER_MAX: usize = 32;
-/// No script can read the cookie, no other site can make a browser send it, and it never travels in plain text.
+/// No script can read the cookie, no other site can make a browser send it, and it never travels in plain
+/// text.
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 
 #[derive(Debug)]
@@ -127,7 +129,9 @@ mod tests {
 
     #[test]
     fn links_and_sessions_end_in_time() {
-        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let sessions = Sessions::new();
+        let secret = Secret::from_bytes([1; 32]);
+        let now = Instant::now();
         let link = sessions.link(pass("ann", 1), now).unwrap();
         assert!(sessions.find(&link, secret.gate(), now).is_none(), "a link is no session");
         assert!(sessions.log_in(&link, secret.gate(), now + LINK_LIFETIME).is_err());
@@ -139,7 +143,9 @@ mod tests {
 
     #[test]
     fn an_idle_session_outlives_its_pass_but_not_its_user() {
-        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let sessions = Sessions::new();
+        let secret = Secret::from_bytes([1; 32]);
+        let now = Instant::now();
         let gate = secret.gate();
         let [ann, bob] = [pass("ann", 1), pass("bob", 2)].map(|pass| session(&sessions, pass, gate, now));
         for epoch in 1..20 {
@@ -154,7 +160,9 @@ mod tests {
 
     #[test]
     fn many_sessions_end_only_those_of_their_user() {
-        let (sessions, secret, now) = (Sessions::new(), Secret::from_bytes([1; 32]), Instant::now());
+        let sessions = Sessions::new();
+        let secret = Secret::from_bytes([1; 32]);
+        let now = Instant::now();
         let ann = session(&sessions, pass("ann", 1), secret.gate(), now);
         for _ in 0..2 * PER_USER_MAX {
             session(&sessions, pass("bob", 2), secret.gate(), now + LINK_LIFETIME);

@@ -46,7 +46,8 @@ pub struct GatewayArgs {
 #[derive(Debug, Clone, Args)]
 #[group(id = "gateway")]
 pub struct Settings {
-    /// A certificate for S3, with its chain, as PEM. The port then speaks only TLS. A renewed one is used within a minute
+    /// A certificate for S3, with its chain, as PEM. The port then speaks only TLS. A renewed one is used
+    /// within a minute
     #[arg(long = "s3-tls-certificate", value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_certificate: Option<PathBuf>,
 

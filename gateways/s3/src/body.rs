@@ -1,45 +1,27 @@
-//! The body of a request, as `s3s` gets it: in chunks of bounded size, and with an end if its client falls silent.
+//! The body of a request, as `s3s` gets it: in chunks of bounded size, and with an end if its client falls
+//! silent.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_s3_core::chunks::Chunks;
+use eggs_transfer::RequestBody;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use s3s::{S3Error, S3Result, StdError, s3_error};
-use tokio::time::{Sleep, sleep};
+use s3s::{S3Error, S3Result, StdError};
 
-use crate::error::refused;
+use crate::error::{InS3 as _, refused};
 use crate::sums::{Claims, Hasher};
-
-/// How long a client may neither send nor read.
-pub const SILENCE_MAX: Duration = Duration::from_secs(60);
-
-/// Measures how long something has been pending.
-#[derive(Debug, Default)]
-pub struct Silence(Option<Pin<Box<Sleep>>>);
-
-impl Silence {
-    /// `None`: it has been pending for [`SILENCE_MAX`].
-    pub fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<T>) -> Poll<Option<T>> {
-        if poll.is_ready() {
-            self.0 = None;
-            return poll.map(Some);
-        }
-        self.0.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX))).as_mut().poll(cx).map(|()| None)
-    }
-}
 
 /// How a body has ended; `None` while it has not. `s3s` would report its failure as an internal error.
 pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
 
 pub struct Guarded {
-    pub incoming: Incoming,
+    pub incoming: RequestBody<Incoming>,
     pub chunks: Option<Chunks>,
     /// Those of [`Claims::unverified`].
     pub sums: Vec<(Hasher, Claims)>,
@@ -48,7 +30,6 @@ pub struct Guarded {
     pub unread: Bytes,
     /// For `s3s`.
     pub ready: VecDeque<Bytes>,
-    pub silence: Silence,
 }
 
 impl Guarded {
@@ -59,20 +40,13 @@ impl Guarded {
                 chunks.take(step, &mut self.ready).map_err(refused)?;
                 continue;
             }
-            let frame = Pin::new(&mut self.incoming).poll_frame(cx);
-            let Some(frame) =
-                ready!(self.silence.watch(cx, frame)).ok_or_else(|| s3_error!(RequestTimeout))?
-            else {
+            let Some(bytes) = ready!(self.incoming.poll_bytes(cx)).s3()? else {
                 self.chunks.as_ref().map_or(Ok(()), Chunks::end).map_err(refused)?;
                 for (hasher, claims) in self.sums.drain(..) {
                     claims.check(&hasher.finish(), None)?;
                 }
                 return Poll::Ready(Ok(None));
             };
-            let bytes = frame
-                .map_err(|_| s3_error!(IncompleteBody, "the body was cut"))?
-                .into_data()
-                .unwrap_or_default();
             self.sums.iter_mut().for_each(|(hasher, _)| hasher.update(&bytes));
             match self.chunks {
                 Some(_) => self.unread = bytes,

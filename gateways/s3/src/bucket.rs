@@ -1,5 +1,5 @@
-//! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes and removes what is on their way, and `list`
-//! reads pages for the core.
+//! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes and removes what is
+//! on their way, and `list` reads pages for the core.
 
 mod directories;
 mod list;
@@ -76,7 +76,8 @@ pub fn seconds(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed())
 }
 
-/// Whether a directory is an object. An implied one stays if an admin has given it policies, and then counts as one of a mount.
+/// Whether a directory is an object. An implied one stays if an admin has given it policies, and then counts
+/// as one of a mount.
 pub fn shown(directory: Metadata) -> Shown<Metadata> {
     let has = |name| record::find(&directory.xattrs, name).is_some();
     if has(RECORD) {
@@ -88,7 +89,8 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
-/// That of a snapshot of a bucket. If the root of the key has moved, the snapshot may be of its present or its first place.
+/// That of a snapshot of a bucket. If the root of the key has moved, the snapshot may be of its present or
+/// its first place.
 async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
     let stored = &caller.key.key;
     let present = DirectoryPaths::new(&caller.client).of_keys(vec![stored.clone()]).await.s3()?;

@@ -1,4 +1,5 @@
-//! Access keys, and for each one in use a client that acts as its user. The cluster decides what that user may do.
+//! Access keys, and for each one in use a client that acts as its user. The cluster decides what that user
+//! may do.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,12 @@ pub const FRESH: Duration = Duration::from_secs(10);
 /// The same where a new grant should show at once.
 pub const VERY_FRESH: Duration = Duration::from_millis(100);
 /// If the registry is silent for this long, a known key stays as it is (WI-10).
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(2);
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each client has connections to many hosts. The one that was idle for longest makes room.
 const KEYS_MAX: usize = 256;
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Look-ups of ids that are not known here. One that finds nothing keeps its place for `UNKNOWN_PAUSE`, which protects the registry.
+/// Look-ups of ids that are not known here. One that finds nothing keeps its place for `UNKNOWN_PAUSE`, which
+/// protects the registry.
 const LOOKUPS_MAX: usize = 16;
 const UNKNOWN_PAUSE: Duration = Duration::from_millis(50);
 
@@ -103,8 +105,11 @@ impl Callers {
         let Some(slot) = slot else { return Ok(self.look_up(id).await?.lock_owned().await) };
         let mut known = slot.lock_owned().await;
         if known.asked.elapsed() >= age_max {
-            match timeout(REGISTRY_PATIENCE, self.gateway.open_access_key(id)).await {
-                Ok(Ok(Some(key))) => (known.key, known.caller) = (key, None),
+            match timeout(REGISTRY_TIMEOUT, self.gateway.open_access_key(id)).await {
+                Ok(Ok(Some(key))) => {
+                    known.key = key;
+                    known.caller = None;
+                }
                 Ok(Ok(None)) => {
                     self.known.lock().remove(id);
                     return Err(unknown(id));
@@ -131,7 +136,8 @@ impl Callers {
             });
             return Err(unknown(id));
         };
-        let (mut all, now) = (self.known.lock(), Instant::now());
+        let mut all = self.known.lock();
+        let now = Instant::now();
         if all.len() >= KEYS_MAX {
             let oldest = all.values().map(|(_, used)| *used).min();
             all.retain(|_, (_, used)| Some(*used) != oldest);

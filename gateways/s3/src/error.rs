@@ -1,8 +1,9 @@
 //! The errors of the cluster and of the core, as errors of S3.
 
 use eggs_client::{ClientError, Refusal};
+use eggs_transfer::Error as TransferError;
 use http::StatusCode;
-use s3s::{S3Error, S3ErrorCode};
+use s3s::{S3Error, S3ErrorCode, s3_error};
 
 /// An error with a code that `s3s` may not know.
 pub fn with_code(code: &str, message: String) -> S3Error {
@@ -63,6 +64,17 @@ impl<T> InS3<T> for eggs_client::Result<T> {
 impl<T> InS3<T> for eggs_s3_core::Result<T> {
     fn s3(self) -> Result<T, S3Error> {
         self.map_err(refused)
+    }
+}
+
+impl<T> InS3<T> for eggs_transfer::Result<T> {
+    fn s3(self) -> Result<T, S3Error> {
+        self.map_err(|error| match error {
+            TransferError::Busy => s3_error!(SlowDown, "the gateway has no memory for more transfers"),
+            TransferError::Cut => s3_error!(IncompleteBody, "the body was cut"),
+            TransferError::Silent => s3_error!(RequestTimeout),
+            TransferError::Cluster(error) => failed(error),
+        })
     }
 }
 

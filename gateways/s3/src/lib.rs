@@ -1,28 +1,30 @@
-//! The S3 gateway: buckets are directories, and keys are paths (docs/internals/adr/0056). It stores and caches nothing, except access keys.
+//! The S3 gateway: buckets are directories, and keys are paths (docs/internals/adr/0056). It stores and
+//! caches nothing, except access keys.
 //!
-//! A request passes `server` (connections, TLS), `front` (the guard, then `s3s`) and one of `operations`, which works on a `bucket`
-//! with a client of its `caller`. `eggs_s3_core` decides what needs no cluster.
+//! A request passes `server` (connections, TLS), `handler` (the guard, then `s3s`) and one of `operations`,
+//! which works on a `bucket` with a client of its `caller`. `eggs_s3_core` decides what needs no cluster.
 //!
 //! Invariants of this crate:
 //!
-//! - **S3-1** A request acts only on signed headers, and only with the pass of its key (`front`, `callers`).
-//! - **S3-2** What was answered is durable, and every gateway and mount shows it. Of two conditional writes of a file, one wins
-//!   (`bucket`).
-//! - **S3-3** A list has each key that was there throughout once, in the order of bytes (`pages_are_those_of_a_sorted_map`).
+//! - **S3-1** A request acts only on signed headers, and only with the pass of its key (`handler`,
+//!   `callers`).
+//! - **S3-2** What was answered is durable, and every gateway and mount shows it. Of two conditional writes
+//!   of a file, one wins (`bucket`).
+//! - **S3-3** A list has each key that was there throughout once, in the order of bytes
+//!   (`pages_are_those_of_a_sorted_map`).
 //! - **S3-4** A body that is cut, or fails a checksum, gets no name (`body`, `sums`).
-//! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `download`, `budget`).
-//! - **S3-6** A multipart upload gives one whole object or none, and its space returns after that of the object (`operations`).
+//! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `eggs_transfer`).
+//! - **S3-6** A multipart upload gives one whole object or none, and its space returns after that of the
+//!   object (`operations`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod args;
 mod body;
 mod bucket;
-mod budget;
 mod callers;
-mod download;
 mod error;
-mod front;
+mod handler;
 mod operations;
 mod server;
 mod sums;

@@ -31,7 +31,8 @@ async fn serve(args: GatewayArgs, stop: CancellationToken) -> anyhow::Result<()>
         ),
     };
     let listener = server::bind(args.metrics_listen).await?;
-    let (watched_at, is_ready) = (listener.local_addr()?, Arc::new(AtomicBool::new(false)));
+    let watched_at = listener.local_addr()?;
+    let is_ready = Arc::new(AtomicBool::new(false));
     let seen = Arc::clone(&is_ready);
     let health = move || {
         seen.load(Ordering::Relaxed).then_some(()).ok_or_else(|| "waiting for the cluster".to_owned())

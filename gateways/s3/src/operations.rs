@@ -11,16 +11,25 @@ mod tags;
 mod uploads;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use eggs_s3_core::conditions::Conditions;
+use eggs_transfer::{Budget, Reserved};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::bucket::{Bucket, seconds};
-use crate::budget::{Budget, Reserved};
 use crate::callers::{Caller, KeyInUse};
 use crate::sums::text;
+
+/// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without an
+/// answer, and ask again after `SlowDown`.
+pub const WAIT_MAX: Duration = Duration::from_secs(45);
+/// Lists that are read at the same time. Each holds a few pages of entries, and must not wait for long
+/// transfers.
+const LISTS_MAX: usize = 32;
 
 /// The decoded parameters of a request.
 pub type Query = Arc<[(String, String)]>;
@@ -30,8 +39,36 @@ pub type Query = Arc<[(String, String)]>;
 pub struct SourceBucket(pub Box<str>);
 
 pub struct Operations {
-    pub budget: Budget,
-    pub region: Arc<str>,
+    budget: Budget,
+    lists: Arc<Semaphore>,
+    region: Arc<str>,
+}
+
+impl Operations {
+    pub fn new(budget: Budget, region: &str) -> Operations {
+        Operations { budget, lists: Arc::new(Semaphore::new(LISTS_MAX)), region: region.into() }
+    }
+
+    /// Splits a request into the input of its operation and the rest.
+    fn begin<T>(&self, request: S3Request<T>) -> S3Result<(Call, T)> {
+        let mut extensions = request.extensions;
+        let (caller, key) = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let query = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let call = Call {
+            caller,
+            key,
+            budget: self.budget.clone(),
+            lists: Arc::clone(&self.lists),
+            for_xml: extensions.remove(),
+            region: Arc::clone(&self.region),
+            headers: request.headers,
+            query,
+            source_bucket: extensions.remove(),
+            trailers: request.trailing_headers,
+            response_headers: HeaderMap::new(),
+        };
+        Ok((call, request.input))
+    }
 }
 
 /// What an operation has beside its input.
@@ -40,6 +77,7 @@ struct Call {
     caller: Arc<Caller>,
     key: KeyInUse,
     budget: Budget,
+    lists: Arc<Semaphore>,
     /// The memory of the input.
     for_xml: Option<Arc<Reserved>>,
     region: Arc<str>,
@@ -48,12 +86,17 @@ struct Call {
     source_bucket: Option<SourceBucket>,
     trailers: Option<TrailingHeaders>,
     /// Headers of the answer, beside those of the output.
-    answer: HeaderMap,
+    response_headers: HeaderMap,
 }
 
 impl Call {
     async fn bucket(&self, name: &str) -> S3Result<Bucket> {
         Bucket::new(&self.caller, name).await
+    }
+
+    async fn turn_to_list(&self) -> S3Result<SemaphorePermit<'_>> {
+        let turn = tokio::time::timeout(WAIT_MAX, self.lists.acquire()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| s3_error!(SlowDown, "the gateway reads too many lists"))
     }
 
     fn header(&self, name: &str) -> Option<&str> {
@@ -72,10 +115,11 @@ impl Call {
         }
     }
 
-    /// Leaves out a value that no header can carry, which only another program can have stored.
-    fn answer(&mut self, name: &'static str, value: &str) {
+    /// Sets a header of the response. Leaves out a value that no header can carry, which only another program
+    /// can have stored.
+    fn set_header(&mut self, name: &'static str, value: &str) {
         if let Ok(value) = HeaderValue::from_str(value) {
-            self.answer.insert(HeaderName::from_static(name), value);
+            self.response_headers.insert(HeaderName::from_static(name), value);
         }
     }
 
@@ -100,14 +144,9 @@ macro_rules! operations {
         #[async_trait::async_trait]
         impl S3 for Operations {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
-                let S3Request { input, headers, mut extensions, trailing_headers: trailers, .. } = request;
-                let ((caller, key), query) = extensions.remove().zip(extensions.remove()).ok_or_else(|| s3_error!(AccessDenied))?;
-                let (budget, region) = (self.budget.clone(), Arc::clone(&self.region));
-                let (for_xml, source_bucket, answer) = (extensions.remove(), extensions.remove(), HeaderMap::new());
-                let mut call =
-                    Call { caller, key, budget, for_xml, region, headers, query, source_bucket, trailers, answer };
+                let (mut call, input) = self.begin(request)?;
                 let output = $function(&mut call, input).await?;
-                Ok(S3Response::with_headers(output, call.answer))
+                Ok(S3Response::with_headers(output, call.response_headers))
             })*
         }
     };

@@ -11,6 +11,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClientBuilder};
 use eggs_daemon::server::{self, BindError};
 use eggs_daemon::{BoxFuture, CancellationToken};
+use eggs_transfer::{SILENCE_MAX, Silence};
 use eggs_wire::BrowserCertificate;
 use futures_util::future::{FutureExt as _, OptionFuture};
 use hyper::server::conn::http1;
@@ -23,18 +24,18 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::{TlsAcceptor, rustls};
 
 use crate::args::Settings;
-use crate::body::{SILENCE_MAX, Silence};
 use crate::callers::ANONYMOUS;
-use crate::front::Front;
+use crate::handler::Handler;
 
 /// Further connections wait in the queue of the kernel.
 const CONNECTIONS_MAX: usize = 1024;
 /// What a connection reads at once, which also limits the head of a request.
 const BUFFER_BYTES: usize = 128 << 10;
-/// A connection that ends reads on for this long. Unread bytes would reset it before its client has read the answer.
+/// A connection that ends reads on for this long. Unread bytes would reset it before its client has read the
+/// answer.
 const LINGER: Duration = Duration::from_secs(2);
 /// How long requests may take after the gateway was told to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a failure to connect or to accept, such as too many open files.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -108,25 +109,27 @@ impl Gateway {
         if self.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for access keys.
+    /// Serves until `stop`. `client` has a gateway's login or the cluster secret, and is only asked for
+    /// access keys.
     pub fn serve(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (front, mut connections) = (Arc::new(Front::new(client, &self.settings)), JoinSet::new());
+            let handler = Arc::new(Handler::new(client, &self.settings));
+            let mut connections = JoinSet::new();
             let mut sweeps = tokio::time::interval(SILENCE_MAX);
             loop {
                 metrics::gauge!("eggs_s3_connections").set(connections.len() as f64);
                 tokio::select! {
                     () = stop.cancelled() => break,
                     Some(_) = connections.join_next() => {}
-                    _ = sweeps.tick() => front.callers.sweep(),
+                    _ = sweeps.tick() => handler.callers.sweep(),
                     accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                        Ok((socket, _)) => drop(connections.spawn(connect(socket, self.tls.clone(), Arc::clone(&front), stop.clone()))),
+                        Ok((socket, _)) => drop(connections.spawn(connect(socket, self.tls.clone(), Arc::clone(&handler), stop.clone()))),
                         Err(_) => sleep(RETRY_PAUSE).await,
                     },
                 }
             }
             drop(self.listener);
-            let _ = timeout(STOP_PATIENCE, connections.join_all()).await;
+            let _ = timeout(STOP_TIMEOUT, connections.join_all()).await;
         })
     }
 }
@@ -178,20 +181,24 @@ fn tls(certificate: BrowserCertificate) -> Result<Arc<rustls::ServerConfig>, Str
 async fn connect(
     socket: TcpStream,
     tls: Option<Arc<rustls::ServerConfig>>,
-    front: Arc<Front>,
+    handler: Arc<Handler>,
     stop: CancellationToken,
 ) {
     let _ = socket.set_nodelay(true);
     let socket = Watched { socket, silence: Silence::default() };
-    let Some(tls) = tls else { return answer(socket, front, stop).await };
+    let Some(tls) = tls else { return answer(socket, handler, stop).await };
     let greeted = stop.run_until_cancelled(timeout(SILENCE_MAX, TlsAcceptor::from(tls).accept(socket)));
     if let Some(Ok(Ok(encrypted))) = Box::pin(greeted).await {
-        Box::pin(answer(encrypted, front, stop)).await;
+        Box::pin(answer(encrypted, handler, stop)).await;
     }
 }
 
-async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, front: Arc<Front>, stop: CancellationToken) {
-    let service = service_fn(|request| Arc::clone(&front).answer(request).map(Ok::<_, Infallible>).boxed());
+async fn answer(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    handler: Arc<Handler>,
+    stop: CancellationToken,
+) {
+    let service = service_fn(|request| Arc::clone(&handler).answer(request).map(Ok::<_, Infallible>).boxed());
     let mut http = http1::Builder::new();
     // With `half_close`, an operation of several steps is not dropped in the middle when its client leaves.
     http.timer(TokioTimer::new())

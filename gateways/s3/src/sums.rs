@@ -49,7 +49,8 @@ impl Claims {
         Ok(Claims { md5, algorithm, value, is_trailing: trailer.is_some() })
     }
 
-    /// What `s3s` and the operations do not verify of a body: the checksums of XML, and a SHA-256 that is not part of a signature.
+    /// What `s3s` and the operations do not verify of a body: the checksums of XML, and a SHA-256 that is not
+    /// part of a signature.
     pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
         let has = |parameter| query.iter().any(|(name, _)| name == parameter);
         let is_of_bucket = !percent_decode_str(request.uri.path().trim_matches('/')).any(|byte| byte == b'/');

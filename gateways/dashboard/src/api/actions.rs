@@ -1,4 +1,5 @@
-//! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a copy of the map.
+//! Draining and removing hosts and disks. Each action says its effect first, which it finds by changing a
+//! copy of the map.
 
 use axum::Json;
 use axum::routing::{get, post};
@@ -14,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::{is_root_served, unreadable};
 use super::{DONE, Done, Input, Params, Routes};
+use crate::caller::Caller;
 use crate::error::{Code, Result};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/actions", post(act)).route("/actions/effect", get(preview))
@@ -71,17 +72,15 @@ impl Verb {
     }
 }
 
-async fn preview(visitor: Visitor, Params(action): Params<Action>) -> Result<Json<Effect>> {
-    visitor.who.need(Role::Reader, "looking at the cluster")?;
-    Ok(Json(look(&visitor, &action).await?.0))
+async fn preview(caller: Caller, Params(action): Params<Action>) -> Result<Json<Effect>> {
+    caller.who.need(Role::Reader, "looking at the cluster")?;
+    Ok(Json(look(&caller, &action).await?.0))
 }
 
-async fn act(
-    visitor: Visitor,
-    Input(Order { action, accepted_warning }): Input<Order>,
-) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "changing the cluster")?;
-    let ((effect, map), client) = (look(&visitor, &action).await?, &visitor.client);
+async fn act(caller: Caller, Input(Order { action, accepted_warning }): Input<Order>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "changing the cluster")?;
+    let (effect, map) = look(&caller, &action).await?;
+    let client = &caller.client;
     if let Some(why) =
         effect.refusal.or(effect.warning.filter(|warning| Some(warning) != accepted_warning.as_ref()))
     {
@@ -96,11 +95,11 @@ async fn act(
     Ok(DONE)
 }
 
-async fn look(visitor: &Visitor, action: &Action) -> Result<(Effect, ClusterMapReply)> {
-    let map = eggs_report::heard_map(&visitor.client).await.map_err(|error| Code::Unavailable.with(error))?;
+async fn look(caller: &Caller, action: &Action) -> Result<(Effect, ClusterMapReply)> {
+    let map = eggs_report::heard_map(&caller.client).await.map_err(|error| Code::Unavailable.with(error))?;
     // Disks must be removable while the shard of the root is down.
     let policies = match is_root_served(&map) {
-        true => visitor.client.policies("/").await?.effective,
+        true => caller.client.policies("/").await?.effective,
         false => eggs_proto::policy::defaults(),
     };
     Ok((effect(&map, &policies, action)?, map))
@@ -116,7 +115,8 @@ fn effect(
     policies: &Policies,
     Action { action: verb, target }: &Action,
 ) -> Result<Effect> {
-    let (mut after, (set, clear)) = (map.clone(), verb.flags());
+    let mut after = map.clone();
+    let (set, clear) = verb.flags();
     let is_of_host = matches!(verb, Verb::DrainHost | Verb::UndrainHost);
     let id = if is_of_host { None } else { Some(disk(map, target)?.id) };
     for info in &mut after.block_services {
@@ -160,8 +160,8 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effe
         let title = format!("Put {host} back into use");
         return Ok(Effect { title, effects, command: command + " --undo", ..Effect::default() });
     }
-    let (left, own) =
-        (LeftOnHost::of(after, host), after.block_services.iter().filter(|info| disks::is_on(info, host)));
+    let left = LeftOnHost::of(after, host);
+    let own = after.block_services.iter().filter(|info| disks::is_on(info, host));
     let used = own.fold(0, |sum: u64, info| sum.saturating_add(info.used_bytes));
     let replicas = |number: u32| count(number.into(), "replica", "replicas");
     let effects = vec![
@@ -182,7 +182,9 @@ fn of_host(after: &mut ClusterMapReply, host: &str, drains: bool) -> Result<Effe
 }
 
 fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceInfo, verb: Verb) -> Effect {
-    let (id, name, used) = (BlockServiceId(disk.id), place(disk), bytes(disk.used_bytes));
+    let id = BlockServiceId(disk.id);
+    let name = place(disk);
+    let used = bytes(disk.used_bytes);
     let mut effect = Effect::default();
     (effect.title, effect.command, effect.effects) = match verb {
         Verb::DrainDisk => (
@@ -197,10 +199,10 @@ fn of_disk(map: &ClusterMapReply, after: &ClusterMapReply, disk: &BlockServiceIn
             format!("Replace {name}"),
             format!("eggsctl disk remove {id}"),
             vec![
-                format!("The cluster gives this disk up, and rebuilds its {used} from other disks."),
+                format!("The cluster removes this disk, and rebuilds its {used} from other disks."),
                 format!("Until that is done, you can lose: {}.", Safety::of(after)),
                 format!(
-                    "Then put a new disk into {}, and run `eggsctl disk replace {id}` there. For another folder, use `eggsctl disk add`.",
+                    "Then put a new disk into {}, and run `eggsctl disk replace {id}` there. For another directory, use `eggsctl disk add`.",
                     host(disk)
                 ),
             ],
@@ -295,7 +297,8 @@ mod tests {
         let mut map = map();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         for flags in [flags::STALE, flags::LOST | flags::DECOMMISSIONED] {
-            (map.block_services[1].id, map.block_services[1].flags) = (1, flags);
+            map.block_services[1].id = 1;
+            map.block_services[1].flags = flags;
             let warning = of(&map, Verb::RemoveDisk, &id).warning.unwrap();
             assert!(warning.contains("would be lost") && warning.contains("still works"), "{warning}");
         }

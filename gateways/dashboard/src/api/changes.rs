@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::routing::{delete, post};
 use eggs_client::Client;
 use eggs_daemon::Secret;
@@ -17,10 +17,10 @@ use tokio::sync::Semaphore;
 
 use super::content::new_entry;
 use super::{DONE, Done, Input, Params, Routes};
-use crate::State;
+use crate::Shared;
+use crate::caller::{Caller, Who};
 use crate::error::{Code, Error, Result};
 use crate::text::{Instant, Path};
-use crate::visitor::{Visitor, Who};
 
 /// Operations on trees that run at a time. Others wait.
 const RUNNING_MAX: usize = 4;
@@ -102,42 +102,46 @@ impl Refusals {
     }
 }
 
-async fn make_directory(visitor: Visitor, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
-    visitor.who.need_anywhere(Role::Writer, "making a directory")?;
-    new_entry(&visitor, &new.path).await?.directory().await?;
+async fn make_directory(caller: Caller, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
+    caller.who.need_anywhere(Role::Writer, "making a directory")?;
+    new_entry(&caller, &new.path).await?.directory().await?;
     Ok(DONE)
 }
 
 async fn remove(
-    With(state): With<Arc<State>>,
-    visitor: Visitor,
-    Params(asked): Params<Removal>,
+    State(state): State<Arc<Shared>>,
+    caller: Caller,
+    Params(request): Params<Removal>,
 ) -> Result<Json<Value>> {
-    visitor.who.need_anywhere(Role::Writer, "deleting")?;
-    let sender = (visitor.who.clone(), state.secret.clone());
+    caller.who.need_anywhere(Role::Writer, "deleting")?;
+    let sender = (caller.who.clone(), state.secret.clone());
     let work = async move {
-        let (visitor, refusals) = (visitor, Refusals::default());
-        let (trees, options) =
-            (refusals.trees(&visitor.client), RemoveOptions::new().recursive(asked.recursive));
-        let removed = trees.remove(&asked.path.0, &options).await.map_err(|failed| refusals.or(failed))?;
+        let caller = caller;
+        let refusals = Refusals::default();
+        let trees = refusals.trees(&caller.client);
+        let options = RemoveOptions::new().recursive(request.recursive);
+        let removed = trees.remove(&request.path.0, &options).await.map_err(|failed| refusals.or(failed))?;
         Ok(Json(json!({ "files": removed.files, "directories": removed.directories })))
     };
     state.api.trees.finish(sender, work).await
 }
 
 async fn restore(
-    With(state): With<Arc<State>>,
-    visitor: Visitor,
-    Input(asked): Input<Restore>,
+    State(state): State<Arc<Shared>>,
+    caller: Caller,
+    Input(request): Input<Restore>,
 ) -> Result<Json<Value>> {
-    visitor.who.need_anywhere(Role::Writer, "restoring")?;
-    let sender = (visitor.who.clone(), state.secret.clone());
+    caller.who.need_anywhere(Role::Writer, "restoring")?;
+    let sender = (caller.who.clone(), state.secret.clone());
     let work = async move {
-        let (visitor, refusals) = (visitor, Refusals::default());
-        let (client, Path(path), at) = (&visitor.client, &asked.path, Instant::or_now(asked.at));
-        let parents = if asked.to.is_none() { restore_parents(client, path, at).await? } else { 0 };
+        let caller = caller;
+        let refusals = Refusals::default();
+        let client = &caller.client;
+        let Path(path) = &request.path;
+        let at = Instant::or_now(request.at);
+        let parents = if request.to.is_none() { restore_parents(client, path, at).await? } else { 0 };
         let at = whole_at(client, path, at).await?;
-        let to = match &asked.to {
+        let to = match &request.to {
             Some(Path(to)) => Some(to.clone()),
             None => target(client, path, at).await?,
         };
@@ -145,7 +149,7 @@ async fn restore(
             .at(at)
             .to(to)
             .recursive(true)
-            .replace(asked.replace)
+            .replace(request.replace)
             .copy_moved(!at.is_unset());
         let restored = match refusals.trees(client).undelete(path, &options).await {
             Ok(restored) => restored,
@@ -155,7 +159,7 @@ async fn restore(
             Err(failed) => return Err(refusals.or(failed)),
         };
         Ok(Json(json!({
-            "path": asked.to.as_ref().unwrap_or(&asked.path),
+            "path": request.to.as_ref().unwrap_or(&request.path),
             "files": restored.files + restored.copied,
             "directories": restored.directories + parents,
             "refused": Value::from_iter(refusals.0.lock().iter().map(ToString::to_string)),
@@ -164,8 +168,8 @@ async fn restore(
     state.api.trees.finish(sender, work).await
 }
 
-/// The path itself, if its directory is another one than at `at`. Without a target, the name would return to the earlier directory,
-/// wherever that is now.
+/// The path itself, if its directory is another one than at `at`. Without a target, the name would return to
+/// the earlier directory, wherever that is now.
 async fn target(client: &Client, path: &ClusterPath, at: Time) -> Result<Option<ClusterPath>> {
     if at.is_unset() || path.is_root() {
         return Ok(None);
@@ -184,7 +188,8 @@ async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Resul
     }
     // Nothing is changed for a path that did not exist.
     client.at(at).resolve(path).await?;
-    let (mut above, mut restored) = (ClusterPath::root(), 0);
+    let mut above = ClusterPath::root();
+    let mut restored = 0;
     for name in path.parent().components() {
         above = above.join(name);
         if client.resolve(&above).await.is_err_and(|error| error.is_not_found()) {
@@ -196,8 +201,8 @@ async fn restore_parents(client: &Client, path: &ClusterPath, at: Time) -> Resul
     Ok(restored)
 }
 
-/// The instant to restore; unset is the last removal. A listing gives a deleted directory the instant just before its death. It was empty
-/// then, so the caller means the directory as it was before its removal began.
+/// The instant to restore; unset is the last removal. A listing gives a deleted directory the instant just
+/// before its death. It was empty then, so the caller means the directory as it was before its removal began.
 async fn whole_at(client: &Client, path: &ClusterPath, at: Time) -> Result<Time> {
     if at.is_unset() || path.is_root() || !client.at(at).resolve(path).await?.is_directory() {
         return Ok(at);

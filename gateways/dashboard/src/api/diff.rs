@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::surveys::Survey;
 use super::{Params, Routes, kind_of};
+use crate::caller::Caller;
 use crate::error::{Code, Result};
 use crate::text::{Instant, Name, Path};
-use crate::visitor::Visitor;
 
 const LIMIT: usize = 500;
 const LIMIT_MAX: usize = 5000;
@@ -32,7 +32,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct DiffQuery {
     path: Path,
     from: Instant,
     to: Option<Instant>,
@@ -62,11 +62,12 @@ impl Observer for Gathered {
 }
 
 async fn diff(
-    visitor: Visitor,
+    caller: Caller,
     _survey: Survey,
-    Params(Asked { path: Path(path), from, to, limit }): Params<Asked>,
+    Params(DiffQuery { path: Path(path), from, to, limit }): Params<DiffQuery>,
 ) -> Result<Json<Value>> {
-    let (client, limit) = (&visitor.client, limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX));
+    let client = &caller.client;
+    let limit = limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     if to.is_some_and(|to| to < from) {
         return Err(Code::Invalid.with("`from` must not be later than `to`"));
     }
@@ -91,7 +92,8 @@ async fn diff(
 }
 
 async fn row(client: &Client, difference: Difference, from: Time, with_login: bool) -> Value {
-    let (path, before) = (difference.path.to_bytes(), difference.moved_from.map(|before| before.to_bytes()));
+    let path = difference.path.to_bytes();
+    let before = difference.moved_from.map(|before| before.to_bytes());
     let (change, size) = match difference.change {
         Change::Added => ("added", difference.size),
         Change::Removed => ("removed", difference.size_before),

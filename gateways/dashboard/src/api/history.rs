@@ -1,4 +1,5 @@
-//! What the registry has recorded: activity, growth, events and the audit log. In a series, `null` is a gap and 0 is a measured zero.
+//! What the registry has recorded: activity, growth, events and the audit log. In a series, `null` is a gap
+//! and 0 is a measured zero.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Params, Routes};
+use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::Instant;
-use crate::visitor::Visitor;
 
 /// The clients, and the users, that are listed as the busiest.
 const BUSIEST_MAX: usize = 20;
@@ -71,12 +72,12 @@ fn operations(sample: &HistorySample) -> u64 {
     sample.metadata_requests.saturating_add(sample.block_requests)
 }
 
-async fn activity(visitor: Visitor, Params(Ranged { range }): Params<Ranged>) -> Result<Json<Value>> {
+async fn activity(caller: Caller, Params(Ranged { range }): Params<Ranged>) -> Result<Json<Value>> {
     let asked = match range {
         Range::Hour => HistoryRange::Hour,
         Range::Month => HistoryRange::Month,
     };
-    let history = visitor.client.cluster_history(asked).await?;
+    let history = caller.client.cluster_history(asked).await?;
     // Three decimals keep the answer short.
     let rates = |count: fn(&HistorySample) -> u64| {
         series(&history, |sample| {
@@ -128,14 +129,14 @@ fn with_sums(mut row: Value, clients: &[&BusyClient]) -> Value {
     row["operations"] = sum(clients, |client| client.requests).into();
     row["read_bytes"] = sum(clients, |client| client.read_bytes).into();
     row["written_bytes"] = sum(clients, |client| client.written_bytes).into();
-    let (hits, misses) =
-        (sum(clients, |client| client.cache.hits), sum(clients, |client| client.cache.misses));
+    let hits = sum(clients, |client| client.cache.hits);
+    let misses = sum(clients, |client| client.cache.misses);
     row["cache_hit_ratio"] = hit_ratio(hits, misses).into();
     row
 }
 
-async fn busiest(visitor: Visitor) -> Result<Json<Value>> {
-    let clients = visitor.client.busiest_clients().await?;
+async fn busiest(caller: Caller) -> Result<Json<Value>> {
+    let clients = caller.client.busiest_clients().await?;
     let mut users = BTreeMap::<&str, Vec<&BusyClient>>::new();
     for (user, client) in clients.iter().filter_map(|client| Some((client.user.as_deref()?, client))) {
         users.entry(user).or_default().push(client);
@@ -158,9 +159,10 @@ async fn busiest(visitor: Visitor) -> Result<Json<Value>> {
     Ok(Json(json!({ "clients": Value::from_iter(clients), "users": Value::from_iter(users) })))
 }
 
-async fn growth(visitor: Visitor) -> Result<Json<Value>> {
-    let history = visitor.client.cluster_history(HistoryRange::Month).await?;
-    let (usage, days) = (history.total.usage, |time: Duration| time.as_secs_f64() / DAY_SECONDS);
+async fn growth(caller: Caller) -> Result<Json<Value>> {
+    let history = caller.client.cluster_history(HistoryRange::Month).await?;
+    let usage = history.total.usage;
+    let days = |time: Duration| time.as_secs_f64() / DAY_SECONDS;
     let (outlook, filling) = match history.forecast {
         None => ("too_early", None),
         Some(Forecast { full_in: None, .. }) => ("steady", None),
@@ -186,8 +188,8 @@ async fn growth(visitor: Visitor) -> Result<Json<Value>> {
     })))
 }
 
-async fn events(visitor: Visitor, Params(paged): Params<Paged>) -> Result<Json<Value>> {
-    let page = visitor.client.events(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
+async fn events(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
+    let page = caller.client.events(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
     let events = page.items.into_iter().map(|event| {
         json!({
             "id": event.id.to_string(),
@@ -203,17 +205,17 @@ async fn events(visitor: Visitor, Params(paged): Params<Paged>) -> Result<Json<V
     Ok(Json(json!({ "events": Value::from_iter(events), "next": page.next.map(|id| id.to_string()) })))
 }
 
-async fn problems(visitor: Visitor) -> Result<Json<Value>> {
-    let problems = visitor.client.problems().await?.into_iter().map(|problem| {
+async fn problems(caller: Caller) -> Result<Json<Value>> {
+    let problems = caller.client.problems().await?.into_iter().map(|problem| {
         let disk = problem.disk.map(|disk| disk.to_string());
         json!({ "kind": problem.kind, "host": problem.host, "disk": disk, "since": Instant(problem.since) })
     });
     Ok(Json(json!({ "problems": Value::from_iter(problems) })))
 }
 
-async fn audit(visitor: Visitor, Params(paged): Params<Paged>) -> Result<Json<Value>> {
-    visitor.who.need(Role::Admin, "reading the audit log")?;
-    let page = visitor.client.audit_log(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
+async fn audit(caller: Caller, Params(paged): Params<Paged>) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "reading the audit log")?;
+    let page = caller.client.audit_log(paged.before, paged.limit.unwrap_or(PAGE_DEFAULT)).await?;
     let entries = page.items.into_iter().map(|entry| {
         json!({
             "id": entry.id.to_string(),

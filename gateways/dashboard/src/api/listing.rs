@@ -1,4 +1,5 @@
-//! A page of a directory at an instant: its living names, merged with the names that were deleted before then.
+//! A page of a directory at an instant: its living names, merged with the names that were deleted before
+//! then.
 //!
 //! A page costs a bounded number of requests, however many names and deaths the directory has.
 
@@ -16,9 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::content::preview;
 use super::{Params, Routes, kind_of};
+use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::{Instant, Name, Path};
-use crate::visitor::Visitor;
 
 const LIMIT: usize = 200;
 const LIMIT_MAX: usize = 1000;
@@ -33,7 +34,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct ListingQuery {
     path: Path,
     at: Option<Instant>,
     #[serde(default)]
@@ -82,33 +83,35 @@ struct Page {
     end: Option<Bytes>,
 }
 
-async fn list(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json<Listing>> {
-    let (client, Path(path)) = (&visitor.client, &asked.path);
-    let (view, limit) =
-        (client.at(Instant::or_now(asked.at)), asked.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX));
+async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Json<Listing>> {
+    let client = &caller.client;
+    let Path(path) = &query.path;
+    let view = client.at(Instant::or_now(query.at));
+    let limit = query.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     let directory = view.directory(path).await?.inode();
     let options = ListOptions {
-        prefix: asked.prefix.0,
-        after: asked.after.0,
+        prefix: query.prefix.0,
+        after: query.after.0,
         attributes: true,
         ..ListOptions::default()
     };
     let mut page =
         living(&view, directory, ListOptions { page: limit as u32, ..options.clone() }, limit).await?;
-    let at = asked.at.map_or_else(|| client.now(), |at| at.0);
-    if asked.deleted || asked.at.is_some() {
+    let at = query.at.map_or_else(|| client.now(), |at| at.0);
+    if query.deleted || query.at.is_some() {
         let deaths = deaths(client, directory, options, at, page.end.as_ref()).await?;
-        page.merge(deaths, at, asked.deleted);
+        page.merge(deaths, at, query.deleted);
     }
     page.truncate(limit);
     let directory = client.names_in(directory, path.to_string())?;
-    let rows = page.entries.into_values().map(|found| row(client, &directory, path, found, at, asked.at));
+    let rows = page.entries.into_values().map(|found| row(client, &directory, path, found, at, query.at));
     let entries = stream::iter(Vec::from_iter(rows)).buffered(STATS_AT_ONCE).collect().await;
-    Ok(Json(Listing { path: asked.path.clone(), at: Instant(at), entries, next: page.end.map(Name) }))
+    Ok(Json(Listing { path: query.path.clone(), at: Instant(at), entries, next: page.end.map(Name) }))
 }
 
 async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<Page> {
-    let (mut listing, mut page) = (view.list_inode(directory, options), Page::default());
+    let mut listing = view.list_inode(directory, options);
+    let mut page = Page::default();
     while page.entries.len() < limit
         && let Some(entries) = listing.next_page().await?
     {
@@ -133,7 +136,8 @@ async fn deaths(
     let list = |after| {
         client.list_inode(directory, ListOptions { after, ..options.clone() }).without_asking_others()
     };
-    let (mut after, mut page) = (options.after.clone(), Page::default());
+    let mut after = options.after.clone();
+    let mut page = Page::default();
     for _ in 0..DEAD_PAGES_MAX {
         let mut listing = list(after.clone());
         let mut entries = listing.next_page_with_logins().await?.unwrap_or_default();
@@ -179,7 +183,9 @@ impl Page {
             let was_gone = death.died_at.is_some_and(|died_at| died_at <= at);
             match self.entries.get_mut(&name) {
                 Some((living, ended_by)) if !was_gone => {
-                    (living.died_at, living.owned, *ended_by) = (death.died_at, death.owned, by);
+                    living.died_at = death.died_at;
+                    living.owned = death.owned;
+                    *ended_by = by;
                 }
                 None if was_gone && with_deleted => drop(self.entries.insert(name, (death, by))),
                 _ => {}
@@ -217,10 +223,12 @@ async fn row(
     at: Time,
     asked: Option<Instant>,
 ) -> Row {
-    let (kind, gone_at) = (kind_of(entry.target), entry.died_at.filter(|died_at| *died_at <= at));
+    let kind = kind_of(entry.target);
+    let gone_at = entry.died_at.filter(|died_at| *died_at <= at);
     let is_replaced =
         entry.died_at.is_some() && asked.is_some() && directory.lookup(&entry.name).await.is_ok();
-    // An entry that was restored no longer owns its inode, like one that was moved. Only its version tells them apart.
+    // An entry that was restored no longer owns its inode, like one that was moved. Only its version tells
+    // them apart.
     let went = if is_replaced && !entry.owned { went(directory, &entry).await } else { None };
     let metadata = match entry.metadata {
         None if kind != "directory" => client.stat_inode(entry.target).await.ok(),

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::surveys::Survey;
 use super::{Input, Params, Routes, kind_of};
+use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::{Instant, Path};
-use crate::visitor::Visitor;
 
 /// The entries of each map that a timeline reads. The shards have no index by time.
 const ENTRIES_MAX: usize = 20_000;
@@ -34,7 +34,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct PastQuery {
     path: Path,
     at: Option<Instant>,
     limit: Option<usize>,
@@ -63,11 +63,12 @@ struct Moment {
 }
 
 async fn timeline(
-    visitor: Visitor,
+    caller: Caller,
     _survey: Survey,
-    Params(Asked { path: Path(path), at, .. }): Params<Asked>,
+    Params(PastQuery { path: Path(path), at, .. }): Params<PastQuery>,
 ) -> Result<Json<Value>> {
-    let (client, at) = (&visitor.client, Instant::or_now(at));
+    let client = &caller.client;
+    let at = Instant::or_now(at);
     let directory = client.at(at).directory(&path).await?.inode();
     let (living, dead, snapshots, found) = tokio::try_join!(
         changes(client, directory, false),
@@ -75,7 +76,9 @@ async fn timeline(
         snapshots_over(client, &path, at),
         async { Ok(client.at(at).lookup(&path).await?) },
     )?;
-    let (now, complete, mut changes) = (client.now(), living.1 && dead.1, [living.0, dead.0].concat());
+    let now = client.now();
+    let complete = living.1 && dead.1;
+    let mut changes = [living.0, dead.0].concat();
     changes.sort_unstable();
     let kept = found.policies.retention.and_then(|retention| retention.kept?.keep_ns).unwrap_or(u64::MAX);
     // The root has no time of creation.
@@ -94,7 +97,9 @@ async fn timeline(
 /// When the entries of one map came and went, and whether these are all.
 async fn changes(client: &Client, directory: InodeId, dead: bool) -> Result<(Vec<(Time, Change)>, bool)> {
     let listing = client.list_inode(directory, ListOptions { dead, ..ListOptions::default() });
-    let (mut listing, mut changes, mut count) = (listing.without_asking_about_moves(), Vec::new(), 0);
+    let mut listing = listing.without_asking_about_moves();
+    let mut changes = Vec::new();
+    let mut count = 0;
     while count < ENTRIES_MAX {
         let page = match listing.next_page().await {
             // A deleted directory has no living map.
@@ -118,7 +123,8 @@ fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
     let cuts = Vec::from_iter(BTreeSet::from_iter(cuts));
     let moment = |part: &[(Time, Change)]| {
         let added = part.iter().filter(|(_, change)| *change == Change::Added).count();
-        let (at, before) = (Instant(part.last()?.0), Instant::before(part.first()?.0));
+        let at = Instant(part.last()?.0);
+        let before = Instant::before(part.first()?.0);
         Some(Moment { at, before, added, removed: part.len() - added })
     };
     cuts.windows(2).filter_map(|cut| moment(&changes[cut[0]..cut[1]])).collect()
@@ -126,7 +132,9 @@ fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
 
 /// The snapshots of a directory and of those above it, oldest first.
 async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<Snapshot>> {
-    let (mut all, mut over, mut path) = (client.snapshots().await?, Vec::new(), path.clone());
+    let mut all = client.snapshots().await?;
+    let mut over = Vec::new();
+    let mut path = path.clone();
     while !all.is_empty() {
         let directory = client.at(at).directory(&path).await?.inode();
         let own = all.extract_if(.., |snapshot| snapshot.directory == directory);
@@ -150,23 +158,26 @@ fn json_snapshot(snapshot: &Snapshot) -> Value {
     })
 }
 
-async fn snapshot(visitor: Visitor, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
-    visitor.who.need_anywhere(Role::Writer, "making a snapshot")?;
-    let made_by = visitor.who.name().unwrap_or("dashboard").to_owned();
+async fn snapshot(caller: Caller, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Writer, "making a snapshot")?;
+    let made_by = caller.who.name().unwrap_or("dashboard").to_owned();
     let options = eggs_trees::SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by));
-    let trees = eggs_trees::Trees::new(&visitor.client);
+    let trees = eggs_trees::Trees::new(&caller.client);
     Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?)))
 }
 
-async fn versions(visitor: Visitor, Params(asked): Params<Asked>) -> Result<Json<Value>> {
-    let (client, at, above) = (&visitor.client, Instant::or_now(asked.at), asked.path.0.parent());
-    let mut all = client.at(at).versions(&asked.path.0).await?;
+async fn versions(caller: Caller, Params(query): Params<PastQuery>) -> Result<Json<Value>> {
+    let client = &caller.client;
+    let at = Instant::or_now(query.at);
+    let above = query.path.0.parent();
+    let mut all = client.at(at).versions(&query.path.0).await?;
     let is_former = !at.is_unset()
         && match client.directory(&above).await {
             Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => true,
             now => now?.inode() != client.at(at).directory(&above).await?.inode(),
         };
-    let (limit, mut versions) = (asked.limit.unwrap_or(VERSIONS).clamp(1, VERSIONS_MAX), Vec::new());
+    let limit = query.limit.unwrap_or(VERSIONS).clamp(1, VERSIONS_MAX);
+    let mut versions = Vec::new();
     while versions.len() < limit
         && let Some(version) = all.next().await?
     {

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::users::TypedRole;
 use super::{DONE, Done, Input, Params, Routes};
+use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::{Inode, Instant, Name, Path};
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -48,9 +48,9 @@ struct OldKey {
     id: String,
 }
 
-async fn grants(visitor: Visitor) -> Result<Json<Value>> {
-    let client = &visitor.client;
-    let grants = match visitor.who.role() {
+async fn grants(caller: Caller) -> Result<Json<Value>> {
+    let client = &caller.client;
+    let grants = match caller.who.role() {
         Role::Admin => client.grants(None).await?,
         _ => client.own_grants().await?,
     };
@@ -67,22 +67,22 @@ async fn grants(visitor: Visitor) -> Result<Json<Value>> {
     Ok(Json(json!({ "grants": Value::from_iter(grants), "now": Instant(client.now()) })))
 }
 
-async fn grant(visitor: Visitor, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "granting")?;
-    visitor.client.grant(&new.user, &new.path.0, new.role.of_user()).await?;
+async fn grant(caller: Caller, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "granting")?;
+    caller.client.grant(&new.user, &new.path.0, new.role.of_user()).await?;
     Ok(DONE)
 }
 
-async fn revoke(visitor: Visitor, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "revoking")?;
-    visitor.client.revoke_inode(&old.user, old.inode.0).await?;
+async fn revoke(caller: Caller, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "revoking")?;
+    caller.client.revoke_inode(&old.user, old.inode.0).await?;
     Ok(DONE)
 }
 
-async fn keys(visitor: Visitor) -> Result<Json<Value>> {
-    visitor.who.need(Role::Admin, "seeing access keys")?;
-    let keys = visitor.client.access_keys(None).await?;
-    let keys = DirectoryPaths::new(&visitor.client).of_keys(keys).await?;
+async fn keys(caller: Caller) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "seeing access keys")?;
+    let keys = caller.client.access_keys(None).await?;
+    let keys = DirectoryPaths::new(&caller.client).of_keys(keys).await?;
     let json = |(key, is_found): (AccessKey, Option<bool>)| {
         json!({
             "id": key.id,
@@ -98,15 +98,15 @@ async fn keys(visitor: Visitor) -> Result<Json<Value>> {
     Ok(Json(json!({ "keys": Value::from_iter(keys.into_iter().map(json)) })))
 }
 
-async fn add_key(visitor: Visitor, Input(new): Input<NewKey>) -> Result<Json<Value>> {
-    visitor.who.need(Role::Admin, "making an access key")?;
+async fn add_key(caller: Caller, Input(new): Input<NewKey>) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "making an access key")?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
-    let (key, secret) = visitor.client.add_access_key(&new.user, &settings).await?;
+    let (key, secret) = caller.client.add_access_key(&new.user, &settings).await?;
     Ok(Json(json!({ "id": key.id, "secret": secret })))
 }
 
-async fn remove_key(visitor: Visitor, Params(old): Params<OldKey>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "removing an access key")?;
-    visitor.client.remove_access_key(&old.id).await?;
+async fn remove_key(caller: Caller, Params(old): Params<OldKey>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "removing an access key")?;
+    caller.client.remove_access_key(&old.id).await?;
     Ok(DONE)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Json;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::http::{Extensions, HeaderMap, header};
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 
 use super::users::TypedRole;
 use super::{DONE, Input, Routes};
-use crate::State;
+use crate::Shared;
+use crate::caller::{Login, Who};
 use crate::error::{Code, Result};
 use crate::link::Link;
 use crate::sessions::LINK_LIFETIME;
-use crate::visitor::{Login, Who};
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/session", get(show).post(log_in).delete(log_out)).route("/links", post(link))
@@ -37,8 +37,9 @@ struct Token {
     token: String,
 }
 
-async fn show(With(state): With<Arc<State>>, who: Who) -> Json<Value> {
-    let (role, closed) = (who.role(), state.secret.gate().is_closed());
+async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
+    let role = who.role();
+    let closed = state.secret.gate().is_closed();
     Json(json!({
         "closed": closed,
         "user": who.name(),
@@ -55,7 +56,7 @@ async fn show(With(state): With<Arc<State>>, who: Who) -> Json<Value> {
     }))
 }
 
-async fn link(With(state): With<Arc<State>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
+async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewLink>) -> Result<Json<Link>> {
     who.check_name()?;
     // Otherwise a session could outlive its end and its logout.
     if who.login == Login::Link {
@@ -78,7 +79,7 @@ async fn link(With(state): With<Arc<State>>, who: Who, Input(new): Input<NewLink
 }
 
 async fn log_in(
-    With(state): With<Arc<State>>,
+    State(state): State<Arc<Shared>>,
     extensions: Extensions,
     headers: HeaderMap,
     Input(Token { token }): Input<Token>,
@@ -91,9 +92,9 @@ async fn log_in(
     state.sessions.log_out(&headers);
     let who = Who { login: Login::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
-    Ok(([(header::SET_COOKIE, cookie)], show(With(state), who).await))
+    Ok(([(header::SET_COOKIE, cookie)], show(State(state), who).await))
 }
 
-async fn log_out(With(state): With<Arc<State>>, headers: HeaderMap) -> impl IntoResponse {
+async fn log_out(State(state): State<Arc<Shared>>, headers: HeaderMap) -> impl IntoResponse {
     ([(header::SET_COOKIE, state.sessions.log_out(&headers))], DONE)
 }

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 
 use super::surveys::Survey;
 use super::{DONE, Done, Input, Params, Routes};
+use crate::caller::{Caller, Login};
 use crate::error::Result;
 use crate::text::{Instant, Path};
-use crate::visitor::{Login, Visitor};
 
 const CHILDREN: usize = 100;
 const CHILDREN_MAX: usize = 1000;
@@ -27,7 +27,7 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
-struct Asked {
+struct SpaceQuery {
     path: Path,
     limit: Option<usize>,
 }
@@ -40,11 +40,12 @@ struct NewQuota {
 }
 
 async fn space(
-    visitor: Visitor,
+    caller: Caller,
     _survey: Survey,
-    Params(Asked { path: Path(path), limit }): Params<Asked>,
+    Params(SpaceQuery { path: Path(path), limit }): Params<SpaceQuery>,
 ) -> Result<Json<Value>> {
-    let (client, began) = (&visitor.client, visitor.client.now());
+    let client = &caller.client;
+    let began = caller.client.now();
     let own = Trees::new(client).usage(&path).await?;
     let mut children = client.census().await?.children(own.inode).await?;
     children.retain(|child| !child.is_deleted || child.usage.past_files > 0);
@@ -52,7 +53,8 @@ async fn space(
     children.dedup_by(|later, first| {
         let is_same = later.is_deleted && first.is_deleted && later.name == first.name;
         if is_same {
-            let (sum, more) = (&mut first.usage, later.usage);
+            let sum = &mut first.usage;
+            let more = later.usage;
             sum.past_files = sum.past_files.saturating_add(more.past_files);
             sum.past_bytes = sum.past_bytes.saturating_add(more.past_bytes);
             sum.snapshot_bytes = sum.snapshot_bytes.saturating_add(more.snapshot_bytes);
@@ -89,14 +91,14 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
 }
 
 async fn set_quota(
-    visitor: Visitor,
+    caller: Caller,
     Input(NewQuota { path: Path(path), bytes, files }): Input<NewQuota>,
 ) -> Result<Json<Done>> {
     // An open cluster lets anybody set quotas.
-    if visitor.who.login != Login::None {
-        visitor.who.need(Role::Admin, "setting a quota")?;
+    if caller.who.login != Login::None {
+        caller.who.need(Role::Admin, "setting a quota")?;
     }
-    let client = &visitor.client;
+    let client = &caller.client;
     client.set_quota(client.directory(&path).await?.inode(), Quota { bytes, files }).await?;
     let limits = [bytes.map(repairs::bytes), files.map(|files| repairs::count(files, "file", "files"))];
     let object = match Vec::from_iter(limits.into_iter().flatten()).join(", ") {

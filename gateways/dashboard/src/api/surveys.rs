@@ -1,4 +1,5 @@
-//! Limits the requests that read much of the namespace: space, timelines and comparisons. They run in the process of the registry.
+//! Limits the requests that read much of the namespace: space, timelines and comparisons. They run in the
+//! process of the registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use axum::http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::State;
+use crate::Shared;
 use crate::error::{Code, Error, Result};
 
 /// Each may hold tens of thousands of entries.
@@ -19,7 +20,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Surveys(Arc<Semaphore>);
 
-/// A route holds this while it reads. It follows the `Visitor` in the arguments, so that a refused sender takes no turn.
+/// A route holds this while it reads. It follows the `Caller` in the arguments, so that a refused sender
+/// takes no turn.
 #[derive(Debug)]
 pub(super) struct Survey {
     _permit: OwnedSemaphorePermit,
@@ -40,10 +42,10 @@ impl Surveys {
     }
 }
 
-impl FromRequestParts<Arc<State>> for Survey {
+impl FromRequestParts<Arc<Shared>> for Survey {
     type Rejection = Error;
 
-    async fn from_request_parts(_: &mut Parts, state: &Arc<State>) -> Result<Survey> {
+    async fn from_request_parts(_: &mut Parts, state: &Arc<Shared>) -> Result<Survey> {
         state.api.surveys.begin(WAIT_MAX).await
     }
 }
@@ -54,7 +56,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_too_many_is_busy_until_another_ends() {
-        let (surveys, mut running) = (Surveys::default(), Vec::new());
+        let surveys = Surveys::default();
+        let mut running = Vec::new();
         for _ in 0..RUNNING_MAX {
             running.push(surveys.begin(WAIT_MAX).await.unwrap());
         }

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{DONE, Done, Input, Params, Routes};
+use crate::caller::Caller;
 use crate::error::Result;
 use crate::text::Instant;
-use crate::visitor::Visitor;
 
 pub(super) fn routes() -> Routes {
     Routes::new().route("/users", get(list).post(add).put(set_role).delete(remove))
@@ -71,29 +71,29 @@ impl TypedRole {
     }
 }
 
-async fn list(visitor: Visitor) -> Result<Json<Value>> {
-    visitor.who.need(Role::Admin, "seeing who has a login")?;
-    let users = visitor.client.accounts().await?.into_iter();
+async fn list(caller: Caller) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "seeing who has a login")?;
+    let users = caller.client.accounts().await?.into_iter();
     let users = users.map(
         |user| json!({ "name": user.name, "role": user.role.name(), "added_at": Instant(user.added_at) }),
     );
     Ok(Json(json!({ "users": Value::from_iter(users) })))
 }
 
-async fn add(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Value>> {
-    visitor.who.need(Role::Admin, "adding a user")?;
-    let login = visitor.client.add_user_as(&user.name, user.role.into()).await?;
+async fn add(caller: Caller, Input(user): Input<User>) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "adding a user")?;
+    let login = caller.client.add_user_as(&user.name, user.role.into()).await?;
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
-async fn set_role(visitor: Visitor, Input(user): Input<User>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "changing a role")?;
-    visitor.client.set_cluster_role(&user.name, user.role.into()).await?;
+async fn set_role(caller: Caller, Input(user): Input<User>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "changing a role")?;
+    caller.client.set_cluster_role(&user.name, user.role.into()).await?;
     Ok(DONE)
 }
 
-async fn remove(visitor: Visitor, Params(user): Params<Named>) -> Result<Json<Done>> {
-    visitor.who.need(Role::Admin, "removing a user")?;
-    visitor.client.remove_user(&user.name).await?;
+async fn remove(caller: Caller, Params(user): Params<Named>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "removing a user")?;
+    caller.client.remove_user(&user.name).await?;
     Ok(DONE)
 }

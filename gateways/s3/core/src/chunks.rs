@@ -1,6 +1,8 @@
-//! Rewrites a body in `aws-chunked` before `s3s` sees it, which holds each chunk in memory whatever its size (S3-5).
+//! Rewrites a body in `aws-chunked` before `s3s` sees it, which holds each chunk in memory whatever its size
+//! (S3-5).
 //!
-//! SDKs send a whole body as one unsigned chunk, so those are cut as they arrive. A signed chunk cannot be cut, and has a limit.
+//! SDKs send a whole body as one unsigned chunk, so those are cut as they arrive. A signed chunk cannot be
+//! cut, and has a limit.
 
 use std::collections::VecDeque;
 
@@ -30,7 +32,8 @@ pub struct Chunks {
     signed_bytes_max: u64,
     state: State,
     line: Vec<u8>,
-    /// A signed chunk is passed on in one piece, since a list of many small ones would take more memory than its bytes.
+    /// A signed chunk is passed on in one piece, since a list of many small ones would take more memory than
+    /// its bytes.
     signed: BytesMut,
 }
 
@@ -130,7 +133,8 @@ mod tests {
     use super::*;
 
     fn passed(is_signed: bool, body: &str, step: usize) -> Result<String> {
-        let (mut chunks, mut output) = (Chunks::new(is_signed, u64::MAX), VecDeque::new());
+        let mut chunks = Chunks::new(is_signed, u64::MAX);
+        let mut output = VecDeque::new();
         for piece in body.as_bytes().chunks(step) {
             chunks.take(Bytes::copy_from_slice(piece), &mut output)?;
         }

@@ -1,4 +1,5 @@
-//! Which requests the gateway takes. `s3s` 0.14.1 would obey headers that nobody has signed (S3-1), and ignore what it does not know.
+//! Which requests the gateway takes. `s3s` 0.14.1 would obey headers that nobody has signed (S3-1), and
+//! ignore what it does not know.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
 const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature x-amz-content-sha256";
 
-/// Headers that every operation takes. A name that ends in `*` is a prefix, and `=` gives the only value that is supported.
+/// Headers that every operation takes. A name that ends in `*` is a prefix, and `=` gives the only value that
+/// is supported.
 const ANY: &str = "x-amz-content-sha256 x-amz-date x-amz-user-agent x-amz-api-version x-amz-te x-amz-request-payer \
     x-amz-sdk-checksum-algorithm x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
     x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";

@@ -6,7 +6,8 @@ use crate::refusal::{Result, refuse};
 
 /// The directory of unfinished multipart uploads. No key has this name, and lists leave it out.
 pub const UPLOADS: &str = ".eggs-uploads";
-/// Ends the name of the object `a` if there is a directory `a`. No text has these bytes, and the name sorts right after `a`.
+/// Ends the name of the object `a` if there is a directory `a`. No text has these bytes, and the name sorts
+/// right after `a`.
 const BESIDE: &[u8] = b"\x01\xff";
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 pub(crate) const KEY_BYTES_MAX: usize = 1024;
@@ -77,7 +78,8 @@ pub fn bucket(name: &str) -> (&str, Option<&str>) {
     name.split_once(AT).map_or((name, None), |(directory, snapshot)| (directory, Some(snapshot)))
 }
 
-/// Whether a directory with this name is a bucket. S3's clients send no other names; new buckets have stricter rules.
+/// Whether a directory with this name is a bucket. S3's clients send no other names; new buckets have
+/// stricter rules.
 pub fn is_bucket(name: &str) -> bool {
     is_name(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
@@ -91,7 +93,8 @@ mod tests {
         let key = Key::parse("a/b c/.d").unwrap();
         assert_eq!((key.directories, key.file), (vec!["a".into(), "b c".into()], Some(".d".into())));
         assert_eq!(Key::parse("a/").unwrap(), Key { directories: vec!["a".into()], file: None });
-        let (long_name, long_key) = ("x".repeat(256), "x/".repeat(513));
+        let long_name = "x".repeat(256);
+        let long_key = "x/".repeat(513);
         for wrong in
             ["", "/", "/a", "a//b", "..", "a/../b", "./a", "a\0", ".eggs-uploads/1", &long_name, &long_key]
         {

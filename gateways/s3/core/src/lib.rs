@@ -1,6 +1,8 @@
-//! What the S3 gateway decides: which requests it takes, which path a key is, what a list has, and whether a condition holds.
+//! What the S3 gateway decides: which requests it takes, which path a key is, what a list has, and whether a
+//! condition holds.
 //!
-//! It has no sockets and no clock, and knows neither `s3s` nor the client library. The crate `eggs-s3` joins the three.
+//! It has no sockets and no clock, and knows neither `s3s` nor the client library. The crate `eggs-s3` joins
+//! the three.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -1,7 +1,8 @@
 //! Turns pages of directories into one page of keys (S3-3).
 //!
-//! S3 sorts `a-b` before `a/x`, and a directory sorts `a` before `a-b`. So an entry waits until the names that were read have passed its
-//! key. A later page knows only the last key, and looks up the few directories that may have been waiting then.
+//! S3 sorts `a-b` before `a/x`, and a directory sorts `a` before `a-b`. So an entry waits until the names
+//! that were read have passed its key. A later page knows only the last key, and looks up the few directories
+//! that may have been waiting then.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +100,8 @@ struct Level<T> {
     waiting: BTreeMap<String, Node<T>>,
 }
 
-/// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until `reads` returns an empty list.
+/// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until `reads` returns an
+/// empty list.
 #[derive(Debug)]
 pub struct Lister<T> {
     /// Its `after` is the last item so far.
@@ -207,7 +209,8 @@ impl<T> Lister<T> {
             limit: 0,
             earlier: earlier.map(|name| Bytes::copy_from_slice(name.as_bytes())).collect(),
         };
-        let (shown, waiting) = (Some(shown), BTreeMap::new());
+        let shown = Some(shown);
+        let waiting = BTreeMap::new();
         self.levels.push(Level { key, shown, next, has_more: true, has_directories: is_inside, waiting });
     }
 
@@ -242,7 +245,8 @@ impl<T> Lister<T> {
         }
     }
 
-    /// The next page of the innermost directory, and the first pages of as many after it as the keys so far suggest.
+    /// The next page of the innermost directory, and the first pages of as many after it as the keys so far
+    /// suggest.
     fn next_reads(&self) -> Vec<Read> {
         let Some((level, outer)) = self.levels.split_last() else { return Vec::new() };
         let is_few = level.has_directories && self.query.delimiter != "/";
@@ -356,7 +360,8 @@ mod tests {
                 expected.insert(item.key().to_owned(), item);
             }
             let expected = Vec::from_iter(expected.into_values().filter(|item| item.key() > after.as_str()));
-            let (tree, mut rest) = (Tree::of(&keys), &expected[..]);
+            let tree = Tree::of(&keys);
+            let mut rest = &expected[..];
             let mut query = Query { prefix, delimiter, after, items_max, is_encoded: true };
             loop {
                 let (items, has_more, _) = tree.list(query.clone(), page_max);
@@ -373,7 +378,8 @@ mod tests {
     fn a_page_takes_few_rounds() {
         let tree = Tree::of(&(0..3000).map(|n| format!("{:02}/{n:04}", n / 100)).collect());
         let rounds = |delimiter: &str, after: &str| {
-            let (delimiter, after) = (delimiter.to_owned(), after.to_owned());
+            let delimiter = delimiter.to_owned();
+            let after = after.to_owned();
             tree.list(Query { delimiter, after, items_max: ITEMS_MAX, ..Query::default() }, usize::MAX).2
         };
         assert_eq!((rounds("/", ""), rounds("", ""), rounds("", "09/0950")), (1, 4, 4));

@@ -29,7 +29,8 @@ pub const HEADERS: [&str; 6] = [
 /// Of names and values together: of the metadata, as in S3, and of those headers.
 const METADATA_BYTES_MAX: usize = 2 << 10;
 const HEADER_BYTES_MAX: usize = 8 << 10;
-/// The attributes of a file have 64 KiB. An object forgets the sizes of its parts if they change more often than this, …
+/// The attributes of a file have 64 KiB. An object forgets the sizes of its parts if they change more often
+/// than this, …
 const RUNS_MAX: usize = 1000;
 /// … and their checksums if there are more than this, since every list carries them.
 const PART_SUMS_MAX: usize = 100;
@@ -133,7 +134,8 @@ impl Record {
         Ok(Record { headers, ..Record::default() })
     }
 
-    /// The record of an inode whose contents have this size and CRC. If none fits, the ETag has a dash, so no client takes it for an MD5.
+    /// The record of an inode whose contents have this size and CRC. If none fits, the ETag has a dash, so no
+    /// client takes it for an MD5.
     pub fn read(xattrs: &Xattrs, inode: u64, of: (u64, u32)) -> Record {
         let stored: Record =
             find(xattrs, RECORD).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
@@ -160,7 +162,8 @@ impl Record {
         self.part_sums = if sums.len() <= PART_SUMS_MAX { sums } else { Vec::new() };
     }
 
-    /// The ranges of its parts. The list is empty if it was put in one request, or if the sizes were not kept.
+    /// The ranges of its parts. The list is empty if it was put in one request, or if the sizes were not
+    /// kept.
     pub fn part_ranges(&self) -> Vec<Range<u64>> {
         let sizes = self.parts.iter().flat_map(|&(size, count)| (0..count).map(move |_| size));
         let range = |end: &mut u64, size| {
@@ -189,7 +192,9 @@ pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Resu
 
 /// The metadata of an object, and how many `user.*` attributes no header can carry.
 pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
-    let (mut shown, mut missing, mut room) = (Vec::new(), 0, METADATA_BYTES_MAX);
+    let mut shown = Vec::new();
+    let mut missing = 0;
+    let mut room = METADATA_BYTES_MAX;
     for (name, value) in xattrs {
         let Some(name) = name.strip_prefix(USER.as_bytes()) else { continue };
         let is_token = !name.is_empty()
@@ -210,7 +215,8 @@ pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
 
 /// The attribute for these tags, of which there may be `count_max`.
 pub fn tags_xattr(given: Vec<(String, String)>, count_max: usize) -> Result<(Bytes, Bytes)> {
-    let (count, tags) = (given.len(), Tags::from_iter(given));
+    let count = given.len();
+    let tags = Tags::from_iter(given);
     let fits = |text: &String, max| text.chars().count() <= max && crate::key::fits_xml(text);
     if count > count_max.min(tags.len())
         || !tags.iter().all(|(key, value)| !key.is_empty() && fits(key, 128) && fits(value, 256))

@@ -17,7 +17,8 @@ fn implied() -> Xattrs {
 }
 
 impl Bucket {
-    /// Makes those of these directories that are missing. A new last one gets `own` attributes, if there are any.
+    /// Makes those of these directories that are missing. A new last one gets `own` attributes, if there are
+    /// any.
     pub(super) async fn make_directories(
         &self,
         names: &[Bytes],
@@ -73,8 +74,8 @@ impl Bucket {
 
     /// Gives an object other metadata. If the object is gone, the change counts as made before its deletion.
     pub async fn replace_xattrs(&self, object: &Metadata, set_xattrs: Xattrs) -> S3Result<()> {
-        let (remove_xattrs, mtime) =
-            (dropped(object, &set_xattrs), Some(eggs_client::file_time(SystemTime::now())));
+        let remove_xattrs = dropped(object, &set_xattrs);
+        let mtime = Some(eggs_client::file_time(SystemTime::now()));
         let changes = AttributeChanges { set_xattrs, remove_xattrs, mtime, ..AttributeChanges::default() };
         if_found(self.caller.client.set_attributes_inode(object.inode, changes).await).map(drop)
     }
@@ -93,14 +94,16 @@ impl Bucket {
         Ok(())
     }
 
-    /// As [`Bucket::prune`], after a deletion in this directory. Mostly one request shows that there is nothing to do.
+    /// As [`Bucket::prune`], after a deletion in this directory. Mostly one request shows that there is
+    /// nothing to do.
     pub async fn prune_from(&self, directory: &Directory, names: &[Bytes]) {
         if !names.is_empty() && self.is_empty(directory).await.unwrap_or(false) {
             self.prune(names).await;
         }
     }
 
-    /// Removes the implied directories at the end of this path that are empty. One that stays after a failure shows as a common prefix.
+    /// Removes the implied directories at the end of this path that are empty. One that stays after a failure
+    /// shows as a common prefix.
     pub(super) async fn prune(&self, mut names: &[Bytes]) {
         while let Some((_, above)) = names.split_last()
             && self.prune_last(names).await.unwrap_or(false)
@@ -127,7 +130,8 @@ impl Bucket {
         Ok(true)
     }
 
-    /// Removes an empty directory, unless another one has its name by now, or it is the top of an area, whose grants would go with it.
+    /// Removes an empty directory, unless another one has its name by now, or it is the top of an area, whose
+    /// grants would go with it.
     async fn remove(&self, names: &[Bytes], meant: &Directory) -> S3Result<bool> {
         let Some((name, above)) = names.split_last() else { return Ok(false) };
         let (own, parent) = tokio::try_join!(self.directory(names), self.directory(above))?;

@@ -28,7 +28,8 @@ impl Bucket {
             Ok((names, _)) => self.directory(&names).await?,
             Err(_) => self.reach(&[], false).await.map(|_| None)?,
         };
-        let (descends, first) = (query.delimiter != "/", top.as_ref().map(|top| top.inode.0));
+        let descends = query.delimiter != "/";
+        let first = top.as_ref().map(|top| top.inode.0);
         let mut lister = Lister::new(query, top.map_or(Node::Other, |top| node(top.inode, top.metadata)));
         loop {
             let reads = lister.reads();
@@ -46,8 +47,8 @@ impl Bucket {
         }
     }
 
-    /// A snapshot may have entries that were moved out of the caller's area before it became one. Such a file is left out, and
-    /// a directory is empty.
+    /// A snapshot may have entries that were moved out of the caller's area before it became one. Such a file
+    /// is left out, and a directory is empty.
     fn has_left(&self, error: &S3Error) -> bool {
         !self.at.is_unset() && *error.code() == S3ErrorCode::AccessDenied
     }
@@ -55,7 +56,8 @@ impl Bucket {
     /// Only a list that `descends` needs the attributes of directories.
     async fn read(&self, read: &Read, descends: bool) -> S3Result<Page<Metadata>> {
         let directory = self.caller.client.names_in(InodeId(read.directory), "a directory").s3()?.at(self.at);
-        let (prefix, after) = (read.prefix.clone(), read.after.clone());
+        let prefix = read.prefix.clone();
+        let after = read.after.clone();
         let listing = directory.list(ListOptions {
             prefix,
             after,

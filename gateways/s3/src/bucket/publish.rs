@@ -51,14 +51,17 @@ impl Bucket {
         let (first, second) =
             tokio::join!(reach(name.clone()), OptionFuture::from(beside.clone().map(reach)));
         let mut reached = first?;
-        // An object keeps its second name when the directory goes. Otherwise its old version would stay there.
+        // An object keeps its second name when the directory goes. Otherwise its old version would stay
+        // there.
         let has_second = reached.inode.is_directory()
             && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == key.directories.len());
         if reached.depth > key.directories.len() || has_second {
             let too_long = || s3_error!(KeyTooLongError, "a directory has this name");
-            (name, reached) = (beside.ok_or_else(too_long)?, second.ok_or_else(too_long)??);
+            name = beside.ok_or_else(too_long)?;
+            reached = second.ok_or_else(too_long)??;
         }
-        let (mut directory, is_complete) = (reached.directory, reached.depth == key.directories.len());
+        let mut directory = reached.directory;
+        let is_complete = reached.depth == key.directories.len();
         if makes && !is_complete {
             directory = self.make_directories(&key.directories, None).await?;
         }
@@ -93,12 +96,14 @@ impl Bucket {
         mut place: Place,
         writer: &mut FileWriter,
     ) -> S3Result<()> {
-        // While the body came, the key may have got an object under its other name, which the shard would not see.
+        // While the body came, the key may have got an object under its other name, which the shard would not
+        // see.
         place.is_complete &= place.replace != Replace::Refuse;
         for _ in 0..TRIES_MAX {
             if !place.is_complete {
                 place = self.place(key, conditions, true).await?;
-                // Its directory went with its last object, and the new one is on another shard. SDKs send the request again.
+                // Its directory went with its last object, and the new one is on another shard. SDKs send the
+                // request again.
                 if !writer.move_to(&place.directory, &place.name).s3()? {
                     break;
                 }

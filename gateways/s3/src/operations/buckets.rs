@@ -20,8 +20,8 @@ const BUCKETS_MAX: usize = 10_000;
 
 pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
     let count_max = page_size(input.max_buckets, BUCKETS_MAX)?.max(1);
-    let (prefix, after) =
-        (input.prefix.as_deref().unwrap_or_default(), input.continuation_token.unwrap_or_default());
+    let prefix = input.prefix.as_deref().unwrap_or_default();
+    let after = input.continuation_token.unwrap_or_default();
     let is_wanted = |name: &&str| {
         key::is_bucket(name) && key::bucket(name).1.is_none() && name.starts_with(prefix) && **name > *after
     };
@@ -57,7 +57,8 @@ pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBuck
 
 /// For a caller who may not list its root: the buckets in which it has grants.
 async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
-    let (key, mut found) = (&call.caller.key, BTreeMap::new());
+    let key = &call.caller.key;
+    let mut found = BTreeMap::new();
     let root = key.key.root_path.strip_suffix(b"/").unwrap_or(&key.key.root_path);
     let below = key.grants.iter().filter_map(|grant| grant.path.strip_prefix(root)?.strip_prefix(b"/"));
     for path in Vec::from_iter(below) {
@@ -73,7 +74,8 @@ async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
 }
 
 pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<CreateBucketOutput> {
-    let (bucket, name) = (call.bucket(&input.bucket).await?, &input.bucket);
+    let bucket = call.bucket(&input.bucket).await?;
+    let name = &input.bucket;
     let made = CreateBucketOutput { location: Some(format!("/{name}")) };
     let is_valid = s3s::path::check_bucket_name(name) && !name.contains(".-") && !name.contains("-.");
     if !is_valid && bucket.reach(&[], false).await.is_err() {
@@ -130,7 +132,8 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
     }
 }
 
-/// Removes the implied directories that a killed gateway has left, and at last the uploads. Stops at anything else.
+/// Removes the implied directories that a killed gateway has left, and at last the uploads. Stops at anything
+/// else.
 async fn clear(top: Directory) -> S3Result<()> {
     // From the top down to the directory that is being emptied, each with its name.
     let mut path = vec![(top, Bytes::new())];

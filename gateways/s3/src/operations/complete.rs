@@ -1,6 +1,7 @@
 //! Ends a multipart upload with its object, which borrows the bytes of the parts (S3-6).
 //!
-//! The object is published before the upload is removed, and names it. So a repetition on any gateway finds what the first try has done.
+//! The object is published before the upload is removed, and names it. So a repetition on any gateway finds
+//! what the first try has done.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +22,8 @@ use crate::sums::{self, Claims, with_sum};
 
 /// The most files that a writer borrows from. More parts are joined in groups first.
 const GROUP_MAX: usize = LENDERS_MAX / 2;
-/// If more than this must be copied, the answer begins at once and keeps the connection alive. Its errors are then in its body.
+/// If more than this must be copied, the answer begins at once and keeps the connection alive. Its errors are
+/// then in its body.
 const SILENT_COPY_BYTES_MAX: u64 = 256 << 20;
 
 type Ranges = Vec<(FileReader, Range<u64>)>;
@@ -33,7 +35,8 @@ pub async fn complete(
     let answer = Box::pin(complete_once(call, &input)).await;
     let Err(error) = answer else { return answer };
     // The same request may have been sent twice, and the other one has ended the upload.
-    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
     let found = bucket.find(&key, false).await.ok().flatten();
     let done = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id));
     done.map(|done| output(&input, &done.object.record)).ok_or(error)
@@ -43,7 +46,8 @@ async fn complete_once(
     call: &mut Call,
     input: &CompleteMultipartUploadInput,
 ) -> S3Result<CompleteMultipartUploadOutput> {
-    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
     let (upload, found) =
         tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
     if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
@@ -59,16 +63,19 @@ async fn complete_once(
     )
     .await?;
     let record = describe(call, input, &upload, &parts)?;
-    let (ranges, answer) = (open(call, &parts).await?, output(input, &record));
+    let ranges = open(call, &parts).await?;
+    let answer = output(input, &record);
     let place = bucket.place(&key, &call.conditions(""), false).await?;
     let largest = ranges.iter().map(|(reader, _)| reader).max_by_key(|reader| reader.size());
     let borrows = copy::borrows(&place.directory, largest).await?;
     // A request that waited for memory while it held some could wait for itself.
     call.for_xml.take_if(|_| !borrows);
     let (reserved, span_limit) = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
-    let (is_quick, call) = (borrows || record.of.0 <= SILENT_COPY_BYTES_MAX, call.clone());
+    let is_quick = borrows || record.of.0 <= SILENT_COPY_BYTES_MAX;
+    let call = call.clone();
     let work = Box::pin(async move {
-        let (_reserved, conditions) = (reserved, call.conditions(""));
+        let _reserved = reserved;
+        let conditions = call.conditions("");
         let place = if place.is_complete { place } else { bucket.place(&key, &conditions, true).await? };
         let written = async {
             let ranges = if borrows { grouped(&bucket, &upload, ranges).await? } else { ranges };
@@ -165,7 +172,8 @@ fn describe(
     if input.mpu_object_size.is_some_and(|size| size != record.of.0.cast_signed()) {
         return Err(s3_error!(InvalidRequest, "the parts have {} bytes", record.of.0));
     }
-    let (claims, mut values) = (Claims::of(&call.headers)?, Vec::new());
+    let claims = Claims::of(&call.headers)?;
+    let mut values = Vec::new();
     let claimed = claims.algorithm.zip(claims.value);
     let wanted = upload
         .object
@@ -198,7 +206,8 @@ fn describe(
     Ok(record)
 }
 
-/// Opens the files that have the bytes. A copied part gives way to its source, so that a copy in many parts is one piece again.
+/// Opens the files that have the bytes. A copied part gives way to its source, so that a copy in many parts
+/// is one piece again.
 async fn open(call: &Call, parts: &[Object]) -> S3Result<Ranges> {
     let mut readers = BTreeMap::new();
     let sources = parts.iter().filter_map(|part| part.record.source).map(|(file, _)| InodeId(file));

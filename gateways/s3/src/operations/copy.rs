@@ -1,4 +1,5 @@
-//! Copies of objects and of their ranges. They borrow the bytes of their source wherever the cluster allows it.
+//! Copies of objects and of their ranges. They borrow the bytes of their source wherever the cluster allows
+//! it.
 
 use std::ops::Range;
 use std::time::SystemTime;
@@ -7,14 +8,13 @@ use eggs_client::{Directory, FileReader, PieceLimits};
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
 use eggs_s3_core::record::{self, Algorithm, Record, Sum, TAGS, USER};
+use eggs_transfer::{Reserved, download};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
 use super::{Call, put, tags};
 use crate::bucket::{Found, seconds};
-use crate::budget::Reserved;
-use crate::download;
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, with_sum};
 
@@ -50,7 +50,8 @@ pub(super) async fn borrows(directory: &Directory, source: Option<&FileReader>) 
     directory.would_share(source).await.s3()
 }
 
-/// Reserves the memory for a file in `directory` that is made of `length` bytes of others. Also returns how long its spans may be.
+/// Reserves the memory for a file in `directory` that is made of `length` bytes of others. Also returns how
+/// long its spans may be.
 pub(super) async fn reserve(
     call: &Call,
     directory: &Directory,
@@ -60,7 +61,7 @@ pub(super) async fn reserve(
     if borrows {
         return Ok((Reserved::default(), u64::MAX));
     }
-    call.budget.for_writer(directory, length, length.min(READ_BYTES)).await
+    call.budget.for_writer(directory, length, length.min(READ_BYTES)).await.s3()
 }
 
 /// Reads a range for a checksum that the cluster does not keep.
@@ -70,7 +71,8 @@ async fn read_sum(
     range: Range<u64>,
     algorithm: Algorithm,
 ) -> S3Result<Option<Sum>> {
-    let _reserved = call.budget.reserve(download::memory(range.end - range.start, READ_BYTES / 2, 0)).await?;
+    let memory = download::memory(range.end - range.start, READ_BYTES / 2, 0);
+    let _reserved = call.budget.reserve(memory).await.s3()?;
     let mut hasher = Hasher::new(Some(algorithm));
     if let Some(mut stream) = source.map(|source| source.stream_part(range)) {
         stream.set_read_ahead(READ_BYTES / 2);
@@ -90,9 +92,11 @@ fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
 }
 
 pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
-    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
     let Found { object, reader, .. } = source(call, &input.copy_source).await?;
-    let (size, conditions) = (object.metadata.size, call.conditions(""));
+    let size = object.metadata.size;
+    let conditions = call.conditions("");
     let mut record = Record { upload: None, ..object.record.clone() };
     let kept = |is_kept: fn(&[u8]) -> bool| {
         object.metadata.xattrs.iter().filter(move |(name, _)| is_kept(name)).cloned()
@@ -109,8 +113,8 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     }
     let algorithm = Claims::of(&call.headers)?.algorithm;
     if let Some(algorithm) = algorithm.filter(|algorithm| *algorithm != object.sum().0) {
-        (record.sum, record.part_sums) =
-            (read_sum(call, reader.as_ref(), 0..size, algorithm).await?, Vec::new());
+        record.sum = read_sum(call, reader.as_ref(), 0..size, algorithm).await?;
+        record.part_sums = Vec::new();
     }
     xattrs.push(record.to_xattr());
 
@@ -159,12 +163,14 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
 }
 
 pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {
-    let (bucket, name) = (call.bucket(&input.bucket).await?, parts::name(input.part_number).s3()?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let name = parts::name(input.part_number).s3()?;
     let (upload, source) = tokio::try_join!(
         Upload::find(&bucket, &input.key, &input.upload_id),
         source(call, &input.copy_source)
     )?;
-    let (upload, Found { object, reader, .. }) = (upload.ok_or_else(no_upload)?, source);
+    let upload = upload.ok_or_else(no_upload)?;
+    let Found { object, reader, .. } = source;
     let range = parts::copied_range(input.copy_source_range.as_deref(), object.metadata.size).s3()?;
     let algorithm = upload.object.record.sum.map(|sum| sum.0);
     let mut sum = match algorithm.filter(|algorithm| *algorithm != Algorithm::Crc32) {
@@ -197,7 +203,8 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     let source = borrows.then_some((object.metadata.inode.0, range.start));
     let record = Record { of, etag: origin.finish().etag(), sum, source, ..Record::default() };
     put::publish_part(writer, &record).await?;
-    let (e_tag, now) = (Some(ETag::Strong(record.etag)), Some(SystemTime::now().into()));
+    let e_tag = Some(ETag::Strong(record.etag));
+    let now = Some(SystemTime::now().into());
     let result = with_sum!(record.sum.as_ref(), CopyPartResult { e_tag: e_tag, last_modified: now });
     Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
 }

@@ -1,4 +1,5 @@
-//! Deletes objects, with one write for all those of a directory. They stay in the past for as long as the policy `keep` says.
+//! Deletes objects, with one write for all those of a directory. They stay in the past for as long as the
+//! policy `keep` says.
 
 use std::collections::BTreeMap;
 
@@ -29,12 +30,14 @@ pub async fn one(call: &mut Call, input: DeleteObjectInput) -> S3Result<DeleteOb
 }
 
 pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<DeleteObjectsOutput> {
-    let (bucket, objects) = (&call.bucket(&input.bucket).await?, &input.delete.objects);
+    let bucket = &call.bucket(&input.bucket).await?;
+    let objects = &input.delete.objects;
     if objects.len() > ITEMS_MAX {
         return Err(s3_error!(MalformedXML, "a request deletes at most {ITEMS_MAX} keys"));
     }
     bucket.reach(&[], false).await?;
-    let (mut directories, mut others) = (BTreeMap::<_, (Vec<usize>, Vec<Bytes>)>::new(), Vec::new());
+    let mut directories = BTreeMap::<_, (Vec<usize>, Vec<Bytes>)>::new();
+    let mut others = Vec::new();
     for (number, object) in objects.iter().enumerate() {
         match Key::parse(&object.key) {
             Ok(Key { directories: path, file: Some(name) }) if is_plain(object) => {
@@ -56,18 +59,17 @@ pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<Delete
         others.into_iter().map(|number| async move { (number, delete(bucket, &objects[number]).await) });
     results.extend(stream::iter(Vec::from_iter(alone)).buffer_unordered(IN_FLIGHT).collect::<Vec<_>>().await);
     results.sort_by_key(|(number, _)| *number);
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for (number, result) in results {
-        let (key, version_id) = (
-            Some(list::shown(&Default::default(), &objects[number].key)),
-            objects[number].version_id.clone(),
-        );
+        let key = Some(list::shown(&Default::default(), &objects[number].key));
+        let version_id = objects[number].version_id.clone();
         match result {
             Ok(()) if input.delete.quiet == Some(true) => {}
             Ok(()) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),
             Err(error) => {
-                let (code, message) =
-                    (Some(error.code().as_str().to_owned()), error.message().map(str::to_owned));
+                let code = Some(error.code().as_str().to_owned());
+                let message = error.message().map(str::to_owned);
                 errors.push(dto::Error { code, key, message, version_id });
             }
         }

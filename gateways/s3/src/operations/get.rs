@@ -2,16 +2,20 @@
 
 use std::ops::Range;
 
+use eggs_client::FileReader;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::list::ITEMS_MAX;
 use eggs_s3_core::record::{self, HEADERS, Sum};
+use eggs_transfer::download;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::header::{CONTENT_RANGE, CONTENT_TYPE};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::{Call, page_size};
 use crate::bucket::{Object, seconds};
-use crate::download;
 use crate::error::InS3 as _;
 use crate::sums::with_sum;
 
@@ -19,10 +23,32 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
     let found = call.bucket(&input.bucket).await?.get(&input.key, true).await?;
     let (range, metadata) = describe(call, &found.object, input.range, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
-        Some(reader) => Some(download::body(&call.budget, &call.key, reader, range).await?.into()),
+        Some(reader) => Some(contents(call, reader, range).await?.into()),
         None => None,
     };
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
+}
+
+/// The body that has a range of a file. It is cut off when the access key is removed.
+async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Result<s3s::Body> {
+    let key = call.key.clone();
+    let chunks = download::with_read_ahead(call.budget.clone(), reader, range);
+    let chunks = download::begin(chunks).await.s3()?;
+    let checked = chunks.enumerate().then(move |(index, chunk)| {
+        let key = key.clone();
+        async move {
+            // The check of the request covers the first chunk.
+            if index > 0 {
+                key.check().await?;
+            }
+            chunk.s3()
+        }
+    });
+    let frames = checked.map_ok(|bytes| {
+        metrics::counter!("eggs_s3_sent_bytes_total").increment(bytes.len() as u64);
+        Frame::data(bytes)
+    });
+    Ok(s3s::Body::http_body_unsync(StreamBody::new(frames)))
 }
 
 pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
@@ -31,25 +57,28 @@ pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjec
     Ok(HeadObjectOutput { metadata, ..Default::default() })
 }
 
-/// Checks the conditions, and sets the headers of the answer. Returns the range that it has, and the object's metadata.
+/// Checks the conditions, and sets the headers of the answer. Returns the range that it has, and the object's
+/// metadata.
 fn describe(
     call: &mut Call,
     object: &Object,
     range: Option<dto::Range>,
     part: Option<i32>,
 ) -> S3Result<(Range<u64>, Option<Metadata>)> {
-    let (record, modified) = (&object.record, httpdate::fmt_http_date(object.modified()));
-    call.answer("etag", &format!("\"{}\"", record.etag));
-    call.answer("last-modified", &modified);
+    let record = &object.record;
+    let modified = httpdate::fmt_http_date(object.modified());
+    call.set_header("etag", &format!("\"{}\"", record.etag));
+    call.set_header("last-modified", &modified);
     stored_headers(call, object)?;
     if !call.conditions("").is_modified(&record.etag, seconds(object.modified())).s3()? {
         let mut error = s3_error!(NotModified);
-        error.set_headers(std::mem::take(&mut call.answer));
+        error.set_headers(std::mem::take(&mut call.response_headers));
         return Err(error);
     }
     let range = range
         .filter(|_| call.header("if-range").is_none_or(|seen| seen == modified || lists(seen, &record.etag)));
-    let (size, mut sum) = (record.of.0, Some(object.sum()));
+    let size = record.of.0;
+    let mut sum = Some(object.sum());
     let kind = object.sum().kind();
     let range = match (range, part) {
         (Some(_), Some(_)) => {
@@ -66,31 +95,33 @@ fn describe(
         }
         (None, Some(1)) if record.parts.is_empty() => Some(0..size),
         (None, Some(number)) => {
-            let (parts, index) = (record.part_ranges(), (number as usize).wrapping_sub(1));
+            let parts = record.part_ranges();
+            let index = (number as usize).wrapping_sub(1);
             let range =
                 parts.get(index).ok_or_else(|| s3_error!(InvalidPart, "the object has no such part"))?;
-            call.answer("x-amz-mp-parts-count", &parts.len().to_string());
+            call.set_header("x-amz-mp-parts-count", &parts.len().to_string());
             sum = sum.zip(record.part_sums.get(index)).map(|(sum, value)| Sum(sum.0, value.clone()));
             Some(range.clone())
         }
         (None, None) => None,
     };
     if let Some(range) = range.as_ref().filter(|range| !range.is_empty()) {
-        call.answer("content-range", &format!("bytes {}-{}/{size}", range.start, range.end - 1));
+        call.set_header("content-range", &format!("bytes {}-{}/{size}", range.start, range.end - 1));
     }
     if let Some(sum) = sum.filter(|_| call.header("x-amz-checksum-mode").is_some()) {
-        call.answer(sum.0.header(), &sum.1);
-        call.answer("x-amz-checksum-type", kind);
+        call.set_header(sum.0.header(), &sum.1);
+        call.set_header("x-amz-checksum-type", kind);
     }
-    let (range, (metadata, missing)) = (range.unwrap_or(0..size), record::metadata(&object.metadata.xattrs));
-    call.answer("accept-ranges", "bytes");
-    call.answer("content-length", &(range.end - range.start).to_string());
+    let range = range.unwrap_or(0..size);
+    let (metadata, missing) = record::metadata(&object.metadata.xattrs);
+    call.set_header("accept-ranges", "bytes");
+    call.set_header("content-length", &(range.end - range.start).to_string());
     for (name, count) in [
         ("x-amz-missing-meta", missing),
         ("x-amz-tagging-count", record::tags(&object.metadata.xattrs).len()),
     ] {
         if count > 0 {
-            call.answer(name, &count.to_string());
+            call.set_header(name, &count.to_string());
         }
     }
     Ok((range, Some(metadata.into_iter().collect())))
@@ -99,7 +130,7 @@ fn describe(
 /// Answers the headers that the object keeps, or those that the parameters `response-*` put in their place.
 fn stored_headers(call: &mut Call, object: &Object) -> S3Result<()> {
     let query = call.query.clone();
-    call.answer("content-type", "application/octet-stream");
+    call.set_header("content-type", "application/octet-stream");
     for name in HEADERS {
         let asked = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
         // Otherwise a link could make any public object a web page.
@@ -107,7 +138,7 @@ fn stored_headers(call: &mut Call, object: &Object) -> S3Result<()> {
             return Err(s3_error!(InvalidRequest, "response-{name} needs a signed request"));
         }
         if let Some(value) = asked.map(|(_, value)| value).or_else(|| object.record.headers.get(name)) {
-            call.answer(name, value);
+            call.set_header(name, value);
         }
     }
     Ok(())
@@ -130,12 +161,14 @@ pub async fn attributes(
     let wants = |name| {
         input.object_attributes.iter().any(|list| list.as_str().split(',').any(|one| one.trim() == name))
     };
-    let (sum, ranges) = (object.sum(), object.record.part_ranges());
-    let (after, count_max) =
-        (input.part_number_marker.unwrap_or(0).max(0) as usize, page_size(input.max_parts, ITEMS_MAX)?);
+    let sum = object.sum();
+    let ranges = object.record.part_ranges();
+    let after = input.part_number_marker.unwrap_or(0).max(0) as usize;
+    let count_max = page_size(input.max_parts, ITEMS_MAX)?;
     let parts = ranges.iter().enumerate().skip(after).take(count_max).map(|(index, range)| {
         let own = object.record.part_sums.get(index).map(|value| Sum(sum.0, value.clone()));
-        let (number, size) = (Some(index as i32 + 1), Some((range.end - range.start).cast_signed()));
+        let number = Some(index as i32 + 1);
+        let size = Some((range.end - range.start).cast_signed());
         with_sum!(own.as_ref(), ObjectPart { part_number: number, size: size })
     });
     let parts = Vec::from_iter(parts);

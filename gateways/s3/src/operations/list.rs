@@ -55,7 +55,7 @@ async fn page(call: &Call, bucket: &str, query: &Query, owner: Option<Owner>) ->
     if !query.delimiter.is_empty() && call.query.iter().any(|(name, _)| name == "allow-unordered") {
         return Err(s3_error!(InvalidArgument, "allow-unordered does not go with a delimiter"));
     }
-    let _turn = call.budget.turn_to_list().await?;
+    let _turn = call.turn_to_list().await?;
     let (items, has_more) = call.bucket(bucket).await?.list(query.clone()).await?;
     let next = items.last().filter(|_| has_more).map(|last| last.key().to_owned());
     let mut page = Page { objects: Vec::with_capacity(items.len()), prefixes: Vec::new(), next };

@@ -1,4 +1,5 @@
-//! Takes in the body of an object or a part. A file gets its name only after the last check of its body (S3-4).
+//! Takes in the body of an object or a part. A file gets its name only after the last check of its body
+//! (S3-4).
 
 use bytes::Bytes;
 use eggs_client::{Directory, FileWriter, InodeId, Replace};
@@ -6,19 +7,20 @@ use eggs_s3_core::chunks::SIGNED_BYTES_MAX;
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
 use eggs_s3_core::record::{self, Record, Sum, Xattrs};
+use eggs_transfer::Reserved;
 use futures_util::StreamExt as _;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, StdError, TrailingHeaders, s3_error};
 
 use super::uploads::{Upload, no_upload};
 use super::{Call, tags};
-use crate::budget::Reserved;
 use crate::error::{InS3 as _, if_found, with_code};
 use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
 pub(super) const BODY_BYTES_MAX: u64 = 5 << 30;
-/// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of an upload.
+/// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of
+/// an upload.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch also ends at this many pieces, each of which may keep a buffer of the connection.
 const BATCH_PIECES_MAX: usize = 32;
@@ -31,8 +33,11 @@ pub(super) fn given_xattrs(call: &Call, metadata: Option<Metadata>) -> S3Result<
 }
 
 pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjectOutput> {
-    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
-    let (claims, size, conditions) = (Claims::of(&call.headers)?, size(call)?, call.conditions(""));
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
+    let claims = Claims::of(&call.headers)?;
+    let size = size(call)?;
+    let conditions = call.conditions("");
     let mut record = Record::with_headers(|name| call.header(name)).s3()?;
     let mut xattrs = given_xattrs(call, input.metadata)?;
     if key.file.is_none() && size == 0 {
@@ -44,14 +49,16 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         }
 
         let sums = receive(call, input.body, &claims, None).await?;
-        (record.etag, record.sum) = (sums.etag(), sums.sum);
+        record.etag = sums.etag();
+        record.sum = sums.sum;
         xattrs.push(record.to_xattr());
 
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
         let mut place = bucket.place(&key, &conditions, false).await?;
         let (_reserved, span_limit) = reserve(call, &place.directory, size).await?;
-        // A longer file begins on the shard of its directory. Others get their directories when their bodies are known to be right.
+        // A longer file begins on the shard of its directory. Others get their directories when their bodies
+        // are known to be right.
         if !place.is_complete && size > span_limit {
             place = bucket.place(&key, &conditions, true).await?;
         }
@@ -59,7 +66,9 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
             let mut writer = bucket.writer(&place, size).await?;
             writer.limit_spans(span_limit);
             let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
-            (record.of, record.etag, record.sum) = (writer.sum().await.s3()?, sums.etag(), sums.sum);
+            record.of = writer.sum().await.s3()?;
+            record.etag = sums.etag();
+            record.sum = sums.sum;
             xattrs.push(record.to_xattr());
             writer.add_xattrs(xattrs);
             Ok(writer)
@@ -68,15 +77,17 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         bucket.publish(&key, &conditions, place, written).await?;
     }
     if let Some(sum) = &record.sum {
-        call.answer(sum.0.header(), &sum.1);
-        call.answer("x-amz-checksum-type", sum.kind());
+        call.set_header(sum.0.header(), &sum.1);
+        call.set_header("x-amz-checksum-type", sum.kind());
     }
     Ok(PutObjectOutput { e_tag: Some(ETag::Strong(record.etag)), ..Default::default() })
 }
 
 pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPartOutput> {
-    let (bucket, name) = (call.bucket(&input.bucket).await?, parts::name(input.part_number).s3()?);
-    let (mut claims, size) = (Claims::of(&call.headers)?, size(call)?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let name = parts::name(input.part_number).s3()?;
+    let mut claims = Claims::of(&call.headers)?;
+    let size = size(call)?;
     let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     if let Some(Sum(algorithm, _)) = upload.object.record.sum
         && *claims.algorithm.get_or_insert(algorithm) != algorithm
@@ -91,7 +102,7 @@ pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPar
         Record { of: writer.sum().await.s3()?, etag: sums.etag(), sum: sums.sum, ..Record::default() };
     publish_part(writer, &record).await?;
     if let Some(sum) = &record.sum {
-        call.answer(sum.0.header(), &sum.1);
+        call.set_header(sum.0.header(), &sum.1);
     }
     Ok(UploadPartOutput { e_tag: Some(ETag::Strong(record.etag)), ..Default::default() })
 }
@@ -122,7 +133,7 @@ fn size(call: &Call) -> S3Result<u64> {
 async fn reserve(call: &Call, directory: &Directory, size: u64) -> S3Result<(Reserved, u64)> {
     // A signed chunk is held whole.
     let chunk = if payload(call).starts_with("STREAMING-AWS4") { size.min(SIGNED_BYTES_MAX) } else { 0 };
-    call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await
+    call.budget.for_writer(directory, size, size.min(2 * BATCH_BYTES as u64) + chunk).await.s3()
 }
 
 /// Passes the body to the writer, and checks all that the request has claimed about it.
@@ -132,10 +143,12 @@ async fn receive(
     claims: &Claims,
     mut writer: Option<&mut FileWriter>,
 ) -> S3Result<Sums> {
-    let (mut body, mut left) = (body.ok_or_else(|| s3_error!(IncompleteBody))?, size(call)?);
+    let mut body = body.ok_or_else(|| s3_error!(IncompleteBody))?;
+    let mut left = size(call)?;
     let wrong_size = || s3_error!(IncompleteBody, "the body does not have the length that its headers say");
     let mut hashing = Hashing::Idle(Box::new(Hasher::new(claims.algorithm)));
-    let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut batch_bytes = 0;
     while let Some(bytes) = body.next().await.transpose().map_err(damaged)? {
         left = left.checked_sub(bytes.len() as u64).ok_or_else(wrong_size)?;
         metrics::counter!("eggs_s3_received_bytes_total").increment(bytes.len() as u64);
@@ -146,9 +159,10 @@ async fn receive(
         batch.push(bytes);
         if batch_bytes >= BATCH_BYTES || batch.len() >= BATCH_PIECES_MAX {
             call.key.check().await?;
-            let (hasher, full) = (hashing.end().await?, std::mem::take(&mut batch));
-            (hashing, batch_bytes) =
-                (Hashing::Busy(tokio::task::spawn_blocking(move || hash(hasher, &full))), 0);
+            let hasher = hashing.end().await?;
+            let full = std::mem::take(&mut batch);
+            hashing = Hashing::Busy(tokio::task::spawn_blocking(move || hash(hasher, &full)));
+            batch_bytes = 0;
         }
     }
     if left > 0 {

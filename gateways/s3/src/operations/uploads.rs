@@ -1,8 +1,9 @@
-//! A multipart upload is a directory in `.eggs-uploads`, whose attributes are those of the future object, and whose files are the parts.
+//! A multipart upload is a directory in `.eggs-uploads`, whose attributes are those of the future object, and
+//! whose files are the parts.
 //!
-//! Files borrow bytes only within an area, and a limited user writes only there. So `.eggs-uploads` is in the bucket's directory, or at
-//! the top of the key's area if that is further down. A gateway has no rights of its own, so old uploads end when a caller begins or lists
-//! others beside them.
+//! Files borrow bytes only within an area, and a limited user writes only there. So `.eggs-uploads` is in the
+//! bucket's directory, or at the top of the key's area if that is further down. A gateway has no rights of
+//! its own, so old uploads end when a caller begins or lists others beside them.
 
 use std::collections::BTreeMap;
 
@@ -112,7 +113,8 @@ pub(super) async fn end_while(
 
 /// If this fails, a later request tries again.
 async fn end_old(call: &Call, uploads: &Directory) {
-    let (now, mut turns) = (call.caller.client.now().0, 0..ENDED_AT_ONCE);
+    let now = call.caller.client.now().0;
+    let mut turns = 0..ENDED_AT_ONCE;
     let is_old =
         |name: &[u8]| UploadId::parse(&String::from_utf8_lossy(name)).is_some_and(|id| id.has_ended(now));
     if call.caller.key.may_write() {
@@ -161,7 +163,8 @@ pub async fn create(
     call: &mut Call,
     input: CreateMultipartUploadInput,
 ) -> S3Result<CreateMultipartUploadOutput> {
-    let (bucket, key) = (call.bucket(&input.bucket).await?, Key::parse(&input.key).s3()?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
     if key.file.is_none() {
         return Err(s3_error!(
             InvalidArgument,
@@ -212,7 +215,8 @@ fn initiator(call: &Call) -> Option<Initiator> {
 }
 
 pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<ListPartsOutput> {
-    let (bucket, count_max) = (call.bucket(&input.bucket).await?, page_size(input.max_parts, ITEMS_MAX)?);
+    let bucket = call.bucket(&input.bucket).await?;
+    let count_max = page_size(input.max_parts, ITEMS_MAX)?;
     let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?.ok_or_else(no_upload)?;
     let found = upload.parts(input.part_number_marker.unwrap_or(0), count_max + 1).await?;
     let parts = Vec::from_iter(found.iter().take(count_max).map(|(&number, part)| {
@@ -248,7 +252,8 @@ pub async fn list_parts(call: &mut Call, input: ListPartsInput) -> S3Result<List
 /// The directories of uploads on the way to a prefix that the caller may read.
 async fn homes(bucket: &Bucket, prefix: &str) -> S3Result<Vec<Directory>> {
     let directories = key::split(prefix).map(|(directories, _)| directories).unwrap_or_default();
-    let (mut found, last) = (Vec::new(), bucket.reach(&directories, false).await?.depth);
+    let mut found = Vec::new();
+    let last = bucket.reach(&directories, false).await?.depth;
     for depth in 0..=last {
         let readable = async {
             let Some(uploads) = bucket.directory(&path_of(&directories[..depth])).await? else {
@@ -276,7 +281,8 @@ pub async fn list(call: &mut Call, input: ListMultipartUploadsInput) -> S3Result
             || (key == query.after && after_id.as_deref().is_some_and(|after| id > after))
     };
     // By key and id. A common prefix has no id.
-    let (mut found, now) = (BTreeMap::new(), call.caller.client.now().0);
+    let mut found = BTreeMap::new();
+    let now = call.caller.client.now().0;
     for uploads in homes(&call.bucket(&input.bucket).await?, &query.prefix).await? {
         end_old(call, &uploads).await;
         let mut listing = uploads.list(ListOptions { attributes: true, ..Default::default() });

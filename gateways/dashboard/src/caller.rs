@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use axum::extract::{FromRequestParts, Request, State as With};
+use axum::extract::{FromRequestParts, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
@@ -11,11 +11,11 @@ use axum::response::{IntoResponse, Response};
 use eggs_client::Client;
 use eggs_daemon::server::{caller_of, is_asked_here, is_of_other_site, is_private, shown_pass};
 use eggs_daemon::{Secret, audit};
-use eggs_proto::access::{Caller, Role};
+use eggs_proto::access::{self, Role};
 use eggs_proto::pass::Pass;
 use serde::Serialize;
 
-use crate::State;
+use crate::Shared;
 use crate::clients::Connection;
 use crate::error::{Code, Error, Result};
 
@@ -31,7 +31,7 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-content-type-options", "nosniff"),
 ];
 
-/// How a visitor is known.
+/// How a caller is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Login {
@@ -43,26 +43,27 @@ pub(crate) enum Login {
     None,
 }
 
-/// The sender of a request. Unlike a [`Visitor`], it needs no answer of the cluster.
+/// The sender of a request. Unlike a [`Caller`], it needs no answer of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Who {
     pub login: Login,
     /// `None`: anybody in an open cluster.
     pub pass: Option<Pass>,
-    /// Why this sender gets no client and no link: it has no login, and has named this host as another site could.
+    /// Why this sender gets no client and no link: it has no login, and has named this host as another site
+    /// could.
     pub misnamed: Option<String>,
 }
 
 /// The sender of a request, with a client that acts as that user.
 #[derive(Debug)]
-pub(crate) struct Visitor {
+pub(crate) struct Caller {
     pub who: Who,
     pub client: Client,
     _connection: Arc<Connection>,
 }
 
 /// Refuses the requests of other sites, and notes who has sent the rest.
-pub(crate) async fn guard(With(state): With<Arc<State>>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
     let mut response = match check_site(&request) {
         Ok(()) => {
             // A stranger is refused by the routes that ask who it is. Logging in and out do not.
@@ -99,11 +100,12 @@ fn check_site(request: &Request) -> Result<()> {
 }
 
 impl Who {
-    /// As at the port, a pass counts first, then a cookie, then the local user, and an invalid one ends the search
-    /// (WI-13).
-    fn of(state: &State, request: &Request) -> Result<Who> {
-        let (gate, headers, is_private) =
-            (state.secret.gate(), request.headers(), is_private(request.extensions()));
+    /// As at the port, a pass counts first, then a cookie, then the local user, and an invalid one ends the
+    /// search (WI-13).
+    fn of(state: &Shared, request: &Request) -> Result<Who> {
+        let gate = state.secret.gate();
+        let headers = request.headers();
+        let is_private = is_private(request.extensions());
         let admin = |name: &str| Pass {
             name: name.to_owned(),
             role: Role::Admin,
@@ -120,7 +122,9 @@ impl Who {
                 pass => (Login::Pass, pass.filter(|_| gate.is_closed())),
             },
             (None, Some(token), _) => (Login::Link, state.sessions.find(token, gate, Instant::now())),
-            (None, None, Caller::Known { name, role: Role::Admin, .. }) => (Login::Local, Some(admin(&name))),
+            (None, None, access::Caller::Known { name, role: Role::Admin, .. }) => {
+                (Login::Local, Some(admin(&name)))
+            }
             (None, None, _) => (Login::None, None),
         };
         match pass {
@@ -145,8 +149,8 @@ impl Who {
         self.misnamed.as_ref().map_or(Ok(()), |why| Err(Code::Forbidden.with(why)))
     }
 
-    /// Runs `work`, but drops it when the cluster closes and the sender has no login. The sender's client shows no pass, so the
-    /// closed cluster would take it for the local user, who is an admin.
+    /// Runs `work`, but drops it when the cluster closes and the sender has no login. The sender's client
+    /// shows no pass, so the closed cluster would take it for the local user, who is an admin.
     pub async fn while_let_in<T>(&self, secret: &Secret, work: impl Future<Output = T>) -> Result<T> {
         tokio::select! {
             biased;
@@ -169,11 +173,12 @@ impl Who {
         self.pass.as_ref().map(|pass| pass.name.as_str())
     }
 
-    pub fn caller(&self) -> Caller {
-        self.pass.as_ref().map_or(Caller::Anybody, Pass::caller)
+    pub fn caller(&self) -> access::Caller {
+        self.pass.as_ref().map_or(access::Caller::Anybody, Pass::caller)
     }
 
-    /// As [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that the grant covers the path.
+    /// As [`Who::need`], but a grant of the role on any directory is enough. The cluster checks later that
+    /// the grant covers the path.
     pub fn need_anywhere(&self, role: Role, purpose: &str) -> Result<()> {
         if self.highest_role() >= role { Ok(()) } else { self.need(role, purpose) }
     }
@@ -200,19 +205,19 @@ impl<S: Sync> FromRequestParts<S> for Who {
     }
 }
 
-impl Visitor {
-    pub async fn connect(state: &State, who: Who) -> Result<Visitor> {
+impl Caller {
+    pub async fn connect(state: &Shared, who: Who) -> Result<Caller> {
         let (client, connection) = state.clients.of(who.pass.as_ref()).await?;
-        Ok(Visitor { who, client, _connection: connection })
+        Ok(Caller { who, client, _connection: connection })
     }
 }
 
-impl FromRequestParts<Arc<State>> for Visitor {
+impl FromRequestParts<Arc<Shared>> for Caller {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, state: &Arc<State>) -> Result<Visitor> {
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<Shared>) -> Result<Caller> {
         let who = Who::from_request_parts(parts, state).await?;
         who.check_name()?;
-        Visitor::connect(state, who).await
+        Caller::connect(state, who).await
     }
 }

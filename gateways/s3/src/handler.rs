@@ -1,5 +1,7 @@
-//! What every request passes: the guard's look at its signature, `s3s`, and the guard's look at its operation.
+//! What every request passes: the guard's look at its signature, `s3s`, and the guard's look at its
+//! operation.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -9,6 +11,7 @@ use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
 use eggs_s3_core::guard::{Head, Signing};
 use eggs_s3_core::key;
+use eggs_transfer::{Budget, RequestBody};
 use futures_util::TryFutureExt as _;
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
@@ -22,10 +25,9 @@ use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::args::Settings;
 use crate::body::{Guarded, Outcome};
-use crate::budget::Budget;
 use crate::callers::{ANONYMOUS, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
-use crate::operations::{Operations, Query, SourceBucket};
+use crate::operations::{Operations, Query, SourceBucket, WAIT_MAX};
 use crate::sums::{Claims, Hasher, text};
 
 const COPY_SOURCE: &str = "x-amz-copy-source";
@@ -34,7 +36,7 @@ const XML_BYTES_MAX: usize = 4 << 20;
 /// Parsed XML takes at most this many times its length.
 const XML_GROWTH: u64 = 16;
 
-pub struct Front {
+pub struct Handler {
     service: S3Service,
     pub callers: Callers,
     /// Gives requests their ids, from a random start.
@@ -48,28 +50,28 @@ struct Exchange {
     body: Outcome,
 }
 
-impl Front {
-    pub fn new(gateway: Client, settings: &Settings) -> Front {
-        let (callers, budget) = (Callers::new(gateway), Budget::new(settings.memory));
+impl Handler {
+    pub fn new(gateway: Client, settings: &Settings) -> Handler {
+        let callers = Callers::new(gateway);
+        let budget = Budget::new(settings.memory, WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
         let mut config = S3Config::default();
         config.xml_max_body_size = XML_BYTES_MAX;
-        let mut builder = S3ServiceBuilder::new(Operations {
-            budget: budget.clone(),
-            region: settings.region.as_str().into(),
-        });
+        let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), &settings.region));
         builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         builder.set_auth(callers.clone());
         builder.set_access(Access { callers: callers.clone(), budget });
         builder.set_validation(Directories);
-        Front { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
+        Handler { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
     }
 
-    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has checked the signature. So it
-    /// gets such a request twice: as it is, only to find the caller, and then from that caller with another name.
+    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has
+    /// checked the signature. So it gets such a request twice: as it is, only to find the caller, and then
+    /// from that caller with another name.
     async fn call(&self, request: Request<Body>) -> S3Result<Response<Body>> {
         let call = |request| self.service.call(request).map_err(|_| s3_error!(InternalError));
         let Some((bucket, stand_in)) = odd_source(request.headers()) else { return call(request).await };
-        let ((mut parts, body), verified) = (request.into_parts(), Verified::default());
+        let (mut parts, body) = request.into_parts();
+        let verified = Verified::default();
         parts.extensions.insert(verified.clone());
         let refusal = Box::pin(call(Request::from_parts(parts.clone(), Body::empty()))).await;
         if verified.0.get().is_none() {
@@ -82,7 +84,8 @@ impl Front {
     }
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
-        let (began, exchange) = (Instant::now(), Arc::<Exchange>::default());
+        let began = Instant::now();
+        let exchange = Arc::<Exchange>::default();
         let has_body = !request.body().is_end_stream();
         let answered = match guard(request, &exchange) {
             Ok(request) => self.call(request).await,
@@ -174,19 +177,15 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
     let sums = claims.into_iter().map(|claims| (Hasher::new(claims.algorithm), claims)).collect();
     parts.extensions.insert(query);
     parts.extensions.insert(Arc::clone(exchange));
-    let (outcome, ready, silence) = (Arc::clone(&exchange.body), Default::default(), Default::default());
-    Ok(Request::from_parts(
-        parts,
-        Body::http_body_unsync(Guarded {
-            incoming,
-            chunks,
-            sums,
-            outcome,
-            unread: Bytes::new(),
-            ready,
-            silence,
-        }),
-    ))
+    let body = Guarded {
+        incoming: RequestBody::of_http1(incoming),
+        chunks,
+        sums,
+        outcome: Arc::clone(&exchange.body),
+        unread: Bytes::new(),
+        ready: VecDeque::new(),
+    };
+    Ok(Request::from_parts(parts, Body::http_body_unsync(body)))
 }
 
 /// `s3s` asks this after it has checked the signature, and before it reads XML.
@@ -233,7 +232,7 @@ impl S3Access for Access {
             let length = text(cx.headers(), "content-length").and_then(|length| length.parse().ok());
             let length =
                 length.unwrap_or(if cx.headers().contains_key("transfer-encoding") { u64::MAX } else { 0 });
-            let reserved = self.budget.reserve(length.min(XML_BYTES_MAX as u64) * XML_GROWTH).await?;
+            let reserved = self.budget.reserve(length.min(XML_BYTES_MAX as u64) * XML_GROWTH).await.s3()?;
             cx.extensions_mut().insert(Arc::new(reserved));
         }
         cx.extensions_mut().insert((caller, key));

@@ -1,0 +1,36 @@
+//! Moves a file over HTTP, for `cache serve`, the dashboard and the S3 gateway.
+//!
+//! [`Selection`] decides which bytes a request gets, and [`download`] reads them. [`RequestBody`] tells a
+//! whole body from a cut one, and [`upload()`] stores it. A [`Budget`] bounds the memory of both directions.
+//! Each gateway keeps its own port, authentication and error responses.
+//!
+//! This crate is internal.
+
+mod body;
+mod budget;
+pub mod download;
+mod range;
+mod upload;
+
+pub use body::{RequestBody, SILENCE_MAX, Silence};
+pub use budget::{Budget, Reserved};
+pub use range::{Selection, Unsatisfiable};
+pub use upload::upload;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a transfer failed. Each gateway maps this to its own status and text.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The budget had no room in time. A retry can help.
+    #[error("too many transfers at a time")]
+    Busy,
+    /// The body of the request is incomplete.
+    #[error("the upload broke off, and nothing was stored")]
+    Cut,
+    /// The client sent nothing for [`SILENCE_MAX`].
+    #[error("the upload broke off, and nothing was stored")]
+    Silent,
+    #[error(transparent)]
+    Cluster(#[from] eggs_client::ClientError),
+}
