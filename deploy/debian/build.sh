@@ -77,7 +77,7 @@ gzip --best --no-name "$made"/man/* "$made"/man8/*
 "$target/release/eggsctl" completions fish >"$made/eggsctl.fish"
 licences | gzip --best --no-name >"$made/libraries.gz"
 
-# For dpkg, 0.3.0~dev comes before 0.3.0, and 0.4.0-dev after it.
+# For dpkg, 0.4.0~dev comes before 0.4.0, and 0.4.0-dev after it.
 version=$("$target/release/eggsctl" --version | cut -d ' ' -f 2 | tr - '~')
 gzip --best --no-name <CHANGELOG.md >"$made/changelog.gz"
 gzip --best --no-name >"$made/changelog.Debian.gz" <<END

@@ -13,10 +13,12 @@ use eggs_proto::{BlockServiceId, flags, pb};
 use eggs_report::{Wait, heard_map};
 
 use crate::plan::check_visible;
+use crate::service::Service;
 use crate::settings::Settings;
 use crate::{Error, Plan, Result, Setup, about, machine, secret};
 
-/// A folder or a bucket, with its storage class. Its text is `PATH:CLASS`; a folder without a class is `FLASH`.
+/// A folder or a bucket, with its storage class. Its text is `PATH:CLASS`; a folder without a class is
+/// `FLASH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
     pub(crate) path: String,
@@ -78,7 +80,7 @@ impl Disk {
         for (n, one) in disks.iter().enumerate() {
             let is_in = |inner: &Disk, outer: &Disk| Path::new(&inner.path).starts_with(&outer.path);
             if let Some(other) = disks[..n].iter().find(|other| is_in(one, other) || is_in(other, one)) {
-                return Err(Error::Refused(format!("{one} and {other} are in the same folder")));
+                return Err(Error::Refused(format!("{one} and {other} are in the same directory")));
             }
         }
         Ok(())
@@ -108,7 +110,7 @@ impl Disk {
         if folder.exists() && eggs_blockd::inspect::identity(&folder).is_err() {
             let mut entries = folder.read_dir().map_err(about(&folder))?.flatten();
             if entries.any(|entry| entry.file_name() != "lost+found") {
-                return Err(Error::Refused(format!("{}: a new disk needs an empty folder", self.path)));
+                return Err(Error::Refused(format!("{}: a new disk needs an empty directory", self.path)));
             }
         }
         Ok(Some(folder))
@@ -172,12 +174,13 @@ impl DiskChange {
 /// # Disks
 impl Setup<'_> {
     async fn disks_as_they_are(&self) -> Result<DiskChange> {
-        let all = [Settings::read("host")?, Settings::read("blockd")?];
+        let all = [Settings::read(Service::Host)?, Settings::read(Service::Blockd)?];
         let none =
             || Error::Refused("this machine has no disks in /etc/eggsfs: run this on a host".to_owned());
         let settings =
             all.into_iter().find(|settings| !settings.texts("disk").is_empty()).ok_or_else(none)?;
-        let keys: &[&str] = if settings.service == "host" { &["advertise", "peers"] } else { &["shuckle"] };
+        let keys: &[&str] =
+            if settings.service == Service::Host { &["advertise", "peers"] } else { &["shuckle"] };
         let mut addresses = Vec::from_iter(keys.iter().flat_map(|key| settings.texts(key)));
         addresses.extend(addresses.is_empty().then(|| eggs_client::DEFAULT_SHUCKLE.to_owned()));
         let host = HostArgs { host: settings.texts("host").pop() }.name().map_err(Error::Refused)?;
@@ -192,8 +195,8 @@ impl Setup<'_> {
         change.add(new).map(|()| change)
     }
 
-    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses to give up a disk that is
-    /// only silent, or one of several that are down.
+    /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses
+    /// to give up a disk that is only silent, or one of several that are down.
     ///
     /// # Errors
     /// If it is on another host, or still works in the place of the new one.
@@ -226,14 +229,15 @@ impl Setup<'_> {
             change.keep(|disk| !disk.is_at(&old.path) || *disk == new)?;
             change.settings.add("replaced", [BlockServiceId(old.id).to_string()]);
         } else if new.is_at(&old.path) {
-            let why = "still works: name the folder of the new disk. To swap it in its place, first run `eggsctl disk drain --wait`, and stop its service meanwhile";
+            let why = "still works: name the directory of the new disk. To swap it in its place, first run `eggsctl disk drain --wait`, and stop its service meanwhile";
             return Err(Error::Refused(format!("{} {why}", old.path)));
         }
         change.old = Some(old);
         change.add(vec![new]).map(|()| change)
     }
 
-    /// Restarts the service of the disks, and waits until the new ones are served and the old one is off the list. Returns the new ones.
+    /// Restarts the service of the disks, and waits until the new ones are served and the old one is off the
+    /// list. Returns the new ones.
     ///
     /// # Errors
     /// If a wait times out. The cluster goes on with what was begun.

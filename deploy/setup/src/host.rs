@@ -8,13 +8,10 @@ use eggs_proto::{BlockServiceId, ClusterId, flags, pb};
 use eggs_report::{Wait, heard_map};
 
 use crate::disk::is_on;
+use crate::service::Service;
 use crate::settings::Settings;
 use crate::{Disk, Error, Plan, Result, Setup, machine, secret};
 
-/// The services of a host, with the ports at which others reach them.
-const SERVICES: [(&str, u16); 5] =
-    [("shuckle", 5000), ("shard", 5001), ("crossdir", 5002), ("blockd", 5003), ("janitor", 5005)];
-const ONE_PROCESS: [(&str, u16); 1] = [("host", 5000)];
 /// The registry, the shards and the coordinator.
 const STORES: usize = 3;
 
@@ -63,19 +60,20 @@ impl Host {
         let name = HostArgs { host: self.name.clone() }.name().map_err(Error::Refused)?;
         let host = self.advertise.clone().map_or_else(|| machine::address(&name, others), Ok)?;
         let wrong = |_| Error::Refused(format!("{host}: a name or an address without a port is expected"));
-        let address = advertised_address(&format!("{host}:5000")).map_err(wrong)?;
+        let address = advertised_address(&format!("{host}:{}", Service::Shuckle.port())).map_err(wrong)?;
         // A host that is not the first of its list never founds a cluster.
         let peers =
             Vec::from_iter(others.iter().filter(|other| **other != address).chain([&address]).cloned());
-        let (services, unused) =
-            if self.one_process { (&ONE_PROCESS[..], "shuckle") } else { (&SERVICES[..], "host") };
+        let services: &[Service] = if self.one_process { &[Service::Host] } else { &Service::SEPARATE };
+        let unused = if self.one_process { Service::Shuckle } else { Service::Host };
         if Settings::read(unused)?.has("advertise")
-            || self.one_process && Settings::read("blockd")?.has("disk")
+            || self.one_process && Settings::read(Service::Blockd)?.has("disk")
         {
-            return Err(Error::Refused(format!("this host is set up already, with eggs-{unused}")));
+            return Err(Error::Refused(format!("this host is set up already, with {}", unused.program())));
         }
         let mut all = Vec::new();
-        for &(service, port) in services {
+        for &service in services {
+            let port = service.port();
             let mut settings = Settings::read(service)?;
             let mut before = settings.clone();
             if !before.has("host") {
@@ -86,12 +84,12 @@ impl Host {
                 .set("listen", format!("{}:{port}", if host.starts_with('[') { "[::]" } else { "0.0.0.0" }));
             settings.set("advertise", format!("{host}:{port}"));
             match service {
-                "shuckle" | "host" if others.is_empty() => {}
-                "shuckle" | "host" => settings.set("peers", peers.clone()),
+                Service::Shuckle | Service::Host if others.is_empty() => {}
+                Service::Shuckle | Service::Host => settings.set("peers", peers.clone()),
                 _ if others.is_empty() => settings.add("shuckle", [address.clone()]),
                 _ => settings.set("shuckle", peers.clone()),
             }
-            if matches!(service, "blockd" | "host") {
+            if matches!(service, Service::Blockd | Service::Host) {
                 settings.set("disk", Vec::from_iter(self.disks.iter().map(Disk::to_string)));
             }
             let differs =
@@ -99,7 +97,8 @@ impl Host {
             if let Some(key) =
                 ["host", "advertise", "disk"].into_iter().find(differs).filter(|_| machine::has_data())
             {
-                let (file, value) = (before.path(), before.texts(key).join(", "));
+                let file = before.path();
+                let value = before.texts(key).join(", ");
                 return Err(Error::Refused(format!(
                     "this host is set up already: {} has {key} {value}. `eggsctl disk add` and `disk replace` change its disks",
                     file.display()
@@ -187,7 +186,8 @@ impl Setup<'_> {
         self.started(&client, host, services).await
     }
 
-    /// Makes this machine the successor of the lost host of its name, and waits until the blocks of the lost disks are rebuilt.
+    /// Makes this machine the successor of the lost host of its name, and waits until the blocks of the lost
+    /// disks are rebuilt.
     ///
     /// # Errors
     /// As [`Setup::init`], and if the cluster has no such host, or hears from it.

@@ -1,7 +1,9 @@
-//! Makes a machine with systemd a host of a cluster, and changes its disks: `eggsctl host init|join|replace` and `disk add|replace`.
+//! Makes a machine with systemd a host of a cluster, and changes its disks: `eggsctl host init|join|replace`
+//! and `disk add|replace`.
 //!
-//! Each operation first makes a [`Plan`], which changes nothing. Then [`Setup`] writes its files, starts the services and waits for the
-//! cluster. Every step can be repeated, so an operation that was interrupted is finished by running it again.
+//! Each operation first makes a [`Plan`], which changes nothing. Then [`Setup`] writes its files, starts the
+//! services and waits for the cluster. Every step can be repeated, so an operation that was interrupted is
+//! finished by running it again.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -10,6 +12,7 @@ mod host;
 mod machine;
 mod plan;
 mod secret;
+mod service;
 mod settings;
 
 use std::io;
@@ -50,7 +53,8 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// `timeout` is for each wait. Services get at most two minutes to start. `on_progress` gets what is waited for, in words.
+    /// `timeout` is for each wait. Services get at most two minutes to start. `on_progress` gets what is
+    /// waited for, in words.
     pub fn new(timeout: Duration, on_progress: impl FnMut(&str) + Send + 'a) -> Setup<'a> {
         Setup { timeout, on_progress: Box::new(on_progress) }
     }

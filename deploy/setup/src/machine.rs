@@ -85,7 +85,8 @@ fn only_address() -> Option<IpAddr> {
     String::from_utf8(listed).ok()?.trim().parse().ok()
 }
 
-/// How others reach this machine: by `name` if that is its own address here. Otherwise by its address on the way to one of `others`.
+/// How others reach this machine: by `name` if that is its own address here. Otherwise by its address on the
+/// way to one of `others`.
 pub(crate) fn address(name: &str, others: &[String]) -> Result<String> {
     // Nothing is sent. Without others, an address that is reserved for examples stands for the default route.
     let own = |other: &str| {

@@ -6,21 +6,16 @@ use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::service::Service;
 use crate::settings::Settings;
 use crate::{Disk, Error, Result, about, machine};
 
 const RESTART_MARK: &str = "/run/eggsfs.restart";
 const OWN_UNITS: &str = "/etc/systemd/system";
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
-/// For a machine that has the programs without the package.
-const UNITS: [(&str, &str); 6] = [
-    ("shuckle", include_str!("../../systemd/eggs-shuckle.service")),
-    ("shard", include_str!("../../systemd/eggs-shard.service")),
-    ("crossdir", include_str!("../../systemd/eggs-crossdir.service")),
-    ("blockd", include_str!("../../systemd/eggs-blockd.service")),
-    ("janitor", include_str!("../../systemd/eggs-janitor.service")),
-    ("host", include_str!("../../systemd/eggs-host.service")),
-];
+/// Stops and starts all services of a host.
+const TARGET: &str = "eggsfs.target";
+const TARGET_TEXT: &str = include_str!("../../systemd/eggsfs.target");
 /// The sandbox of the units hides these folders.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
@@ -52,11 +47,14 @@ impl Plan {
         for disk in new {
             plan.folders.extend(disk.checked_folder()?);
         }
+        // Units that are already installed may be no part of the target, which would then do nothing.
+        let writes_units = services.iter().any(|settings| !is_installed(&settings.service.unit()));
+        if writes_units && !is_installed(TARGET) {
+            plan.files.push((Path::new(OWN_UNITS).join(TARGET), TARGET_TEXT.to_owned()));
+        }
         for settings in services {
-            let unit = Path::new(OWN_UNITS).join(settings.unit());
-            if !unit.exists()
-                && !PACKAGED_UNITS.iter().any(|folder| Path::new(folder).join(settings.unit()).exists())
-            {
+            let unit = Path::new(OWN_UNITS).join(settings.service.unit());
+            if !is_installed(&settings.service.unit()) {
                 plan.files.push((unit.clone(), unit_text(settings.service)?));
             }
             plan.files.push((settings.path(), settings.text.clone()));
@@ -71,12 +69,13 @@ impl Plan {
                     format!("# Written by eggsctl, from {}.\n[Service]\n{lines}", settings.path().display());
                 plan.files.push((unit.with_extension("service.d").join("eggsctl.conf"), text));
             }
-            plan.units.push(settings.unit());
+            plan.units.push(settings.service.unit());
         }
         Ok(plan)
     }
 
-    /// Writes the files, and starts the services. Those that run already are restarted only if a file has changed, or if `restart`.
+    /// Writes the files, and starts the services. Those that run already are restarted only if a file has
+    /// changed, or if `restart`.
     pub(crate) fn apply(&self, restart: bool) -> Result {
         machine::make_user()?;
         self.folders.iter().try_for_each(|folder| machine::give(folder))?;
@@ -105,19 +104,25 @@ impl Plan {
     }
 }
 
+/// Whether the package, an administrator or an earlier run has installed this unit.
+fn is_installed(unit: &str) -> bool {
+    PACKAGED_UNITS.into_iter().chain([OWN_UNITS]).any(|folder| Path::new(folder).join(unit).exists())
+}
+
 /// The unit of a service, for the programs beside this one.
-fn unit_text(service: &str) -> Result<String> {
-    let name = format!("eggs-{service}");
+fn unit_text(service: Service) -> Result<String> {
+    let name = service.program();
     let program = std::env::current_exe().map_err(about(&name))?.with_file_name(&name);
     check_visible(&program)?;
     program.metadata().map_err(about(&program))?;
-    let text = UNITS.iter().find(|(of, _)| *of == service).map_or("", |(_, text)| text);
+    let text = service.packaged_unit();
     Ok(text.replace(&format!("=/usr/bin/{name} "), &format!("={} ", word(&program.to_string_lossy()))))
 }
 
 /// Whole or not at all, and readable for the services whatever the umask is.
 fn replace(path: &Path, text: &str) -> std::io::Result<()> {
-    let (folder, temporary) = (path.parent().unwrap_or(path), path.with_extension("new"));
+    let folder = path.parent().unwrap_or(path);
+    let temporary = path.with_extension("new");
     if !folder.exists() {
         fs::create_dir_all(folder)?;
         fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;

@@ -33,7 +33,8 @@ pub(crate) fn load(path: &Path) -> Result<Secret> {
 
 /// Gets the secret for the services, unless an earlier attempt has.
 pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result {
-    let (state, path) = (Path::new(machine::STATE), Path::new(machine::SECRET));
+    let state = Path::new(machine::STATE);
+    let path = Path::new(machine::SECRET);
     if path.exists() {
         let other = || {
             Error::Refused(format!(

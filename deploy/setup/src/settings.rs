@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 
 use toml::{Spanned, Value};
 
+use crate::service::Service;
 use crate::{Error, Result, about};
 
 const FOLDER: &str = "/etc/eggsfs";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
-    /// As in `blockd`.
-    pub service: &'static str,
+    pub service: Service,
     pub text: String,
 }
 
 impl Settings {
-    pub fn read(service: &'static str) -> Result<Settings> {
+    pub fn read(service: Service) -> Result<Settings> {
         let mut settings = Settings { service, text: String::new() };
         match std::fs::read_to_string(settings.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -31,11 +31,7 @@ impl Settings {
     }
 
     pub fn path(&self) -> PathBuf {
-        Path::new(FOLDER).join(format!("{}.toml", self.service))
-    }
-
-    pub fn unit(&self) -> String {
-        format!("eggs-{}.service", self.service)
+        Path::new(FOLDER).join(format!("{}.toml", self.service.name()))
     }
 
     fn find(&self, key: &str) -> Option<Spanned<Value>> {
@@ -88,7 +84,7 @@ mod tests {
     #[test]
     fn a_change_keeps_comments_and_other_keys() {
         let text = "# disk = [\"/no\"]\ndisk = [\n  \"/a:HDD\",\n] # ours\nlog = \"debug\"".to_owned();
-        let mut settings = Settings { service: "blockd", text };
+        let mut settings = Settings { service: Service::Blockd, text };
         settings.add("disk", ["/a:HDD".to_owned(), "/\"b\":HDD".to_owned()]);
         settings.set("host", "h");
         assert_eq!(settings.texts("disk"), ["/a:HDD", "/\"b\":HDD"]);

@@ -1,8 +1,9 @@
 //! `host init|join|replace` and `disk add|replace`, on machines that are namespaces with the programs and nothing else of EggsFS.
 
+mod manual;
+
 use std::process::Command;
 
-use eggs_testkit::skip;
 use eggs_tests::{Outcome, Process, TOO_LONG, binary, checkout, run, scratch, until};
 
 const DISKS: &str = "--disk /srv/0 /srv/1 /srv/2:FLASH";
@@ -31,17 +32,13 @@ fn boot(name: &str, namespaces: &[&str], arguments: &[&str]) -> Process {
 }
 
 impl Site {
-    fn new() -> Option<Site> {
-        if !rustix::process::geteuid().is_root() {
-            skip("namespaces need root");
-            return None;
-        }
+    fn new() -> Site {
         let switch = boot(
             "switch",
             &["--net"],
             &["ip link add sw0 type bridge && ip link set sw0 up && echo up && exec sleep infinity"],
         );
-        Some(Site { switch, folder: scratch() })
+        Site { switch, folder: scratch() }
     }
 
     fn machine(&self, name: &str, number: u8) -> Machine {
@@ -103,7 +100,7 @@ impl Machine {
 }
 
 fn three_hosts_and_a_replacement(options: &str) {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [mut first, second, third] = [1, 2, 3].map(|number| site.machine(&format!("eggs{number}"), number));
     let plan = first.ok(&format!("eggsctl host init {options} --dry-run && test ! -e /etc/eggsfs"));
     assert!(
@@ -111,7 +108,7 @@ fn three_hosts_and_a_replacement(options: &str) {
         "{plan}"
     );
     let joins = first.init(options);
-    second.refused(&joins[0].replace("/srv/0", "/etc"), "needs an empty folder");
+    second.refused(&joins[0].replace("/srv/0", "/etc"), "needs an empty directory");
     second.refused(&format!("{} --name eggs1", joins[0]), "the cluster has a host eggs1");
     assert!(second.ok(&joins[0]).contains("waits for 1 more host"));
     third.ok(&format!("echo {} | eggsctl host join {options}", joins[1].split(' ').nth(3).unwrap()));
@@ -146,10 +143,10 @@ fn three_hosts_of_one_process_and_a_replacement() {
 
 #[test]
 fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let host = site.machine("eggs1", 1);
     assert_eq!(host.init(&format!("--replicas 1 {DISKS}")), [""; 0]);
-    host.refused("eggsctl disk add /srv/0/in", "in the same folder");
+    host.refused("eggsctl disk add /srv/0/in", "in the same directory");
     host.refused("eggsctl disk add /tmp/disk", "cannot see /tmp");
     host.refused("mkdir -m700 /srv/own && eggsctl disk add /srv/own/0", "only root may enter /srv/own");
     host.refused("echo '/dev/sdx /srv/x ext4' >> /etc/fstab && eggsctl disk add /srv/x", "is not mounted");
@@ -164,6 +161,14 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
     host.ok("eggsctl disk replace /srv/1");
     host.assert_whole(&sum, 6);
 
+    // A process that has ended has no program, even if it was not reaped.
+    let running = || host.run("readlink /proc/[0-9]*/exe").text().matches("/eggs-").count();
+    host.ok("systemctl stop eggsfs.target");
+    assert_eq!(running(), 0);
+    host.ok("systemctl start eggsfs.target");
+    assert_eq!(running(), 5);
+    host.ok("eggsctl status --wait --timeout 60s");
+
     host.ok("systemctl stop eggs-shuckle.service && rm -r /var/lib/eggsfs/shuckle");
     host.refused("systemctl start eggs-shuckle.service", "the cluster was founded");
     host.refused(&format!("eggsctl host init {DISKS}"), "host replace");
@@ -171,7 +176,7 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
 
 #[test]
 fn up_is_closed_and_reached_from_another_machine() {
-    let Some(site) = Site::new() else { return };
+    let site = Site::new();
     let [host, other] = [1, 2].map(|number| site.machine("m", number));
     let up = "eggsctl up -d --data /srv/up --listen 0.0.0.0:5000 --closed";
     host.refused(up, "--advertise HOST is needed");

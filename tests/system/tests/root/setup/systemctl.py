@@ -13,6 +13,12 @@ import time
 
 verb, unit = (sys.argv + [""])[1:3]
 pid_file = pathlib.Path("/run", unit + ".pid")
+units = pathlib.Path("/etc/systemd/system")
+
+
+def values(name, key):
+    lines = (units / name).read_text().splitlines()
+    return [word for line in lines if line.startswith(key + "=") for word in line.split("=", 1)[1].split()]
 
 
 def runs():
@@ -22,12 +28,25 @@ def runs():
         return False
 
 
+if verb == "enable":
+    for target in values(unit, "WantedBy"):
+        (units / f"{target}.wants").mkdir(exist_ok=True)
+        (units / f"{target}.wants" / unit).touch()
+if unit.endswith(".target"):
+    services = [name for name in values(unit, "Before") if (units / name).exists()]
+    for name in reversed(services):
+        if verb in ("stop", "restart") and unit in values(name, "PartOf"):
+            subprocess.run([sys.argv[0], "stop", name], check=True)
+    for name in services:
+        if verb in ("start", "restart") and (units / f"{unit}.wants" / name).exists():
+            subprocess.run([sys.argv[0], "start", name], check=True)
+    sys.exit(0)
 if verb in ("stop", "restart") and runs():
     os.kill(int(pid_file.read_text()), signal.SIGTERM)
     while runs():
         time.sleep(0.02)
 if verb in ("start", "restart") and not runs():
-    lines = pathlib.Path("/etc/systemd/system", unit).read_text().splitlines()
+    lines = (units / unit).read_text().splitlines()
     keys = dict(line.split("=", 1) for line in lines if "=" in line and not line.startswith("#"))
     user, state, log = pwd.getpwnam(keys["User"]), "/var/lib/" + keys["StateDirectory"], pathlib.Path("/run", unit + ".log")
     os.makedirs(state, exist_ok=True)

@@ -1,0 +1,61 @@
+//! The services that a host can run: their names, ports and units.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
+    Shuckle,
+    Shard,
+    Crossdir,
+    Blockd,
+    Janitor,
+    /// All the others in one process.
+    Host,
+}
+
+impl Service {
+    /// The services of a host with one process for each, in the order in which they start.
+    pub const SEPARATE: [Service; 5] =
+        [Service::Shuckle, Service::Shard, Service::Crossdir, Service::Blockd, Service::Janitor];
+
+    /// The name of its settings file, without the extension.
+    pub fn name(self) -> &'static str {
+        match self {
+            Service::Shuckle => "shuckle",
+            Service::Shard => "shard",
+            Service::Crossdir => "crossdir",
+            Service::Blockd => "blockd",
+            Service::Janitor => "janitor",
+            Service::Host => "host",
+        }
+    }
+
+    pub fn program(self) -> String {
+        format!("eggs-{}", self.name())
+    }
+
+    pub fn unit(self) -> String {
+        format!("{}.service", self.program())
+    }
+
+    /// The port at which other hosts reach it.
+    pub fn port(self) -> u16 {
+        match self {
+            Service::Shuckle | Service::Host => 5000,
+            Service::Shard => 5001,
+            Service::Crossdir => 5002,
+            Service::Blockd => 5003,
+            Service::Janitor => 5005,
+        }
+    }
+
+    /// Its unit file as the package has it.
+    pub fn packaged_unit(self) -> &'static str {
+        match self {
+            Service::Shuckle => include_str!("../../systemd/eggs-shuckle.service"),
+            Service::Shard => include_str!("../../systemd/eggs-shard.service"),
+            Service::Crossdir => include_str!("../../systemd/eggs-crossdir.service"),
+            Service::Blockd => include_str!("../../systemd/eggs-blockd.service"),
+            Service::Janitor => include_str!("../../systemd/eggs-janitor.service"),
+            Service::Host => include_str!("../../systemd/eggs-host.service"),
+        }
+    }
+}
