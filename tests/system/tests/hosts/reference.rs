@@ -1,12 +1,12 @@
 //! docs/reference/commands.md has the help of the programs, and docs/reference/metrics.md the metrics that they export.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use eggs_daemon::metrics::{Kind, SECTIONS};
 use eggs_tests::{TOO_LONG, checkout, files_below, program, run};
 
-const PROGRAMS: [&str; 8] = [
+pub const PROGRAMS: [&str; 8] = [
     "eggsctl",
     "eggs-shuckle",
     "eggs-shard",
@@ -18,14 +18,15 @@ const PROGRAMS: [&str; 8] = [
 ];
 const TOP: &str = "# Commands and settings
 
-What `--help` says of every program and command. Options of every `eggsctl` command are listed once, under `eggsctl`. Settings of the
-services can be flags, variables of the environment, or keys of a TOML file ([operating](operating.md#settings)).
+What `--help` says of every program and command. An option that several commands share is described once, and the others link to it.
+Every `eggsctl` command takes the options under [eggsctl](#eggsctl). Settings of the services can be flags, environment variables, or keys of
+the TOML file that `--config` names.
 ";
 
-fn help(command: &str) -> String {
+pub fn help_of(command: &str) -> String {
     let mut words = command.split(' ');
     let mut help = program(words.next().expect("a program"));
-    run(help.args(words).arg("--help"), b"", TOO_LONG).ok().text()
+    run(help.env_remove("EGGS_CACHE_DIR").args(words).arg("--help"), b"", TOO_LONG).ok().text()
 }
 
 /// The names below `Commands:`.
@@ -36,30 +37,84 @@ fn commands(help: &str) -> Vec<&str> {
     names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help").collect()
 }
 
-/// What every command takes is said once.
-const COMMON: &str = "Options of every command:";
+/// Splits a help text into lines, but keeps each option together with its description.
+fn parts(help: &str) -> Vec<String> {
+    let mut parts: Vec<String> = Vec::new();
+    for line in help.lines().map(str::trim_end) {
+        let continues = line.is_empty() || line.starts_with("       ");
+        let line = format!("{line}\n");
+        match parts.last_mut() {
+            Some(part) if continues => part.push_str(&line),
+            _ => parts.push(line),
+        }
+    }
+    parts
+}
 
-fn own_lines(help: &str) -> Vec<&str> {
-    let mut common = false;
-    let own = |line: &&str| {
-        common = match line.starts_with(' ') || line.is_empty() {
-            true => common,
-            false => *line == COMMON,
-        };
-        !common
-    };
-    help.lines().map(str::trim_end).filter(own).collect()
+/// The name of the option that a part describes: its long one, if it has two.
+fn option_name(part: &str) -> Option<&str> {
+    let head = part.lines().next().filter(|head| head.starts_with("  -") || head.starts_with("      --"))?;
+    let name = head.split_whitespace().find(|word| !word.ends_with(','))?;
+    name.split(['[', '.', '=']).next()
+}
+
+/// The options that the page has described so far, each with the command under which it stands.
+#[derive(Default)]
+struct Described(BTreeMap<String, String>);
+
+impl Described {
+    /// The help of a command, with links in the place of the options that were described before.
+    fn section(&mut self, command: &str, help: &str) -> String {
+        let parts = parts(help);
+        let mut text = String::new();
+        let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        // A heading is printed only once an option stays below it.
+        let mut heading = "";
+        for (at, part) in parts.iter().enumerate() {
+            let Some(name) = option_name(part) else {
+                let is_heading = parts.get(at + 1).is_some_and(|next| option_name(next).is_some());
+                if is_heading {
+                    heading = part;
+                } else {
+                    text.push_str(part);
+                }
+                continue;
+            };
+            let home = self.0.entry(part.trim_end().to_owned()).or_insert_with(|| command.to_owned());
+            if *home == command {
+                text.push_str(std::mem::take(&mut heading));
+                text.push_str(part);
+            } else if *home != "eggsctl" && name != "--help" {
+                shared.entry(home.clone()).or_default().push(format!("`{name}`"));
+            }
+        }
+        let mut section = format!("```text\n{}\n```\n", text.trim_end());
+        for (home, names) in shared {
+            let anchor = home.replace(' ', "-");
+            let _ = writeln!(section, "\nAs in [{home}](#{anchor}): {}.", names.join(", "));
+        }
+        section
+    }
+}
+
+#[test]
+fn an_option_with_the_same_description_becomes_a_link() {
+    let help = |about: &str| format!("Does it\n\nOptions:\n  -a, --at <TIME>\n          {about}\n");
+    let mut described = Described::default();
+    assert!(described.section("x ls", &help("When")).contains(&help("When")));
+    assert!(described.section("x rm", &help("Until")).contains(&help("Until")));
+    let again = described.section("x cat", &help("When"));
+    assert_eq!(again, "```text\nDoes it\n```\n\nAs in [x ls](#x-ls): `--at`.\n");
 }
 
 fn reference() -> String {
     let mut text = TOP.to_owned();
+    let mut described = Described::default();
     let mut waiting: Vec<String> = PROGRAMS.iter().rev().map(|name| (*name).to_owned()).collect();
     while let Some(command) = waiting.pop() {
-        let help = help(&command);
+        let help = help_of(&command);
         let title = if command.contains(' ') { "###" } else { "##" };
-        let lines =
-            if command.contains(' ') { own_lines(&help) } else { help.lines().map(str::trim_end).collect() };
-        let _ = write!(text, "\n{title} {command}\n\n```text\n{}\n```\n", lines.join("\n").trim_end());
+        let _ = write!(text, "\n{title} {command}\n\n{}", described.section(&command, &help));
         waiting.extend(commands(&help).iter().rev().map(|name| format!("{command} {name}")));
     }
     text
@@ -75,7 +130,7 @@ fn check(page: &str, now: &str) {
     let differs = written.lines().zip(now.lines()).find(|(written, now)| written != now);
     assert!(
         written == now,
-        "{differs:?}: EGGS_WRITE_DOCS=1 cargo nextest run -p eggs-tests reference writes {page}"
+        "{differs:?}: EGGS_WRITE_DOCS=1 cargo nextest run -p eggs-system-tests reference writes {page}"
     );
 }
 
@@ -87,8 +142,8 @@ fn commands_and_settings_are_as_the_page_says() {
 const TOP_OF_METRICS: &str = "# Metrics
 
 Every service answers `/metrics` on its port, in the text format of Prometheus: `curl -s http://127.0.0.1:5000/metrics`. All parts of
-`eggsctl up` share one port. [Monitoring](monitoring.md) has the few metrics to watch. A mount answers it if it is
-started with [`--metrics`](mount.md#metrics-and-tracing).
+`eggsctl up` share one port. [Monitoring](../operate/monitoring.md) has the few metrics to watch. A mount answers it if it is
+started with [`--metrics`](commands.md#eggsctl-mount).
 
 A metric is there once it has a value. Counters start at 0 when the service starts. A histogram has its buckets in `…_bucket`, and
 their sum and number in `…_sum` and `…_count`.
@@ -122,6 +177,29 @@ fn metrics() -> String {
             let _ = writeln!(text, "| `{name}` | {kind} | {unit} | {labels} | {meaning} |");
         }
     }
+    text + &client_metrics()
+}
+
+const TOP_OF_CLIENT_METRICS: &str = "
+## Clients
+
+Mounts export these, and Rust programs get them from `Client::metrics`. The metrics of requests have the label `kind`: `shard_read`,
+`shard_write`, `coordinator`, `registry`, `block_fetch`, `block_write`, `block_check` or `block_erase`.
+
+| metric | type | |
+|---|---|---|
+";
+
+/// The library describes its metrics itself, in the text that it exports.
+fn client_metrics() -> String {
+    let exported = eggs_client::Metrics::default().to_prometheus();
+    let notes = |mark: &'static str| {
+        exported.lines().filter_map(move |line| line.strip_prefix(mark)?.split_once(' '))
+    };
+    let mut text = TOP_OF_CLIENT_METRICS.to_owned();
+    for ((name, meaning), (_, kind)) in notes("# HELP ").zip(notes("# TYPE ")) {
+        let _ = writeln!(text, "| `{name}` | {kind} | {} |", meaning.trim_end_matches('.'));
+    }
     text
 }
 
@@ -133,17 +211,17 @@ fn metrics_are_as_the_page_says() {
 /// The names of metrics in the sources of all services.
 fn exported() -> BTreeSet<String> {
     const CRATES: [&str; 11] = [
-        "cache",
-        "daemon",
-        "consensus",
+        "gateways/cache",
+        "base/daemon",
+        "base/consensus",
         "base/consensus/service",
         "shuckle",
         "shard",
         "crossdir",
         "blockd",
         "janitor",
-        "mount",
-        "s3",
+        "gateways/mount",
+        "gateways/s3",
     ];
     let is_metric = |text: &&str| {
         let prefixed = text.starts_with("eggs_") || text.starts_with("process_");
