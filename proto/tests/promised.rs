@@ -10,7 +10,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, ServiceDescriptorProto};
 
 /// Whose promises hold.
-const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
 
 fn messages_of(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(release).join("messages.txt")
@@ -76,6 +76,9 @@ fn of_service(service: &ServiceDescriptorProto) -> Vec<String> {
 
 #[test]
 fn nothing_on_the_wire_or_in_storage_was_changed() {
+    if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
+        record(&release);
+    }
     let now = facts();
     for release in RELEASES {
         let promised = std::fs::read_to_string(messages_of(release)).unwrap();
@@ -85,11 +88,8 @@ fn nothing_on_the_wire_or_in_storage_was_changed() {
     }
 }
 
-/// Writes what holds now, for the release `EGGS_COMPAT_RECORD`.
-#[test]
-#[ignore = "for a new release"]
-fn record() {
-    let release = std::env::var("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD");
+/// Writes what holds now, for a new release.
+fn record(release: &str) {
     let text: String = facts().iter().map(|fact| format!("{fact}\n")).collect();
-    std::fs::write(messages_of(&release), text).unwrap();
+    std::fs::write(messages_of(release), text).unwrap();
 }

@@ -1,27 +1,18 @@
 //! The two promises: what a released version stored opens whole, and what was written against it keeps working.
 //!
-//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`), what was in it (`*.json`) and what its programs
-//! offered (`programs.txt`). A fact of such a file that does not hold any more is a broken promise, not a file to be updated.
-//! [`record`] writes the files of the next release.
+//! `tests/compat/RELEASE/` has what a release stored (`stored.tar.zst`) and what was in it (`*.json`). A fact of
+//! such a file that does not hold any more is a broken promise, not a file to be updated. [`record`] writes the
+//! files of the next release. The system tests check what needs other programs: options, buckets and S3 objects.
 
-mod archive;
-mod facts;
-mod help;
+mod since_0_3_0;
 mod stored;
 
 use std::path::{Path, PathBuf};
 
-use eggs_tests::{TOO_LONG, Up, checkout, program, run, runtime, scratch, until, until_upgraded};
-use facts::Facts;
+use eggs_tests::{TOO_LONG, Up, checkout, runtime, scratch, until, until_upgraded};
 use serde_json::Value;
 
 use crate::together::{asked, shards};
-
-/// Whose promises hold.
-const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
-/// The programs, and the commands that have commands.
-const PROGRAMS: [&str; 6] =
-    ["eggsctl", "eggs-shuckle", "eggs-shard", "eggs-crossdir", "eggs-blockd", "eggs-janitor"];
 
 fn folder(release: &str) -> PathBuf {
     checkout().join("tests/compat").join(release)
@@ -29,7 +20,7 @@ fn folder(release: &str) -> PathBuf {
 
 /// Puts a copy of a stored cluster into `data`.
 pub fn unpack(release: &str, name: &str, data: &Path) {
-    archive::unpack(&folder(release).join("stored.tar.zst"), name, data);
+    eggs_tests::unpack(&folder(release).join("stored.tar.zst"), name, data);
 }
 
 /// Opens a copy of a stored cluster and compares.
@@ -48,10 +39,10 @@ fn opens_whole(release: &str, name: &str) {
     runtime().block_on(async {
         let client = up.client().await;
         until_upgraded(&client).await;
-        crate::totals::assert_totals_are_right(&up.ctl());
+        eggs_tests::assert_totals_are_right(&up.ctl());
         let past = up.ctl().ok("du -s --past /").text();
-        crate::totals::until_told(&client).await;
-        crate::totals::assert_totals_are_right(&up.ctl());
+        eggs_tests::until_propagated(&client).await;
+        eggs_tests::assert_totals_are_right(&up.ctl());
         assert_eq!(up.ctl().ok("du -s --past /").text(), past);
     });
     stored::change(&up.ctl());
@@ -85,6 +76,19 @@ fn a_killed_cluster_of_0_2_0_opens_whole() {
 #[test]
 fn three_replicas_of_0_2_0_open_whole() {
     opens_whole("0.2.0", "three-stopped");
+}
+
+#[test]
+fn a_killed_cluster_of_0_3_0_opens_whole() {
+    if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
+        record(&release);
+    }
+    opens_whole("0.3.0", "one-killed");
+}
+
+#[test]
+fn three_replicas_of_0_3_0_open_whole() {
+    opens_whole("0.3.0", "three-stopped");
 }
 
 /// It had no effect in 0.1.0, so its owners have not seen what it would take.
@@ -123,40 +127,11 @@ fn stored_directories_keep_new_ones_on_their_shards() {
     up.stop();
 }
 
-/// What `--help` of every program and command says.
-fn offered() -> Facts {
-    let mut offered = Facts::default();
-    let mut waiting: Vec<String> = PROGRAMS.map(str::to_owned).into();
-    while let Some(command) = waiting.pop() {
-        let mut words = command.split(' ');
-        let mut help = program(words.next().expect("a program"));
-        let help = run(help.args(words).arg("--help"), b"", TOO_LONG).ok().text();
-        let facts = help::facts(&help);
-        let below =
-            facts.iter().filter_map(|fact| fact.strip_prefix("command ")).filter(|name| *name != "help");
-        waiting.extend(below.map(|name| format!("{command} {name}")));
-        offered.add(command, facts);
-    }
-    offered
-}
-
-#[test]
-fn commands_options_and_defaults_are_still_there() {
-    let offered = offered();
-    for release in RELEASES {
-        let mut broken = Facts::read(&folder(release).join("programs.txt")).broken_by(&offered);
-        if release == "0.1.0" {
-            // The one exception: since 0.2.0 it asks for sizes that people read, and help is at `--help`.
-            broken.retain(|fact| !["eggsctl ls: -h", "eggsctl df: -h"].contains(&fact.as_str()));
-        }
-        assert!(broken.is_empty(), "scripts written for {release} rely on:\n{}", broken.join("\n"));
-    }
-}
-
 #[test]
 fn exit_codes_mean_what_they_did() {
     let scratch = scratch();
     let up = Up::start(&scratch.path().join("data"));
+    runtime().block_on(async { until_upgraded(&up.client().await).await });
     let ctl = up.ctl();
     let code = |words: &str| ctl.run(words.split(' ')).code;
     for (expected, commands) in [
@@ -167,6 +142,10 @@ fn exit_codes_mean_what_they_did() {
         (0, "du /; find /; tree /; log /d; snapshot create s /d; snapshot ls; gc status; user ls; mounts"),
         (1, "du /nothing; log /nothing; snapshot create s /d; snapshot rm t; user rm u; publish /nothing /d"),
         (2, "sync; ls --at nonsense /; user add u --role nonsense; snapshot; publish /d"),
+        // These came with 0.3.0.
+        (0, "whoami; events; grants; quota get /d; key ls /d; export ls; s3 key list"),
+        (1, "quota get /nothing; key get /d/nothing; chown 1 /nothing; ln /nothing /d/link"),
+        (2, "quota; key; lock /d; grant u /d none; s3 key"),
     ] {
         for command in commands.split("; ") {
             assert_eq!(code(command), Some(expected), "eggsctl {command}");
@@ -177,18 +156,14 @@ fn exit_codes_mean_what_they_did() {
     assert_eq!(code("ls / --timeout 300ms"), Some(3));
 }
 
-/// Writes what the programs in `EGGS_BIN_DIR` offer and hold, for the release `EGGS_COMPAT_RECORD`.
-#[test]
-#[ignore = "for a new release"]
-fn record() {
-    let release = std::env::var("EGGS_COMPAT_RECORD").expect("EGGS_COMPAT_RECORD");
-    let into = folder(&release);
-    offered().write(&into.join("programs.txt"));
+/// Writes what the `eggsctl` in `EGGS_BIN_DIR` finds in the stored clusters, for a new release.
+fn record(release: &str) {
+    let into = folder(release);
     for name in ["one-killed", "three-stopped"] {
         let scratch = scratch();
-        unpack(&release, name, scratch.path());
+        unpack(release, name, scratch.path());
         let up = Up::start(scratch.path());
-        let held = serde_json::to_string_pretty(&stored::describe(&release, &up.ctl())).expect("JSON");
+        let held = serde_json::to_string_pretty(&stored::describe(release, &up.ctl())).expect("JSON");
         std::fs::write(into.join(format!("{name}.json")), held + "\n").expect("a file");
         up.stop();
     }

@@ -7,7 +7,7 @@ use eggs_tests::Ctl;
 use serde_json::{Value, json};
 
 /// Everything that does not depend on when and where it is asked: names, attributes, checksums of contents, dead entries.
-/// After 0.1.0 also special files, versions, snapshots and users.
+/// After 0.1.0 also special files, versions, snapshots and users; after 0.2.0 also quotas, a key and grants.
 pub fn describe(release: &str, ctl: &Ctl) -> Value {
     let entries = ctl.ok("ls -R --json /").json();
     let of_type = |kind: &str| -> Vec<OsString> {
@@ -37,6 +37,12 @@ pub fn describe(release: &str, ctl: &Ctl) -> Value {
         held["snapshots"] = ctl.ok("snapshot ls --json").json();
         held["kept"] = held["snapshots"].as_array().expect("rows").iter().map(|row| kept(ctl, row)).collect();
         held["users"] = ctl.ok("user ls --json").json();
+    }
+    if !matches!(release, "0.1.0" | "0.2.0") {
+        held["quotas"] = ctl.ok("quota ls --json /").json();
+        held["key"] = ctl.ok("key get --json /teams/x/version").json();
+        // Whether the path was found in time depends on the load.
+        held["grants"] = without(ctl.ok("grants --json").json(), "found");
     }
     held
 }

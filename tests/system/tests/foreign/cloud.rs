@@ -1,5 +1,6 @@
 //! Buckets and the caches of peers, against real servers behind a proxy that delays and fails.
 
+mod compat;
 mod export;
 mod peers;
 mod rest;
@@ -9,7 +10,7 @@ mod tiers;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use eggs_testkit::{BucketServer, Fault, Proxy, Software, skip};
+use eggs_testkit::{BucketServer, Fault, Proxy, Software};
 use eggs_tests::{Ctl, Outcome, Process, TOO_LONG, Up, bytes, rng, run, scratch};
 use rand::Rng as _;
 
@@ -26,14 +27,10 @@ struct Cloud {
 }
 
 impl Cloud {
-    fn start(software: Software) -> Option<Cloud> {
-        if let Some(program) = software.missing() {
-            skip(format_args!("{program} is not installed"));
-            return None;
-        }
+    fn start(software: Software) -> Cloud {
         let folder = scratch();
         let server = BucketServer::start(software, &folder.path().join("server"));
-        Some(Cloud { proxy: Proxy::start(server.address()), server, folder })
+        Cloud { proxy: Proxy::start(server.address()), server, folder }
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -3,6 +3,7 @@
 //! Needs `rclone`, `restic`, `s3s-e2e`, `openssl`, `faketime`, and in `EGGS_TEST_PYTHON` a Python that has the modules of
 //! `requirements.txt`.
 
+mod compat;
 mod crowd;
 mod guard;
 mod programs;
@@ -15,7 +16,6 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use eggs_testkit::skip;
 use eggs_tests::{
     Ctl, Process, TOO_LONG, Up, binary, checkout, program, reserve_port, run, scratch, write_private,
 };
@@ -82,13 +82,9 @@ impl Cluster {
         gateway
     }
 
-    /// A program that finds the gateway in `up` and the key in its environment. If it is not installed, the test is skipped.
-    fn client(&self, name: impl AsRef<OsStr>) -> Option<Command> {
-        let (name, path) = (name.as_ref(), std::env::var_os("PATH").unwrap_or_default());
-        if !std::env::split_paths(&path).any(|folder| folder.join(name).is_file()) {
-            skip(format_args!("{} is not installed", name.display()));
-            return None;
-        }
+    /// A program that finds the gateway in `up` and the key in its environment.
+    fn client(&self, name: impl AsRef<OsStr>) -> Command {
+        let path = std::env::var_os("PATH").unwrap_or_default();
         let mut command = Command::new(name);
         command.current_dir(self.folder.path()).env_clear().env("PATH", path).env("HOME", self.path(""));
         command.env("AWS_ENDPOINT_URL", format!("http://{}", self.address)).envs([
@@ -98,29 +94,24 @@ impl Cluster {
             ("AWS_DEFAULT_REGION", "us-east-1"),
             ("AWS_EC2_METADATA_DISABLED", "true"),
         ]);
-        Some(command)
+        command
     }
 
     /// The same for Python. Its scripts can also run `$EGGSCTL`, with the cluster's secret.
-    fn python(&self) -> Option<Command> {
-        let Some(python) = std::env::var_os("EGGS_TEST_PYTHON") else {
-            skip(
-                "EGGS_TEST_PYTHON names no Python with the modules of tests/system/tests/foreign/s3/requirements.txt",
-            );
-            return None;
-        };
-        let mut python = self.client(python)?;
+    fn python(&self) -> Command {
+        let python = std::env::var_os("EGGS_TEST_PYTHON").expect("EGGS_TEST_PYTHON names a Python");
+        let mut python = self.client(python);
         python.arg("-B").env("EGGSCTL", binary("eggsctl")).env("EGGS_SHUCKLE", self.up.address().to_string());
         python.env("EGGS_SECRET_FILE", self.up.data().join("secret"));
-        Some(python)
+        python
     }
 
     /// The same for pytest.
-    fn pytest(&self) -> Option<Command> {
-        let mut python = self.python()?;
+    fn pytest(&self) -> Command {
+        let mut python = self.python();
         python.args(["-m", "pytest", "--quiet", "--tb=short", "-p", "no:cacheprovider"]);
         python.arg("--basetemp").arg(self.path("pytest"));
-        Some(python)
+        python
     }
 }
 

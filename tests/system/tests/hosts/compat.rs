@@ -1,0 +1,51 @@
+//! The commands, options and defaults of every release are still there.
+//!
+//! `tests/compat/RELEASE/programs.txt` has a line for each. A line that does not hold any more is a broken
+//! promise, not a file to be updated. `EGGS_COMPAT_RECORD` writes that of the next release.
+
+mod facts;
+mod help;
+
+use std::path::PathBuf;
+
+use eggs_tests::checkout;
+
+use self::facts::Facts;
+use super::reference::{PROGRAMS, help_of};
+
+/// Whose promises hold.
+const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+
+fn promised_by(release: &str) -> PathBuf {
+    checkout().join("tests/compat").join(release).join("programs.txt")
+}
+
+/// What `--help` of every program and command says.
+fn offered() -> Facts {
+    let mut offered = Facts::default();
+    let mut waiting: Vec<String> = PROGRAMS.map(str::to_owned).into();
+    while let Some(command) = waiting.pop() {
+        let facts = help::facts(&help_of(&command));
+        let below =
+            facts.iter().filter_map(|fact| fact.strip_prefix("command ")).filter(|name| *name != "help");
+        waiting.extend(below.map(|name| format!("{command} {name}")));
+        offered.add(command, facts);
+    }
+    offered
+}
+
+#[test]
+fn commands_options_and_defaults_are_still_there() {
+    if let Ok(release) = std::env::var("EGGS_COMPAT_RECORD") {
+        offered().write(&promised_by(&release));
+    }
+    let offered = offered();
+    for release in RELEASES {
+        let mut broken = Facts::read(&promised_by(release)).broken_by(&offered);
+        if release == "0.1.0" {
+            // The one exception: since 0.2.0 it asks for sizes that people read, and help is at `--help`.
+            broken.retain(|fact| !["eggsctl ls: -h", "eggsctl df: -h"].contains(&fact.as_str()));
+        }
+        assert!(broken.is_empty(), "scripts written for {release} rely on:\n{}", broken.join("\n"));
+    }
+}

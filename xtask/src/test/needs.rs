@@ -1,0 +1,242 @@
+//! What some tests need beyond Rust and a shell, and whether this machine has it.
+//!
+//! No test skips itself: it fails when something is missing. So a test that this table forgets fails, and never
+//! passes without having run.
+
+use std::fmt;
+use std::process::{Command, Stdio};
+
+use anyhow::Result;
+
+use crate::steps::root;
+
+#[derive(Debug)]
+pub struct Need {
+    what: &'static str,
+    /// A shell script that tries it out in an empty directory. `$0` is the checkout.
+    probe: &'static str,
+    /// Regular expressions for the names of the tests that need it.
+    tests: &'static [&'static str],
+}
+
+pub const ALL: &[Need] = &[
+    Need {
+        what: "root with the right to mount",
+        probe: "touch file; chown 54321 file; unshare --mount mount -t tmpfs probe .",
+        tests: &[
+            "^(root|upgrade)::",
+            "^hosts::dashboard::access::a_link_logs_in_once",
+            "^hosts::disks::a_full_disk",
+            "^foreign::cloud::rest::neither_a_web_page",
+            "^store::tests::full::",
+            "^thread::refused::(a_damaged_state_is_not_kept|a_full_disk|a_read_only_disk|a_store_whose_log)",
+        ],
+    },
+    Need {
+        what: "FUSE mounts",
+        probe: "exec 3<>/dev/fuse; unshare --mount mount -t fusectl probe .",
+        tests: &[
+            "^upgrade::",
+            "^root::(chaos|containers|manual|monitoring|mount|mounts|sync)::",
+            "^root::access::areas::a_mount",
+            "^hosts::loans::fsx::",
+            "^foreign::cloud::tiers::spans_are_copied",
+            "^foreign::s3::sdk::objects_are_files",
+        ],
+    },
+    Need {
+        what: "ext4 on a loop device",
+        probe: "truncate -s 16M image; mkfs.ext4 -qF image; mkdir disk; unshare --mount mount -o loop image disk",
+        tests: &[
+            "^upgrade::",
+            "^root::(full_disk|heavy_crash|limits)::",
+            "^root::mount::(cache::a_frozen|outages::a_dead_cache|suites::)",
+            "^hosts::doctor::real_faults",
+            "^hosts::exactly_once::.*full_disk",
+            "^hosts::sharing::all_janitors_move",
+            "^hosts::supervised::a_hung",
+        ],
+    },
+    Need {
+        what: "network namespaces, ip and tc",
+        probe: "unshare --net sh -ec 'ip link add switch type bridge; \
+                ip link add left type veth peer name right; tc qdisc add dev left clsact'",
+        tests: &[
+            "^upgrade::",
+            "^root::(containers|cuts|encrypted|partition|setup)::",
+            "^root::access::(invited|local_ports)::",
+            "^root::mount::locks::.*partitions",
+            "^hosts::starting::(units_with|on_one_machine|where_no_other_host)",
+        ],
+    },
+    Need {
+        what: "process namespaces and overlay mounts",
+        probe: "mkdir upper work merged; unshare --mount --uts --pid --fork --mount-proc \
+                mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe merged",
+        tests: &["^root::(containers|setup)::"],
+    },
+    Need {
+        what: "Linux 6.16",
+        probe: "{ echo 6.16; uname -r; } | sort --version-sort --check",
+        tests: &["^root::mount::following::a_mapping_is_stored_when"],
+    },
+    Need {
+        what: "extended attributes in the temporary directory",
+        probe: r#"python3 -c 'import os; os.setxattr(".", "user.probe", bytes(1500))'"#,
+        tests: &["^hosts::xattrs::", "^xattrs::tests::attributes_go_there_and_back"],
+    },
+    Need {
+        what: "curl and openssl",
+        probe: "curl --version; openssl version",
+        tests: &[
+            "^hosts::dashboard::",
+            "^hosts::starting::units_with",
+            "^root::(access::python|containers|monitoring)::",
+            "^foreign::(cloud|manual|s3)::",
+        ],
+    },
+    Need {
+        what: "Python 3",
+        probe: "python3 -c 'import sqlite3'",
+        tests: &[
+            "^hosts::leases::.*terminals",
+            "^root::(chaos::hunts|setup)::",
+            "^root::mount::(following|locks|restarts|stopped|writing)::",
+        ],
+    },
+    Need {
+        what: "a Python environment with packages from PyPI",
+        probe: "python3 -m venv venv; venv/bin/pip download --retries 1 --no-deps grpcio-tools==1.86.0",
+        tests: &["^root::access::python::"],
+    },
+    Need {
+        what: "git, vim and perl",
+        probe: "git --version; vim --version; perl --version",
+        tests: &[
+            "^root::mount::(links::cp_tar_and_git|writing::git_and_vim)",
+            "^root::chaos::hunts::a_replay",
+        ],
+    },
+    Need {
+        what: "fusermount3",
+        probe: "fusermount3 --version",
+        tests: &["^root::(chaos::mounts|mount::ends|mount::restarts)::"],
+    },
+    Need {
+        what: "NTFS and FAT through FUSE",
+        probe: "truncate -s 16M image; mkntfs -FQq image; mkfs.vfat image; command -v ntfs-3g; command -v fusefat",
+        tests: &["^root::sync::disks_without_owners"],
+    },
+    Need {
+        what: "fsx and pjdfstest",
+        probe: "fsx --version; pjdfstest --version",
+        tests: &["^root::(chaos|mount)::suites::", "^hosts::loans::fsx::"],
+    },
+    Need {
+        what: "helm, docker-compose and Python's yaml",
+        probe: "helm version; docker-compose version; python3 -c 'import yaml'",
+        tests: &["^root::containers::"],
+    },
+    Need {
+        what: "MinIO, Garage, Azurite and rclone",
+        probe: "minio --version; garage --version; command -v azurite-blob; rclone version",
+        tests: &["^foreign::cloud::(compat|export|peers|sync|tiers)::", "^foreign::manual::cloud"],
+    },
+    Need {
+        what: "rclone and restic",
+        probe: "rclone version; restic version",
+        tests: &["^foreign::s3::programs::"],
+    },
+    Need {
+        what: "the AWS CLI 1.29 or 2.13",
+        probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
+        tests: &["^foreign::manual::s3"],
+    },
+    Need {
+        what: "the JSON format of rustdoc 1.95",
+        probe: r#"touch probe.rs; "$0/xtask/src/api/rustdoc.sh" -Zunstable-options --output-format json probe.rs
+                  grep -q '"format_version":57' doc/probe.json"#,
+        tests: &["^api::tests::(what_breaks_callers|the_rest_may_grow)"],
+    },
+    Need { what: "s3s-e2e", probe: "command -v s3s-e2e", tests: &["^foreign::s3::suites::s3s_e2e"] },
+    Need {
+        what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
+        probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
+        tests: &["^foreign::s3::(crowd::|guard::|sdk::|suites::s3tests)"],
+    },
+    Need {
+        what: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",
+        probe: r#"node --version; chromium --version; ls "$0/gateways/dashboard/web/node_modules/playwright-core""#,
+        tests: &["^foreign::chromium::"],
+    },
+    Need {
+        what: "bash, zsh and fish",
+        probe: "bash --version; zsh --version; fish --version",
+        tests: &["^foreign::completion::shells_"],
+    },
+    Need {
+        what: "qemu-user",
+        probe: "qemu-x86_64 --version",
+        tests: &["^foreign::old_processor::so_they_are"],
+    },
+];
+
+/// A need whose probe has failed.
+#[derive(Debug)]
+pub struct Missing {
+    need: &'static Need,
+    why: String,
+}
+
+impl fmt::Display for Missing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LEFT OUT: the tests that need {} ({})", self.need.what, self.why)?;
+        self.need.tests.iter().try_for_each(|tests| write!(f, "\n    {tests}"))
+    }
+}
+
+/// Whether a missing need is an error.
+pub fn are_required() -> bool {
+    std::env::var_os("EGGS_CI").is_some_and(|ci| ci == "1")
+}
+
+pub fn probe(needs: &'static [Need]) -> Result<Vec<Missing>> {
+    let mut missing = Vec::new();
+    for need in needs {
+        let directory = tempfile::tempdir()?;
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", need.probe]).arg(root()).current_dir(&directory).stdin(Stdio::null());
+        let output = shell.output()?;
+        if !output.status.success() {
+            let complaints = String::from_utf8_lossy(&output.stderr);
+            let why = complaints.lines().next().unwrap_or("not found").to_owned();
+            missing.push(Missing { need, why });
+        }
+    }
+    Ok(missing)
+}
+
+/// A filter of nextest without the tests that cannot run.
+pub fn without(filter: &str, missing: &[Missing]) -> String {
+    let tests = missing.iter().flat_map(|missing| missing.need.tests);
+    tests.fold(format!("({filter})"), |filter, tests| format!("{filter} - test(/{tests}/)"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tests_of_a_failed_probe_are_left_out_and_named() {
+        const NEEDS: &[Need] = &[
+            Need { what: "a directory", probe: "touch file", tests: &["^kept::"] },
+            Need { what: "a tool", probe: "echo no tool >&2; false; true", tests: &["^a::", "^b::"] },
+        ];
+        let missing = probe(NEEDS).unwrap();
+        assert_eq!(without("all()", &missing), "(all()) - test(/^a::/) - test(/^b::/)");
+        assert_eq!(
+            missing[0].to_string(),
+            "LEFT OUT: the tests that need a tool (no tool)\n    ^a::\n    ^b::"
+        );
+    }
+}
