@@ -6,6 +6,7 @@
 mod closed;
 mod from_0_1_0;
 mod from_0_2_0;
+mod from_0_3_0;
 mod old_clients;
 mod plain_text;
 mod sharing;
@@ -17,7 +18,8 @@ use std::time::{Duration, Instant};
 use eggs_client::{CreateOptions, Login};
 use eggs_proto::limits::SHARDS;
 use eggs_tests::{
-    Hosts, Load, LoadOptions, Network, SlowDisk, TOO_LONG, get, old_programs, runtime, scratch, seed, until,
+    Ctl, Hosts, HostsConfig, Load, LoadOptions, Network, SlowDisk, TOO_LONG, get, old_programs, runtime,
+    scratch, seed, until, write_private,
 };
 use tokio::runtime::Runtime;
 
@@ -45,15 +47,36 @@ struct Upgrade {
 
 /// Runs a test in the clients' part of a new network, with the folder of a release's programs and one for the hosts.
 fn with_release(release: &str, test: impl FnOnce(&Arc<Network>, &Path, &Path) + Send) {
-    let Some(old) = old_programs(release) else { return };
+    let old = old_programs(release);
     seed();
-    let Some(network) = Network::new(HOSTS) else { return };
+    let network = Network::new(HOSTS);
     let network = Arc::new(network);
     // Releases report the free space of the machine's disk, which may be nearly full.
     let folder = scratch();
-    let Some(_disk) = SlowDisk::mount(folder.path(), DISK_BYTES) else { return };
+    let _disk = SlowDisk::mount(folder.path(), DISK_BYTES);
     // All clients begin in this thread, and stay in its network.
     network.on_client(|| test(&network, &old, folder.path()));
+}
+
+/// Creates a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
+fn create_closed(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
+    let programs = Some(old.to_owned());
+    let network = Some(Arc::clone(network));
+    let config = HostsConfig { programs, network, closed: true, ..HostsConfig::new(HOSTS) };
+    let mut hosts = Hosts::prepare(folder, config);
+    hosts.launch(0, "shuckle");
+    let first = Ctl::new(hosts.address(0, "shuckle")).with_secret(hosts.secret()).with_programs(old);
+    let login = hosts.on_host(0, || first.add_user("admin", "admin"));
+    write_private(&hosts.login(), &login);
+    for host in 1..HOSTS {
+        let invitation = hosts.on_host(0, || first.run(["host", "invite"]).code(0).text());
+        let join = format!("host join {} --secret-file", invitation.trim());
+        let file = hosts.secret_of(host);
+        let _ = hosts.on_host(host, || first.with(&join, &[file.as_os_str()])).code(0);
+    }
+    (0..HOSTS).for_each(|host| hosts.spawn_host(host));
+    hosts.wait_until_whole();
+    (hosts, Login::parse(&login).expect("a login"))
 }
 
 /// Stops a host in order, and starts it with other programs on the same data and ports. `None`: today's.

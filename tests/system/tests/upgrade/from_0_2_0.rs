@@ -1,41 +1,19 @@
 //! The upgrade from 0.2.0, of a cluster that was closed from its beginning: hosts and clients of both versions encrypt, and accept
 //! each other's logins and passes.
 
-use std::path::Path;
-use std::sync::Arc;
-
-use eggs_client::{CreateOptions, Login};
+use eggs_client::CreateOptions;
 use eggs_daemon::VERSION;
-use eggs_tests::{Ctl, Hosts, HostsConfig, Network, runtime, until_upgraded, write_private};
+use eggs_tests::{Ctl, runtime, until_upgraded};
 
 use super::{
-    HOSTS, Upgrade, an_earlier_version_is_refused, formats, placeholders_work, sharing,
+    HOSTS, Upgrade, an_earlier_version_is_refused, create_closed, formats, placeholders_work, sharing,
     until_placeholders_work, with_release,
 };
-
-/// Founds a closed cluster with the programs in `old` alone. Returns it, and the login of its admin.
-fn found(folder: &Path, network: &Arc<Network>, old: &Path) -> (Hosts, Login) {
-    let (programs, network) = (Some(old.to_owned()), Some(Arc::clone(network)));
-    let config = HostsConfig { programs, network, closed: true, ..HostsConfig::new(HOSTS) };
-    let mut hosts = Hosts::prepare(folder, config);
-    hosts.launch(0, "shuckle");
-    let first = Ctl::new(hosts.address(0, "shuckle")).with_secret(hosts.secret()).with_programs(old);
-    let login = hosts.on_host(0, || first.add_user("admin", "admin"));
-    write_private(&hosts.login(), &login);
-    for host in 1..HOSTS {
-        let invitation = hosts.on_host(0, || first.run(["host", "invite"]).code(0).text());
-        let (join, file) = (format!("host join {} --secret-file", invitation.trim()), hosts.secret_of(host));
-        let _ = hosts.on_host(host, || first.with(&join, &[file.as_os_str()])).code(0);
-    }
-    (0..HOSTS).for_each(|host| hosts.spawn_host(host));
-    hosts.wait_until_whole();
-    (hosts, Login::parse(&login).expect("a login"))
-}
 
 #[test]
 fn hosts_are_upgraded_one_by_one_under_load() {
     with_release("0.2.0", |network, old, folder| {
-        let (hosts, login) = found(folder, network, old);
+        let (hosts, login) = create_closed(folder, network, old);
         let (ctl, old_ctl) = (hosts.ctl(), hosts.ctl().with_programs(old));
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         old_ctl.ok("mkdir /site");
@@ -75,7 +53,7 @@ fn hosts_are_upgraded_one_by_one_under_load() {
 #[test]
 fn its_block_services_and_clients_work_after_the_switch() {
     with_release("0.2.0", |network, old, folder| {
-        let (runtime, (mut hosts, _)) = (runtime(), found(folder, network, old));
+        let (runtime, (mut hosts, _)) = (runtime(), create_closed(folder, network, old));
         for host in 0..HOSTS {
             hosts.stop_host(host);
             hosts.launch(host, "blockd");
@@ -99,7 +77,7 @@ fn its_block_services_and_clients_work_after_the_switch() {
 #[test]
 fn a_host_goes_back_under_load() {
     with_release("0.2.0", |network, old, folder| {
-        let (hosts, login) = found(folder, network, old);
+        let (hosts, login) = create_closed(folder, network, old);
         let mut upgrade = Upgrade::begin(hosts, old, Some(login));
         upgrade.install(1, None);
         upgrade.compare_replicas();
