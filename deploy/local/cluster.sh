@@ -153,7 +153,7 @@ launch_host() {
 wait_ready() {
     local host part end=$((SECONDS + 60))
     while ((SECONDS < end)); do
-        if "$bin/eggsctl" --shuckle "$(shuckles)" --timeout 2s status --check >"$data/log/status" 2>&1; then
+        if "$bin/eggsctl" --shuckle "$(shuckles)" --timeout 2s status --wait >"$data/log/status" 2>&1; then
             return
         fi
         for host in "$@"; do

@@ -830,7 +830,7 @@ components:
       required: [id, kind, severity, title, what, where, since, next, advice, command, action, progress]
       properties:
         id: {type: string, description: Stays the same while the problem lasts.}
-        kind: {type: string, description: 'As in `eggsctl doctor --json`, or `export_behind`.'}
+        kind: {type: string, description: 'As in `eggsctl doctor --json`.'}
         severity: {type: string, enum: [critical, warning, note]}
         title: {type: string, description: Short. It leaves the ids and folders of disks to `where`.}
         what: {type: string, description: As `eggsctl doctor` says it.}
@@ -838,7 +838,7 @@ components:
         since: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
         next: {type: [string, 'null'], description: What the cluster does by itself.}
         advice: {type: string, description: What people can do. Commands are in backticks or on indented lines.}
-        command: {type: [string, 'null'], description: The first command of the advice.}
+        command: {type: [string, 'null'], description: The command to begin with.}
         action: {oneOf: [{$ref: '#/components/schemas/Action'}, {type: 'null'}]}
         progress: {oneOf: [{$ref: '#/components/schemas/Progress'}, {type: 'null'}]}
     Place:

@@ -7,7 +7,7 @@ pub use eggs_report_core::*;
 #[doc(hidden)]
 pub use eggs_report_core::{Disk as BlockService, Maintenance as Upkeep};
 use eggs_shuckle_core::repairs::{self, Emptying};
-use eggs_shuckle_core::{away, safety};
+use eggs_shuckle_core::{away, findings, safety};
 use serde::Serialize;
 
 #[doc(hidden)]
@@ -93,6 +93,7 @@ impl Known {
 
     /// Writes the state to the metrics of the process.
     pub fn record(&self) {
+        record_findings(&self.map);
         record_damage(&self.map);
         let summary = self.summary();
         record_safety(&safety::Safety::of(&self.map));
@@ -134,6 +135,14 @@ impl Known {
         let late = repairs::collection(&self.map).map_or(0, |task| task.seconds_late);
         metrics::gauge!("eggs_shuckle_collection_late_seconds").set(late as f64);
         metrics::gauge!("eggs_shuckle_health").set(f64::from(summary.health.level));
+    }
+}
+
+fn record_findings(map: &pb::ClusterMapReply) {
+    let found = findings::of(map);
+    for &kind in findings::KINDS {
+        let count = found.iter().filter(|finding| finding.kind == kind).count();
+        metrics::gauge!("eggs_shuckle_findings", "finding" => findings::name(kind)).set(count as f64);
     }
 }
 

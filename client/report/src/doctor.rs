@@ -1,11 +1,12 @@
 //! Checks a cluster, and says what to do about what it finds.
+//!
+//! The rules about the cluster map are those of the registry. The modules here add what only a client can find out.
 
 mod advice;
 mod directories;
-mod draining;
 mod finding;
 mod probe;
-mod rules;
+mod services;
 pub mod unfinished;
 mod upgrade;
 mod write;
@@ -19,6 +20,7 @@ use eggs_client::Client;
 use eggs_proto::InodeId;
 use eggs_proto::pb::{ClusterMapReply, Policies};
 use eggs_proto::policy::defaults;
+use eggs_shuckle_core::findings;
 use eggs_trees::path::escape;
 use eggs_trees::{Trees, times};
 pub use finding::Finding;
@@ -93,7 +95,7 @@ impl<'a> Doctor<'a> {
         let begun = async { if is_served { trees.unfinished_files().await } else { Vec::new() } };
         let (probed, (policies, below), begun) = tokio::join!(probe::all(&map), policies, begun);
         let root = policies.as_ref().map_or_else(|_| defaults(), Policies::clone);
-        let mut found = rules::find(&map, &root, &probed, &client.options().shuckle);
+        let mut found = find(&map, &root, &probed, &client.options().shuckle);
         found.extend(directories::find(&below, &root, &map.block_services));
         let mut written = self.write.then(Vec::new);
         // If `/` cannot be read, that is a problem already, and no file could be stored.
@@ -111,7 +113,8 @@ impl<'a> Doctor<'a> {
         let begun = unfinished::named(begun, UNFINISHED_BYTES_MIN, times::now());
         found.extend(begun.map(|what| note(Kind::UnfinishedFiles, what, unfinished::ADVICE)));
         found.extend(mounts(client).await);
-        let (problems, notes): (Vec<_>, Vec<_>) = found.into_iter().partition(|finding| !finding.is_note);
+        let (problems, notes): (Vec<_>, Vec<_>) =
+            found.into_iter().map(Finding::of).partition(|finding| !finding.is_note);
         Ok(Diagnosis { closed: is_closed(&map), problems, notes, answered: probed.versions.len(), written })
     }
 }
@@ -119,11 +122,37 @@ impl<'a> Doctor<'a> {
 /// What a [`Doctor`] finds in the map and the `policies` of `/` alone. It asks no service, so it can be called often. `shuckle` has the
 /// addresses that commands name.
 pub fn findings(map: &ClusterMapReply, policies: &Policies, shuckle: &[String]) -> Vec<Finding> {
-    rules::find(map, policies, &probe::Probed::default(), shuckle)
+    detailed_findings(map, policies, shuckle).into_iter().map(Finding::of).collect()
+}
+
+/// The same with hosts, disks and commands, for the dashboard.
+#[doc(hidden)]
+pub fn detailed_findings(
+    map: &ClusterMapReply,
+    policies: &Policies,
+    shuckle: &[String],
+) -> Vec<findings::Finding> {
+    find(map, policies, &probe::Probed::default(), shuckle)
+}
+
+/// The most urgent first.
+fn find(
+    map: &ClusterMapReply,
+    policies: &Policies,
+    probed: &probe::Probed,
+    shuckle: &[String],
+) -> Vec<findings::Finding> {
+    let mut found = findings::of(map);
+    found.extend(services::find(map, probed, shuckle));
+    found.extend(directories::find_at_root(policies, &map.block_services));
+    found.extend(upgrade::find(map, probed));
+    // Missing replicas come after their cause.
+    found.sort_by_key(|finding| (finding.severity, finding.kind == Kind::UnderReplicated));
+    found
 }
 
 /// Notes on mounts. A registry that does not list them is named by other findings.
-async fn mounts(client: &Client) -> Vec<Finding> {
+async fn mounts(client: &Client) -> Vec<findings::Finding> {
     let Ok(Ok((known, warnings))) = tokio::time::timeout(ANSWER_MAX, client.mounts_with_warnings()).await
     else {
         return Vec::new();

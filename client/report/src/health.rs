@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use eggs_client::{Client, ClientError, Refusal};
 use eggs_proto::{InodeId, Time, pb};
 use eggs_shuckle_core::cuts::SUSPECTING_MAX;
-use eggs_shuckle_core::{State, safety, summarize};
+use eggs_shuckle_core::{Kind, State, safety, summarize};
 use eggs_trees::DirectoryPaths;
 use eggs_trees::path::escape;
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
@@ -44,21 +44,29 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     }
 }
 
-fn is_well(map: &pb::ClusterMapReply) -> bool {
-    summarize(map).state == State::Healthy && GroupCounts::of(map).is_complete()
+/// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, so no wait includes them.
+fn is_ready(map: &pb::ClusterMapReply) -> bool {
+    summarize(map).reasons.iter().all(|reason| reason.kind == Kind::ExportBehind)
+        && GroupCounts::of(map).is_complete()
 }
 
 /// A map, and whether the cluster is healthy and every group [complete](GroupCounts::is_complete). The answer includes the files that
 /// were written a moment ago.
 pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
+    let (map, is_ready) = check_readiness(client).await?;
+    let is_healthy = is_ready && summarize(&map).state == State::Healthy;
+    Ok((map, is_healthy))
+}
+
+async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)> {
     let first = heard_map(client).await?;
     let judge = |map: &pb::ClusterMapReply| {
-        if is_well(map) {
+        if is_ready(map) {
             return safety::is_current(map, Time(first.now)).then(|| (map.clone(), true));
         }
         // New leaders know their counts and hosts a moment later, so these alone are a reason to wait.
         let spans = map.spans.clone().map(|spans| pb::ClusterSpans { shards_unknown: 0, ..spans });
-        (!is_well(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
+        (!is_ready(&pb::ClusterMapReply { spans, listening: false, suspects_cut: false, ..map.clone() }))
             .then(|| (map.clone(), false))
     };
     if let Some(judged) = judge(&first) {
@@ -68,17 +76,18 @@ pub async fn check_health(client: &Client) -> Result<(pb::ClusterMapReply, bool)
         return Ok(judged);
     }
     match heard_map(client).await? {
-        map if is_well(&map) => Err(Error::SpreadUnknown),
+        map if is_ready(&map) => Err(Error::SpreadUnknown),
         map => Ok((map, false)),
     }
 }
 
 impl Wait<'_> {
     /// As [`check_health`]: the first map with a healthy and complete cluster, or the last one when the time is over.
+    /// Exports that are behind do not count here.
     pub async fn until_healthy(self) -> Result<(pb::ClusterMapReply, bool)> {
         let (client, mut since) = (self.client, None);
         let well = self.until(|map| {
-            if !map.listening && is_well(map) {
+            if !map.listening && is_ready(map) {
                 // Files that were written until the cluster became well count, too.
                 let is_current = safety::is_current(map, *since.get_or_insert(Time(map.now)));
                 return if is_current { Break(map.clone()) } else { Continue(String::new()) };
@@ -91,7 +100,7 @@ impl Wait<'_> {
             Continue(format!("{}: {groups} of {all} groups have all replicas{first}", summary.state))
         });
         match well.await {
-            Err(Error::TimedOut { .. }) => check_health(client).await,
+            Err(Error::TimedOut { .. }) => check_readiness(client).await,
             well => Ok((well?, true)),
         }
     }

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use eggs_proto::text::duration;
 use eggs_proto::{BlockServiceId, address, flags, pb};
 
 use crate::health::Health;
-use crate::troubles::duration;
 
 /// The last outlooks of a janitor, by disk.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use eggs_proto::{GroupId, StoreId, Time, pb};
 use pb::registry_request::Op;
 
 use crate::health::Health;
-use crate::{Kind, Reason, validate};
+use crate::validate;
 
 /// A store that is silent for this long is away, so no shorter silence looks like a cut.
 const CUT_AFTER: Duration = STALE_AFTER;
@@ -124,8 +124,4 @@ pub fn words(map: &pb::ClusterMapReply) -> Option<String> {
         1..=NAMED_MAX => Some(named),
         _ => Some(format!("{named}, …")),
     }
-}
-
-pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
-    words(map).map(|words| Reason::degraded(Kind::NetworkCut, words))
 }

@@ -1,6 +1,6 @@
 //! Exports: directories that the janitor mirrors to buckets, each with the instant up to which its bucket is complete.
 
-use eggs_machine::{Table, Tx};
+use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::limits::{LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::tiers::overlap;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
@@ -36,6 +36,13 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeExport) -> Res
 
 pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<Reply, Stop> {
     Ok(Reply::Exports(pb::Exports { exports: schema::exports(view)? }))
+}
+
+/// The exports for the map. Those that work are left out, since each of their rounds would change its version.
+pub(crate) fn behind<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Export>, TableError> {
+    let mut exports = schema::exports(view)?;
+    exports.retain(|export| !export.problem.is_empty() || export.complete_at == 0);
+    Ok(exports)
 }
 
 /// Answers the export that it is about.

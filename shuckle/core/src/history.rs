@@ -5,7 +5,7 @@
 //!
 //! - [`samples`] adds up traffic by steps of time, and [`forecast`] says when the disks will be full.
 //! - [`busiest`] adds up the reports of each client.
-//! - [`problems`] finds the problems in a map, and [`events`] decides when they have begun and ended.
+//! - [`problems`] turns findings into problems, and [`events`] decides when they have begun and ended.
 //! - [`audit`] stores who has changed what. Events and audit entries are in a [`ring`] each.
 
 pub(crate) mod audit;
@@ -55,13 +55,13 @@ impl Health {
         if now.since(self.history.looked_at) >= LOOK_EVERY {
             self.history.looked_at = now;
             let shared = self.recent_map(view, now, LOOK_EVERY)?;
-            let (map, summary) = (&shared.whole, summarize(&shared.whole));
+            let map = &shared.whole;
             if !map.listening {
-                self.history.samples.saw(map, &summary);
+                self.history.samples.saw(map, &summarize(map));
             }
             // A new leader lacks some heartbeats, so it would end problems that still exist.
             if is_stored && Time(map.now).since(self.started_at) >= STALE_AFTER {
-                events = self.history.events.look(view, map, &summary, now, time)?;
+                events = self.history.events.look(view, map, now, time)?;
             }
         }
         // The log is written for the events anyway.

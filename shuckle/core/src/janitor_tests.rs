@@ -10,6 +10,7 @@ use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskRest
 use pb::registry_request::Op;
 
 use super::*;
+use crate::findings::{self, Finding};
 use crate::health::tests::{Registry, disks, set_flags};
 use crate::machine::tests::{apply, report};
 use crate::summary::State;
@@ -33,7 +34,8 @@ impl Registry {
 
     /// The reasons for not being healthy that are about maintenance.
     fn repairs(&self) -> Vec<String> {
-        crate::repairs::reasons(&self.map()).into_iter().map(|reason| reason.text).collect()
+        let found = findings::janitor::find(&self.map());
+        found.into_iter().filter(Finding::affects_health).map(|finding| finding.text).collect()
     }
 
     fn job(&mut self, directory: u64) -> pb::Job {
@@ -254,7 +256,7 @@ fn what_is_due_is_said_until_it_is_done() {
     registry.report_work(7, vec![repair(1)], vec![]);
     assert_eq!(registry.repairs(), ["draining disk b:/disks/01: 12 % of 2.8 TiB, 22 min left"]);
     let is_planned = |registry: &Registry| {
-        crate::repairs::reasons(&registry.map()).iter().any(|reason| reason.kind.is_planned())
+        findings::janitor::find(&registry.map()).iter().any(|finding| finding.kind.is_planned())
     };
     assert!(is_planned(&registry));
     registry.ok(&set_flags(&[1], NO_READ));

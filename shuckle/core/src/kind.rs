@@ -73,6 +73,8 @@ pub enum Kind {
     /// Of a reason that was made as in 0.2.0, which had no kinds.
     #[doc(hidden)]
     Other,
+    /// An export fails, or its first copy has not finished.
+    ExportBehind,
 }
 
 impl Kind {

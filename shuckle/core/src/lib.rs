@@ -7,7 +7,7 @@
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
-//! `admit`, `binding`, `sessions`, `access` (`users`, `grants`, `access_keys`, [`limited`], `invitations`), [`planner`], [`summary`] (`troubles`,
+//! `admit`, `binding`, `sessions`, `access` (`users`, `grants`, `access_keys`, [`limited`], `invitations`), [`planner`], [`findings`], [`summary`] (`hosts`,
 //! [`repairs`], [`safety`] with `spans`), [`validate`], `history`.
 //!
 //! # Invariants
@@ -99,10 +99,12 @@ mod caches;
 mod claims;
 pub mod cuts;
 mod exports;
+pub mod findings;
 mod forgetting;
 mod grants;
 pub mod health;
 mod history;
+mod hosts;
 mod invitations;
 mod janitor;
 mod kind;
@@ -124,8 +126,6 @@ mod shares;
 mod spans;
 mod stores;
 pub mod summary;
-mod troubles;
-mod unreachable;
 mod usage;
 mod users;
 pub mod validate;
@@ -138,6 +138,7 @@ pub use binding::bind_to_secret;
 pub use caches::group_secret;
 pub use health::{Health, REPLACE_AFTER, Reported, Step};
 pub use history::audit::audited;
+pub use hosts::{HostSummary, hosts};
 pub use invitations::let_in;
 pub use kind::Kind;
 pub use machine::{RegistryMachine, hello, same_set};
@@ -147,6 +148,5 @@ pub use schema::{groups_of, kind_name, kind_of};
 pub use sessions::{WriteId, is_write};
 pub use shared_map::{SharedMap, routes};
 pub use summary::{Capacity, Reason, State, Summary, summarize};
-pub use troubles::{HostSummary, hosts};
 pub use users::{get_pass, signed};
 pub use view::View;

@@ -79,6 +79,7 @@ impl Health {
             unchanged: false,
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
             suspects_cut: self.suspects_cut(now),
+            exports_behind: crate::exports::behind(view)?,
         };
         self.add_outlooks(&mut map);
         usage::settle(&mut map);

@@ -1,17 +1,18 @@
-//! Describes work that is due: disks to drain, spans at risk, a missing janitor.
+//! Reads the janitor's reports in the map: disks to drain, spans at risk, the progress of tasks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::limits::NOTHING_AT_RISK;
-use eggs_proto::{Time, flags, pb};
+use eggs_proto::text::duration;
+#[doc(hidden)]
+pub use eggs_proto::text::{count, size as bytes};
+use eggs_proto::{flags, pb};
 use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair, JanitorTaskSpread};
 
-use crate::away::{is_away, place};
+use crate::away::is_away;
 use crate::released::is_round_owed;
 use crate::safety::Spans;
-use crate::troubles::duration;
-use crate::{Kind, Reason};
 
 /// The progress of a disk that should be drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,65 +53,6 @@ pub fn emptying(map: &pb::ClusterMapReply) -> Vec<(&pb::BlockServiceInfo, Emptyi
     disks.map(|info| (info, state(info))).collect()
 }
 
-/// The worst first.
-pub(crate) fn reasons(map: &pb::ClusterMapReply) -> Vec<Reason> {
-    let mut reasons = Vec::new();
-    let mut found = |kind, text| reasons.push(Reason::degraded(kind, text));
-    if let Some(lost) = lost(map) {
-        found(Kind::DataLost, format!("{lost}: `eggsctl verify -r /` names the files"));
-    }
-    if let Some(files) = at_risk(map) {
-        let help = match map.block_services.iter().any(is_away) {
-            true => "bring back the disks that are down",
-            false => "they are repaired first, and `eggsctl repairs --watch` shows the progress",
-        };
-        found(Kind::NoRedundancy, format!("{files}: do not take any more disks offline; {help}"));
-    }
-    let emptying = emptying(map);
-    for (info, state) in &emptying {
-        let how_far = match state {
-            Emptying::Empty => continue,
-            Emptying::Waiting if map.janitor.is_none() => continue,
-            state => state.words(),
-        };
-        match flags::readable(info.flags) {
-            true => found(Kind::DrainingDisk, format!("draining disk {}: {how_far}", place(info))),
-            false => found(Kind::RepairingDisk, format!("repairing disk {}: {how_far}", place(info))),
-        }
-    }
-    let waiting = emptying.iter().any(|(_, state)| *state == Emptying::Waiting);
-    match &map.janitor {
-        Some(janitor) if !janitor.alive => {
-            let (host, silent) =
-                (&janitor.host, duration(Time(map.now).since(Time(janitor.last_seen)).as_secs()));
-            let text = format!("the janitor (host {host}) has been unreachable for {silent}");
-            found(Kind::NoJanitor, format!("{text}: nothing is repaired, checked or erased"));
-        }
-        None if waiting && !map.listening => {
-            found(
-                Kind::NoJanitor,
-                "disks are waiting to be drained, and no janitor is running (eggs-janitor)".to_owned(),
-            );
-        }
-        _ => {}
-    }
-    let tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
-    if let Some(missing @ 1..) = tasks.clone().map(|task| task.snapshots_missing).max() {
-        let one = "snapshot that a policy asks for was";
-        let missing = count(missing, one, "snapshots that policies ask for were");
-        let text = format!("{missing} not created: there are too many. `eggsctl snapshot ls` lists them");
-        found(Kind::SnapshotsMissing, text);
-    }
-    if let Some(behind) = collection_behind(map) {
-        found(Kind::CollectionBehind, format!("{behind}: `eggsctl gc status` shows how much is due"));
-    }
-    // Work that the janitor could not do, or that waits for decisions of people.
-    let stuck =
-        tasks.filter(|task| task.about == 0 && task.kind() == JanitorTaskRepair && !task.state.is_empty());
-    stuck.for_each(|task| found(Kind::RepairStuck, format!("repair: {}", task.state)));
-    reasons
-}
-
 /// `3 spans have lost more blocks than their parity`, if the janitor has found such spans.
 pub fn lost(map: &pb::ClusterMapReply) -> Option<String> {
     match lost_spans(map) {
@@ -135,10 +77,10 @@ pub fn collection(map: &pb::ClusterMapReply) -> Option<&pb::JanitorTask> {
     map.janitor.as_ref()?.tasks.iter().find(|task| task.kind() == JanitorTaskCollect && task.about == 0)
 }
 
-/// `the collection of deleted files is 12 min behind`, if it does not keep up (GC-10).
+/// `garbage collection is 12 min behind`, if it does not keep up (GC-10).
 pub fn collection_behind(map: &pb::ClusterMapReply) -> Option<String> {
     let task = collection(map).filter(|task| task.falls_behind && !map.collection_paused)?;
-    Some(format!("the collection of deleted files is {} behind", duration(task.seconds_late)))
+    Some(format!("garbage collection is {} behind", duration(task.seconds_late)))
 }
 
 /// `no redundancy left in 12 files`, if the janitor has found such files. `None` once all disks are back or repaired.
@@ -213,14 +155,4 @@ pub fn left(task: &pb::JanitorTask) -> Option<Duration> {
     }
     let bytes = task.bytes_total.checked_sub(task.bytes_done).filter(|&left| left > 0)?;
     (task.bytes_per_second > 0).then(|| Duration::from_secs(bytes.div_ceil(task.bytes_per_second)))
-}
-
-/// A size for people, as in `1.5 GiB`. eggsctl and the dashboard use the same units.
-pub fn bytes(bytes: u64) -> String {
-    bytesize::ByteSize(bytes).display().iec().to_string()
-}
-
-/// `1 disk takes`, `2 disks take`.
-pub fn count(number: u64, one: &str, many: &str) -> String {
-    format!("{number} {}", if number == 1 { one } else { many })
 }

@@ -10,9 +10,7 @@ use std::fmt;
 use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb};
 
-use crate::released::is_round_owed;
 use crate::repairs::{Emptying, count, emptying};
-use crate::{Kind, Reason};
 
 /// Failure domains named one by one; more are counted.
 const NAMED_MAX: usize = 4;
@@ -125,32 +123,6 @@ pub fn exposed(map: &pb::ClusterMapReply) -> Option<String> {
     Some(format!("exposed: {}", needed_words(&needed)?))
 }
 
-/// Why no host should be stopped. What is only not known is left out beside `others`, which are mostly its cause.
-pub(crate) fn reason(map: &pb::ClusterMapReply, others: &[Reason]) -> Option<Reason> {
-    let janitor = map.janitor.as_ref().filter(|janitor| janitor.alive);
-    let exposed = exposed(map);
-    let kind = if exposed.is_some() { Kind::Exposed } else { Kind::SpreadUnknown };
-    let text = match (exposed, &map.spans) {
-        (Some(exposed), _) if janitor.is_some() => {
-            format!(
-                "{exposed}. Do not stop any host until the janitor has spread them: `eggsctl repairs --watch`"
-            )
-        }
-        (Some(exposed), _) => {
-            format!("{exposed}. Do not stop any host until a janitor runs and has spread them")
-        }
-        _ if !others.is_empty() || !has_choice(map) => return None,
-        (None, Some(spans)) if spans.shards_unknown > 0 => {
-            format!("files may depend on one host: {}", uncounted(spans.shards_unknown))
-        }
-        (None, None) if janitor?.tasks.iter().any(is_round_owed) => {
-            "files may depend on one host, until the janitor has read and spread them".to_owned()
-        }
-        _ => return None,
-    };
-    Some(Reason::degraded(kind, text))
-}
-
 /// `20 files would be lost with eggs1, 20 with eggs2`.
 fn needed_words(needed: &[(String, u64)]) -> Option<String> {
     let ((first, files), others) = needed.split_first()?;
@@ -165,7 +137,7 @@ fn needed_words(needed: &[(String, u64)]) -> Option<String> {
     Some(text)
 }
 
-fn uncounted(shards: u32) -> String {
+pub(crate) fn uncounted(shards: u32) -> String {
     format!("{} not reported how files are spread", count(shards.into(), "shard has", "shards have"))
 }
 
@@ -268,7 +240,7 @@ fn room(map: &pb::ClusterMapReply, class: u32) -> Vec<u32> {
 }
 
 /// Whether the disks are on more than one host.
-fn has_choice(map: &pb::ClusterMapReply) -> bool {
+pub(crate) fn has_choice(map: &pb::ClusterMapReply) -> bool {
     map.block_services.windows(2).any(|pair| host(&pair[0]) != host(&pair[1]))
 }
 

@@ -117,6 +117,8 @@ sections! {
             "Answers to requests for the cluster map";
         Gauge "eggs_shuckle_health" [] "0, 1 or 2":
             "Health of the cluster: 0 healthy, 1 degraded, 2 unavailable";
+        Gauge "eggs_shuckle_findings" ["finding"] "findings":
+            "Problems and notes that the cluster map shows, by their kind in `eggsctl doctor --json`";
         Gauge "eggs_shuckle_can_lose" ["what"] "hosts or disks":
             "How many hosts, or else disks, may fail now without the loss of a file; absent while that is not known";
         Gauge "eggs_shuckle_spans" ["spread"] "spans":

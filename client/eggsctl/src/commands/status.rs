@@ -22,7 +22,7 @@ pub struct Status {
     /// behind. In a healthy cluster no file depends on one host, unless the disks allow nothing better
     #[arg(long)]
     check: bool,
-    /// Wait until that is so, indefinitely unless --timeout is given
+    /// Wait until that is so, indefinitely unless --timeout is given. It does not wait for exports
     #[arg(long)]
     wait: bool,
 }
@@ -38,7 +38,7 @@ impl Status {
         sort_disks(&mut map);
         let status = Report::of(client.cluster_id(), &map);
         let out = &context.out;
-        if !well {
+        if !well || self.check && !status.reasons.is_empty() {
             out.fail();
         }
         if self.json.json {
@@ -74,7 +74,7 @@ impl Status {
 
 fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> String {
     let access = match status.access.closed {
-        true => "closed: only those with a login get in".to_owned(),
+        true => "closed: authentication is required".to_owned(),
         false => tables::close_advice(shuckle),
     };
     let mut lines = vec![format!("access       {access}")];

@@ -11,10 +11,11 @@ use eggs_client::{Client, ListOptions};
 use eggs_proto::pb::{BlockServiceInfo, Policies};
 use eggs_proto::{InodeId, InodeType, policy};
 use eggs_shuckle_core::Kind;
+use eggs_shuckle_core::findings::{Finding, Severity};
 use eggs_trees::path::escape;
 use eggs_trees::policy::shortages;
 
-use super::finding::{Finding, named, problem};
+use super::finding::{named, note, problem};
 
 /// How long the search may take.
 const SEARCH_MAX: Duration = Duration::from_secs(3);
@@ -107,6 +108,21 @@ pub fn find(places: &[PolicyDirectory], root: &Policies, disks: &[BlockServiceIn
     found.collect()
 }
 
+/// What the policies of `/` need and the disks do not offer.
+pub fn find_at_root(root: &Policies, disks: &[BlockServiceInfo]) -> Vec<Finding> {
+    let found = shortages(root, disks).into_iter().map(|shortage| {
+        let text = shortage.to_string();
+        if !shortage.prevents_writes {
+            let advice = "files are as safe as they can be here; more hosts make them safer";
+            return note(Kind::TooFewDomains, text, advice);
+        }
+        let command = "eggsctl policy set --help";
+        let advice = format!("add disks, or set another span policy: `{command}`");
+        Finding::new(Kind::TooFewDisks, Severity::Critical, text, advice).with_command(command)
+    });
+    found.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_FLASH, CLASS_HDD};
@@ -132,7 +148,7 @@ mod tests {
         };
         assert!(find(&[place("/f", CLASS_FLASH)], &root, &disks).is_empty());
         let found = find(&[place("/w/h", CLASS_HDD), place("/v", CLASS_HDD)], &root, &disks);
-        let what: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
+        let what: Vec<&str> = found.iter().map(|finding| finding.text.as_str()).collect();
         assert!(what.len() == 2 && what[0].starts_with("/v, /w/h: 4+2 needs 6 HDD disks"), "{what:?}");
         // Those of `/` lack the same, and are named anyway.
         assert!(find(&[place("/f", CLASS_FLASH)], &root, &disks[..1]).is_empty());

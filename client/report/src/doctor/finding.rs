@@ -1,8 +1,9 @@
-//! One problem or note, with what to do about it.
+//! A finding as `doctor` reports it.
 
 use std::collections::BTreeSet;
 
 use eggs_shuckle_core::Kind;
+use eggs_shuckle_core::findings::{self, Severity};
 use serde::Serialize;
 
 const NAMED_MAX: usize = 6;
@@ -12,7 +13,7 @@ const NAMED_MAX: usize = 6;
 #[non_exhaustive]
 pub struct Finding {
     pub kind: Kind,
-    /// The part of the cluster, as in "disks"; "health" for a reason of the registry that no other finding covers.
+    /// The part of the cluster, as in "disks"; "health" for the cluster as a whole.
     pub about: &'static str,
     pub what: String,
     /// What to do. Lines that begin with blanks are commands.
@@ -22,12 +23,25 @@ pub struct Finding {
     pub is_note: bool,
 }
 
-pub fn problem(kind: Kind, what: String, advice: impl Into<String>) -> Finding {
-    Finding { kind, about: about(kind), what, advice: advice.into(), is_note: false }
+impl Finding {
+    pub(super) fn of(found: findings::Finding) -> Finding {
+        let is_note = found.is_note();
+        Finding {
+            kind: found.kind,
+            about: about(found.kind),
+            what: found.text,
+            advice: found.advice,
+            is_note,
+        }
+    }
 }
 
-pub fn note(kind: Kind, what: String, advice: impl Into<String>) -> Finding {
-    Finding { is_note: true, ..problem(kind, what, advice) }
+pub fn problem(kind: Kind, text: String, advice: impl Into<String>) -> findings::Finding {
+    findings::Finding::new(kind, Severity::Warning, text, advice)
+}
+
+pub fn note(kind: Kind, text: String, advice: impl Into<String>) -> findings::Finding {
+    findings::Finding::new(kind, Severity::Note, text, advice)
 }
 
 fn about(kind: Kind) -> &'static str {
@@ -42,6 +56,7 @@ fn about(kind: Kind) -> &'static str {
         ClockOff | ClockAhead => "clocks",
         Exposed | TooFewDomains => "domains",
         MixedVersions | EarlierVersion => "versions",
+        ExportBehind => "exports",
         Open => "access",
         NoJanitor => "janitor",
         ClosersUnknown => "mounts",

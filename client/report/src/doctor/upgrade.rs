@@ -6,14 +6,15 @@ use eggs_proto::address::host;
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
 use eggs_shuckle_core::Kind;
+use eggs_shuckle_core::findings::{Finding, Severity};
 
-use super::finding::{Finding, named, problem};
+use super::finding::named;
 use super::probe::Probed;
 
 /// Each level, and what the cluster lacks below it.
 const LEVELS: [(u32, &str); 2] = [
     (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
-    (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the past"),
+    (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the history"),
 ];
 
 /// Names the hosts of the oldest version. A problem if other services are upgraded already. Before an upgrade begins, it is a note.
@@ -22,8 +23,9 @@ pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
     let (level, lack, earlier) = levels.find(|(.., earlier)| !earlier.is_empty())?;
     let has_begun = map.stores.iter().any(|store| store.alive && !is_earlier(map, probed, store, level));
     let what = format!("hosts that run an earlier version: {}", named(earlier));
-    let advice = format!("upgrade them first (docs/operating.md, \"Upgrade\"): until then {lack}");
-    Some(Finding { is_note: !has_begun, ..problem(Kind::EarlierVersion, what, advice) })
+    let advice = format!("upgrade them first (docs/operate/upgrade.md): until then {lack}");
+    let severity = if has_begun { Severity::Warning } else { Severity::Note };
+    Some(Finding::new(Kind::EarlierVersion, severity, what, advice))
 }
 
 /// Whether all hosts have left 0.1.0. Until then, the registry refuses to close the cluster.
@@ -94,12 +96,12 @@ mod tests {
         assert!(find(&map, &probed(&[])).is_none() && is_finished(&map, &probed(&[])));
         // Only its block service is old.
         let found = find(&map, &probed(&["10.0.0.2:5003"])).unwrap();
-        assert_eq!((found.what.as_str(), found.is_note), ("hosts that run an earlier version: b", false));
+        assert_eq!((found.text.as_str(), found.is_note()), ("hosts that run an earlier version: b", false));
         assert!(!is_finished(&map, &probed(&["10.0.0.2:5003"])));
         // The registry passes on what the store reports.
         (map.level, map.stores[0].level) = (0, 0);
         let found = find(&map, &probed(&[])).unwrap();
-        assert!(found.what.ends_with(": a") && !found.is_note, "{}", found.what);
+        assert!(found.text.ends_with(": a") && !found.is_note(), "{}", found.text);
     }
 
     #[test]
@@ -107,10 +109,10 @@ mod tests {
         let mut map = upgraded();
         (map.level, map.stores[0].level) = (LEVEL_PAST, LEVEL_PAST);
         let found = find(&map, &probed(&[])).unwrap();
-        assert!(found.what.ends_with(": a") && !found.is_note, "{}", found.what);
+        assert!(found.text.ends_with(": a") && !found.is_note(), "{}", found.text);
         assert!(is_finished(&map, &probed(&[])));
         map.stores[1].level = LEVEL_PAST;
-        assert!(find(&map, &probed(&[])).unwrap().is_note, "no host is upgraded");
+        assert!(find(&map, &probed(&[])).unwrap().is_note(), "no host is upgraded");
     }
 
     #[test]
@@ -119,9 +121,9 @@ mod tests {
         (map.level, map.access) = (0, None);
         map.stores.iter_mut().for_each(|store| store.level = 0);
         let found = find(&map, &probed(&["10.0.0.1:5001"])).unwrap();
-        assert!(found.what.ends_with(": a") && !found.is_note, "{}", found.what);
+        assert!(found.text.ends_with(": a") && !found.is_note(), "{}", found.text);
         let found = find(&map, &probed(&["10.0.0.1:5001", "10.0.0.2:5001"])).unwrap();
-        assert!(found.what.ends_with(": a, b") && found.is_note, "no host is upgraded: {}", found.what);
+        assert!(found.text.ends_with(": a, b") && found.is_note(), "no host is upgraded: {}", found.text);
         assert!(!is_finished(&map, &probed(&[])));
     }
 }

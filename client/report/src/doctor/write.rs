@@ -3,10 +3,11 @@
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, Directory, Refusal};
 use eggs_shuckle_core::Kind;
+use eggs_shuckle_core::findings::Finding;
 use futures_util::StreamExt as _;
 
 use super::directories::PolicyDirectory;
-use super::finding::{Finding, problem};
+use super::finding::problem;
 
 /// A trial file may be a whole span long.
 const AT_ONCE: usize = 4;

@@ -9,29 +9,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Json;
-use axum::extract::State as With;
+use axum::extract::State;
 use axum::routing::get;
-use eggs_client::{Export, ListOptions};
+use eggs_client::ListOptions;
 use eggs_proto::access::Role;
-use eggs_proto::limits::LEVEL_TIERS;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
-use eggs_report::CanLose;
+use eggs_report::{CanLose, doctor};
+use eggs_shuckle_core::findings::{self, Finding};
 use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
-use eggs_shuckle_core::safety::{self, Safety, Spare, Unknown};
-use eggs_shuckle_core::{State as Health, away, summarize};
+use eggs_shuckle_core::safety::{Safety, Spare, Unknown};
+use eggs_shuckle_core::{Kind, State as Health, away};
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use self::problems::{Problem, Severity};
 use super::Routes;
+use crate::caller::{Caller, Who};
 use crate::error::{Code, Result};
-use crate::visitor::{Visitor, Who};
-use crate::{State, text};
+use crate::{Shared, text};
 
-/// All visitors get the same answer for this long, so many open pages cost no more than one.
+/// All callers get the same answer for this long, so many open pages cost no more than one.
 const FRESH_FOR: Duration = Duration::from_millis(500);
 /// The answer waits this long for the shard of the root, and then uses what that has said before.
 const ROOT_MAX: Duration = Duration::from_secs(1);
@@ -52,7 +51,6 @@ struct Root {
     is_empty: bool,
     /// When the registry first saw each problem. Empty until all hosts are upgraded.
     began: Vec<eggs_client::Problem>,
-    exports: Vec<Export>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -74,7 +72,7 @@ pub(super) fn is_root_served(map: &ClusterMapReply) -> bool {
     map.groups.iter().any(|place| place.group == u32::from(InodeId::ROOT.shard().0) && place.alive)
 }
 
-async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> {
+async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value>> {
     who.need(Role::Reader, "looking at the cluster")?;
     let mut last = state.api.answer.0.lock().await;
     if let Some((_, answer)) = last.answer.as_ref().filter(|(made, _)| made.elapsed() < FRESH_FOR) {
@@ -83,23 +81,17 @@ async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> 
     let (map, trouble) = state.registry.map().await.map_err(|why| Code::Unavailable.with(why))?;
     if trouble.is_none()
         && is_root_served(&map)
-        && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who, map.level)).await
+        && let Ok(Ok(root)) = timeout(ROOT_MAX, root(&state, who)).await
     {
         last.root = Some(root);
     }
     let policies = last.root.as_ref().map_or_else(policy::defaults, |root| root.policies.clone());
-    let mut problems = match &trouble {
-        // The rest of the map is out of date.
-        Some(why) => vec![Problem::without_registry(why)],
-        None => problems::of(&map, &policies, &state.advertised),
+    let found = match &trouble {
+        Some(why) => vec![findings::without_registry(why)],
+        None => doctor::detailed_findings(&map, &policies, std::slice::from_ref(&state.advertised)),
     };
-    let exports = last.root.iter().filter(|_| trouble.is_none()).flat_map(|root| &root.exports);
-    problems.extend(exports.filter_map(Problem::of_export));
-    problems.sort_by_key(|problem| problem.severity);
-    for problem in &mut problems {
-        problem.add_beginning(last.root.as_ref().map_or(&[], |root| &root.began));
-    }
-    let (verdict, headline, detail) = judge(&map, trouble.as_deref(), &problems);
+    let (verdict, headline, detail) = judge(&map, trouble.as_deref(), &found);
+    let problems = problems::cards(found, &map, last.root.as_ref().map_or(&[], |root| &root.began));
     let answer = json!({
         "state": verdict,
         "headline": headline,
@@ -113,31 +105,28 @@ async fn answer(With(state): With<Arc<State>>, who: Who) -> Result<Json<Value>> 
     Ok(Json(answer))
 }
 
-async fn root(state: &State, who: Who, level: u32) -> Result<Root> {
-    let visitor = Visitor::connect(state, who).await?;
+async fn root(state: &Shared, who: Who) -> Result<Root> {
+    let caller = Caller::connect(state, who).await?;
     let first = async |dead| {
         let options = ListOptions { dead, page: 1, ..ListOptions::default() };
-        visitor.client.list_inode(InodeId::ROOT, options).without_asking_about_moves().next().await
+        caller.client.list_inode(InodeId::ROOT, options).without_asking_about_moves().next().await
     };
     let is_empty = first(false).await?.is_none() && first(true).await?.is_none();
-    let began = visitor.client.problems().await.unwrap_or_default();
-    let exports = match level >= LEVEL_TIERS {
-        true => visitor.client.exports().await.unwrap_or_default(),
-        false => Vec::new(),
-    };
-    Ok(Root { policies: visitor.client.policies("/").await?.effective, is_empty, began, exports })
+    let began = caller.client.problems().await.unwrap_or_default();
+    Ok(Root { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
 /// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a disk to spare for each of them.
-fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> (Verdict, String, String) {
-    let (summary, safety) = (summarize(map), Safety::of(map));
+fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Verdict, String, String) {
+    let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
+    let title = |kind| Some(found.iter().find(|finding| finding.kind == kind)?.title.clone());
     let files = |number| count(number, "file", "files");
     let (verdict, headline, detail) = if let Some(why) = trouble {
         (Verdict::Unavailable, "the cluster does not answer".to_owned(), why.to_owned())
-    } else if let Some(lost) = repairs::lost(map) {
+    } else if let Some(lost) = title(Kind::DataLost) {
         (Verdict::Lost, "some files are damaged".to_owned(), lost)
-    } else if let Some(worst) = summary.reasons.first().filter(|worst| worst.state == Health::Unavailable) {
+    } else if let Some(worst) = found.iter().find(|worst| worst.state == Health::Unavailable) {
         (Verdict::Unavailable, "some files cannot be reached".to_owned(), worst.text.clone())
     } else if at_risk.unreadable > 0 {
         let headline = format!("{} cannot be read", files(at_risk.unreadable));
@@ -150,11 +139,11 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, problems: &[Problem]) -> 
     } else if at_risk.files > 0 {
         let headline = format!("no redundancy is left in {}", files(at_risk.files));
         (Verdict::AtRisk, headline, "do not take any more disks offline".to_owned())
-    } else if let Some(exposed) = safety::exposed(map) {
+    } else if let Some(exposed) = title(Kind::Exposed) {
         (Verdict::AtRisk, "some files depend on one host".to_owned(), exposed)
     } else {
         let can_lose = format!("you can lose {safety}");
-        let has_problems = problems.iter().any(|problem| problem.severity != Severity::Note);
+        let has_problems = !found.iter().all(Finding::is_note);
         match safety.spare {
             // This lasts for seconds after each change of the disks.
             Err(Unknown::Shards(shards)) => {
@@ -189,7 +178,7 @@ fn all_readable(map: &ClusterMapReply, spare: Spare, can_lose: String) -> (&'sta
     if map.replicas > 1 || with_metadata.len() > 1 || with_blocks.len() > 1 {
         return ("all files are readable", can_lose);
     }
-    let names = "names and folders are on one disk only, so keep a backup";
+    let names = "names and directories are on one disk only, so keep a backup";
     let detail = match spare.disks.map(|disks| count(disks.into(), "disk", "disks")) {
         Some(disks) => format!("contents survive the loss of any {disks}; {names}"),
         None => names.to_owned(),
@@ -253,7 +242,7 @@ mod tests {
         );
         assert_eq!(judge(&map, Some("no quorum"), &[]).0, Verdict::Unavailable);
         map.block_services[0].flags = flags::LOST;
-        let problems = problems::of(&map, &policy::defaults(), "");
+        let problems = findings::of(&map);
         assert_eq!(judge(&map, None, &problems).0, Verdict::Attention);
         map.block_services[1].flags = flags::STALE;
         assert_eq!(judge(&map, None, &problems).0, Verdict::AtRisk);

@@ -202,12 +202,32 @@ fn a_lost_disk_is_followed_to_its_repair() {
     watched.run(20);
     let mut events = watched.events();
     events.retain(|text| text.starts_with("disk "));
-    let expected = [
-        "is lost: gone",
-        "was given up: its repair begins",
-        "is repaired: its blocks are on other disks now",
-    ];
+    let expected =
+        ["is lost: gone", "was removed: its repair begins", "is repaired: its blocks are on other disks now"];
     assert_eq!(events, expected.map(|what| format!("disk b:/disks/01 {what}")));
+}
+
+#[test]
+fn an_export_is_a_problem_until_it_has_worked_and_while_it_fails() {
+    use pb::change_export::Change;
+    let mut watched = Watched::new();
+    let mut change = |change| {
+        let op = Op::ChangeExport(pb::ChangeExport { change: Some(change) });
+        let Reply::Exports(mut reply) = watched.registry.request(&op) else { panic!("{op:?}") };
+        watched.run(10);
+        let is_problem = watched.since("export_behind").is_some();
+        assert_eq!(watched.registry.texts().len(), usize::from(is_problem));
+        (reply.exports.remove(0), is_problem)
+    };
+    let directory = eggs_proto::InodeId::ROOT.0;
+    let new = pb::Export { directory, path: "/".into(), bucket: "s3://b".into(), ..Default::default() };
+    let (export, is_problem) = change(Change::Add(new));
+    assert!(is_problem, "it has never worked");
+    let (export, is_problem) = change(Change::Report(pb::Export { complete_at: 1, ..export }));
+    assert!(!is_problem);
+    let (_, is_problem) = change(Change::Report(pb::Export { problem: "refused".into(), ..export }));
+    assert!(is_problem);
+    assert!(watched.events().contains(&"the export of / is behind: refused".to_owned()));
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod away;
 mod buckets;
 mod cuts;
 mod disks;
+mod findings;
 mod history;
 mod hostile;
 mod level;

@@ -12,7 +12,7 @@ use eggs_proto::{Message, Time, pb};
 
 use super::problems::{self, Key, Problems};
 use super::ring::Ring;
-use crate::{Summary, schema};
+use crate::schema;
 
 const EVENTS: Ring = Ring { tag: schema::EVENTS, rows_max: 5000 };
 /// Problems that have rows. Further ones wait for room.
@@ -45,13 +45,12 @@ impl Watcher {
         &mut self,
         view: &T,
         map: &pb::ClusterMapReply,
-        summary: &Summary,
         now: Time,
         time: Time,
     ) -> Result<Vec<pb::ClusterEvent>, TableError> {
         let open: Problems =
             schema::problems(view)?.into_iter().map(|row| (problems::key(&row), row)).collect();
-        let present = problems::find(map, summary, &open);
+        let present = problems::find(map, &open);
         for key in present.keys().chain(open.keys()) {
             if !self.0.contains_key(key) {
                 self.0.insert(key.clone(), Seen { is_present: true, changed: (now, time), ends: 0 });

@@ -1,16 +1,18 @@
-//! The problems that a map shows, and the words for their beginnings and ends.
+//! Turns findings into the problems that events follow, with the words for their beginnings and ends.
 //!
-//! Hosts and disks have a problem each. Every other kind of [`Reason`](crate::Reason) has one for the whole cluster.
+//! Hosts and disks have a problem each. Every other kind of [`Finding`] has one for the whole cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::names::mount_text;
+use eggs_proto::text::count;
 use eggs_proto::{flags, pb};
 use pb::Severity::{Critical, Info, Warning};
 
 use crate::away::{self, place};
-use crate::repairs::{Emptying, count, emptying};
-use crate::{Kind, State, Summary};
+use crate::findings::{self, Finding, Severity, name};
+use crate::repairs::{Emptying, emptying};
+use crate::{Kind, State};
 
 /// The kinds that are states of the whole cluster.
 const DEGRADED: &str = "degraded";
@@ -23,18 +25,6 @@ pub(super) type Problems = BTreeMap<Key, pb::ClusterEvent>;
 
 pub(super) fn key(event: &pb::ClusterEvent) -> Key {
     (event.kind.clone(), event.host.clone(), event.disk)
-}
-
-/// The name that JSON has for it.
-fn name(kind: Kind) -> String {
-    let mut name = String::new();
-    for letter in format!("{kind:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('_');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    name
 }
 
 /// Whether it follows from rows, and so cannot flicker.
@@ -58,95 +48,93 @@ impl Found {
         self.add(name(kind), (away::host(info), info.id), severity, &format!("{} {what}", disk(info)));
     }
 
-    fn of_cluster(&mut self, summary: &Summary) {
-        for reason in &summary.reasons {
-            let text = match reason.kind {
-                Kind::NewLeader => continue,
-                Kind::HostDown
-                | Kind::DrainingHost
-                | Kind::DisksLost
-                | Kind::DisksDown
-                | Kind::DrainingDisk
-                | Kind::RepairingDisk => None,
-                // The event about the host says it.
-                Kind::UnderReplicated => Some(""),
-                _ => Some(&reason.text[..]),
-            };
-            let is_unavailable = reason.state == State::Unavailable;
-            let is_critical = is_unavailable || matches!(reason.kind, Kind::DataLost | Kind::NoRedundancy);
-            if let Some(text) = text {
-                self.add(name(reason.kind), ("", 0), if is_critical { Critical } else { Warning }, text);
-            }
-            if is_unavailable {
-                self.add(UNAVAILABLE.to_owned(), ("", 0), Critical, "the cluster is unavailable");
-            }
-            self.add(DEGRADED.to_owned(), ("", 0), Warning, "the cluster is degraded");
-        }
-    }
-
-    fn of_hosts(&mut self, summary: &Summary) {
-        for host in &summary.hosts {
-            let mut add = |kind, severity, what: &str| {
-                self.add(name(kind), (&host.name, 0), severity, &format!("host {} {what}", host.name));
-            };
-            if host.stores_alive < host.stores {
-                add(Kind::HostDown, Warning, if host.alive { "is partly down" } else { "is down" });
-            }
-            if host.drain().is_some() {
-                add(Kind::DrainingHost, Info, "is being drained");
-            } else if host.draining {
-                add(Kind::DrainedHost, Info, "is drained: it has no replicas left");
-            }
-        }
-    }
-
     /// The disks of a host that is silent share one problem, since they may be hundreds.
-    fn of_missing_disks(&mut self, map: &pb::ClusterMapReply) {
+    fn of_missing_disks(&mut self, kind: Kind, disks: &[&pb::BlockServiceInfo]) {
         let mut silent = BTreeMap::<&str, u64>::new();
-        for info in map.block_services.iter().filter(|info| away::is_away(info)) {
+        for info in disks {
             let why = if info.problem.is_empty() { String::new() } else { format!(": {}", info.problem) };
-            if info.flags & flags::LOST != 0 {
-                self.of_disk(Kind::DisksLost, info, Warning, &format!("is lost{why}"));
+            if kind == Kind::DisksLost {
+                self.of_disk(kind, info, Warning, &format!("is lost{why}"));
             } else if flags::is_bucket(info.flags) {
-                self.of_disk(Kind::DisksDown, info, Warning, &format!("is down{why}"));
+                self.of_disk(kind, info, Warning, &format!("is down{why}"));
             } else {
                 *silent.entry(away::host(info)).or_default() += 1;
             }
         }
         for (host, disks) in silent {
+            // Findings about hosts come before those about disks.
             let text = match self.0.contains_key(&(name(Kind::HostDown), host.to_owned(), 0)) {
                 true => String::new(),
                 false => format!("host {host} has {} down", count(disks, "disk", "disks")),
             };
-            self.add(name(Kind::DisksDown), (host, 0), Warning, &text);
+            self.add(name(kind), (host, 0), Warning, &text);
         }
     }
 
-    fn of_emptied_disks(&mut self, map: &pb::ClusterMapReply, open: &Problems) {
-        for (info, state) in emptying(map) {
-            // A janitor that has just started does not know yet that the disk is empty.
-            let was_empty =
-                open.contains_key(&(name(Kind::DrainedDisk), away::host(info).to_owned(), info.id));
-            let is_empty = state == Emptying::Empty || state == Emptying::Waiting && was_empty;
-            let (kind, severity, what) = match (is_empty, flags::readable(info.flags)) {
-                (true, true) => (Kind::DrainedDisk, Info, "is drained: it can be removed"),
-                (true, false) => (Kind::DrainedDisk, Info, "is repaired: its blocks are on other disks now"),
-                (false, true) => (Kind::DrainingDisk, Info, "is being drained"),
-                (false, false) => (Kind::RepairingDisk, Warning, "was given up: its repair begins"),
-            };
-            self.of_disk(kind, info, severity, what);
+    fn of_leaving_disk(&mut self, kind: Kind, info: &pb::BlockServiceInfo) {
+        let (severity, what) = match kind {
+            Kind::DrainingDisk => (Info, "is being drained"),
+            Kind::RepairingDisk => (Warning, "was removed: its repair begins"),
+            _ if flags::readable(info.flags) => (Info, "is drained: it can be removed"),
+            _ => (Info, "is repaired: its blocks are on other disks now"),
+        };
+        self.of_disk(kind, info, severity, what);
+    }
+
+    fn of_hosts(&mut self, finding: &Finding, severity: pb::Severity) {
+        for host in &finding.hosts {
+            self.add(name(finding.reason_kind), (host, 0), severity, &finding.title);
+        }
+    }
+
+    fn of_cluster(&mut self, finding: &Finding, text: &str) {
+        let severity = if finding.severity == Severity::Critical { Critical } else { Warning };
+        self.add(name(finding.reason_kind), ("", 0), severity, text);
+    }
+
+    fn of_state(&mut self, state: State) {
+        if state >= State::Degraded {
+            self.add(DEGRADED.to_owned(), ("", 0), Warning, "the cluster is degraded");
+        }
+        if state == State::Unavailable {
+            self.add(UNAVAILABLE.to_owned(), ("", 0), Critical, "the cluster is unavailable");
         }
     }
 }
 
 /// The problems of the map. `open` are those that are stored.
-pub(super) fn find(map: &pb::ClusterMapReply, summary: &Summary, open: &Problems) -> Problems {
+pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
+    let by_id = BTreeMap::from_iter(map.block_services.iter().map(|info| (info.id, info)));
+    let still_empty = still_empty(map, open);
     let mut found = Found::default();
-    found.of_cluster(summary);
-    found.of_hosts(summary);
-    found.of_missing_disks(map);
-    found.of_emptied_disks(map, open);
+    for finding in findings::of(map) {
+        let disks = Vec::from_iter(finding.disks.iter().filter_map(|id| by_id.get(&id.0).copied()));
+        match finding.reason_kind {
+            Kind::NewLeader => continue,
+            Kind::HostDown => found.of_hosts(&finding, Warning),
+            Kind::DrainingHost | Kind::DrainedHost => found.of_hosts(&finding, Info),
+            Kind::DisksLost | Kind::DisksDown => found.of_missing_disks(finding.kind, &disks),
+            Kind::DrainingDisk | Kind::RepairingDisk | Kind::DrainedDisk => {
+                for info in disks {
+                    let kind = if still_empty.contains(&info.id) { Kind::DrainedDisk } else { finding.kind };
+                    found.of_leaving_disk(kind, info);
+                }
+            }
+            // The event about the host says it.
+            Kind::UnderReplicated => found.of_cluster(&finding, ""),
+            _ if finding.affects_health() => found.of_cluster(&finding, &finding.text),
+            _ => {}
+        }
+        found.of_state(finding.state);
+    }
     found.0
+}
+
+/// The disks that were empty before, which a janitor that has just started does not know yet.
+fn still_empty(map: &pb::ClusterMapReply, open: &Problems) -> BTreeSet<u64> {
+    let waiting = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Waiting);
+    let keys = waiting.map(|(info, _)| (name(Kind::DrainedDisk), away::host(info).to_owned(), info.id));
+    keys.filter(|key| open.contains_key(key)).map(|(.., disk)| disk).collect()
 }
 
 /// Whether the problem is a state of the cluster, which follows from the others.

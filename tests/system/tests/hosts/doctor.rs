@@ -8,12 +8,11 @@ use std::time::{Duration, Instant};
 
 use eggs_daemon::directory::free_and_capacity;
 use eggs_tests::{
-    Ctl, Daemons, Process, SlowDisk, TOO_LONG, Up, bytes, program, remove_folder, reserve_port, runtime,
-    scratch, stored_blocks, until,
+    Ctl, Daemons, Process, SlowDisk, TOO_LONG, Up, bytes, flip_block, program, remove_folder, reserve_port,
+    runtime, scratch, stored_blocks, until,
 };
 
-use crate::clocks::{AHEAD, ask_at, wall};
-use crate::verify::flip_block;
+use crate::hosts::clocks::{AHEAD, ask_at, wall};
 
 /// Waits until `doctor` has named each of these faults.
 fn until_named(ctl: &Ctl, faults: &[&str]) {
@@ -75,7 +74,7 @@ fn holders(ctl: &Ctl, file: &str) -> Vec<PathBuf> {
 fn real_faults_are_named_and_nothing_else() {
     let folder = scratch();
     let path = |name: &str| folder.path().join(name).display().to_string();
-    let small = SlowDisk::mount(&folder.path().join("small"), 64 << 20);
+    let _small = SlowDisk::mount(&folder.path().join("small"), 64 << 20);
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl().with_secret(daemons.secret());
     until("the janitor is missed, and nothing else", TOO_LONG, || {
@@ -83,7 +82,7 @@ fn real_faults_are_named_and_nothing_else() {
     });
     until_named(
         &ctl,
-        &["janitor: none is running", "this cluster is open", "metadata: there is only one copy"],
+        &["janitor: no janitor is running", "this cluster is open", "metadata: there is only one copy"],
     );
 
     // A directory wants disks that are not there, and somebody has forgotten a pause.
@@ -98,10 +97,10 @@ fn real_faults_are_named_and_nothing_else() {
     let holders = holders(&ctl, "/f");
     stored_blocks(&holders[2]).iter().for_each(flip_block);
     drop(ctl.run(["verify", "/f"]).code(1));
-    until_named(&ctl, &["1 block was found missing or damaged"]);
+    until_named(&ctl, &["1 block was reported missing or corrupt"]);
     holders[..2].iter().for_each(remove_folder);
     let vanished = [&holders[0], &holders[1]].map(|disk| disk.to_str().unwrap());
-    until_named(&ctl, &[&vanished[..], &["disks: down or lost"]].concat());
+    until_named(&ctl, &[&vanished[..], &["disks: 2 disks lost"]].concat());
     daemons.launch("janitor-patient");
 
     // A host takes the coordinator over, and ends.
@@ -119,17 +118,15 @@ fn real_faults_are_named_and_nothing_else() {
         process.wait_for("its address", TOO_LONG, |line| line.contains("address=").then_some(()));
         process
     });
-    if small.is_some() {
-        let (free, _) = free_and_capacity(&folder.path().join("small")).unwrap();
-        fs::write(path("small/filler"), vec![1; usize::try_from(free).unwrap() - (2 << 20)]).unwrap();
-        until_named(&ctl, &["HDD disks are nearly full"]);
-    }
+    let (free, _) = free_and_capacity(&folder.path().join("small")).unwrap();
+    fs::write(path("small/filler"), vec![1; usize::try_from(free).unwrap() - (2 << 20)]).unwrap();
+    until_named(&ctl, &["HDD disks are nearly full"]);
     drop(ctl.run(["policy", "set", "/", "span=64M:10+4"]).code(0));
     until_named(
         &ctl,
         &[
-            "hosts that are down: host-b",
-            "no leader: 1 of 258 groups",
+            "hosts: host host-b unreachable",
+            "the coordinator cannot work without host host-b",
             &format!("this machine cannot reach {closed}: connection refused"),
             &format!("several versions: 0.0.1 at {old}"),
             "hosts that run an earlier version",
@@ -140,14 +137,14 @@ fn real_faults_are_named_and_nothing_else() {
     );
 
     drop(ctl.run(["drain", "host-a", "--no-wait"]).code(0));
-    until_named(&ctl, &["host-a is being drained", "`eggsctl drain host-a --undo`"]);
+    until_named(&ctl, &["draining host host-a", "`eggsctl drain host-a --undo`"]);
     drop(ctl.run(["drain", "host-a", "--undo"]).code(0));
 
     // An old program has a wrong clock.
     let runtime = runtime();
     let client = runtime.block_on(daemons.client());
     drop(ask_at(daemons.address("shard"), &client.cluster_id().0, wall() + AHEAD));
-    until_named(&ctl, &["ms ahead of its clocks"]);
+    until_named(&ctl, &["s ahead of its hosts' clocks"]);
 
     // The registry hears the shards, and this machine does not reach them.
     daemons.stop("shard");

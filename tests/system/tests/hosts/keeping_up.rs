@@ -142,7 +142,7 @@ fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
 /// The collector removes nothing while it cannot ask the coordinator for its transactions.
 #[test]
 fn health_says_when_collection_is_behind() {
-    const BEHIND: &str = "the collection of deleted files is";
+    const BEHIND: &str = "behind: `eggsctl gc status` shows";
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl();

@@ -5,7 +5,7 @@ use eggs_tests::{
     scratch, seed, until, until_upgraded,
 };
 
-use crate::loans::lose_loan;
+use crate::hosts::loans::lose_loan;
 
 const FILES: u64 = 40;
 const LEFT: usize = 2;
@@ -97,7 +97,7 @@ fn the_last_host_continues_alone_and_takes_others_in() {
     }
     until("doctor forbids to start the lost hosts as they were", TOO_LONG, || {
         let report = ctl.run(["doctor"]).text();
-        let is_named = report.contains("are no longer voters: host-1, host-2");
+        let is_named = [1, 2].iter().all(|n| report.contains(&format!("host-{n} is no longer a voter")));
         is_named.then(|| assert!(!report.contains("if the host is intact"), "{report}"))
     });
     let status = ctl.ok("status").text();

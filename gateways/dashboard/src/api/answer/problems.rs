@@ -1,13 +1,12 @@
 //! The cards below the answer: the findings of `eggsctl doctor`, with their places, times and buttons.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use eggs_client::Export;
-use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, JanitorTask, Policies, StoreInfo};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, JanitorTask};
 use eggs_proto::{BlockServiceId, Time, flags};
-use eggs_report::{Kind, doctor};
-use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
-use eggs_shuckle_core::{away, summarize};
+use eggs_shuckle_core::findings::{self, Finding, Severity};
+use eggs_shuckle_core::repairs::{self, Emptying, emptying};
+use eggs_shuckle_core::{Kind, away};
 use serde::Serialize;
 
 use super::sentence;
@@ -16,32 +15,13 @@ use crate::text::Instant;
 
 /// The places that one card names.
 const PLACES_MAX: usize = 24;
-/// The doctor names these reasons of the registry only if it has found nothing else.
-const ALWAYS_SHOWN: [Kind; 3] = [Kind::RepairingDisk, Kind::RepairStuck, Kind::StoreProblem];
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
-    Critical,
-    Warning,
-    Note,
-}
-
-/// The kinds of the doctor, and those that the cluster map does not show.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Topic {
-    ExportBehind,
-    #[serde(untagged)]
-    Cluster(Kind),
-}
 
 #[derive(Debug, Serialize)]
 pub(super) struct Problem {
     id: String,
-    kind: Topic,
-    pub severity: Severity,
-    /// `what` without the ids and folders that `places` has.
+    kind: Kind,
+    severity: Severity,
+    /// `what` without the ids and paths that `places` has.
     title: String,
     what: String,
     #[serde(rename = "where")]
@@ -68,194 +48,110 @@ struct Progress {
     seconds_left: Option<u64>,
 }
 
-/// The worst first. `address` is that of this registry, for commands.
-pub(super) fn of(map: &ClusterMapReply, policies: &Policies, address: &str) -> Vec<Problem> {
-    let findings = doctor::findings(map, policies, &[address.to_owned()]).into_iter();
-    let mut problems = Vec::from_iter(findings.map(|found| {
-        let problem = Problem::new(found.kind, found.what, found.advice);
-        Problem { severity: if found.is_note { Severity::Note } else { problem.severity }, ..problem }
+/// A card for each finding. `began` is the registry's list of problems, with their times.
+pub(super) fn cards(
+    found: Vec<Finding>,
+    map: &ClusterMapReply,
+    began: &[eggs_client::Problem],
+) -> Vec<Problem> {
+    let disks = BTreeMap::from_iter(map.block_services.iter().map(|info| (info.id, info)));
+    let tasks = BTreeMap::from_iter(emptying(map).into_iter().filter_map(|(info, state)| match state {
+        Emptying::Going(task) => Some((info.id, task)),
+        _ => None,
     }));
-    for reason in summarize(map).reasons.into_iter().filter(|reason| ALWAYS_SHOWN.contains(&reason.kind)) {
-        problems.retain(|problem| problem.what != reason.text);
-        let advice = match reason.kind {
-            Kind::StoreProblem => "read the log of that service",
-            _ => "`eggsctl repairs --watch` shows the progress",
-        };
-        problems.push(Problem::new(reason.kind, reason.text, advice.to_owned()));
-    }
-    problems.sort_by_key(|problem| problem.severity);
-    let mut kinds = Vec::new();
-    for problem in &mut problems {
-        let Topic::Cluster(kind) = problem.kind else { continue };
-        problem.id = format!("{kind:?}-{}", kinds.iter().filter(|earlier| **earlier == kind).count());
-        kinds.push(kind);
-        problem.add_hosts(kind, map);
-        problem.add_disks(kind, map);
-    }
-    problems
+    let mut subjects = BTreeMap::<String, u32>::new();
+    let card = |finding: Finding| {
+        let disks = Vec::from_iter(finding.disks.iter().filter_map(|id| disks.get(&id.0).copied()));
+        let tasks = Vec::from_iter(finding.disks.iter().filter_map(|id| tasks.get(&id.0).copied()));
+        let subject = subject(&finding);
+        let number = subjects.entry(subject.clone()).and_modify(|number| *number += 1).or_default();
+        let times = [since_by_map(&finding, map, &disks, &tasks), since_by_events(&finding, began)];
+        Problem {
+            id: format!("{subject}-{number}"),
+            kind: finding.kind,
+            severity: finding.severity,
+            places: places(&finding, &disks),
+            since: times.into_iter().flatten().min(),
+            action: action(&finding, &disks),
+            progress: Progress::of(&tasks),
+            next: finding.next.as_deref().map(sentence),
+            title: finding.title,
+            what: finding.text,
+            advice: finding.advice,
+            command: finding.command,
+        }
+    };
+    found.into_iter().map(card).collect()
 }
 
-impl Problem {
-    fn new(kind: Kind, what: String, advice: String) -> Problem {
-        use Kind::*;
-        let is_critical = matches!(
-            kind,
-            DataLost | NoRedundancy | NoLeader | QuorumLost | NotCreated | MetadataFull | TooFewDisks
-        );
-        // The doctor prints this one after the word "janitor".
-        let what = if kind == NoJanitor { format!("janitor: {what}") } else { what };
-        Problem {
-            id: format!("{kind:?}"),
-            kind: Topic::Cluster(kind),
-            severity: if is_critical { Severity::Critical } else { Severity::Warning },
-            title: match kind {
-                SingleReplica => {
-                    "names and folders have only one copy: losing their disk loses every file".to_owned()
-                }
-                _ => what.clone(),
-            },
-            what,
-            places: Vec::new(),
-            since: None,
-            next: next(kind).map(str::to_owned),
-            command: command(&advice).map(str::to_owned),
-            advice,
-            action: None,
-            progress: None,
+/// The kind, with the host, disk or export if each has a card of its own. So an id outlasts other cards.
+fn subject(finding: &Finding) -> String {
+    let own = match finding.reason_kind {
+        Kind::HostDown | Kind::DrainingHost | Kind::DrainedHost => finding.hosts.first().cloned(),
+        Kind::DrainingDisk | Kind::DrainedDisk | Kind::RepairingDisk => {
+            finding.disks.first().map(ToString::to_string)
         }
-    }
+        _ => finding.export.map(|id| id.to_string()),
+    };
+    let kind = finding.kind;
+    own.map_or_else(|| format!("{kind:?}"), |own| format!("{kind:?}-{own}"))
+}
 
-    /// `None`: the janitor's last attempt has not failed.
-    pub fn of_export(export: &Export) -> Option<Problem> {
-        let title = format!("the export of {} is behind", export.path);
-        let advice = format!(
-            "check that the janitor reaches {}, and its credentials. `eggsctl export ls` shows all exports",
-            export.bucket
-        );
-        Some(Problem {
-            id: format!("Export-{}", export.id),
-            kind: Topic::ExportBehind,
-            severity: Severity::Warning,
-            what: format!("{title}: {}", export.problem.as_ref()?),
-            title,
-            places: Vec::new(),
-            since: None,
-            next: Some("The janitor tries again.".to_owned()),
-            command: command(&advice).map(str::to_owned),
-            advice,
-            action: None,
-            progress: None,
-        })
+fn places(finding: &Finding, disks: &[&BlockServiceInfo]) -> Vec<Place> {
+    if disks.is_empty() {
+        let place = |host: &String| Place { host: host.clone(), disk: None, path: None };
+        return finding.hosts.iter().take(PLACES_MAX).map(place).collect();
     }
+    let place = |disk: &&BlockServiceInfo| Place {
+        host: away::host(disk).to_owned(),
+        disk: Some(BlockServiceId(disk.id).to_string()),
+        path: Some(disk.path.clone()),
+    };
+    disks.iter().take(PLACES_MAX).map(place).collect()
+}
 
-    pub fn without_registry(why: &str) -> Problem {
-        Problem::new(Kind::QuorumLost, why.to_owned(), doctor::QUORUM_ADVICE.to_owned())
+/// When its hosts or disks fell silent, or the work on them began.
+fn since_by_map(
+    finding: &Finding,
+    map: &ClusterMapReply,
+    disks: &[&BlockServiceInfo],
+    tasks: &[&JanitorTask],
+) -> Option<Instant> {
+    let mut times = Vec::from_iter(tasks.iter().map(|task| task.started_at));
+    times.extend(disks.iter().filter(|disk| disk.flags & flags::STALE != 0).map(|disk| disk.last_seen));
+    if finding.reason_kind == Kind::HostDown {
+        let silent = map.stores.iter().filter(|store| !store.alive && store.replicas > 0);
+        times.extend(silent.filter(|store| finding.hosts.contains(&store.host)).map(|store| store.last_seen));
     }
+    times.into_iter().filter_map(|time| Instant::of(Time(time))).min()
+}
 
-    /// Takes the time from the registry's list of problems, unless the map has an earlier one.
-    pub fn add_beginning(&mut self, began: &[eggs_client::Problem]) {
-        let kind = serde_json::json!(self.kind);
-        let times = began.iter().filter(|began| kind == began.kind).map(|began| Instant(began.since));
-        self.since = times.chain(self.since).min();
-    }
+fn since_by_events(finding: &Finding, began: &[eggs_client::Problem]) -> Option<Instant> {
+    let kind = findings::name(finding.reason_kind);
+    let is_same = |problem: &&eggs_client::Problem| {
+        problem.kind == kind
+            && problem.host.as_ref().is_none_or(|host| finding.hosts.contains(host))
+            && problem.disk.is_none_or(|disk| finding.disks.contains(&disk))
+    };
+    began.iter().filter(is_same).map(|problem| Instant(problem.since)).min()
+}
 
-    fn add_hosts(&mut self, kind: Kind, map: &ClusterMapReply) {
-        let is_up = |host: &str| map.stores.iter().any(|store| store.alive && store.host == host);
-        let is_meant = |store: &&StoreInfo| match kind {
-            Kind::HostDown | Kind::HostWithoutVote => {
-                store.replicas > 0 && !store.alive && !is_up(&store.host)
-            }
-            Kind::ServiceDown => store.replicas > 0 && !store.alive && is_up(&store.host),
-            Kind::DrainingHost | Kind::DrainedHost => {
-                store.draining && self.what.starts_with(&format!("{} ", store.host))
-            }
-            Kind::MetadataFull => store.full,
-            _ => false,
-        };
-        let stores = Vec::from_iter(map.stores.iter().filter(is_meant));
-        let hosts = BTreeSet::from_iter(stores.iter().map(|store| &store.host));
-        let place = |host: &&String| Place { host: (*host).clone(), disk: None, path: None };
-        self.places.extend(hosts.iter().take(PLACES_MAX).map(place));
-        match (kind, &Vec::from_iter(&hosts)[..]) {
-            (Kind::HostDown, [host]) => self.title = format!("host {host} is down"),
-            (Kind::HostDown, all @ [_, ..]) => self.title = format!("{} hosts are down", all.len()),
-            _ => {}
-        }
-        self.since = stores
-            .iter()
-            .filter(|store| !store.alive)
-            .filter_map(|store| Instant::of(Time(store.last_seen)))
-            .min();
-        if matches!(kind, Kind::DrainingHost | Kind::DrainedHost) {
-            self.action =
-                hosts.first().map(|host| Action { action: Verb::UndrainHost, target: (*host).clone() });
-        }
+/// The button of a card.
+fn action(finding: &Finding, disks: &[&BlockServiceInfo]) -> Option<Action> {
+    if matches!(finding.kind, Kind::DrainingHost | Kind::DrainedHost) {
+        return Some(Action { action: Verb::UndrainHost, target: finding.hosts.first()?.clone() });
     }
-
-    fn add_disks(&mut self, kind: Kind, map: &ClusterMapReply) {
-        let emptying = emptying(map);
-        let state = |disk: &BlockServiceInfo| {
-            emptying.iter().find(|(info, _)| info.id == disk.id).map(|(_, state)| *state)
-        };
-        let is_meant = |disk: &&BlockServiceInfo| {
-            let is_in_use = disk.flags & (flags::STALE | flags::LOST | flags::DECOMMISSIONED) == 0;
-            let is_going = || state(disk).is_some_and(|state| state != Emptying::Empty);
-            match kind {
-                Kind::DisksLost | Kind::DisksDown => {
-                    away::is_away(disk)
-                        && flags::is_bucket(disk.flags) == self.what.starts_with("not reached")
-                }
-                Kind::DiskErrors => is_in_use && disk.io_errors > 0,
-                Kind::DisksReadOnly => is_in_use && disk.read_only,
-                Kind::BadBlocks => disk.reported_blocks > 0,
-                // Each of these disks has a card of its own.
-                Kind::RepairingDisk => {
-                    !flags::readable(disk.flags)
-                        && is_going()
-                        && self.what.contains(&format!(" {}: ", away::place(disk)))
-                }
-                Kind::DrainingDisk => flags::readable(disk.flags) && is_going(),
-                Kind::DrainedDisk => flags::readable(disk.flags) && state(disk) == Some(Emptying::Empty),
-                _ => false,
-            }
-        };
-        let disks = Vec::from_iter(map.block_services.iter().filter(is_meant));
-        if let Some(title) = title(kind, &disks) {
-            self.title = title;
-        }
-        let id = |disk: &BlockServiceInfo| BlockServiceId(disk.id).to_string();
-        self.places.extend(disks.iter().take(PLACES_MAX).map(|disk| Place {
-            host: away::host(disk).to_owned(),
-            disk: Some(id(disk)),
-            path: Some(disk.path.clone()),
-        }));
-        let tasks = Vec::from_iter(disks.iter().filter_map(|disk| match state(disk)? {
-            Emptying::Going(task) => Some(task),
-            _ => None,
-        }));
-        let silent = disks.iter().filter(|disk| disk.flags & flags::STALE != 0).map(|disk| disk.last_seen);
-        let began = silent.chain(tasks.iter().map(|task| task.started_at));
-        self.since = self.since.or(began.filter_map(|time| Instant::of(Time(time))).min());
-        self.progress = Progress::of(&tasks);
-        if let Some(outlook) = away::outlook(map, &disks) {
-            self.what = self.what.trim_end_matches(&format!("; {outlook}")).to_owned();
-            self.next = Some(sentence(&outlook));
-        }
-        let verb = match kind {
-            Kind::DisksLost | Kind::DisksDown => Verb::RemoveDisk,
-            Kind::DiskErrors | Kind::DisksReadOnly => Verb::DrainDisk,
-            Kind::DrainingDisk | Kind::DrainedDisk => Verb::UndrainDisk,
-            _ => return,
-        };
-        // Giving up several disks at once may lose files, so that has no button.
-        if let [disk] = disks[..]
-            && !flags::is_bucket(disk.flags)
-        {
-            self.action = Some(Action { action: verb, target: id(disk) });
-            self.command =
-                self.command.take().map(|command| command.replace(" ID", &format!(" {}", id(disk))));
-        }
-    }
+    // Removing several disks at once may lose files, so that has no button.
+    let [disk] = disks else { return None };
+    let action = match finding.kind {
+        _ if flags::is_bucket(disk.flags) => return None,
+        Kind::DisksLost | Kind::DisksDown => Verb::RemoveDisk,
+        _ if !flags::readable(disk.flags) => return None,
+        Kind::DiskErrors | Kind::DisksReadOnly => Verb::DrainDisk,
+        Kind::DrainingDisk | Kind::DrainedDisk => Verb::UndrainDisk,
+        _ => return None,
+    };
+    Some(Action { action, target: BlockServiceId(disk.id).to_string() })
 }
 
 impl Progress {
@@ -273,65 +169,8 @@ impl Progress {
     }
 }
 
-/// The title of a card about these disks. `None`: the doctor's words are short enough.
-fn title(kind: Kind, disks: &[&BlockServiceInfo]) -> Option<String> {
-    let (first, lost) = (disks.first()?, disks.iter().filter(|disk| disk.flags & flags::LOST != 0).count());
-    let (is, has) = if disks.len() == 1 { ("is", "has") } else { ("are", "have") };
-    let is_bucket = disks.iter().all(|disk| flags::is_bucket(disk.flags));
-    let (verb, state) = match kind {
-        Kind::DisksLost | Kind::DisksDown if is_bucket => (is, "not reached"),
-        Kind::DisksLost | Kind::DisksDown if lost == 0 => (is, "down"),
-        Kind::DisksLost | Kind::DisksDown if lost == disks.len() => (is, "lost"),
-        Kind::DisksLost | Kind::DisksDown => (is, "down or lost"),
-        Kind::DiskErrors => (has, "input/output errors"),
-        Kind::DisksReadOnly => (is, "read-only"),
-        Kind::RepairingDisk => (is, "being rebuilt on other disks"),
-        Kind::DrainingDisk => (is, "being drained"),
-        Kind::DrainedDisk => (is, "drained"),
-        _ => return None,
-    };
-    let subject = match (disks.len() as u64, is_bucket) {
-        (1, false) => format!("a disk of {}", away::host(first)),
-        (number, false) => count(number, "disk", "disks"),
-        (1, true) => "a bucket".to_owned(),
-        (number, true) => count(number, "bucket", "buckets"),
-    };
-    Some(match disks {
-        [disk] if away::is_away(disk) && !disk.problem.is_empty() => {
-            format!("{subject} {verb} {state}: {}", disk.problem)
-        }
-        _ => format!("{subject} {verb} {state}"),
-    })
-}
-
-/// What the cluster does by itself.
-fn next(kind: Kind) -> Option<&'static str> {
-    Some(match kind {
-        Kind::HostDown | Kind::ServiceDown => {
-            "It catches up by itself when it is back. If it stays away, its replicas move to a host that has none of them."
-        }
-        Kind::NoLeader | Kind::QuorumLost => {
-            "Requests are answered again once more than half of the replicas are back."
-        }
-        Kind::RepairingDisk | Kind::BadBlocks => "Janitors rebuild the missing blocks from the others.",
-        Kind::NoRedundancy => "Janitors repair these files first, once the missing disks are removed.",
-        Kind::DrainingDisk => "Janitors move its blocks to other disks.",
-        Kind::DrainingHost => "Its replicas move to other hosts.",
-        Kind::Exposed => "Janitors spread these files over more hosts.",
-        Kind::NearlyFull => "Writes fail when the disks are full.",
-        _ => return None,
-    })
-}
-
-/// The first command of an advice: an indented line, or else one in backticks.
-fn command(advice: &str) -> Option<&str> {
-    let indented = advice.lines().find(|line| line.starts_with(' ')).map(str::trim);
-    indented.or_else(|| advice.split('`').skip(1).step_by(2).find(|quoted| quoted.starts_with("eggsctl ")))
-}
-
 #[cfg(test)]
 mod tests {
-    use eggs_proto::policy::defaults;
     use eggs_report_fixture::map;
 
     use super::*;
@@ -344,10 +183,7 @@ mod tests {
         map.block_services[0].host = "a".to_owned();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         let card = |map: &ClusterMapReply| {
-            of(map, &defaults(), "")
-                .into_iter()
-                .find(|card| card.kind == Topic::Cluster(Kind::DisksDown))
-                .unwrap()
+            cards(findings::of(map), map, &[]).into_iter().find(|card| card.kind == Kind::DisksDown).unwrap()
         };
         let one = card(&map);
         assert_eq!(one.title, "a disk of a is down");
@@ -360,17 +196,23 @@ mod tests {
     }
 
     #[test]
-    fn an_export_has_a_card_only_while_it_fails() {
-        let card = |problem: &str| {
-            let export =
-                eggs_proto::pb::Export { path: "/x".into(), problem: problem.into(), ..Default::default() };
-            serde_json::json!(Problem::of_export(&export.into()))
+    fn the_card_of_an_export_keeps_its_id_when_another_ends() {
+        let export = |id| eggs_proto::pb::Export {
+            id,
+            path: "/x".into(),
+            problem: "no answer".into(),
+            ..Default::default()
         };
-        assert!(card("").is_null());
-        let card = card("no answer");
+        let last = |exports_behind| {
+            let map = ClusterMapReply { exports_behind, ..map() };
+            let cards = cards(findings::of(&map), &map, &[]);
+            serde_json::json!(cards.iter().rfind(|card| card.kind == Kind::ExportBehind))
+        };
+        let card = last(vec![export(1), export(2)]);
         assert_eq!(
             [&card["kind"], &card["what"]],
             ["export_behind", "the export of /x is behind: no answer"]
         );
+        assert_eq!(last(vec![export(2)])["id"], card["id"]);
     }
 }

@@ -1,6 +1,6 @@
 //! The answer at the top of the dashboard, and the buttons of its problems.
 
-use eggs_tests::{Hosts, HostsConfig, TOO_LONG, Up, bytes, remove_folder, scratch, until};
+use eggs_tests::{Hosts, HostsConfig, Process, TOO_LONG, Up, bytes, get, remove_folder, scratch, until};
 use serde_json::{Value, json};
 
 use super::browser::Browser;
@@ -31,7 +31,7 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     );
     assert_eq!(
         well["detail"],
-        "Contents survive the loss of any 2 disks; names and folders are on one disk only, so keep a backup."
+        "Contents survive the loss of any 2 disks; names and directories are on one disk only, so keep a backup."
     );
 
     remove_folder(up.data().join("disks/02"));
@@ -64,6 +64,65 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     drain(warning).ok();
     browser.post("/actions", json!({ "action": "undrain_disk", "target": disk })).ok();
     answer_with(&browser, "the disk is in use", is_well);
+    up.stop();
+}
+
+/// Waits until `status`, `doctor`, the events, the metrics and the dashboard each show all of these kinds.
+fn until_shown_everywhere(up: &Up, browser: &Browser, kinds: &[&str]) {
+    for (command, list) in [("status", "reasons"), ("doctor", "problems"), ("events", "events")] {
+        until(&format!("{command} shows {kinds:?}"), TOO_LONG, || {
+            let report = up.ctl().run([command, "--json"]).json();
+            let shown = report[list].as_array().unwrap();
+            kinds.iter().all(|kind| shown.iter().any(|item| item["kind"] == *kind)).then_some(())
+        });
+    }
+    for kind in kinds {
+        until_counted(up, kind, 1);
+    }
+    answer_with(browser, "each has a card", |answer| {
+        kinds.iter().all(|kind| problem(answer, kind).is_some())
+    });
+}
+
+fn until_counted(up: &Up, kind: &str, count: u32) {
+    let series = format!("eggs_shuckle_findings{{finding=\"{kind}\"}} {count}");
+    until(&series, TOO_LONG, || get(up.address(), "/metrics").body.contains(&series).then_some(()));
+}
+
+#[test]
+fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let start = || {
+        let mut command = Up::command(&data, &["--disks", "8", "--lost-after", "1s", "--lost-max", "0"]);
+        // Without credentials the export fails before it sends a request.
+        command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
+        Up::ready(Process::spawn("up", &mut command), &data)
+    };
+    let up = start();
+    let ctl = up.ctl().with_secret(data.join("secret"));
+    ctl.ok("mkdir /out");
+    until("the cluster takes exports", TOO_LONG, || {
+        (ctl.run(["export", "add", "/out", "s3://bucket/out"]).code == Some(0)).then_some(())
+    });
+    until("status says why the export fails", TOO_LONG, || {
+        ctl.run(["status"]).text().contains("there are no credentials").then_some(())
+    });
+
+    // The export fails a check, and holds up neither a start nor a wait.
+    up.stop();
+    let up = start();
+    let ctl = up.ctl().with_secret(data.join("secret"));
+    assert_eq!(ctl.run(["status", "--wait", "--json"]).code(0).json()["health"], "degraded");
+    drop(ctl.run(["status", "--check"]).code(1));
+    drop(ctl.run(["status", "--wait", "--check"]).code(1));
+
+    // With --lost-max 0, the repair waits for an operator.
+    remove_folder(data.join("disks/02"));
+    let browser = Browser::logged_in(&up.ctl(), "");
+    until_shown_everywhere(&up, &browser, &["disks_lost", "repair_stuck", "export_behind"]);
+    ctl.ok("export rm s3://bucket/out");
+    until_counted(&up, "export_behind", 0);
     up.stop();
 }
 

@@ -1,18 +1,33 @@
-//! Finds daemons that have registered an address which every host takes for itself.
-//!
-//! A daemon refuses to start like this if shuckle is on another host. A daemon on shuckle's host cannot know that other
-//! hosts will join, but the map shows it.
+//! Findings about hosts that run and may not reach each other.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::address::{host, is_local};
 use eggs_proto::{flags, pb};
 
-use crate::{Kind, Reason};
+use super::{Finding, names};
+use crate::{HostSummary, Kind, cuts};
 
-/// The problem if some daemons have loopback addresses while others are on several hosts. A cluster on one machine may
-/// mix both.
-pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
+pub(super) fn cut(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let text = cuts::words(map)?;
+    let advice = "these hosts are up: check cables, routes and firewalls between them. Meanwhile other hosts \
+                  pass their requests on, so keep those running";
+    let hosts = map.cuts.iter().flat_map(|cut| [&cut.from, &cut.to]);
+    Some(Finding::degraded(Kind::NetworkCut, text, advice).on_hosts(hosts))
+}
+
+/// RG-30.
+pub(super) fn new_leader(map: &pb::ClusterMapReply, hosts: &[HostSummary]) -> Option<Finding> {
+    let is_new = map.suspects_cut || map.listening && hosts.len() > 1;
+    let text = "the registry has a new leader, which does not know yet whether all hosts reach each other";
+    is_new.then(|| Finding::degraded(Kind::NewLeader, text, "look again in a few seconds"))
+}
+
+/// Daemons with loopback addresses, while others are on several hosts. A cluster on one machine may mix both.
+///
+/// A daemon refuses to start like this if shuckle is on another host. A daemon on shuckle's host cannot know
+/// that other hosts will join, but the map shows it.
+pub(super) fn local_addresses(map: &pb::ClusterMapReply) -> Option<Finding> {
     let stores = map.stores.iter().filter(|info| info.alive).map(|info| info.address.as_str());
     let heard = |info: &&pb::BlockServiceInfo| info.flags & (flags::STALE | flags::LOST) == 0;
     let disks = map.block_services.iter().filter(heard).map(|info| info.address.as_str());
@@ -22,11 +37,12 @@ pub(crate) fn reason(map: &pb::ClusterMapReply) -> Option<Reason> {
     if hidden.is_empty() || hosts.len() < 2 {
         return None;
     }
-    let named = crate::troubles::names(&hidden);
+    let named = names(&hidden);
     let text = format!(
         "only their own host can reach the daemons at {named}: start them with --listen and an address of that host"
     );
-    Some(Reason::degraded(Kind::LocalAddress, text))
+    let advice = "check --listen and --advertise in the settings of these services";
+    Some(Finding::degraded(Kind::LocalAddress, text, advice))
 }
 
 #[cfg(test)]
@@ -41,8 +57,8 @@ mod tests {
         let said = |stores: &[&str], disks: &[&str]| {
             let stores = stores.iter().copied().map(store).collect();
             let block_services = disks.iter().copied().map(disk).collect();
-            reason(&pb::ClusterMapReply { stores, block_services, ..Default::default() })
-                .map(|reason| reason.text)
+            local_addresses(&pb::ClusterMapReply { stores, block_services, ..Default::default() })
+                .map(|finding| finding.text)
         };
         assert_eq!(said(&["127.0.0.1:1", "127.0.0.2:1", "[::1]:1"], &["localhost:2"]), None);
         assert_eq!(said(&["10.0.0.1:1", "127.0.0.1:2"], &["127.0.0.1:3"]), None, "one machine");
@@ -53,6 +69,6 @@ mod tests {
         let away = pb::StoreInfo { alive: false, ..store("127.0.0.1:1") };
         let map =
             pb::ClusterMapReply { stores: vec![away, store("a:1"), store("b:1")], ..Default::default() };
-        assert_eq!(reason(&map), None);
+        assert_eq!(local_addresses(&map), None);
     }
 }

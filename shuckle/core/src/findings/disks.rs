@@ -1,0 +1,195 @@
+//! Findings about disks and buckets that are lost, down or failing.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::address::{host, is_local};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply};
+use eggs_proto::text::count;
+use eggs_proto::{BlockServiceId, flags};
+
+use super::janitor::{REBUILDS, WATCH};
+use super::{Finding, NAMED_MAX, Severity};
+use crate::away::{self, is_away};
+use crate::{Capacity, Kind, State};
+
+/// A host with fewer disks is not taken for a replaced one: it may have lost only a disk.
+const REPLACED_DISKS_MIN: usize = 2;
+
+pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
+    let mut found = Vec::from_iter(none_usable(map));
+    let mut rule = |select: fn(&BlockServiceInfo) -> bool, describe: fn(&[&BlockServiceInfo]) -> Finding| {
+        let disks = Vec::from_iter(map.block_services.iter().filter(|info| select(info)));
+        if disks.is_empty() {
+            return;
+        }
+        let mut finding = describe(&disks).on_disks(&disks);
+        if let Some(outlook) = away::outlook(map, &disks) {
+            finding.text.push_str(&format!("; {outlook}"));
+            finding.next = Some(outlook);
+        }
+        found.push(finding);
+    };
+    // Disks that were removed are left out: their repair has its own finding.
+    rule(|info| is_missing_disk(info) && is_lost(info), |disks| missing(Kind::DisksLost, disks, "lost"));
+    rule(|info| is_missing_disk(info) && !is_lost(info), |disks| missing(Kind::DisksDown, disks, "down"));
+    rule(|info| is_away(info) && flags::is_bucket(info.flags), missing_buckets);
+    rule(|info| info.io_errors > 0 && info.flags & (flags::LOST | flags::DECOMMISSIONED) == 0, failing);
+    rule(|info| info.read_only && flags::writable(info.flags), read_only);
+    found.extend(bad_blocks(map));
+    found.extend(replaced_hosts(map));
+    found
+}
+
+fn is_missing_disk(info: &BlockServiceInfo) -> bool {
+    is_away(info) && !flags::is_bucket(info.flags)
+}
+
+fn is_lost(info: &BlockServiceInfo) -> bool {
+    info.flags & flags::LOST != 0
+}
+
+fn none_usable(map: &ClusterMapReply) -> Option<Finding> {
+    let total = Capacity::of_disks(map);
+    if map.block_services.is_empty() {
+        let text = "no disk has registered: only small files can be stored";
+        Some(Finding::degraded(Kind::NoDisks, text, "start eggs-blockd on the hosts that have disks"))
+    } else if total.disks == 0 || total.disks_writable > 0 {
+        // Without disks, all contents are in buckets.
+        None
+    } else if total.disks_alive == 0 {
+        let text = "all disks are down: no data can be read or written";
+        let advice = "mount the disks, and start eggs-blockd on their hosts";
+        Some(Finding::critical(Kind::NoDisks, State::Unavailable, text, advice))
+    } else {
+        let command = "eggsctl disk ls";
+        let advice =
+            format!("`{command}` shows which are full, read-only or drained. Free up space, or add disks");
+        Some(Finding::degraded(Kind::NoDisks, "no disk can be written to", advice).with_command(command))
+    }
+}
+
+fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
+    let ids = ids(disks);
+    let yes = if disks.len() > 1 { " --yes" } else { "" };
+    let remove = format!("eggsctl disk remove{yes} --wait {ids}");
+    let mut advice =
+        "if the disks are intact, mount them and start eggs-blockd on their host: nothing else is needed\n"
+            .to_owned();
+    // `disk replace` changes the services of a running host. A cluster on one machine has none installed.
+    if disks.iter().all(|info| is_lost(info) && !is_local(&info.address)) {
+        let id = if disks.len() > 1 { "ID" } else { &ids };
+        advice.push_str(&format!(
+            "to replace a disk, mount the new one in its place, and run this on its host, as root:\n  \
+             eggsctl disk replace{yes} {id}\n"
+        ));
+    }
+    advice.push_str(&format!(
+        "if they are gone permanently, files that cannot be read now are lost with them. Rebuild the other \
+         blocks, and only then remove the disks from the list:\n  {remove}\n  eggsctl disk forget {ids}"
+    ));
+    Finding::degraded(kind, text(disks, state), advice).with_title(title(disks, state)).with_command(remove)
+}
+
+fn missing_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
+    let advice = "check the provider and the credentials, and that a host has the bucket as a --disk. \
+                  Do not remove it: files may be only there";
+    Finding::degraded(Kind::DisksDown, text(buckets, "down"), advice)
+        .with_title(title(buckets, "unreachable"))
+}
+
+fn failing(disks: &[&BlockServiceInfo]) -> Finding {
+    let id = if disks.len() > 1 { "ID".to_owned() } else { ids(disks) };
+    let command = format!("eggsctl disk drain {id} --wait");
+    let advice = format!("replace them soon: `{command}` drains a disk that still works");
+    Finding::degraded(Kind::DiskErrors, text(disks, "with input/output errors"), advice)
+        .with_title(title(disks, "reporting input/output errors"))
+        .with_command(command)
+}
+
+fn read_only(disks: &[&BlockServiceInfo]) -> Finding {
+    let advice = "check the file system and the log of eggs-blockd on that host";
+    Finding::degraded(Kind::DisksReadOnly, text(disks, "read-only"), advice)
+        .with_title(title(disks, "read-only"))
+}
+
+fn bad_blocks(map: &ClusterMapReply) -> Option<Finding> {
+    let disks = Vec::from_iter(map.block_services.iter().filter(|info| info.reported_blocks > 0));
+    let blocks = disks.iter().map(|info| info.reported_blocks).reduce(u64::saturating_add)?;
+    let title = format!("{} reported missing or corrupt", count(blocks, "block was", "blocks were"));
+    let advice = format!("the janitor repairs them: `{WATCH}` shows the progress");
+    let finding = Finding::degraded(Kind::BadBlocks, format!("{title}, on {}", places(&disks)), advice);
+    Some(finding.on_disks(&disks).with_title(title).with_next(REBUILDS).with_command(WATCH))
+}
+
+/// Hosts that answer while all of their disks are lost: most likely new machines with the names of old ones.
+fn replaced_hosts(map: &ClusterMapReply) -> Vec<Finding> {
+    let lost = map.block_services.iter().filter(|info| is_lost(info)).count();
+    if lost < REPLACED_DISKS_MIN {
+        return Vec::new();
+    }
+    // A cluster on one machine needs other commands than the one below.
+    let answering = map.stores.iter().filter(|store| store.alive && !is_local(&store.address));
+    let names: BTreeSet<&str> = answering.map(|store| store.host.as_str()).collect();
+    names.into_iter().filter_map(|name| replaced_host(map, name)).collect()
+}
+
+fn replaced_host(map: &ClusterMapReply, name: &str) -> Option<Finding> {
+    let disks = disks_of(map, name);
+    if disks.len() < REPLACED_DISKS_MIN || !disks.iter().all(|info| is_lost(info)) {
+        return None;
+    }
+    let text = format!("every disk of {name} is lost, though the host answers");
+    let command = format!("for id in {}; do eggsctl disk replace --yes $id; done", ids(&disks));
+    let advice = format!(
+        "if the disks are just unmounted, mount them: nothing else is needed\n\
+         if the machine or all of its disks were replaced, run this on {name}, as root:\n  {command}"
+    );
+    let finding = Finding::new(Kind::HostReplaced, Severity::Warning, text, advice);
+    Some(finding.on_disks(&disks).on_hosts([name]).with_command(command))
+}
+
+/// The disks in a failure domain with the host's name, or at an address that no other host has.
+fn disks_of<'a>(map: &'a ClusterMapReply, name: &str) -> Vec<&'a BlockServiceInfo> {
+    let (own, others): (Vec<_>, Vec<_>) = map.stores.iter().partition(|store| store.host == name);
+    let mut addresses = BTreeSet::from_iter(own.iter().map(|store| host(&store.address)));
+    for store in others {
+        addresses.remove(host(&store.address));
+    }
+    let disks = map.block_services.iter().filter(|info| !flags::is_bucket(info.flags));
+    disks.filter(|info| info.failure_domain == name || addresses.contains(host(&info.address))).collect()
+}
+
+/// `2 disks down: a:/disks/0, a:/disks/1`.
+fn text(disks: &[&BlockServiceInfo], state: &str) -> String {
+    format!("{} {state}: {}", count(disks.len() as u64, "disk", "disks"), places(disks))
+}
+
+/// `a disk of eggs1 is down`, `2 disks are down`.
+pub(super) fn title(disks: &[&BlockServiceInfo], state: &str) -> String {
+    let are_buckets = disks.iter().all(|info| flags::is_bucket(info.flags));
+    let [disk] = disks else {
+        return format!("{} {} are {state}", disks.len(), if are_buckets { "buckets" } else { "disks" });
+    };
+    let subject = if are_buckets { "a bucket".to_owned() } else { format!("a disk of {}", away::host(disk)) };
+    match is_away(disk) && !disk.problem.is_empty() {
+        true => format!("{subject} is {state}: {}", disk.problem),
+        false => format!("{subject} is {state}"),
+    }
+}
+
+fn places(disks: &[&BlockServiceInfo]) -> String {
+    let named = disks.iter().take(NAMED_MAX).map(|info| {
+        let why = if info.problem.is_empty() { String::new() } else { format!(" ({})", info.problem) };
+        format!("{}{why}", away::place(info))
+    });
+    let mut text = named.collect::<Vec<_>>().join(", ");
+    if disks.len() > NAMED_MAX {
+        text.push_str(&format!(" and {} more", disks.len() - NAMED_MAX));
+    }
+    text
+}
+
+/// As arguments of a command.
+fn ids(disks: &[&BlockServiceInfo]) -> String {
+    Vec::from_iter(disks.iter().map(|info| BlockServiceId(info.id).to_string())).join(" ")
+}

@@ -1,0 +1,156 @@
+//! Findings about hosts: services that are down or failing, clocks, and drains.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_proto::limits::CLOCK_LEAD_MAX;
+use eggs_proto::text::duration;
+use eggs_proto::{Time, pb};
+
+use super::{Finding, Severity};
+use crate::hosts::clock_off;
+use crate::{HostSummary, Kind, View, kind_name};
+
+/// A clock that is off by this much is not synchronized. That is a warning before its host stops leading.
+const CLOCK_WARNING: Duration = Duration::from_millis(100);
+
+const HOST_DOWN: &str = "\
+if the host is intact, start its services: it catches up by itself
+if you replace the machine, run `eggsctl host invite` here, and \
+`eggsctl host replace NAME LINE --disk DIRECTORY…` on the new one
+if it is gone permanently, other hosts take over its replicas after --replace-after. Then remove its disks, \
+as described below";
+
+const HOST_WITHOUT_VOTE: &str = "\
+If `eggsctl recover` removed it, never start it with its old metadata: there would be two clusters that \
+contradict each other. First empty the directories shuckle, shard and crossdir in /var/lib/eggsfs there, or \
+install a new machine. Disks that can still be read may come back as they are: they still hold file data
+otherwise, start its services";
+
+const CATCHES_UP: &str = "\
+it catches up by itself when it is back. If it stays unreachable, its replicas move to a host that has none \
+of them";
+
+pub(super) fn find(view: &View<'_>, hosts: &[HostSummary]) -> Vec<Finding> {
+    let mut found = Vec::from_iter(view.map.stores.iter().filter_map(store_problem));
+    let down = hosts.iter().filter(|host| host.stores_alive < host.stores);
+    found.extend(down.map(|host| unreachable(view, host)));
+    found.extend(clock_ahead(view.map));
+    for host in hosts {
+        found.extend(clock(host));
+        found.extend(drain(host));
+    }
+    found
+}
+
+fn store_problem(info: &pb::StoreInfo) -> Option<Finding> {
+    // A wrong clock is reported once for the host.
+    if !info.alive || info.problem.is_empty() || clock_off(info.clock_offset) {
+        return None;
+    }
+    let text = format!("{} on host {}: {}", kind_name(info.kind()), info.host, info.problem);
+    Some(Finding::degraded(Kind::StoreProblem, text, "read the log of that service").on_hosts([&info.host]))
+}
+
+/// All silent stores of a host share one finding.
+fn unreachable(view: &View<'_>, host: &HostSummary) -> Finding {
+    let name = &host.name;
+    let stores = view.map.stores.iter().filter(|info| info.host == *name && !view.is_gone(info));
+    let (alive, silent): (Vec<_>, Vec<_>) = stores.partition(|info| info.alive);
+    let since = match silent.iter().map(|info| info.last_seen).max() {
+        None | Some(0) => "since the registry elected its leader".to_owned(),
+        Some(seen) => format!("for {}", duration(Time(view.map.now).since(Time(seen)).as_secs())),
+    };
+    let services = Vec::from_iter(silent.iter().map(|info| kind_name(info.kind())));
+    let text = format!("host {name} unreachable {since}: {}", services.join(", "));
+    let are_replaced = silent.iter().all(|old| alive.iter().any(|new| new.kind == old.kind));
+    let finding = if are_replaced {
+        let advice = "these services run with new data directories, which get the replicas of the old ones";
+        Finding::degraded(Kind::HostDown, text, advice)
+    } else if host.alive {
+        let advice =
+            "start these services; their logs show why they stopped, as in `journalctl -u eggs-shard`";
+        Finding::degraded(Kind::ServiceDown, text, advice).with_next(CATCHES_UP)
+    } else if has_lost_votes(view.map, &silent) {
+        Finding::degraded(
+            Kind::HostWithoutVote,
+            text,
+            format!("{name} is no longer a voter. {HOST_WITHOUT_VOTE}"),
+        )
+    } else {
+        Finding::degraded(Kind::HostDown, text, HOST_DOWN)
+            .with_next(CATCHES_UP)
+            .with_command("eggsctl host invite")
+    };
+    let title = format!("host {name} is {}", if host.alive { "partly down" } else { "down" });
+    Finding { reason_kind: Kind::HostDown, ..finding.with_title(title).on_hosts([name]) }
+}
+
+/// Whether a group with too few voters wants one of the stores, which has no vote in it. `eggsctl recover`
+/// leaves the lost hosts like that.
+fn has_lost_votes(map: &pb::ClusterMapReply, stores: &[&pb::StoreInfo]) -> bool {
+    let stores = BTreeSet::from_iter(stores.iter().map(|info| info.id));
+    // The members of a group are unknown until its leader reports them. Groups that only move to another host
+    // keep their voters meanwhile.
+    let lacks_voters =
+        |place: &&pb::GroupPlace| !place.voters.is_empty() && place.voters.len() < place.wanted.len();
+    map.groups.iter().filter(lacks_voters).any(|place| {
+        let mut members = place.wanted.iter().chain(&place.learners);
+        members.any(|store| stores.contains(store) && !place.voters.contains(store))
+    })
+}
+
+/// The cluster's time never goes back. So if a clock has pushed it ahead, this is visible until the clocks of
+/// the hosts have caught up.
+fn clock_ahead(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let alive = map.stores.iter().filter(|info| info.alive);
+    let lead = Duration::from_nanos(alive.map(|info| info.clock_lead).max()?);
+    if lead < CLOCK_WARNING {
+        return None;
+    }
+    let title = format!("the cluster's time is {:.1} s ahead of its hosts' clocks", lead.as_secs_f64());
+    let text = format!("{title}, until they have caught up: a wrong clock has moved it");
+    let advice = "find the host whose clock was ahead. The cluster's time stands still meanwhile";
+    Some(
+        Finding::degraded(Kind::ClockAhead, text, advice)
+            .with_title(title)
+            .degrading_only_if(lead > CLOCK_LEAD_MAX),
+    )
+}
+
+fn clock(host: &HostSummary) -> Option<Finding> {
+    let text = format!("the clock of host {} is off by {:+} ms", host.name, host.clock_offset / 1_000_000);
+    let advice = "synchronize it, with chrony or systemd-timesyncd; beyond 500 ms the host does not lead";
+    let finding = if clock_off(host.clock_offset) {
+        Finding::degraded(Kind::ClockOff, format!("{text}: it does not lead"), advice)
+    } else if host.alive && Duration::from_nanos(host.clock_offset.unsigned_abs()) >= CLOCK_WARNING {
+        Finding::new(Kind::ClockOff, Severity::Warning, text, advice)
+    } else {
+        return None;
+    };
+    Some(finding.on_hosts([&host.name]))
+}
+
+fn drain(host: &HostSummary) -> Option<Finding> {
+    if !host.draining {
+        return None;
+    }
+    let name = &host.name;
+    let undo = format!("eggsctl drain {name} --undo");
+    let finding = if let Some(left) = host.drain() {
+        let advice = format!(
+            "`eggsctl drain` moves its replicas to other hosts, and its disks take no new blocks. \
+             Replicas that wait need another host: add one, or put {name} back into use: `{undo}`"
+        );
+        Finding::degraded(Kind::DrainingHost, format!("draining host {name}: {left}"), advice)
+            .with_title(format!("host {name} is being drained"))
+            .with_next("its replicas move to other hosts")
+    } else {
+        let text = format!("{name} was drained: it gets no replicas, and its disks take no new blocks");
+        let advice =
+            format!("remove it (docs/operate/hosts-and-disks.md), or put it back into use: `{undo}`");
+        Finding::new(Kind::DrainedHost, Severity::Note, text, advice)
+            .with_title(format!("host {name} is drained: it has no replicas left"))
+    };
+    Some(finding.on_hosts([name]).with_command(undo))
+}

@@ -1,0 +1,180 @@
+//! Findings about the janitor and its work: damaged files, repairs, drains, garbage collection and exports.
+
+use eggs_proto::text::{count, duration};
+use eggs_proto::{BlockServiceId, Time, flags, pb};
+use pb::JanitorTaskKind::JanitorTaskRepair;
+
+use super::{Finding, Severity, disks};
+use crate::away::{is_away, place};
+use crate::repairs::{self, Emptying};
+use crate::{Kind, State};
+
+pub(super) const WATCH: &str = "eggsctl repairs --watch";
+pub(super) const REBUILDS: &str = "janitors rebuild the missing blocks from the others";
+
+/// The worst first.
+pub(crate) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    let emptying = repairs::emptying(map);
+    let mut found = Vec::new();
+    found.extend(data_lost(map));
+    found.extend(no_redundancy(map));
+    found.extend(emptying.iter().map(|(info, state)| match state {
+        Emptying::Empty => empty_disk(info),
+        // Without a janitor there is no progress to report, and `absent` degrades the cluster.
+        _ => leaving_disk(info, state).degrading_only_if(map.janitor.is_some()),
+    }));
+    found.extend(absent(map, &emptying));
+    found.extend(snapshots_missing(map));
+    found.extend(collection(map));
+    found.extend(tasks(map).filter_map(stuck_repair));
+    found
+}
+
+fn tasks(map: &pb::ClusterMapReply) -> impl Iterator<Item = &pb::JanitorTask> {
+    map.janitor.iter().flat_map(|janitor| &janitor.tasks)
+}
+
+fn data_lost(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let lost = repairs::lost(map)?;
+    let command = "eggsctl verify -r /";
+    let text = format!("{lost}: `{command}` names the files");
+    let advice = "bring back the disks that are down, and restore from a backup the files that stay damaged";
+    Some(
+        Finding::critical(Kind::DataLost, State::Degraded, text, advice)
+            .with_title(lost)
+            .with_command(command),
+    )
+}
+
+fn no_redundancy(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let files = repairs::at_risk(map)?;
+    let help = match map.block_services.iter().any(is_away) {
+        true => "bring back the disks that are down",
+        false => "they are repaired first, and `eggsctl repairs --watch` shows the progress",
+    };
+    let text = format!("{files}: do not take any more disks offline; {help}");
+    let advice =
+        format!("once the missing disks are back or removed, `{WATCH}` shows the progress of the repair");
+    let finding = Finding::critical(Kind::NoRedundancy, State::Degraded, text, advice)
+        .with_title(files)
+        .with_next("janitors repair these files first, once the missing disks are removed");
+    Some(finding.with_command(WATCH))
+}
+
+/// A disk that can be read is drained. Any other is repaired.
+fn leaving_disk(info: &pb::BlockServiceInfo, state: &Emptying<'_>) -> Finding {
+    let progress = format!("disk {}: {}", place(info), state.words());
+    let watch = format!("`{WATCH}` shows the progress");
+    let finding = if flags::readable(info.flags) {
+        let advice = format!("{watch}. `{}` puts the disk back into use", undo_command(info));
+        Finding::degraded(Kind::DrainingDisk, format!("draining {progress}"), advice)
+            .with_title(disks::title(&[info], "being drained"))
+            .with_next("janitors move its blocks to other disks")
+    } else {
+        Finding::degraded(Kind::RepairingDisk, format!("repairing {progress}"), watch)
+            .with_title(disks::title(&[info], "being rebuilt on other disks"))
+            .with_next(REBUILDS)
+    };
+    finding.on_disks(&[info]).with_command(WATCH)
+}
+
+fn empty_disk(info: &pb::BlockServiceInfo) -> Finding {
+    let finding = if flags::readable(info.flags) {
+        let undo = undo_command(info);
+        let text = format!("drained, and closed to new blocks: {}", place(info));
+        let advice =
+            format!("remove it (docs/operate/hosts-and-disks.md), or put it back into use: `{undo}`");
+        Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
+            .with_title(disks::title(&[info], "drained"))
+            .with_command(undo)
+    } else {
+        let forget = format!("eggsctl disk forget {}", BlockServiceId(info.id));
+        let text = format!("removed, and rebuilt on other disks: {}", place(info));
+        let advice = format!("once its host no longer has it, `{forget}` takes it off the list");
+        Finding::new(Kind::DrainedDisk, Severity::Note, text, advice)
+            .with_title(disks::title(&[info], "rebuilt on other disks"))
+            .with_command(forget)
+    };
+    finding.on_disks(&[info])
+}
+
+fn undo_command(info: &pb::BlockServiceInfo) -> String {
+    format!("eggsctl disk drain --undo {}", BlockServiceId(info.id))
+}
+
+/// A cluster that runs without a janitor is healthy until a disk needs one.
+fn absent(map: &pb::ClusterMapReply, emptying: &[(&pb::BlockServiceInfo, Emptying<'_>)]) -> Option<Finding> {
+    let advice = "start eggs-janitor on a host, or `eggsctl up` without --no-janitor";
+    let effect = "nothing is repaired, checked or erased";
+    Some(match &map.janitor {
+        Some(janitor) if janitor.alive => return None,
+        Some(janitor) => {
+            let silent = duration(Time(map.now).since(Time(janitor.last_seen)).as_secs());
+            let text =
+                format!("the janitor (host {}) has been unreachable for {silent}: {effect}", janitor.host);
+            Finding::degraded(Kind::NoJanitor, text, advice).on_hosts([&janitor.host])
+        }
+        None if !emptying.is_empty() && !map.listening => {
+            let text = "disks are waiting to be drained, and no janitor is running (eggs-janitor)";
+            Finding::degraded(Kind::NoJanitor, text, advice)
+        }
+        None => Finding::new(
+            Kind::NoJanitor,
+            Severity::Warning,
+            format!("no janitor is running: {effect}"),
+            advice,
+        ),
+    })
+}
+
+fn snapshots_missing(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let missing = tasks(map).map(|task| task.snapshots_missing).max().filter(|&missing| missing > 0)?;
+    let missing =
+        count(missing, "snapshot that a policy asks for was", "snapshots that policies ask for were");
+    let command = "eggsctl snapshot ls";
+    let text = format!("{missing} not created: there are too many. `{command}` lists them");
+    let advice = "remove snapshots with `eggsctl snapshot rm`, or set policies that keep fewer";
+    Some(Finding::degraded(Kind::SnapshotsMissing, text, advice).with_command(command))
+}
+
+fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
+    if map.collection_paused {
+        let command = "eggsctl gc run";
+        let text = "garbage collection is paused: deleted files keep using space until it is resumed";
+        let advice = format!("it was paused with `eggsctl gc pause`; `{command}` resumes it");
+        return Some(
+            Finding::new(Kind::CollectionPaused, Severity::Note, text, advice).with_command(command),
+        );
+    }
+    let behind = repairs::collection_behind(map)?;
+    let command = "eggsctl gc status";
+    let text = format!("{behind}: `{command}` shows how much is due");
+    let advice = "after a large removal, it catches up by itself. If what is due keeps growing, programs delete \
+                  or replace files faster than the shards can remove them: slow them down, or spread their \
+                  files over more directories and hosts";
+    Some(Finding::degraded(Kind::CollectionBehind, text, advice).with_title(behind).with_command(command))
+}
+
+/// Work that the janitor could not do, or that waits for an operator's decision.
+fn stuck_repair(task: &pb::JanitorTask) -> Option<Finding> {
+    if task.about != 0 || task.kind() != JanitorTaskRepair || task.state.is_empty() {
+        return None;
+    }
+    let advice = format!("`{WATCH}` shows what the repair waits for, and its progress once it continues");
+    Some(Finding::degraded(Kind::RepairStuck, format!("repair: {}", task.state), advice).with_command(WATCH))
+}
+
+pub(super) fn export_behind(export: &pb::Export) -> Finding {
+    let title = format!("the export of {} is behind", export.path);
+    let why = if export.problem.is_empty() { "its first copy has not finished" } else { &export.problem };
+    let command = "eggsctl export ls";
+    let advice = format!(
+        "check that a janitor runs, reaches {} and has its credentials. `{command}` shows all exports",
+        export.bucket
+    );
+    let finding = Finding::degraded(Kind::ExportBehind, format!("{title}: {why}"), advice)
+        .with_title(title)
+        .with_next("the janitor keeps trying")
+        .with_command(command);
+    Finding { export: Some(export.id), ..finding }
+}

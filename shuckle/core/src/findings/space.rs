@@ -1,0 +1,44 @@
+//! Findings about disks that fill up.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::pb;
+use eggs_proto::policy::class_name;
+
+use super::{Finding, Severity, names};
+use crate::{Capacity, Kind};
+
+/// A class of disks with less than one part in this many free is nearly full.
+const NEARLY_FULL_PARTS: u64 = 10;
+
+pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    let classes = Capacity::by_class(map);
+    classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).chain(metadata_full(map)).collect()
+}
+
+fn nearly_full(class: u32, space: &Capacity) -> Option<Finding> {
+    if space.disks_alive == 0 || space.available_bytes >= space.capacity_bytes / NEARLY_FULL_PARTS {
+        return None;
+    }
+    let left = u128::from(space.available_bytes) * 100 / u128::from(space.capacity_bytes.max(1));
+    let text = format!("{} disks are nearly full: {left} % is left", class_name(class));
+    let command = "eggsctl purge PATH --older-than 7d";
+    let advice = format!("add disks, or remove deleted files permanently: `{command}`");
+    let finding = Finding::degraded(Kind::NearlyFull, text, advice);
+    Some(finding.with_next("writes fail when the disks are full").with_command(command))
+}
+
+/// A full store also reports a problem of its own, and that degrades the cluster.
+fn metadata_full(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let hosts =
+        BTreeSet::from_iter(map.stores.iter().filter(|store| store.full).map(|store| store.host.as_str()));
+    if hosts.is_empty() {
+        return None;
+    }
+    let text = format!(
+        "the disk with the metadata is almost full on {}: nothing can be added anywhere",
+        names(&hosts)
+    );
+    let advice = "free up space there, or stop the services of that host: the others keep working";
+    Some(Finding::new(Kind::MetadataFull, Severity::Critical, text, advice).on_hosts(hosts))
+}

@@ -1,0 +1,242 @@
+//! Plants each fault in the map of a healthy cluster, and tests what is found.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::flags::{BUCKET, DECOMMISSIONED, LOST, STALE};
+use eggs_proto::limits::NOTHING_AT_RISK;
+use eggs_proto::spread::domain_id;
+use pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
+
+use super::*;
+use crate::State::{Degraded, Healthy, Unavailable};
+use crate::findings::{self, Finding, KINDS};
+use crate::{Kind, State, summarize};
+
+type Map = pb::ClusterMapReply;
+
+/// Hosts a, b and c with a janitor. Disks 1 to 8 are on b.
+fn healthy() -> Map {
+    let janitor = Some(pb::JanitorInfo { alive: true, ..Default::default() });
+    Map { janitor, ..Registry::three(Duration::ZERO).map() }
+}
+
+fn found(map: &Map, kind: Kind) -> Option<Finding> {
+    findings::of(map).into_iter().find(|finding| finding.kind == kind)
+}
+
+fn stop(map: &mut Map, host: &str) {
+    map.stores.iter_mut().filter(|store| store.host == host).for_each(|store| store.alive = false);
+}
+
+fn add_task(map: &mut Map, kind: pb::JanitorTaskKind) -> &mut pb::JanitorTask {
+    let tasks = &mut map.janitor.as_mut().unwrap().tasks;
+    tasks.push(pb::JanitorTask { kind: kind.into(), ..Default::default() });
+    tasks.last_mut().unwrap()
+}
+
+fn add_export(map: &mut Map, problem: &str) {
+    map.exports_behind.push(pb::Export { path: "/x".into(), problem: problem.into(), ..Default::default() });
+}
+
+fn add_transaction(map: &mut Map, age_seconds: u64) {
+    let started_at = map.now - age_seconds * SECOND;
+    map.slow_transactions.push(pb::TransactionInfo { started_at, ..Default::default() });
+}
+
+/// Gives each disk a host of its own, and returns the counts of spans.
+fn spread_disks(map: &mut Map) -> &mut pb::ClusterSpans {
+    for disk in &mut map.block_services {
+        disk.host = format!("d{}", disk.id);
+        disk.failure_domain = disk.host.clone();
+        disk.capacity_bytes = 1 << 40;
+        disk.available_bytes = 1 << 40;
+    }
+    map.spans.insert(pb::ClusterSpans::default())
+}
+
+fn expose(map: &mut Map) {
+    let counts = spread_disks(map).counts.get_or_insert_default();
+    let shape = pb::Shape { data: 4, parity: 2, storage_class: 3, in_domains: vec![6], ..Default::default() };
+    counts.shapes.push(pb::ShapeCount { shape: Some(shape), spans: 5, files: 5 });
+    counts.needed.push(Default::default());
+    counts.needed[0].domain = domain_id("d1");
+    counts.needed[0].files = 5;
+}
+
+/// The kind, the state and a part of the text that a fault must cause, and how to plant it.
+type Fault = (Kind, State, &'static str, fn(&mut Map));
+
+const FAULTS: &[Fault] = &[
+    (Kind::HostDown, Degraded, "host c unreachable", |map| stop(map, "c")),
+    (Kind::UnderReplicated, Degraded, "without host c", |map| stop(map, "c")),
+    (Kind::HostWithoutVote, Degraded, "host c unreachable", |map| {
+        stop(map, "c");
+        map.groups[0].voters = vec![11, 12];
+    }),
+    // A group that moves to a host keeps its voters meanwhile.
+    (Kind::HostDown, Degraded, "host c unreachable", |map| {
+        stop(map, "c");
+        map.groups[0].voters = vec![11, 12, 14];
+        map.groups[0].learners = vec![13];
+    }),
+    (Kind::ServiceDown, Degraded, ": shard", |map| map.stores[0].alive = false),
+    (Kind::StoreProblem, Degraded, "shard on host a: slow", |map| map.stores[0].problem = "slow".into()),
+    (Kind::DrainingHost, Degraded, "draining host a: 258 replicas", |map| map.stores[0].draining = true),
+    (Kind::DrainedHost, Healthy, "d was drained", |map| {
+        map.stores.push(pb::StoreInfo {
+            host: "d".into(),
+            alive: true,
+            draining: true,
+            ..Default::default()
+        });
+    }),
+    (Kind::ClockOff, Healthy, "+200 ms", |map| map.stores[0].clock_offset = 200_000_000),
+    (Kind::ClockOff, Degraded, "+700 ms: it does not lead", |map| map.stores[0].clock_offset = 700_000_000),
+    (Kind::ClockAhead, Healthy, "0.2 s ahead", |map| map.stores[0].clock_lead = SECOND / 5),
+    (Kind::ClockAhead, Degraded, "60.0 s ahead", |map| map.stores[0].clock_lead = 60 * SECOND),
+    (Kind::NetworkCut, Degraded, "a does not reach b", |map| {
+        map.cuts.push(pb::Cut { from: "a".into(), to: "b".into() });
+    }),
+    (Kind::LocalAddress, Degraded, "127.0.0.1:1", |map| map.stores[0].address = "127.0.0.1:1".into()),
+    (Kind::NotCreated, Unavailable, "shards wait for 3 hosts", |map| map.groups.clear()),
+    (Kind::NoLeader, Unavailable, "no live leader: shard 0", |map| map.groups[0].alive = false),
+    (Kind::NoLeader, Unavailable, "quorum lost", |map| {
+        stop(map, "b");
+        stop(map, "c");
+    }),
+    (Kind::NewLeader, Degraded, "new leader", |map| map.suspects_cut = true),
+    (Kind::SingleReplica, Healthy, "only one copy", |map| map.replicas = 1),
+    (Kind::SlowTransaction, Healthy, "for 10 s", |map| add_transaction(map, 10)),
+    (Kind::SlowTransaction, Degraded, "for 31 s", |map| add_transaction(map, 31)),
+    (Kind::NoDisks, Degraded, "no disk has registered", |map| map.block_services.clear()),
+    (Kind::DisksLost, Degraded, "lost: b:/disks/01", |map| map.block_services[0].flags = LOST),
+    (Kind::DisksDown, Degraded, "down: b:/disks/01", |map| map.block_services[0].flags = STALE),
+    (Kind::HostReplaced, Healthy, "every disk of b is lost", |map| {
+        map.block_services.iter_mut().for_each(|disk| disk.flags = LOST);
+    }),
+    (Kind::DiskErrors, Degraded, "input/output errors", |map| map.block_services[0].io_errors = 1),
+    (Kind::DisksReadOnly, Degraded, "read-only", |map| map.block_services[0].read_only = true),
+    (Kind::BadBlocks, Degraded, "3 blocks", |map| map.block_services[0].reported_blocks = 3),
+    (Kind::DrainingDisk, Degraded, "waiting for", |map| map.block_services[0].flags = DECOMMISSIONED),
+    (Kind::RepairingDisk, Degraded, "waiting for", |map| map.block_services[0].flags = DECOMMISSIONED | LOST),
+    (Kind::DrainedDisk, Healthy, "drained", |map| {
+        map.block_services[0].flags = DECOMMISSIONED;
+        let task = add_task(map, JanitorTaskRepair);
+        task.about = 1;
+        task.least_redundancy = NOTHING_AT_RISK;
+    }),
+    (Kind::RepairStuck, Degraded, "repair: waits", |map| {
+        add_task(map, JanitorTaskRepair).state = "waits".into();
+    }),
+    (Kind::DataLost, Degraded, "3 spans have lost", |map| add_task(map, JanitorTaskRepair).spans_lost = 3),
+    (Kind::NoRedundancy, Degraded, "no redundancy left in 5 files", |map| {
+        map.block_services[0].flags = LOST;
+        map.janitor.as_mut().unwrap().at_risk = Some(pb::FilesAtRisk { files: 5, unreadable: 0 });
+    }),
+    (Kind::Exposed, Degraded, "5 files would be lost with d1", expose),
+    (Kind::SpreadUnknown, Degraded, "2 shards have not", |map| spread_disks(map).shards_unknown = 2),
+    (Kind::NearlyFull, Degraded, "FLASH disks are nearly full", |map| {
+        map.block_services.iter_mut().for_each(|disk| disk.available_bytes = 10);
+    }),
+    (Kind::MetadataFull, Healthy, "almost full on a", |map| map.stores[0].full = true),
+    (Kind::CollectionBehind, Degraded, "behind", |map| add_task(map, JanitorTaskCollect).falls_behind = true),
+    (Kind::CollectionPaused, Healthy, "paused", |map| map.collection_paused = true),
+    (Kind::SnapshotsMissing, Degraded, "2 snapshots", |map| {
+        add_task(map, JanitorTaskCollect).snapshots_missing = 2;
+    }),
+    (Kind::NoJanitor, Healthy, "no janitor is running", |map| map.janitor = None),
+    (Kind::NoJanitor, Degraded, "unreachable", |map| map.janitor.as_mut().unwrap().alive = false),
+    (Kind::ExportBehind, Degraded, "/x is behind: refused", |map| add_export(map, "refused")),
+    (Kind::ExportBehind, Degraded, "its first copy has not finished", |map| add_export(map, "")),
+];
+
+fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {
+    plant(&mut map);
+    let finding = found(&map, kind).unwrap_or_else(|| panic!("no {kind:?} in {:?}", findings::of(&map)));
+    assert_eq!(finding.state, state, "{finding:?}");
+    assert!(finding.text.contains(text), "{text}: {finding:?}");
+    let is_in_status = summarize(&map).reasons.iter().any(|reason| reason.text == finding.text);
+    assert_eq!(is_in_status, state != Healthy, "{finding:?}");
+    if let Some(command) = &finding.command {
+        assert!(finding.text.contains(command) || finding.advice.contains(command), "{finding:?}");
+    }
+}
+
+#[test]
+fn every_planted_fault_is_found() {
+    let map = healthy();
+    assert_eq!(findings::of(&map), []);
+    for fault in FAULTS {
+        assert_found(map.clone(), fault);
+    }
+    assert_eq!(BTreeSet::from_iter(FAULTS.iter().map(|fault| &fault.0)), BTreeSet::from_iter(KINDS));
+}
+
+#[test]
+fn a_lost_disk_hides_only_what_is_not_known_yet() {
+    let mut map = healthy();
+    map.block_services[7].flags = LOST;
+    for fault in FAULTS.iter().filter(|fault| !matches!(fault.0, Kind::NewLeader | Kind::SpreadUnknown)) {
+        assert_found(map.clone(), fault);
+    }
+}
+
+#[test]
+fn a_failing_export_hides_nothing() {
+    let mut map = healthy();
+    add_export(&mut map, "refused");
+    for fault in FAULTS.iter().filter(|fault| fault.0 != Kind::ExportBehind) {
+        assert_found(map.clone(), fault);
+    }
+}
+
+#[test]
+fn status_keeps_its_released_kinds() {
+    let mut map = healthy();
+    map.stores[..2].iter_mut().for_each(|store| store.alive = false);
+    let kinds = Vec::from_iter(summarize(&map).reasons.iter().map(|reason| reason.kind));
+    assert_eq!(kinds, [Kind::QuorumLost, Kind::HostDown, Kind::HostDown]);
+}
+
+#[test]
+fn the_advice_for_a_missing_disk_fits_its_case() {
+    let advice = |flags, address: &str| {
+        let mut map = healthy();
+        map.block_services[0].flags = flags;
+        map.block_services[0].address = address.into();
+        let finding = findings::of(&map).remove(0);
+        assert_eq!(finding.disks, [BlockServiceId(1)]);
+        finding.advice
+    };
+    let id = BlockServiceId(1);
+    let lost = advice(LOST, "b:1");
+    assert!(lost.contains(&format!("\n  eggsctl disk replace {id}\n")), "{lost}");
+    assert!(lost.ends_with(&format!("disk remove --wait {id}\n  eggsctl disk forget {id}")), "{lost}");
+    assert!(!advice(LOST, "127.0.0.1:1").contains("disk replace"), "no services are installed");
+    assert!(!advice(STALE, "b:1").contains("disk replace"), "its host is down");
+    assert!(!advice(STALE | BUCKET, "b:1").contains("disk remove"), "files may be only there");
+}
+
+#[test]
+fn a_host_counts_as_replaced_only_if_all_of_its_own_disks_are_lost() {
+    let mut map = healthy();
+    map.block_services.truncate(3);
+    map.block_services.iter_mut().for_each(|disk| disk.flags = LOST);
+    let ids = [1, 2, 3].map(|id| BlockServiceId(id).to_string()).join(" ");
+    let command = |kind| found(&map, kind).unwrap().command.unwrap();
+    assert_eq!(
+        command(Kind::HostReplaced),
+        format!("for id in {ids}; do eggsctl disk replace --yes $id; done")
+    );
+    assert_eq!(command(Kind::DisksLost), format!("eggsctl disk remove --yes --wait {ids}"));
+    for flags in [0, STALE] {
+        let mut map = map.clone();
+        map.block_services[0].flags = flags;
+        assert_eq!(found(&map, Kind::HostReplaced), None);
+    }
+    for shared in ["127.0.0.1:1", "10.0.0.1:1"] {
+        map.stores.iter_mut().for_each(|store| store.address = shared.into());
+        map.block_services.iter_mut().for_each(|disk| disk.address = shared.into());
+        assert_eq!(found(&map, Kind::HostReplaced), None, "all hosts are on one machine");
+    }
+}
