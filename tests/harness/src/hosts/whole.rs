@@ -47,10 +47,14 @@ impl Hosts {
 
     /// These hosts have no janitor, so files that were written while one of them was away stay exposed.
     fn only_lacks_a_janitor(&self) -> bool {
-        let status = self.on_client(|| self.ctl().run(["status", "--json", "--timeout", "5s"]));
-        let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
-        let problems = status["problems"].as_array().map(Vec::as_slice);
-        matches!(problems, Some([only]) if only.as_str().is_some_and(|text| text.contains("until a janitor runs")))
+        let report = |command: &str| -> serde_json::Value {
+            let outcome = self.on_client(|| self.ctl().run([command, "--json", "--timeout", "5s"]));
+            serde_json::from_slice(&outcome.stdout).unwrap_or_default()
+        };
+        let status = report("status");
+        let reasons = status["reasons"].as_array().map(Vec::as_slice);
+        matches!(reasons, Some([only]) if only["kind"] == "exposed")
+            && report("repairs")["janitors"].as_array().is_some_and(Vec::is_empty)
     }
 
     /// What the cluster's map says that is not so any more, or not yet.
