@@ -79,9 +79,9 @@ bugs! {
     /// Stores do not write down whom they voted for.
     ForgetVote = "forget-vote", caught by Consensus, seed 1;
     /// Stores that start again apply their last entries once more.
-    ApplyTwice = "apply-twice", caught by Replicas, seed 1;
+    ApplyTwice = "apply-twice", caught by Daemons, seed 1;
     /// Snapshots come without the sessions' last answers.
-    SnapshotWithoutSessions = "snapshot-without-sessions", caught by Replicas, seed 1;
+    SnapshotWithoutSessions = "snapshot-without-sessions", caught by Daemons, seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
     DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 8;
     /// Stores believe their state after a power cut as they do after a killed process.
@@ -137,7 +137,7 @@ bugs! {
     /// A block of a living file is listed to be erased now and then.
     EraseLive = "erase-live", caught by Blocks, seed 1;
     /// Stores with the new program do what is new before the log of the group says so.
-    EarlyEffects = "early-effects", caught by Replicas, seed 2;
+    EarlyEffects = "early-effects", caught by Daemons, seed 2;
     /// Old programs open directories that are closed to them.
     OpenDirectories = "open-directories", caught by Daemons, seed 1;
     /// A shard makes an ordinary file where a placeholder is asked for.
@@ -221,7 +221,7 @@ bugs! {
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
     AskBoth = "ask-both", caught by Edges, seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
-    EarlyCommands = "early-commands", caught by Replicas, seed 1;
+    EarlyCommands = "early-commands", caught by Daemons, seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", caught by Leases, seed 1 of Leases;
     /// A shard grants a hold, and lets others pass it.

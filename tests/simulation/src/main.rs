@@ -120,7 +120,7 @@ fn main() -> ExitCode {
     println!("{all} seeds in {:.1} s on {jobs} threads", begun.elapsed().as_secs_f64());
     match options.bug {
         Some(bug) => {
-            println!("{bug}: {} of {all} seeds caught it by {:?}: {caught:?}", caught.len(), bug.check())
+            println!("{bug}: {} of {all} seeds caught it by {:?}: {caught:?}", caught.len(), bug.check());
         }
         None if caught.is_empty() => println!("{all} seeds, nothing wrong"),
         None => println!("{} of {all} seeds fail: {caught:?}", caught.len()),

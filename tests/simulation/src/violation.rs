@@ -10,7 +10,8 @@ use std::fmt;
 pub enum Check {
     /// No core panics.
     Panic,
-    /// A daemon starts, and stops only for a fault that was injected.
+    /// A daemon starts, and stops only for a fault that was injected. A store also stops if its state differs
+    /// from its leader's after a rebuild.
     Daemons,
     /// Clients finish, and the cluster settles once the faults have ended.
     Progress,
