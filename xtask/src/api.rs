@@ -121,20 +121,19 @@ mod tests {
             /*methods*/
         }";
 
-    /// `None` with a rustdoc that writes another format.
-    fn listing(source: &str) -> Option<String> {
+    fn listing(source: &str) -> String {
         let folder = tempfile::tempdir().unwrap();
         fs::write(folder.path().join("library.rs"), source).unwrap();
         let mut rustdoc = Command::new(root().join(RUSTDOC));
         rustdoc.args(RUSTDOC_FLAGS.split(' ')).args(["--edition=2024", "library.rs"]).current_dir(&folder);
         run(rustdoc).unwrap();
-        let json = read(&folder.path().join("doc/library.json")).map_err(eggs_testkit::skip).ok()?;
-        Some(listing::of(&[json], &[]).unwrap())
+        let json = read(&folder.path().join("doc/library.json")).unwrap();
+        listing::of(&[json], &[]).unwrap()
     }
 
     #[test]
     fn what_breaks_callers_is_refused() {
-        let Some(promised) = listing(RELEASED) else { return };
+        let promised = listing(RELEASED);
         for (from, to, line) in [
             ("/*metadata*/", "pub links: u32", "library::Metadata: has only size"),
             ("/*metadata*/", "links: u32", "library::Metadata: has only size"),
@@ -153,11 +152,7 @@ mod tests {
             ("T: Copy", "T: Copy + Ord", "library::Client::hidden: fn<T: Copy>(T) -> Unnamed"),
             ("pub i8", "pub i16", "library::?::Unnamed.0: i8"),
         ] {
-            assert_eq!(
-                broken(&promised, &listing(&RELEASED.replace(from, to)).unwrap()),
-                [line],
-                "{from} to {to}"
-            );
+            assert_eq!(broken(&promised, &listing(&RELEASED.replace(from, to))), [line], "{from} to {to}");
         }
     }
 
@@ -173,7 +168,8 @@ mod tests {
             ("path:", "name:"),
         ];
         let source = changes.iter().fold(RELEASED.to_owned(), |source, (from, to)| source.replace(from, to));
-        let Some((promised, today)) = listing(RELEASED).zip(listing(&source)) else { return };
+        let promised = listing(RELEASED);
+        let today = listing(&source);
         assert_eq!(broken(&promised, &today), [""; 0]);
         assert_eq!(today.lines().count(), promised.lines().count() + 5, "{today}");
     }

@@ -1,5 +1,5 @@
 //! What one build compiled serves the next: a library is compiled again for each other set of features, and everything above it
-//! with it. So the programs alone, the whole workspace and the tests take each library with the same ones.
+//! with it. So the programs alone, the quick tests and the whole workspace take each library with the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,9 +7,12 @@ use anyhow::{Result, bail};
 
 use crate::programs::{BENCH, FIRST};
 use crate::steps::cargo;
+use crate::test::quick;
 
 /// Without what is built for the tests only.
 const PROGRAMS: &[&str] = &["--edges", "normal,build"];
+/// The default members with their tests.
+const QUICK: &[&str] = &["--edges", "normal,build,dev"];
 const EVERYTHING: &[&str] = &["--edges", "normal,build,dev", "--workspace"];
 
 /// The sets of features by package.
@@ -18,18 +21,32 @@ type Features = BTreeMap<String, BTreeSet<String>>;
 pub fn check() -> Result<()> {
     let everything = features(EVERYTHING)?;
     let mut wrong = 0;
-    for packages in [FIRST, BENCH] {
-        let packages = packages.iter().flat_map(|package| ["--package", package]);
-        let alone = features(&PROGRAMS.iter().copied().chain(packages).collect::<Vec<_>>())?;
+    let quick = quick::packages()?;
+    let quick = Vec::from_iter(quick.iter().map(String::as_str));
+    let builds = [
+        PROGRAMS.to_vec(),
+        QUICK.to_vec(),
+        with_each(PROGRAMS, "--package", FIRST),
+        with_each(PROGRAMS, "--package", BENCH),
+        with_each(EVERYTHING, "--exclude", &quick),
+    ];
+    for build in builds {
+        let alone = features(&build)?;
         for line in others(&alone, &everything) {
             wrong += 1;
-            eprintln!("{line}");
+            eprintln!("cargo tree {}: {line}", build.join(" "));
         }
     }
     if wrong > 0 {
         bail!("{wrong} libraries would be built twice: give them the same features in Cargo.toml");
     }
     Ok(())
+}
+
+/// `arguments`, and then `option` for each package.
+fn with_each<'a>(arguments: &[&'a str], option: &'a str, packages: &[&'a str]) -> Vec<&'a str> {
+    let more = packages.iter().flat_map(|package| [option, package]);
+    arguments.iter().copied().chain(more).collect()
 }
 
 fn features(of: &[&str]) -> Result<Features> {

@@ -1,7 +1,7 @@
-//! What developers run daily: `cargo xtask ci | test | sim | dev | bench | docs | api | proto | old`.
+//! What developers run daily: `cargo xtask ci | test | soak | sim | dev | bench | docs | api | proto | old`.
 //!
 //! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
-//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `dev`, `proto`, `old`, and `programs`: those behind `sim`
+//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `dev`, `proto`, `old`, and `programs`: those behind `sim`
 //! (tests/simulation/) and `bench` (tests/bench/).
 
 mod api;
@@ -15,6 +15,7 @@ mod old;
 mod package;
 mod programs;
 mod proto;
+mod soak;
 mod steps;
 mod test;
 
@@ -31,10 +32,12 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Everything that must be green before a change goes in: formatting, lints, licences, tests, simulation, upgrades
+    /// Everything that must be green before a change goes in: formatting, lints, licences, tests, the upgrade
     Ci(ci::Ci),
-    /// Build the programs and run the tests (with cargo-nextest when it is there, with cargo test otherwise)
+    /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
+    /// The long runs: more seeds, tests at their full sizes, upgrades from older releases
+    Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),
     /// Build eggsctl and run a cluster in a directory that is thrown away
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
     let outcome = match Cli::parse().command {
         Command::Ci(command) => command.run(),
         Command::Test(command) => command.run(),
+        Command::Soak(command) => command.run(),
         Command::Sim(command) => command.run(),
         Command::Dev(command) => command.run(),
         Command::Docs(command) => command.run(),

@@ -58,7 +58,7 @@ impl Sim {
     }
 }
 
-fn profile(release: bool) -> &'static str {
+pub fn profile(release: bool) -> &'static str {
     if release { "release" } else { "debug" }
 }
 

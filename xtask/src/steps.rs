@@ -96,10 +96,6 @@ impl Steps {
         self.done.push(Done { name, took, error });
     }
 
-    pub fn has_failed(&self) -> bool {
-        self.done.iter().any(|done| done.error.is_some())
-    }
-
     /// Prints what became of each step; an error when one failed.
     pub fn finish(self) -> Result<()> {
         for done in &self.done {

@@ -1,126 +1,100 @@
-//! `cargo xtask test`: builds the programs, runs the tests, and says which were slow and which were skipped.
+//! `cargo xtask test`: builds the programs, runs all tests that this machine can run, and says what it left out.
 //!
 //! `.config/nextest.toml` says which tests run beside each other.
 
-mod changed;
+mod needs;
+pub mod quick;
 mod report;
+mod suite;
 
-use std::process::Command;
-
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 
 use crate::old::{self, Release};
-use crate::programs;
-use crate::steps::{Steps, cargo, cargo_has, root, run};
+use crate::steps::{Steps, cargo_has, run};
+pub use suite::{Profile, Suite};
 
-/// The tests that need the programs of the releases.
-const UPGRADES: &str = "package(eggs-tests) & test(/^upgrade::|_with_0_[0-9]+_[0-9]+$/)";
-/// Where `tests/` finds the programs.
-const BIN_DIR: &str = "EGGS_BIN_DIR";
-/// As `DISK_BYTES` of tests/harness/src/command.rs, for block services that run inside a test's process.
-const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
+/// The tests that need the programs of a release. Each has that release in its name.
+pub const UPGRADES: &str = "(package(eggs-system-tests) & test(/^upgrade::|_with_0_[0-9]+_[0-9]+$/))";
 
 #[derive(Debug, Default, Args)]
 pub struct Test {
-    /// Only the tests of what has changed since COMMIT [default: what is not in the upstream branch]
-    #[arg(long, value_name = "COMMIT")]
-    changed: Option<Option<String>>,
-    /// Only the rolling upgrades from the releases, whose programs are built once
-    #[arg(long, conflicts_with = "changed")]
+    #[command(flatten)]
+    profile: Profile,
+    /// Leave out what `cargo test` runs
+    #[arg(long)]
+    without_quick: bool,
+    /// Only the rolling upgrade from the last release, whose programs are built once
+    #[arg(long, conflicts_with = "without_quick")]
     upgrade: bool,
+    /// Only the tests with this in their names. They fail if this machine lacks what they need
+    #[arg(conflicts_with_all = ["without_quick", "upgrade"])]
+    name: Option<String>,
+    /// Options for cargo-nextest, such as --no-capture
+    #[arg(last = true, requires = "name", value_name = "OPTIONS")]
+    options: Vec<String>,
 }
 
 impl Test {
+    pub fn full(profile: Profile) -> Test {
+        Test { profile, ..Test::default() }
+    }
+
     pub fn run(&self) -> Result<()> {
+        if let Some(name) = &self.name {
+            self.profile.build()?;
+            let mut tests = self.profile.nextest()?;
+            tests.arg(name).args(&self.options);
+            return run(tests);
+        }
         if self.upgrade {
-            old::releases()?.iter().try_for_each(Release::build)?;
-            return upgrades(&[]);
+            let release = last_release()?;
+            release.build()?;
+            return upgrade(self.profile, &release);
         }
-        match &self.changed {
-            Some(since) => changes(since.as_deref()),
-            None => everything(),
+        if self.without_quick || needs::are_required() || cargo_has("nextest") {
+            return self.everything();
         }
+        let outcome = run(self.profile.cargo(&["test", "--no-fail-fast"]));
+        eprintln!("LEFT OUT: all but the quick tests, because {}", suite::NO_NEXTEST);
+        outcome
     }
-}
 
-/// One build for the programs, the tests and the simulation: built apart they would build their dependencies apart.
-pub fn build() -> Result<()> {
-    run(cargo(&["build", "--workspace", "--bins", "--tests", "--locked"]))
-}
-
-fn everything() -> Result<()> {
-    let (mut steps, mut summary) = (Steps::default(), String::new());
-    steps.step("build", build);
-    if !steps.has_failed() {
+    fn everything(&self) -> Result<()> {
+        let suite = Suite::prepare(self.profile)?;
         // nextest runs no doc tests.
-        if cargo_has("nextest") {
-            steps.step("doc tests", || run(cargo(&["test", "--doc", "--workspace", "--locked", "--quiet"])));
-            steps.step("tests", || execute(nextest(&format!("not ({UPGRADES})"))?, &mut summary));
-            summary.push_str("not run: the rolling upgrades, which `cargo xtask test --upgrade` runs\n");
-        } else {
-            eprintln!("cargo-nextest is not installed: going on with cargo test, which is much slower");
-            let tests = cargo(&["test", "--workspace", "--locked", "--no-fail-fast"]);
-            steps.step("tests", || execute(tests, &mut summary));
+        let mut doc_tests = self.profile.cargo(&["test", "--doc", "--workspace", "--quiet"]);
+        let mut filter = format!("all() - {UPGRADES}");
+        if self.without_quick {
+            for package in quick::packages()? {
+                doc_tests.args(["--exclude", &package]);
+                filter.push_str(&format!(" - package(={package})"));
+            }
         }
+        let mut steps = Steps::default();
+        steps.step("doc tests", || run(doc_tests));
+        steps.step("tests", || suite.run(&filter));
+        let outcome = suite.finish(steps);
+        eprintln!(
+            "not run: the upgrade (`cargo xtask test --upgrade`) and the long runs (`cargo xtask soak`)"
+        );
+        outcome
     }
-    let outcome = steps.finish();
-    eprint!("{summary}");
-    outcome
 }
 
-fn changes(since: Option<&str>) -> Result<()> {
-    let Some(filter) = changed::filter(since, &slow()?)? else {
-        eprintln!("no test depends on what has changed");
-        return Ok(());
-    };
-    let mut tests = nextest(&format!("({filter}) and not ({UPGRADES})"))?;
-    tests.arg("--no-tests=warn");
-    build()?;
-    let mut summary = String::new();
-    let outcome = execute(tests, &mut summary);
-    eprintln!(
-        "{summary}not run: the slow tests of other crates and modules, which `cargo xtask test` runs, and the rolling upgrades"
-    );
-    outcome
+pub fn last_release() -> Result<Release> {
+    Ok(old::releases()?.remove(0))
 }
 
-/// Runs the rolling upgrades, except those from the releases in `without`. Their tests have the release in their names.
-pub fn upgrades(without: &[&str]) -> Result<()> {
-    let without: String = without.iter().flat_map(|release| [" - test(", release, ")"]).collect();
-    let tests = nextest(&format!("({UPGRADES}){}", without.replace('.', "_")))?;
-    build()?;
-    let mut summary = String::new();
-    let outcome = execute(tests, &mut summary);
-    eprint!("{summary}");
-    outcome
+/// The filter for the tests that need the programs of this release.
+pub fn upgrades_from(release: &Release) -> String {
+    format!("({UPGRADES} & test({}))", release.name.replace('.', "_"))
 }
 
-/// The filter for the slow tests: those that have settings of their own.
-fn slow() -> Result<String> {
-    let settings = std::fs::read_to_string(root().join(".config/nextest.toml"))?;
-    let filters = settings.lines().filter_map(|line| line.strip_prefix("filter = '")?.strip_suffix('\''));
-    Ok(filters.collect::<Vec<_>>().join(" | "))
-}
-
-fn nextest(filter: &str) -> Result<Command> {
-    ensure!(cargo_has("nextest"), "cargo-nextest is not installed: cargo install --locked cargo-nextest");
-    Ok(cargo(&["nextest", "run", "--workspace", "--locked", "--filterset", filter]))
-}
-
-/// Runs tests on the programs that were just built, unless `EGGS_BIN_DIR` names others. Adds the slow and the skipped ones to `summary`.
-fn execute(mut tests: Command, summary: &mut String) -> Result<()> {
-    if std::env::var_os(BIN_DIR).is_none() {
-        tests.env(BIN_DIR, programs::binary("debug", "")?);
-    }
-    let skipped = tempfile::NamedTempFile::new()?;
-    tests.env("EGGS_SKIPPED_FILE", skipped.path()).envs([DISK_BYTES]);
-    let junit = root().join("target/nextest/default/junit.xml");
-    let _ = std::fs::remove_file(&junit);
-    let outcome = run(tests);
-    if let Ok(junit) = std::fs::read_to_string(&junit) {
-        summary.push_str(&report::slowest(&junit)?);
-    }
-    summary.push_str(&report::skipped(&std::fs::read_to_string(skipped.path())?));
-    outcome
+/// Runs the upgrades from a release whose programs are built.
+pub fn upgrade(profile: Profile, release: &Release) -> Result<()> {
+    let suite = Suite::prepare(profile)?;
+    let mut steps = Steps::default();
+    steps.step("tests", || suite.run(&upgrades_from(release)));
+    suite.finish(steps)
 }

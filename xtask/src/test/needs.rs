@@ -209,7 +209,7 @@ pub fn probe(needs: &'static [Need]) -> Result<Vec<Missing>> {
         let output = shell.output()?;
         if !output.status.success() {
             let complaints = String::from_utf8_lossy(&output.stderr);
-            let why = complaints.lines().next().unwrap_or("not found").to_owned();
+            let why = complaints.lines().last().unwrap_or("not found").to_owned();
             missing.push(Missing { need, why });
         }
     }

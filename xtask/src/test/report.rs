@@ -1,6 +1,5 @@
 //! The last lines of a run of the tests.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result};
@@ -29,20 +28,6 @@ pub fn slowest(junit: &str) -> Result<String> {
     Ok(text)
 }
 
-/// The skipped tests by reason, from the lines that tests/kit has written.
-pub fn skipped(lines: &str) -> String {
-    let mut reasons = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for (test, why) in lines.lines().filter_map(|line| line.split_once('\t')) {
-        reasons.entry(why).or_default().insert(test);
-    }
-    let mut text = String::from("\n");
-    for (why, tests) in reasons {
-        text.extend(["SKIPPED: ", why, "\n"]);
-        text.extend(tests.iter().flat_map(|test| ["    ", test, "\n"]));
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,11 +44,5 @@ mod tests {
         assert_eq!((named.len(), named[0]), (40, "SLOW  100.0 s  crate t100"), "{text}");
         let text = slowest(&junit(1..=60)).unwrap();
         assert!(!text.contains("SLOW") && text.contains("t46\n") && !text.contains("t45\n"), "{text}");
-    }
-
-    #[test]
-    fn skipped_tests_are_listed_by_reason() {
-        let text = skipped("b\tno root\nc\tno fish\na\tno root\nb\tno root\n");
-        assert_eq!(text, "\nSKIPPED: no fish\n    c\nSKIPPED: no root\n    a\n    b\n");
     }
 }
