@@ -88,10 +88,12 @@ async fn three_hosts_start_stop_and_keep_their_number() {
         cluster.stop_host(host).await;
         cluster.start_host(host).await.unwrap();
     }
-    let began = std::time::Instant::now();
+    let log = directory.path().join("log");
+    tracing_subscriber::fmt().with_writer(fs::File::create(&log).unwrap()).init();
     cluster.stop().await;
-    // A port waits this long for requests that do not end.
-    assert!(began.elapsed() < std::time::Duration::from_secs(10), "{:?}", began.elapsed());
+    // All requests end before their ports stop waiting for them.
+    let logged = fs::read_to_string(log).unwrap();
+    assert!(!logged.contains("requests did not finish in time"), "{logged}");
     for replicas in [1, 5] {
         let other = Config { replicas: Some(replicas), ..config(&data) };
         let error = Cluster::start(other).await.unwrap_err();

@@ -1,11 +1,8 @@
 //! What people copy comes back as it was, and nothing else is harmed by it.
 
-use std::fs::{self, File, FileTimes, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::Write as _;
-use std::os::unix::fs::{
-    FileExt as _, FileTypeExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink,
-};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::fs::{FileExt as _, FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,139 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use eggs_client::{AttributeChanges, CreateOptions, file_time};
 use eggs_proto::{Device, SpecialFile};
-use eggs_tests::{
-    Ctl, OtherUser, Process, TOO_LONG, Up, assert_same_tree, binary, bytes, files_below, odd_names, program,
-    run, runtime, scratch, until,
-};
+use eggs_tests::{Process, TOO_LONG, Up, bytes, program, run, runtime, scratch, until};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde_json::json;
-
-/// Somebody who is not root.
-const SOMEBODY: u32 = 65534;
-const SPARSE_BYTES: u64 = 300 << 20;
-
-fn is_root() -> bool {
-    fs::metadata("/proc/self").unwrap().uid() == 0
-}
-
-/// A folder as homes are: names, modes, owners, times, links and holes of every kind.
-fn home(root: &Path) {
-    let owned = |path: &Path, mode: u32, owner: (u32, u32)| {
-        if is_root() {
-            chown(path, Some(owner.0), Some(owner.1)).unwrap();
-        }
-        fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
-    };
-    for (n, folder) in ["", "open", "private", "private/deeper", "shared"].into_iter().enumerate() {
-        fs::create_dir_all(root.join(folder)).unwrap();
-        for (size, mode) in
-            [(0, 0o644), (100, 0o600), (70_000, 0o755), (2_000_000, 0o640), (9, 0o4755), (9, 0o2755)]
-        {
-            let path = root.join(folder).join(format!("{size}-{mode:o}"));
-            fs::write(&path, bytes(size, (size + n) as u64)).unwrap();
-            owned(&path, mode, if mode > 0o777 { (1234, 5678) } else { (0, 0) });
-            let time = SystemTime::UNIX_EPOCH + Duration::new(1_000_000_000 + n as u64, 123_456_789);
-            File::options()
-                .write(true)
-                .open(&path)
-                .unwrap()
-                .set_times(FileTimes::new().set_modified(time))
-                .unwrap();
-        }
-    }
-    for name in odd_names() {
-        fs::write(root.join("open").join(&name), name.as_encoded_bytes()).unwrap();
-    }
-    for (name, target) in
-        [("to-file", "0-644"), ("to-folder", "open"), ("dangling", "no/where"), ("circle", "circle")]
-    {
-        symlink(target, root.join(name)).unwrap();
-    }
-    for (name, kind) in [("pipe", FileType::Fifo), ("socket", FileType::Socket)] {
-        mknodat(CWD, root.join(name), kind, Mode::RUSR, 0).unwrap();
-        owned(&root.join(name), 0o640, (1234, 5678));
-    }
-    let sparse = File::create(root.join("sparse")).unwrap();
-    sparse.set_len(SPARSE_BYTES).unwrap();
-    sparse.write_all_at(b"in the middle", SPARSE_BYTES / 2).unwrap();
-    for (folder, mode) in [("private/deeper", 0o500), ("private", 0o700), ("shared", 0o2775)] {
-        owned(&root.join(folder), mode, (1234, 5678));
-    }
-}
-
-/// Type, mode, owner, time, target and size of everything, with its name.
-fn told(root: &Path) -> Vec<String> {
-    let mut find = Command::new("find");
-    find.current_dir(root).args([".", "-printf", r"%P\t%y %m %U:%G %l\0"]);
-    let found = run(&mut find, b"", TOO_LONG).ok();
-    let mut told: Vec<String> = found
-        .stdout
-        .split(|&byte| byte == 0)
-        .map(|line| format!("{:?}", line.escape_ascii().to_string()))
-        .collect();
-    told.sort();
-    told
-}
-
-fn times(root: &Path) -> Vec<(std::path::PathBuf, i64, i64)> {
-    let of = |path: std::path::PathBuf| {
-        let found = path.symlink_metadata().unwrap();
-        (path.strip_prefix(root).unwrap().to_owned(), found.mtime(), found.mtime_nsec())
-    };
-    files_below(root).into_iter().map(of).collect()
-}
-
-#[test]
-fn a_home_comes_back_as_it_was() {
-    let folder = scratch();
-    let (there, back) = (folder.path().join("home"), folder.path().join("back"));
-    home(&there);
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    ctl.ok("put -r home /home");
-    ctl.ok("get -r /home back");
-    assert_eq!(told(&there), told(&back));
-    assert_eq!(times(&there), times(&back));
-    assert_same_tree(&there, &back);
-    let blocks = fs::metadata(back.join("sparse")).unwrap().blocks();
-    assert!(blocks * 512 < 1 << 20, "{blocks} blocks for a hole");
-
-    // Who is not root gets files of their own, and no program that would run as them by mistake.
-    if !is_root() {
-        eggs_testkit::skip("only root can run programs as another user");
-        return;
-    }
-    fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).unwrap();
-    let (theirs, program) = (folder.path().join("theirs"), folder.path().join("eggsctl"));
-    fs::create_dir(&theirs).unwrap();
-    chown(&theirs, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
-    fs::copy(binary("eggsctl"), &program).unwrap();
-    let login = theirs.join("login");
-    fs::write(&login, ctl.add_user("somebody", "reader")).unwrap();
-    fs::set_permissions(&login, Permissions::from_mode(0o600)).unwrap();
-    chown(&login, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
-    let mut get = Command::new(&program);
-    get.args(["get", "-r", "/home", "back"])
-        .current_dir(&theirs)
-        .env("EGGS_SHUCKLE", up.address().to_string())
-        .env("EGGS_LOGIN_FILE", &login);
-    run(get.uid(SOMEBODY).gid(SOMEBODY), b"", TOO_LONG).ok();
-    let back = theirs.join("back");
-    let files = files_below(&back);
-    assert_eq!(files.len(), files_below(&there).len());
-    for path in files {
-        let (found, source) =
-            (path.symlink_metadata().unwrap(), there.join(path.strip_prefix(&back).unwrap()));
-        assert_eq!((found.uid(), found.mode() & 0o6000), (SOMEBODY, 0), "{}", path.display());
-        assert!(
-            !found.is_file() || fs::read(&path).unwrap() == fs::read(source).unwrap(),
-            "{}",
-            path.display()
-        );
-    }
-    assert_eq!(fs::metadata(back.join("9-4755")).unwrap().mode() & 0o7777, 0o755);
-    up.stop();
-}
 
 /// While they are being written, too, and when that is cut short.
 #[test]
@@ -280,76 +147,7 @@ fn what_is_named_and_is_no_file_is_written_to() {
     ctl.run_with(["put", "-r", "/dev/stdin", "/read"], b"read").ok();
     assert_eq!(ctl.ok("cat /read").stdout, b"read");
 
-    // As root in a folder of its own: the machine's is not tried.
-    if is_root() {
-        let mut node = Command::new("mknod");
-        if run(node.arg(at("null")).args(["c", "1", "3"]), b"", TOO_LONG).code == Some(0) {
-            ctl.ok("get /f null");
-            assert!(fs::metadata(at("null")).unwrap().file_type().is_char_device());
-        }
-    }
     up.stop();
-}
-
-/// Only root can make them on a host, and what is beside them is copied all the same.
-#[test]
-fn devices_are_kept() {
-    let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    ctl.ok("mkdir /d");
-    ctl.run_with(["put", "-", "/d/file"], b"x").ok();
-    runtime().block_on(async {
-        let directory = up.client().await.directory("/d").await.unwrap();
-        let (special, device) = (SpecialFile::CharacterDevice, Device(0x0103));
-        directory.mknod("null", special, device, &CreateOptions::default()).await.unwrap();
-    });
-    ctl.ok("cp -r /d /copy");
-    ctl.ok("mv /copy/null /copy/moved");
-    let found = ctl.ok("stat --json /copy/moved").json();
-    assert_eq!((&found["type"], &found["device"]), (&"CHARACTER_DEVICE".into(), &json!([1, 3])));
-    let listed = ctl.ok("ls -l /copy/moved").text();
-    assert!(listed.starts_with("crw-r--r--") && listed.contains(" 1, 3 "), "{listed}");
-    assert_eq!(ctl.ok("find --type c /").text().lines().count(), 2);
-    ctl.refused("cat /d/null", &["/d/null", "a character device has no contents"]);
-
-    let got = ctl.run(["get", "-r", "/d", "back"]);
-    let back = |name: &str| folder.path().join("back").join(name);
-    match fs::metadata(back("null")) {
-        Ok(made) => {
-            got.ok();
-            assert!(made.file_type().is_char_device() && made.rdev() == 0x0103);
-            assert_eq!(ctl.ok("sync --json back eggs:/d").json()["copied_files"], 0);
-        }
-        Err(_) => got.code(0).says(&["back/null", "only root can make a character device"]),
-    }
-    assert_eq!(fs::read(back("file")).unwrap(), b"x");
-    if let Some(user) = OtherUser::new() {
-        others_go_without_devices(&ctl, &user);
-    }
-    ctl.ok("rm -r /copy");
-    ctl.ok("undelete -r /copy");
-    assert_eq!(ctl.names("/copy"), ["file", "moved"]);
-    ctl.assert_clean();
-    up.stop();
-}
-
-/// `/d` has a device.
-fn others_go_without_devices(ctl: &Ctl, user: &OtherUser) {
-    let (theirs, back) = (ctl.run_by(user), user.home().join("back"));
-    let _ = theirs.run(["login", &ctl.add_user("ann", "reader")]).code(0);
-    let said = ["back/null", "only root can make a character device"];
-    theirs.run(["get", "-r", "/d", "back"]).code(0).says(&said);
-    theirs.run(["get", "-r", "/d/null", "null"]).code(1).says(&said[1..]);
-    theirs.ok("get /d/file back/old");
-    theirs.run(["sync", "--delete", "eggs:/d", "back"]).code(0).says(&said);
-    assert_eq!(files_below(&back), [back.join("file")]);
-
-    // What cannot be read is another matter, also in a dry run.
-    fs::create_dir(back.join("private")).unwrap();
-    fs::set_permissions(back.join("private"), Permissions::from_mode(0o700)).unwrap();
-    let planned = theirs.run(["sync", "--dry-run", "--delete", "back", "eggs:/d"]).code(1);
-    assert!(planned.text().ends_with(" 0 would be removed\n"), "{planned:?}");
 }
 
 #[test]
@@ -438,30 +236,6 @@ fn links_are_followed_where_they_are_elsewhere() {
     ctl.ok("ln -s /a /target/sub");
     ctl.refused("cp -rT /tree /target", &["/target/sub", "file exists"]);
     assert_eq!(ctl.names("/a"), ["b"]);
-    up.stop();
-}
-
-#[test]
-fn what_runs_as_its_owner_does_not_run_as_who_copies_it() {
-    if !is_root() {
-        eggs_testkit::skip("only root has files of others");
-        return;
-    }
-    let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    let program = folder.path().join("program");
-    fs::write(&program, "#!/bin/true").unwrap();
-    chown(&program, Some(SOMEBODY), Some(0)).unwrap();
-    fs::set_permissions(&program, Permissions::from_mode(0o6755)).unwrap();
-    ctl.ok("put program /program");
-    ctl.ok("mkdir /d");
-    ctl.ok("mv /program /d/program");
-    ctl.ok("cp /d/program /copy");
-    ctl.ok("cp -r /d /copies");
-    let mode = |path: &str| ctl.ok(&format!("stat --json {path}")).json()["mode"].clone();
-    let modes = ["/d/program", "/copy", "/copies/program"].map(mode);
-    assert_eq!(modes, ["6755", "2755", "2755"].map(serde_json::Value::from));
     up.stop();
 }
 

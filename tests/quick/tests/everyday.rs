@@ -1,13 +1,10 @@
 //! `top`, `bench`, `whoami`, `chown` and `user role`.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use eggs_client::{Client, Login, Program, Refusal, Replace};
-use eggs_tests::{
-    Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, runtime, scratch, until, write_private,
-};
+use eggs_tests::{Ctl, Process, TOO_LONG, Up, bytes, runtime, scratch, until, write_private};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -58,43 +55,6 @@ fn a_running_program_gets_a_new_role_with_the_same_login() {
     ctl.ok("user role ann writer");
     runtime.block_on(writer.finish()).unwrap();
     ctl.refused("user role bob admin", &["there is no user bob"]);
-    up.stop();
-}
-
-#[test]
-fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
-    if !can_mount() {
-        return;
-    }
-    let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
-    let (ctl, (ann, _)) = (up.ctl(), user(&up, folder.path(), "ann", "reader"));
-    let mount = MountedDirectory::start_by(&ann, &folder.path().join("m"), "/", &[]);
-    let write = || fs::write(mount.path().join("f"), bytes(100_000, 1));
-    assert_eq!(write().unwrap_err().kind(), ErrorKind::PermissionDenied);
-    set_role(&ctl, "ann", "writer");
-    until("the mount writes", TOO_LONG, || write().ok());
-    let seen = until("top shows the mount", TOO_LONG, || {
-        write().unwrap();
-        let client = ctl.ok("top --once --json").json()["clients"][0].clone();
-        (client["written_bytes_per_second"].as_f64()? > 0.0).then_some(client)
-    });
-    assert_eq!(
-        [&seen["kind"], &seen["name"], &seen["user"]],
-        ["mount", mount.path().to_str().unwrap(), "ann"]
-    );
-
-    let directory = mount.path().to_str().unwrap();
-    let bench =
-        ann.run(["bench", directory, "--no-local", "--size", "3M", "--files", "20", "--json"]).code(0).json();
-    assert_eq!(bench[0]["stays_deleted"], true);
-    assert_eq!(fs::read_dir(mount.path()).unwrap().count(), 1);
-
-    ctl.ok("user role ann reader");
-    until("the mount refuses", TOO_LONG, || {
-        write().err().filter(|error| error.kind() == ErrorKind::PermissionDenied)
-    });
-    mount.stop();
     up.stop();
 }
 

@@ -1,4 +1,4 @@
-//! The same thing has the same name and form in the JSON of every command (docs/use/libraries.md).
+//! The same thing has the same name and form in the JSON of every command (docs/reference/json-and-http.md).
 
 use eggs_tests::{Up, bytes, scratch};
 use serde_json::Value;

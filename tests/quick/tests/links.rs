@@ -8,17 +8,18 @@ use std::process::Command;
 
 use eggs_client::MoreAttributes;
 use eggs_proto::names::ANCHORED;
-use eggs_tests::{Ctl, TOO_LONG, Up, assert_same_tree, bytes, run, runtime, scratch, until};
+use eggs_tests::{
+    Ctl, TOO_LONG, Up, assert_same_tree, blocks, bytes, now, run, runtime, scratch, until,
+    until_hard_links_are_allowed,
+};
 
-use crate::collect::{blocks, now, put};
+fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
+    ctl.run_with(["put", "-", path], contents).ok();
+}
 
 /// Makes `/one` and `/other` once the new cluster has its policies.
-pub(crate) fn prepare(up: &Up) -> Ctl {
-    let runtime = runtime();
-    let client = runtime.block_on(up.client());
-    until("hard links are allowed", TOO_LONG, || {
-        runtime.block_on(client.directory("/")).unwrap().allows_hard_links().then_some(())
-    });
+fn prepare(up: &Up) -> Ctl {
+    until_hard_links_are_allowed(up);
     up.ctl().ok("mkdir /one /other");
     up.ctl()
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use eggs_tests::{Ctl, MountedDirectory, Up, can_mount, old_programs, scratch, until};
+use eggs_tests::{Ctl, Up, scratch, until};
 
 /// Of the collector, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -97,11 +97,6 @@ fn a_purge_leaves_the_way_to_a_snapshot() {
     ctl.ok("cp -r --at removed /removed/p/u /copy");
     ctl.ok("sync --at above-moved eggs:/above-moved/p/u eggs:/synced");
     assert_eq!(ctl.ok("cat /copy/f /synced/f").text(), "removedabove-moved");
-    if can_mount() {
-        let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--at", "removed"]);
-        assert_eq!(fs::read_to_string(mount.path().join("removed/p/u/f")).unwrap(), "removed");
-        mount.stop();
-    }
 
     remove_snapshots(&ctl);
     ctl.ok("purge / --yes");
@@ -133,22 +128,6 @@ fn the_janitor_leaves_the_way_to_a_snapshot() {
     until("the ways are collected", LIMIT, || {
         (dead(&ctl, "/renamed/p").is_empty() && dead(&ctl, "/moved").is_empty()).then_some(())
     });
-    up.stop();
-}
-
-#[test]
-fn snapshots_keep_their_ways_if_made_with_0_2_0() {
-    let Some(old) = old_programs("0.2.0") else { return };
-    let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
-    let (ctl, old_ctl) = (up.ctl(), up.ctl().with_programs(old));
-    old_ctl.ok("mkdir -p /p/u");
-    put(&old_ctl, "/p/u/f", "then");
-    let at = old_ctl.ok("snapshot create --json s /p/u").json()["at_ns"].clone();
-    old_ctl.ok("mv /p/u /p/old");
-    ctl.refused("purge / --yes", &["/p/u", "snapshot s keeps it"]);
-    assert_eq!(old_ctl.ok(&format!("cat --at {at} /p/u/f")).text(), "then");
-    assert_eq!(ctl.ok("cat --at s /p/u/f").text(), "then");
     up.stop();
 }
 

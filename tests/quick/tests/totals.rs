@@ -1,45 +1,18 @@
 //! Totals, `diff`, and who has deleted a name.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, InodeId, ListOptions, Replace, Time};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
 use eggs_tests::{
-    Ctl, Daemons, TOO_LONG, Up, bytes, rng, runtime, scratch, until, until_upgraded, write_private,
+    Ctl, TOO_LONG, Up, assert_totals_are_right, bytes, rng, runtime, scratch, until, until_propagated,
+    until_upgraded, write_private,
 };
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 
 fn put(ctl: &Ctl, path: &str, size: usize) {
     ctl.run_with(["put", "-", path], &bytes(size, size as u64)).ok();
-}
-
-/// Waits until all changes have reached the root.
-pub async fn until_told(client: &Client) {
-    let told = async {
-        loop {
-            let (mut pages, mut left) = (Upkeep::new(client).unpropagated(), 0);
-            while let Some(page) = pages.next().await.unwrap() {
-                left += page.untold.len() + page.awaited.len();
-            }
-            if left == 0 {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(TOO_LONG, told).await.expect("the janitor tells all totals");
-}
-
-/// `du` of every directory equals what listings add up to.
-pub fn assert_totals_are_right(ctl: &Ctl) {
-    let by_path = |command: &str| {
-        let Value::Array(rows) = ctl.ok(command).json() else { panic!("no array") };
-        BTreeMap::from_iter(rows.into_iter().map(|row| (format!("{}{}", row["path"], row["path_hex"]), row)))
-    };
-    assert_eq!(by_path("du --json /"), by_path("du --json --at now /"));
 }
 
 /// The bytes that dead entries own in the whole tree.
@@ -146,7 +119,7 @@ fn totals_and_differences_are_exact_before_and_after_the_janitor_and_a_kill() {
                 instants.push(client.now());
                 for is_told in [false, true].into_iter().take(1 + usize::from(count == 40 || round == 0)) {
                     if is_told {
-                        until_told(&client).await;
+                        until_propagated(&client).await;
                     }
                     assert_totals_are_right(&ctl);
                     assert_eq!(ctl.ok("df --json").json()["totals"]["past_bytes"], past);
@@ -175,7 +148,7 @@ fn the_cost_of_du_and_diff_does_not_grow_with_the_tree() {
         }
         let root = InodeId::ROOT;
         assert_eq!(client.census().await.unwrap().usage(root).await.unwrap().bytes, 11_000);
-        until_told(&client).await;
+        until_propagated(&client).await;
         // Clocks may differ, so a census also reads the directories that have changed just before it, and names them as changed.
         let told = client.now();
         until("a tree that has rested", TOO_LONG, || {
@@ -218,18 +191,18 @@ fn every_name_of_a_linked_file_follows_its_changes() {
     for n in 0..140 {
         runtime.block_on(client.hard_link("/a/f", format!("/b/{n}"))).unwrap();
     }
-    runtime.block_on(until_told(&client));
+    runtime.block_on(until_propagated(&client));
     let since = client.now();
     ctl.ok("chmod 600 /a/f /c/moved");
     for _ in 0..2 {
         assert_eq!(ctl.ok(&format!("diff --from {}", since.0)).text().matches("attributes\t").count(), 142);
         assert_totals_are_right(&ctl);
-        runtime.block_on(until_told(&client));
+        runtime.block_on(until_propagated(&client));
     }
     ctl.ok("rm -r /b");
     assert_eq!(ctl.ok("df --json").json()["totals"]["past_bytes"], 0);
     ctl.ok("rm /a/f");
-    runtime.block_on(until_told(&client));
+    runtime.block_on(until_propagated(&client));
     assert_eq!(ctl.ok("purge --yes --json /b").json()["freed_bytes"], 0);
     assert_eq!(ctl.ok("df --json").json()["totals"]["past_bytes"], 5000);
     assert_eq!(ctl.ok("purge --yes --json /").json()["freed_bytes"], 5000);
@@ -278,26 +251,26 @@ fn people_see_where_the_space_went_and_what_brings_it_back() {
 #[test]
 fn totals_are_exact_without_a_janitor() {
     let folder = scratch();
-    let mut daemons = Daemons::start(folder.path());
-    let (ctl, runtime) = (daemons.ctl(), runtime());
+    let up = Up::start_with(folder.path(), &["--no-janitor"]);
+    let (ctl, runtime) = (up.ctl(), runtime());
     runtime.block_on(async {
-        let client = daemons.client().await;
+        let client = up.client().await;
         until_upgraded(&client).await;
         change(&client, &ctl, &mut rng("changes"), 30).await;
     });
-    daemons.kill("shard");
-    daemons.launch("shard");
-    assert_totals_are_right(&ctl);
+    up.kill();
+    let up = Up::start_with(folder.path(), &["--no-janitor"]);
+    assert_totals_are_right(&up.ctl());
 }
 
 /// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is awaited.
 #[test]
 fn what_comes_after_a_census_has_its_size_if_it_is_counted() {
     let folder = scratch();
-    let daemons = Daemons::start(folder.path());
-    let ctl = daemons.ctl();
+    let up = Up::start_with(folder.path(), &["--no-janitor"]);
+    let ctl = up.ctl();
     runtime().block_on(async {
-        let client = daemons.client().await;
+        let client = up.client().await;
         until_upgraded(&client).await;
         ctl.ok("mkdir -p /from/directory /file /link /directory");
         for path in ["/from/file", "/from/link", "/from/directory/f"] {

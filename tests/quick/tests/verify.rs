@@ -1,11 +1,10 @@
 //! What people ask about files: are they right, what are their sums, why was a read as it was, how are they stored.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use eggs_tests::{
-    Outcome, StoredBlock, TOO_LONG, Up, bytes, remove_folder, run, scratch, stored_blocks, until,
+    Outcome, TOO_LONG, Up, bytes, flip_block, remove_folder, run, scratch, stored_blocks, until,
 };
 
 /// What it prints holds all of `words`.
@@ -20,14 +19,6 @@ fn flip(up: &Up, disk: &str) -> usize {
     let blocks = stored_blocks(&up.data().join("disks").join(disk));
     blocks.iter().for_each(flip_block);
     blocks.len()
-}
-
-pub(crate) fn flip_block(block: &StoredBlock) {
-    let file = fs::File::options().read(true).write(true).open(&block.file).unwrap();
-    let at = u64::from(block.extent.data_at + block.size / 2);
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 16], at).unwrap();
 }
 
 /// A disk that is gone is read from until its daemon looks for it.

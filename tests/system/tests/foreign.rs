@@ -3,4 +3,6 @@
 mod chromium;
 mod cloud;
 mod completion;
+mod manual;
+mod old_processor;
 mod s3;

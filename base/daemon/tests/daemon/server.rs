@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::routing::get;
@@ -270,7 +270,7 @@ async fn stopping_lets_requests_finish_and_refuses_new_ones() {
     let running = start(Router::new().route("/slow", slow)).await;
     let address = running.address;
     // Idle connections must not delay the stop.
-    let idle = std::net::TcpStream::connect(address).unwrap();
+    let mut idle = std::net::TcpStream::connect(address).unwrap();
     let request = tokio::task::spawn_blocking(move || {
         let mut stream = std::net::TcpStream::connect(address).unwrap();
         stream.write_all(b"GET /slow HTTP/1.1\r\nhost: x\r\n\r\n").unwrap();
@@ -283,13 +283,12 @@ async fn stopping_lets_requests_finish_and_refuses_new_ones() {
     while std::net::TcpStream::connect(address).is_ok() {
         tokio::task::yield_now().await;
     }
+    // The server closes the idle connection first. At the end of its patience it would cut the request off, too.
+    drop(tokio::task::spawn_blocking(move || idle.read_to_end(&mut Vec::new())).await.unwrap());
     assert!(!running.served.is_finished());
     go.send(true).unwrap();
     assert!(request.await.unwrap().ends_with("finished"));
-    let since = Instant::now();
     running.served.await.unwrap();
-    assert!(since.elapsed() < Duration::from_secs(5), "an idle connection held the end up");
-    drop(idle);
 }
 
 #[tokio::test]

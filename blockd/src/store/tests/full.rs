@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_full_disk_refuses_and_stays_clean() {
-    let Some(tmpfs) = Tmpfs::mount("size=8m") else { return };
+    let tmpfs = Tmpfs::mount("size=8m");
     format(tmpfs.0.path(), &identity()).unwrap();
     let store = open(tmpfs.0.path());
     let bytes = contents(1, 1 << 20);
@@ -47,7 +47,7 @@ fn a_full_disk_refuses_and_stays_clean() {
 #[test]
 fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
     for size in [300, 5000, 300_000] {
-        let Some(tmpfs) = Tmpfs::mount("size=8m") else { return };
+        let tmpfs = Tmpfs::mount("size=8m");
         format(tmpfs.0.path(), &identity()).unwrap();
         let (store, faults) = open_faulty(tmpfs.0.path());
         let bytes = contents(1, size);
@@ -73,17 +73,14 @@ fn a_disk_that_fills_in_spite_of_its_reserve_leaves_nothing_behind() {
 
 #[test]
 fn a_disk_mounted_read_only_has_no_room_but_reads() {
-    let Some(tmpfs) = Tmpfs::mount("size=8m") else { return };
+    let tmpfs = Tmpfs::mount("size=8m");
     format(tmpfs.0.path(), &identity()).unwrap();
     let store = open(tmpfs.0.path());
     write(&store, block(1), b"kept").unwrap();
     // The kernel does not remount while somebody writes.
     drop(store);
     let remount = |how| Command::new("mount").args(["-o", how]).arg(tmpfs.0.path()).status();
-    if !remount("remount,ro").is_ok_and(|status| status.success()) {
-        eggs_testkit::skip("remounting is not allowed here");
-        return;
-    }
+    assert!(remount("remount,ro").unwrap().success());
     let store = open(tmpfs.0.path());
     assert!(store.is_read_only() && store.mounted_read_only());
     assert_eq!(store.space().unwrap().available_bytes(), 0);

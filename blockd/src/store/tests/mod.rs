@@ -195,15 +195,12 @@ const LENGTHS: [usize; 9] = [1, 999, 4096, 4097, 65_535, 65_536, 300_000, 262_14
 struct Tmpfs(TempDir);
 
 impl Tmpfs {
-    fn mount(option: &str) -> Option<Tmpfs> {
+    fn mount(option: &str) -> Tmpfs {
         let folder = tempfile::tempdir().unwrap();
         let mount =
             Command::new("mount").args(["-t", "tmpfs", "-o", option, "tmpfs"]).arg(folder.path()).output();
-        if mount.is_ok_and(|output| output.status.success()) {
-            return Some(Tmpfs(folder));
-        }
-        eggs_testkit::skip("mounting a tmpfs is not allowed here");
-        None
+        assert!(mount.unwrap().status.success(), "cannot mount a tmpfs");
+        Tmpfs(folder)
     }
 }
 

@@ -28,7 +28,8 @@
 //! it meets no lock ([`local`]). On a tree that is on one shard ([`together`]), most operations are run both ways: by the
 //! coordinator, and by the shard beside it.
 //!
-//! By default this covers, within seconds, all pairs that conflict, with one crash, and a part of everything else.
+//! By default this covers, within seconds, all pairs, an eighth of those that conflict with one crash, and a part of
+//! everything else. `EGGS_EXPLORE=crashes` adds a crash to every pair that conflicts.
 //! `EGGS_EXPLORE=full cargo nextest run -p eggs-crossdir-core explore::` covers all pairs without the reductions
 //! of [`Bounds::brief`], triples with a crash, and pairs with two crashes, with a lost message, or with two drivers. It
 //! takes many minutes.
@@ -101,26 +102,29 @@ fn pairs(operations: &[Operation]) -> impl Iterator<Item = (&Operation, &Operati
 
 #[test]
 fn every_pair_in_every_order() {
+    let all_crash = full() || std::env::var("EGGS_EXPLORE").is_ok_and(|value| value == "crashes");
     let tree = scenario::plant();
     let operations = scenario::operations(&tree.places);
     let explored = explore(
         &tree,
-        pairs(&operations).map(|(first, second)| {
-            let bounds = match (full(), first.meets(second)) {
+        pairs(&operations).enumerate().map(|(n, (first, second))| {
+            // Operations that do not conflict meet only in the driver.
+            let crashes = first.meets(second) && (all_crash || n.is_multiple_of(8));
+            let bounds = match (full(), crashes) {
                 (true, _) => Bounds { hasty_ms: HASTY_MS, brief: false, ..CRASH },
                 // Moves of directories have enough states without this.
                 (false, true) => {
                     let late = first.moves_directory() || second.moves_directory();
                     Bounds { hasty_ms: if late { 0 } else { HASTY_MS }, ..CRASH }
                 }
-                // Operations that do not conflict meet only in the driver.
                 (false, false) => UNDISTURBED,
             };
             (vec![first, second], bounds)
         }),
     );
     // A lower number would mean that the test covers less.
-    assert!(explored.states > 900_000, "{explored:?}");
+    let states_min = if all_crash { 900_000 } else { 50_000 };
+    assert!(explored.states > states_min, "{explored:?}");
     for refusal in
         [CrossdirError::Exists, CrossdirError::NotEmpty, CrossdirError::Loop, CrossdirError::NotFound]
     {

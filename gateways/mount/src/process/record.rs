@@ -278,10 +278,7 @@ mod tests {
     #[test]
     fn a_process_is_found_by_its_mountpoint_while_it_lives() {
         let mountpoint = Path::new("/nowhere/a\nb");
-        let Ok(record) = Record::create(mountpoint, "0:0") else {
-            eggs_testkit::skip("no place for records");
-            return;
-        };
+        let record = Record::create(mountpoint, "0:0").unwrap();
         record.note(3, 1, Some("stat of /a:\nno answer"), "");
         let running = Running::of(mountpoint).unwrap();
         assert_eq!((running.pid, running.waiting, running.errors), (std::process::id(), 3, 1));

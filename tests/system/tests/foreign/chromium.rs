@@ -4,20 +4,7 @@ use std::process::Command;
 
 use eggs_tests::{TOO_LONG, Up, checkout, run, scratch};
 
-/// What this machine lacks for these tests.
-fn missing() -> Option<&'static str> {
-    let is_missing = |program: &&str| Command::new(program).arg("--version").output().is_err();
-    let has_packages = checkout().join("gateways/dashboard/web/node_modules/playwright-core").exists();
-    ["node", "chromium"]
-        .into_iter()
-        .find(is_missing)
-        .or((!has_packages).then_some("npm ci in gateways/dashboard/web"))
-}
-
 fn drive(script: &str) {
-    if let Some(missing) = missing() {
-        return eggs_testkit::skip(format_args!("the browser tests need {missing}"));
-    }
     let folder = scratch();
     let up = Up::start_with(&folder.path().join("data"), &["--closed", "--disks", "7"]);
     // The script runs `eggsctl` itself, with the environment that it has in all tests.

@@ -136,10 +136,6 @@ fn shells_complete_names_and_words() {
     up.ctl().ok("mkdir -p /data/below /data/other");
     up.ctl().run(["mkdir", "/data/other/a b"]).ok();
     for shell in ["bash", "zsh", "fish"] {
-        if Command::new(shell).arg("--version").output().is_err() {
-            eggs_testkit::skip(format_args!("there is no {shell}"));
-            continue;
-        }
         for (line, expected) in [
             ("eggsctl ls /da", "/data/\n"),
             ("eggsctl ls /data/", "/data/below/\n/data/other/\n"),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use eggs_client::{Replace, SmallFile, Snapshot};
 use eggs_proto::Time;
-use eggs_tests::{Ctl, Up, bytes, runtime, scratch, stored_blocks, until, until_upgraded};
+use eggs_tests::{Ctl, Up, blocks, bytes, now, runtime, scratch, until, until_upgraded};
 use serde_json::Value;
 
 /// Of the collector and the eraser, on a busy machine.
@@ -12,7 +12,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// The count of some ten thousand names pauses for up to nine times as long as each of its requests took.
 const COUNT_LIMIT: Duration = Duration::from_secs(180);
 
-pub(crate) fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
+fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
     ctl.run_with(["put", "-", path], contents).ok();
 }
 
@@ -21,20 +21,6 @@ fn dead(ctl: &Ctl, directory: &str) -> Vec<String> {
     let listed = ctl.ok(&format!("ls --dead --json {directory}")).json();
     let name = |entry: &Value| entry["path"].as_str().unwrap().to_owned();
     listed.as_array().unwrap().iter().map(name).collect()
-}
-
-/// After all that was done, and before all that will be.
-pub(crate) fn now(up: &Up) -> u64 {
-    runtime().block_on(async {
-        let client = up.client().await;
-        client.resolve("/").await.unwrap();
-        client.now().0
-    })
-}
-
-pub(crate) fn blocks(up: &Up) -> usize {
-    let disks = std::fs::read_dir(up.data().join("disks")).unwrap();
-    disks.map(|disk| stored_blocks(&disk.unwrap().path()).len()).sum()
 }
 
 #[test]

@@ -4,18 +4,26 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use eggs_tests::{Ctl, Outcome, TOO_LONG, Up, assert_same_tree, program, run, scratch};
+use eggs_tests::{Ctl, Outcome, TOO_LONG, Up, assert_same_tree, program, run, scratch, sized};
 
-/// Two chains of so many directories are moved into each other. With names of one letter either has a path, both together have none.
-const HALF: usize = 1250;
+/// Two chains of directories are moved into each other. Each has a path of this length, and both together are too long for one.
+const CHAIN_BYTES: usize = 2500;
 /// Directories that `mkdir -p` makes in one request.
 const AT_ONCE: usize = 250;
-/// All of them, and the two at the tops.
-const ALL: usize = 2 * HALF + 2;
 /// Longer than what is kept in the metadata.
 const BYTES: usize = 10_000;
 
-/// Thousands of directories, one after the other.
+/// The directories in a chain: 250, or 1250 in a long run.
+fn depth() -> usize {
+    sized("EGGS_TEST_DEPTH", 250) as usize
+}
+
+/// The name of each directory in a chain.
+fn name() -> String {
+    "d".repeat(CHAIN_BYTES / depth() - 1)
+}
+
+/// Runs a command that visits all directories, one after the other.
 fn long(up: &Up, words: &str) -> Outcome {
     let mut command = program("eggsctl");
     command.env("EGGS_SHUCKLE", up.address().to_string());
@@ -31,8 +39,8 @@ fn done(up: &Up, words: &str) -> Outcome {
 /// A chain of directories below `root`; its deepest.
 fn chain(ctl: &Ctl, root: &str) -> String {
     let mut path = root.to_owned();
-    for _ in 0..HALF / AT_ONCE {
-        path.push_str(&"/d".repeat(AT_ONCE));
+    for _ in 0..depth() / AT_ONCE {
+        path.push_str(&format!("/{}", name()).repeat(AT_ONCE));
         ctl.run(["mkdir", "-p", &path]).ok();
     }
     path
@@ -48,7 +56,7 @@ impl Drop for Local {
 }
 
 fn local_chain(root: &Path) -> PathBuf {
-    let deepest = root.join(std::iter::repeat_n("d", HALF).collect::<PathBuf>());
+    let deepest = root.join(std::iter::repeat_n(name(), depth()).collect::<PathBuf>());
     fs::create_dir_all(&deepest).unwrap();
     fs::write(deepest.join("f"), "down here").unwrap();
     deepest
@@ -59,7 +67,9 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
-    let (above, below) = (chain(&ctl, "/a"), chain(&ctl, "/b"));
+    let above = chain(&ctl, "/a");
+    let below = chain(&ctl, "/b");
+    let all = 2 * depth() + 2;
     ctl.run_with(["put", "-", &format!("{below}/file")], &[b'x'; BYTES]).ok();
     ctl.run(["mv", "/b", &format!("{above}/b")]).ok();
     let verified = |path: &str| done(&up, &format!("verify -r {path} --json")).json();
@@ -68,18 +78,18 @@ fn every_command_walks_a_tree_deeper_than_paths() {
         listed.split(|&byte| byte == b'\n').filter(|line| line.ends_with(b":")).count()
     };
 
-    assert_eq!(directories("/a"), ALL);
+    assert_eq!(directories("/a"), all);
     done(&up, "cp -r /a /copy");
     assert_eq!(verified("/copy")["files"], 1);
 
     done(&up, "rm -r /a");
     let back = done(&up, "undelete -r /a --json").json();
-    assert_eq!((&back["directories"], &back["files"]), (&ALL.into(), &1.into()), "{back}");
-    assert_eq!(directories("/a"), ALL);
+    assert_eq!((&back["directories"], &back["files"]), (&all.into(), &1.into()), "{back}");
+    assert_eq!(directories("/a"), all);
 
     done(&up, "rm -r /copy");
     let gone = done(&up, "purge /copy --yes --json").json();
-    assert_eq!((&gone["directories"], &gone["files"]), (&ALL.into(), &1.into()), "{gone}");
+    assert_eq!((&gone["directories"], &gone["files"]), (&all.into(), &1.into()), "{gone}");
 
     // What is inherited comes all the way down.
     assert_eq!(verified("/a")["blocks"], 3);
@@ -95,7 +105,7 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     let report = done(&up, "fsck --json").json();
     assert_eq!(
         (&report["clean"], &report["directories_reached"]),
-        (&true.into(), &(ALL + 1).into()),
+        (&true.into(), &(all + 1).into()),
         "{report}"
     );
     up.stop();

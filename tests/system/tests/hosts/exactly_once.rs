@@ -100,7 +100,7 @@ fn until_full<R>(call: impl Fn(u64) -> R, is_full: impl Fn(&R) -> bool) -> (u64,
 fn what_was_done_is_answered_the_same_from_a_full_disk() {
     let folder = scratch();
     let disk = folder.path().join("disk");
-    let Some(mounted) = SlowDisk::mount(&disk, 1 << 30) else { return };
+    let mounted = SlowDisk::mount(&disk, 1 << 30);
     let up = Up::start(&disk.join("data"));
     let cluster = cluster(&up);
     let put = |sequence| {

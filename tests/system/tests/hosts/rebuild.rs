@@ -162,7 +162,7 @@ async fn settled(client: &Client) {
     let deadline = std::time::Instant::now() + eggs_tests::TOO_LONG;
     let mut last = Vec::new();
     loop {
-        crate::totals::until_told(client).await;
+        eggs_tests::until_propagated(client).await;
         let (transactions, hashes) = (client.transactions().await.unwrap(), hashes(client).await);
         if transactions.is_empty() && hashes == last {
             return;

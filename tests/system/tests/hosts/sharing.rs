@@ -203,7 +203,7 @@ fn each_janitor_scrubs_its_share() {
 fn all_janitors_move_blocks_to_a_new_empty_host() {
     let (folder, files) = (scratch(), 180);
     let mount = |host: &&str| SlowDisk::mount(&folder.path().join("cluster").join(host), 1 << 30);
-    let Some(mounts) = HOSTS[..4].iter().map(mount).collect() else { return };
+    let mounts = HOSTS[..4].iter().map(mount).collect();
     let mut cluster = Cluster::start_in(folder, mounts, 3, files, FILE_BYTES);
     cluster.mounts[..3].iter().for_each(|mount| mount.fill("filler", 400 << 20));
     cluster.daemons.launch("blockd-d");

@@ -28,7 +28,7 @@ fn counted(ctl: &Ctl, files: &[String]) -> (u64, u64, u64) {
 }
 
 /// What `repairs` and the dashboard say, once they say this.
-fn wait_until_told(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) -> Value {
+fn wait_until_propagated(daemons: &Daemons, ctl: &Ctl, (spans, of): (u64, u64)) -> Value {
     let is_wanted = |told: &Value| told["under_spread"]["spans"] == spans && told["under_spread"]["of"] == of;
     until("the under-spread spans are counted", LIMIT, || {
         let told = ctl.ok("repairs --json").json();
@@ -62,7 +62,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     daemons.launch("janitor-spread");
     // Spans that were placed before the shards knew the second host are spread first.
     let kinds = until("nothing more can be spread", LIMIT, || {
-        let task = wait_until_told(&daemons, &ctl, (near, all));
+        let task = wait_until_propagated(&daemons, &ctl, (near, all));
         let kinds = ctl.ok("repairs --json").json()["under_spread"].clone();
         let settled =
             format!("spans: {} exposed and {} crowded of {all}", kinds["exposed"], kinds["crowded"]);
@@ -79,7 +79,7 @@ fn what_a_small_cluster_has_put_together_is_spread_when_it_has_grown() {
     );
 
     NEW_HOSTS.into_iter().for_each(|host| daemons.launch(host));
-    let task = wait_until_told(&daemons, &ctl, (0, all));
+    let task = wait_until_propagated(&daemons, &ctl, (0, all));
     assert_eq!(task["bytes_done"], task["bytes_total"], "{task}");
     assert_eq!(counted(&ctl, &files), (0, all, blocks));
     let metrics = get(daemons.address("janitor-spread"), "/metrics").body;

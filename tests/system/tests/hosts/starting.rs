@@ -85,7 +85,7 @@ fn healthy_and_useful(ctl: &Ctl) {
 
 #[test]
 fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
-    let Some(network) = Network::new(3) else { return };
+    let network = Network::new(3);
     let (folder, names) = (scratch(), ["eggs1", "eggs2", "eggs3"]);
     let mut running = Vec::new();
     for name in DAEMONS {
@@ -132,7 +132,7 @@ fn units_with_the_settings_of_their_files_make_a_cluster_in_any_order() {
 
 #[test]
 fn on_one_machine_the_units_need_nothing_but_disks() {
-    let Some(network) = Network::new(1) else { return };
+    let network = Network::new(1);
     let folder = scratch();
     folder_with_secret(folder.path());
     network.on_host(0, || {
@@ -168,7 +168,7 @@ fn on_host(host: usize, name: &str, folder: &Path, words: &[&str]) -> Command {
 
 #[test]
 fn where_no_other_host_can_reach_it_a_daemon_does_not_start() {
-    let Some(network) = Network::new(2) else { return };
+    let network = Network::new(2);
     let folder = scratch();
     let start = |host: usize, name: &'static str, words: &[&str]| {
         let mut command = on_host(host, name, folder.path(), words);

@@ -90,7 +90,7 @@ fn a_hung_consensus_thread_starves_the_watchdog() {
     daemons.stop("shard");
     let (data, moved) = (daemons.data("shard"), folder.path().join("moved"));
     std::fs::rename(&data, &moved).unwrap();
-    let Some(mut disk) = SlowDisk::mount(&data, 1 << 30) else { return };
+    let mut disk = SlowDisk::mount(&data, 1 << 30);
     run(Command::new("cp").arg("-aT").arg(&moved).arg(&data), b"", TOO_LONG).ok();
     let (supervisor, shard) = Supervisor::spawn(&folder.path().join("notify"), &mut daemons.command("shard"));
     daemons.ctl().ok("mkdir /before");
@@ -114,7 +114,7 @@ fn a_hung_consensus_thread_starves_the_watchdog() {
 fn a_hung_disk_does_not_starve_the_watchdog() {
     let folder = scratch();
     let daemons = Daemons::start(folder.path());
-    let Some(mut disk) = SlowDisk::mount(&folder.path().join("blockd-slow"), 1 << 30) else { return };
+    let mut disk = SlowDisk::mount(&folder.path().join("blockd-slow"), 1 << 30);
     let socket = folder.path().join("notify");
     let (supervisor, blockd) = Supervisor::spawn(&socket, &mut daemons.command("blockd-slow"));
     blockd.wait_for("its registration", TOO_LONG, |line| line.contains("registered").then_some(()));

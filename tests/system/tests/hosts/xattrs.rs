@@ -33,10 +33,7 @@ fn copies_have_the_attributes_and_times_of_their_originals() {
     fs::write(tree.join("below/large"), bytes(300_000, 1)).unwrap();
     for name in NAMES {
         let path = tree.join(name);
-        if setxattr(&path, "user.is", name.as_bytes(), XattrFlags::empty()).is_err() {
-            eggs_testkit::skip("this file system has no extended attributes");
-            return;
-        }
+        setxattr(&path, "user.is", name.as_bytes(), XattrFlags::empty()).unwrap();
         File::open(&path).unwrap().set_times(FileTimes::new().set_modified(old())).unwrap();
     }
     let up = Up::start(&folder.path().join("data"));
@@ -97,10 +94,8 @@ fn attributes_that_only_the_destination_has_stay() {
     let has = |path: &Path, name: &str| getxattr(path, name, &mut [0_u8; 9]).is_ok();
     // Together the names of the file are longer than 1 KiB.
     let long: Vec<String> = (0..6).map(|n| format!("user.{n}{}", "x".repeat(200))).collect();
-    if tag(&below, "user.tag").is_err() || long.iter().any(|name| tag(&file, name).is_err()) {
-        eggs_testkit::skip("this file system has no extended attributes, or only short ones");
-        return;
-    }
+    tag(&below, "user.tag").unwrap();
+    long.iter().for_each(|name| tag(&file, name).unwrap());
     let report = ctl.ok("sync --json eggs:/tree tree").json();
     assert_eq!((&report["copied_files"], &report["changed_attributes"]), (&0.into(), &0.into()), "{report}");
     assert!(has(&below, "user.tag") && long.iter().all(|name| has(&file, name)));

@@ -11,10 +11,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use eggs_tests::{Outcome, TOO_LONG, Watchdog, can_mount, program, run, scratch};
+use eggs_tests::{Outcome, TOO_LONG, Watchdog, program, run, scratch};
 use tempfile::TempDir;
-
-use crate::mount::has;
 
 /// Knobs with which nothing becomes visible by itself.
 const LATE: &str = "--meta-ttl 1h --write-delay 1h --rename-delay 1h";
@@ -26,11 +24,10 @@ struct Scene {
 }
 
 impl Scene {
-    /// `None` if this process cannot mount.
-    fn new() -> Option<Scene> {
-        let scene = can_mount().then(|| Scene { folder: scratch(), watchdogs: Vec::new() })?;
+    fn new() -> Scene {
+        let scene = Scene { folder: scratch(), watchdogs: Vec::new() };
         scene.directory("backing");
-        Some(scene)
+        scene
     }
 
     fn path(&self, name: &str) -> PathBuf {

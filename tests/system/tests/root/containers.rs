@@ -12,16 +12,11 @@ use std::process::Command;
 use eggs_tests::{TOO_LONG, checkout, run};
 use node::{Container, Node};
 
-/// What a tool prints when it runs at the top of the checkout. The test is skipped if the tool is not installed.
-fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Option<Vec<u8>> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    if !std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()) {
-        eggs_testkit::skip(format_args!("{tool} is not installed: see .ci/run"));
-        return None;
-    }
+/// What a tool prints when it runs at the top of the checkout.
+fn output(tool: &str, arguments: &[&str], input: &[u8]) -> Vec<u8> {
     let outcome = run(Command::new(tool).args(arguments).current_dir(checkout()), input, TOO_LONG);
     assert_eq!(outcome.code, Some(0), "{}: {}", outcome.command, outcome.stderr);
-    Some(outcome.stdout)
+    outcome.stdout
 }
 
 /// Makes a key in the container of a host, and stores an object from there. `gateway` has options of curl, and then its URL.

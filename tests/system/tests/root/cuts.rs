@@ -32,8 +32,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(folder: &std::path::Path, closed: bool) -> Option<Cluster> {
-        let network = Arc::new(Network::new(HOSTS)?);
+    fn new(folder: &std::path::Path, closed: bool) -> Cluster {
+        let network = Arc::new(Network::new(HOSTS));
         let config = HostsConfig { network: Some(Arc::clone(&network)), closed, ..HostsConfig::new(HOSTS) };
         let mut hosts = Hosts::prepare(folder, config);
         if closed {
@@ -45,7 +45,7 @@ impl Cluster {
         }
         (0..HOSTS).for_each(|host| hosts.spawn_host(host));
         hosts.wait_until_whole();
-        Some(Cluster { runtime: network.client_runtime(), network, hosts })
+        Cluster { runtime: network.client_runtime(), network, hosts }
     }
 
     fn load(&self) -> Load {
@@ -173,7 +173,7 @@ fn commands_work(ctl: &Ctl, name: &str) {
 fn a_client_that_does_not_reach_one_host_keeps_the_whole_tree() {
     seed();
     let folder = scratch();
-    let Some(cluster) = Cluster::new(folder.path(), false) else { return };
+    let cluster = Cluster::new(folder.path(), false);
     let load = cluster.load();
     for (group, loss) in [(GroupId::SHUCKLE, Loss::Dropped), (GroupId::CROSSDIR, Loss::Refused)] {
         cluster.cut(&load, (None, cluster.leader(group), loss), || {});
@@ -184,7 +184,7 @@ fn a_client_that_does_not_reach_one_host_keeps_the_whole_tree() {
 #[test]
 fn locks_and_watches_are_passed_on() {
     let folder = scratch();
-    let Some(cluster) = Cluster::new(folder.path(), false) else { return };
+    let cluster = Cluster::new(folder.path(), false);
     cluster.network.separate(None, cluster.leader(eggs_proto::InodeId::ROOT.shard().into()), Loss::Refused);
     let calls = async {
         let client = cluster.hosts.client().await;
@@ -214,7 +214,7 @@ fn one_host_cannot_connect_to_another() {
 fn hosts_are_cut(loss: Loss) {
     seed();
     let folder = scratch();
-    let Some(cluster) = Cluster::new(folder.path(), false) else { return };
+    let cluster = Cluster::new(folder.path(), false);
     let (hosts, load) = (&cluster.hosts, cluster.load());
     let to = cluster.leader(GroupId::SHUCKLE);
     // The coordinator is on one of the two, so some of its steps go to shards on the other.
@@ -254,7 +254,7 @@ fn the_cut_is_named(hosts: &Hosts, from: usize, to: usize) {
 #[test]
 fn a_request_that_is_passed_on_has_the_role_of_its_caller() {
     let folder = scratch();
-    let Some(mut cluster) = Cluster::new(folder.path(), true) else { return };
+    let mut cluster = Cluster::new(folder.path(), true);
     let leader = cluster.leader(GroupId::SHUCKLE);
     let (near, network) = ((leader + 1) % HOSTS, Arc::clone(&cluster.network));
     let hosts = &mut cluster.hosts;

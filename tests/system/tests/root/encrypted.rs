@@ -42,7 +42,7 @@ pub fn secret_of(hosts: &Hosts) -> Secret {
 #[test]
 fn nobody_on_the_network_reads_what_hosts_say() {
     seed();
-    let Some(network) = Network::new(HOSTS) else { return };
+    let network = Network::new(HOSTS);
     let network = Arc::new(network);
     let folder = scratch();
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(HOSTS) };

@@ -39,7 +39,7 @@ fn purge_all(ctl: &Ctl) {
 #[test]
 fn a_new_cluster_is_refused_a_small_disk() {
     let folder = scratch();
-    let Some(_disk) = SlowDisk::mount(folder.path(), DISK_BYTES) else { return };
+    let _disk = SlowDisk::mount(folder.path(), DISK_BYTES);
     let mut up = Up::spawn(&folder.path().join("data"), &[]);
     assert!(!up.wait(TOO_LONG).success());
     assert!(up.said().contains("on a file system of less than 1 GiB"), "{}", up.said());
@@ -48,7 +48,7 @@ fn a_new_cluster_is_refused_a_small_disk() {
 #[test]
 fn what_does_not_fit_on_a_disk_of_this_host_is_named_by_its_path() {
     let folder = scratch();
-    let Some(_disk) = SlowDisk::mount(&folder.path().join("disk"), 16 << 20) else { return };
+    let _disk = SlowDisk::mount(&folder.path().join("disk"), 16 << 20);
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
     ctl.ok("mkdir /d");
@@ -71,7 +71,7 @@ fn the_smallest_disk_of_three_hosts_is_not_filled_by_the_others() {
     Up::start_with(&data, &["--replicas", "3"]).stop();
     let (shard, moved) = (data.join("host-2/shard"), data.join("host-2/moved"));
     fs::rename(&shard, &moved).unwrap();
-    let Some(_disk) = SlowDisk::mount(&shard, DISK_BYTES) else { return };
+    let _disk = SlowDisk::mount(&shard, DISK_BYTES);
     for entry in fs::read_dir(&moved).unwrap() {
         let from = entry.unwrap().path();
         let copied = Command::new("cp").arg("-a").args([&from, &shard]).status().unwrap();
@@ -134,7 +134,7 @@ fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
     let (at, room) = (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", 280) << 20);
-    let Some(disk) = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20) else { return };
+    let disk = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20);
     disk.fill("stays", room);
     let (data, room) = (at.join("data"), disk.free());
     let mut up = Up::start(&data);

@@ -28,7 +28,7 @@ const SPREAD: u64 = 8 * FILES_PER_BATCH;
 const TOGETHER: u64 = 1 << 40;
 /// A cluster is filled in this many rounds; then there is a new one.
 const ROUNDS_PER_CLUSTER: u32 = 3;
-/// The log was purged this often before the kill.
+/// The log was purged this often before the kill of a long run.
 const PURGES: usize = 2;
 /// Of the small disk.
 const DISK_BYTES: u64 = 2 << 30;
@@ -119,6 +119,8 @@ fn small_file(number: u64) -> SmallFile {
 fn rounds(options: &[&str], name: &str, per_directory: u64) {
     let asked = std::env::var("EGGS_TEST_ROUNDS").ok().and_then(|text| text.parse().ok());
     let rounds = asked.unwrap_or(1);
+    // Only the log beside large directories needs a second purge to show that it stays short.
+    let purges = if asked.is_some() || per_directory == TOGETHER { PURGES } else { 1 };
     seed();
     let mut chance = rng(name);
     let mut cluster = None;
@@ -128,10 +130,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64) {
             drop(cluster.take());
             let folder = scratch();
             let disk = folder.path().join("disk");
-            let mounted = if asked.is_none() { SlowDisk::mount(&disk, DISK_BYTES) } else { None };
-            if asked.is_none() && mounted.is_none() {
-                return;
-            }
+            let mounted = asked.is_none().then(|| SlowDisk::mount(&disk, DISK_BYTES));
             cluster = Some((mounted, folder, Vec::new()));
         }
         let (_, folder, written) = cluster.as_mut().expect("a cluster");
@@ -147,7 +146,7 @@ fn rounds(options: &[&str], name: &str, per_directory: u64) {
                 runtime.spawn(write(client, mine))
             })
             .collect();
-        let log_bytes = wait_for_purges(&data, || writers.iter().all(JoinHandle::is_finished));
+        let log_bytes = wait_for_purges(&data, purges, || writers.iter().all(JoinHandle::is_finished));
         let moment = Duration::from_millis(chance.random_range(0..2000));
         std::thread::sleep(moment);
         up.kill();
@@ -224,11 +223,11 @@ async fn look(client: &Client, written: &Written) {
     }
 }
 
-/// Waits until the oldest files of a shard's log went, [`PURGES`] times. Answers the bytes of the longest log until then.
-fn wait_for_purges(data: &Path, given_up: impl Fn() -> bool) -> u64 {
+/// Waits until the oldest files of a shard's log went, `purges` times. Answers the bytes of the longest log until then.
+fn wait_for_purges(data: &Path, purges: usize, given_up: impl Fn() -> bool) -> u64 {
     let deadline = Instant::now() + LOAD_MAX;
     let (mut oldest, mut seen, mut longest) = (1, 0, 0);
-    while seen < PURGES {
+    while seen < purges {
         assert!(Instant::now() < deadline, "the log was purged {seen} times within {LOAD_MAX:?}");
         assert!(!given_up(), "all writers were refused");
         std::thread::sleep(Duration::from_millis(50));

@@ -45,17 +45,17 @@ const WRITER_BYTES_MAX: u64 = (2 * (64 + 32) + 64 + 24) * MIB;
 /// 32 MiB read ahead and the 8 MiB handed out, with parity when one is late, twice while they are put together; and the program.
 const READER_BYTES_MAX: u64 = ((32 + 8) * 3 / 2 * 2 + 64) * MIB;
 
-/// Daemons whose disks are all on one slow file system; `None` where there cannot be one.
-fn on_slow_disks(root: &Path) -> Option<(SlowDisk, Daemons)> {
+/// Daemons whose disks are all on one slow file system.
+fn on_slow_disks(root: &Path) -> (SlowDisk, Daemons) {
     let mount = root.join("slow");
-    let disk = SlowDisk::mount(&mount, 8 << 30)?;
+    let disk = SlowDisk::mount(&mount, 8 << 30);
     let cluster = root.join("cluster");
     std::fs::create_dir(&cluster).unwrap();
     for host in HOSTS {
         std::fs::create_dir(mount.join(host)).unwrap();
         std::os::unix::fs::symlink(mount.join(host), cluster.join(host)).unwrap();
     }
-    Some((disk, Daemons::start(&cluster)))
+    (disk, Daemons::start(&cluster))
 }
 
 /// How often a host has told somebody to come back.
@@ -112,7 +112,7 @@ async fn check(client: &Client, random: &Bytes, writer: usize) {
 fn block_services_with_slow_disks_hold_no_more_than_they_may() {
     seed();
     let folder = scratch();
-    let Some((mut disk, mut daemons)) = on_slow_disks(folder.path()) else { return };
+    let (mut disk, mut daemons) = on_slow_disks(folder.path());
     let shuckle = daemons.shuckle().to_string();
     let random = Bytes::from(bytes(LARGE_BYTES + (WRITERS + SMALL_FILES) * 4096, 1));
     let hosts = HOSTS.map(|host| daemons.process(host).id());
@@ -199,7 +199,7 @@ fn peak_of(arguments: &[&str], shuckle: &str) -> u64 {
 #[test]
 fn a_client_of_slow_disks_holds_no_more_than_it_may() {
     let folder = scratch();
-    let Some((mut disk, daemons)) = on_slow_disks(folder.path()) else { return };
+    let (mut disk, daemons) = on_slow_disks(folder.path());
     let shuckle = daemons.shuckle().to_string();
     let (local, back) = (folder.path().join("local"), folder.path().join("back"));
     std::fs::write(&local, bytes(512 << 20, 1)).unwrap();

@@ -6,8 +6,7 @@ use std::fs;
 use std::process::Command;
 
 use eggs_tests::{
-    MountedDirectory, Process, TOO_LONG, Up, bytes, can_mount, checkout, get, reserve_port, run, scratch,
-    until,
+    MountedDirectory, Process, TOO_LONG, Up, bytes, checkout, get, reserve_port, run, scratch, until,
 };
 
 /// The words of a file in `deploy` that are names of metrics.
@@ -22,9 +21,6 @@ fn named_in(file: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let of_s3 = reserve_port();
     let up =
@@ -75,9 +71,6 @@ fn every_metric_of_the_rules_and_the_dashboard_is_exported() {
 
 #[test]
 fn the_health_of_a_mount_does_not_depend_on_the_cluster() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let address = reserve_port();

@@ -19,6 +19,7 @@ mod past;
 mod quotas;
 mod replaced;
 mod restarts;
+mod roles;
 mod stopped;
 mod suites;
 mod writing;
@@ -34,8 +35,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use eggs_tests::{
-    Ctl, MountedDirectory, TOO_LONG, Tree, Up, Watchdog, assert_same_tree, bytes, can_mount, is_mounted, run,
-    scratch, until,
+    Ctl, MountedDirectory, TOO_LONG, Tree, Up, Watchdog, assert_same_tree, bytes, is_mounted, run, scratch,
+    until,
 };
 use rustix::fs::{RenameFlags, XattrFlags, getxattr, removexattr, renameat_with, setxattr, statvfs};
 
@@ -49,15 +50,6 @@ fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Whether a program is installed. If not, this says so.
-pub(crate) fn has(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok_and(|output| output.status.success());
-    if !found {
-        eggs_testkit::skip(format_args!("{program} is not installed"));
-    }
-    found
-}
-
 /// The whole cluster, mounted twice: as two hosts would have it.
 fn two_mounts(shuckle: SocketAddr, folder: &Path, options: &[&str]) -> [MountedDirectory; 2] {
     ["one", "other"].map(|name| MountedDirectory::start(shuckle, &folder.join(name), options))
@@ -69,9 +61,6 @@ fn rename(from: &Path, to: &Path, flags: RenameFlags) -> rustix::io::Result<()> 
 
 #[test]
 fn programs_read_what_was_put() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let tree = Tree::generate(&folder.path().join("tree"));
     let up = Up::start(&folder.path().join("data"));
@@ -114,9 +103,6 @@ fn programs_read_what_was_put() {
 
 #[test]
 fn names_are_changed_here_and_elsewhere() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -201,9 +187,6 @@ fn names_are_changed_here_and_elsewhere() {
 
 #[test]
 fn large_directories_are_listed_and_emptied() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let many = folder.path().join("many");
     fs::create_dir(&many).unwrap();
@@ -226,9 +209,6 @@ fn large_directories_are_listed_and_emptied() {
 
 #[test]
 fn the_past_and_the_dead_are_reached_by_name() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -306,9 +286,6 @@ impl Drop for InBackground {
 
 #[test]
 fn a_mount_whose_process_is_killed_is_made_again() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

@@ -2,7 +2,7 @@
 
 use eggs_client::{MountReport, MountWarnings};
 use eggs_proto::Time;
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, can_mount, json, runtime, scratch, until};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, json, runtime, scratch, until};
 use serde_json::Value;
 
 fn find(mounts: &Value, field: &str, place: &str) -> Option<Value> {
@@ -34,9 +34,6 @@ fn warnings_are_listed_with_their_mount() {
 
 #[test]
 fn the_mounts_of_all_hosts_are_listed() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let (address, ctl) = (up.address(), up.ctl());

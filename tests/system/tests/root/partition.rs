@@ -75,7 +75,7 @@ fn seconds() -> u64 {
 #[test]
 fn hosts_are_killed_and_cut_off_under_a_mixed_load() {
     seed();
-    let Some(network) = Network::new(HOSTS) else { return };
+    let network = Network::new(HOSTS);
     let network = Arc::new(network);
     let folder = scratch();
     let config = HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(HOSTS) };

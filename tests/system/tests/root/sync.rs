@@ -4,13 +4,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use eggs_tests::{Ctl, MountedDirectory, Up, can_mount, scratch};
+use eggs_tests::{Ctl, MountedDirectory, Up, scratch};
 use rustix::mount::{MountFlags, UnmountFlags};
-
-use super::{counts, sync};
+use serde_json::Value;
 
 const INTO_ITSELF: [&str; 2] = ["a mount leads", "into itself"];
 const REMOVES_SOURCE: [&str; 2] = ["a mount leads", "--delete would remove it"];
+
+fn sync(ctl: &Ctl, words: &str) -> Value {
+    ctl.ok(&format!("sync --json {words}")).json()
+}
+
+/// Files copied, the same, with other attributes, removed.
+fn counts(report: &Value) -> [u64; 4] {
+    ["copied_files", "same_files", "changed_attributes", "removed"]
+        .map(|field| report[field].as_u64().unwrap())
+}
 
 /// Mounted until it is dropped.
 struct Mount(PathBuf);
@@ -46,9 +55,6 @@ fn fill(ctl: &Ctl) {
 
 #[test]
 fn a_mount_that_leads_into_the_other_end_is_refused() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let up = Up::start(&at("data"));
@@ -110,9 +116,6 @@ fn a_mount_that_leads_into_the_other_end_is_refused() {
 
 #[test]
 fn the_past_and_other_clusters_are_not_the_other_end() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let (up, other) = (Up::start(&at("data")), Up::start(&at("other")));
@@ -132,9 +135,6 @@ fn the_past_and_other_clusters_are_not_the_other_end() {
 
 #[test]
 fn a_copy_stays_in_one_file_system() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let at = |name: &str| folder.path().join(name);
     let _mounts = ["tree/disk", "tree/deep/disk"].map(|name| Mount::memory(&at(name)));
@@ -159,9 +159,6 @@ fn a_copy_stays_in_one_file_system() {
 
 #[test]
 fn disks_without_owners_and_permissions_take_a_copy() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -176,10 +173,7 @@ fn disks_without_owners_and_permissions_take_a_copy() {
         );
         let mut shell = Command::new("sh");
         shell.args(["-c", &script]).current_dir(folder.path()).stdout(Stdio::null()).stderr(Stdio::null());
-        if !shell.status().unwrap().success() {
-            eggs_testkit::skip(format!("`{format}` or `{mount}` does not work here"));
-            continue;
-        }
+        assert!(shell.status().unwrap().success(), "{script}");
         let disk = Mount(folder.path().join(name));
         let copy = || counts(&ctl.run(["sync", "--json", "eggs:/d", &format!("{name}/copy")]).code(0).json());
         assert_eq!([copy(), copy()], [[1, 0, 0, 0], [0, 1, 0, 0]], "{name}");

@@ -51,7 +51,7 @@ fn a_host_goes_back_under_load() {
 
 #[test]
 fn hosts_of_0_2_0_and_of_today_get_the_level_that_all_know() {
-    let Some(between) = old_programs("0.2.0") else { return };
+    let between = old_programs("0.2.0");
     with_release("0.1.0", |network, old, folder| {
         let (runtime, mut hosts) = (runtime(), start(folder, network, old));
         install(&mut hosts, 0, None);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use eggs_tests::{Hosts, HostsConfig, Network};
 
 use super::{HOSTS, install};
-use crate::encrypted::{secret_of, store};
+use crate::root::encrypted::{secret_of, store};
 
 #[test]
 fn hosts_of_0_1_0_go_on_in_plain_text() {

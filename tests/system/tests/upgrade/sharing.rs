@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use eggs_tests::{Ctl, MountedDirectory, bytes, can_mount};
+use eggs_tests::{Ctl, MountedDirectory, bytes};
 
 const SIZE: usize = 2 << 20;
 /// The commands that need the new level.
@@ -26,23 +26,23 @@ pub fn waits_for_an_admin(ctl: &Ctl, old: &Ctl, folder: &Path) {
     }
     let after = copy_and_change(ctl, folder, "after");
 
-    let mount = can_mount().then(|| MountedDirectory::start_by(&old, &folder.join("old-mount"), "/", &[]));
-    let in_mount = |path: &str| mount.as_ref().map(|mount| fs::read(mount.path().join(&path[1..])));
+    let mount = MountedDirectory::start_by(&old, &folder.join("old-mount"), "/", &[]);
+    let in_mount = |path: &str| fs::read(mount.path().join(&path[1..]));
     for (path, contents) in before.into_iter().chain([("/source".to_owned(), source)]) {
         assert!(old.run(["cat", &path]).ok().stdout == contents, "{path}");
-        assert!(in_mount(&path).is_none_or(|read| read.unwrap() == contents), "{path}");
+        assert!(in_mount(&path).unwrap() == contents, "{path}");
     }
     for (path, contents) in after {
         assert!(ctl.run(["cat", &path]).ok().stdout == contents, "{path}");
         for command in [format!("cat {path}"), format!("get {path} refused"), format!("cp {path} /refused")] {
             assert_eq!(old.refused(&command, &["upgrade this program"]).text(), "");
         }
-        assert!(in_mount(&path).is_none_or(|read| read.is_err()), "{path}");
+        assert!(in_mount(&path).is_err(), "{path}");
     }
     // Small files of a tree are read in another way.
     drop(old.run(["get", "-r", "/site/after", "tree"]).code(1));
     assert!(!folder.join("refused").exists() && !folder.join("tree/small").exists());
-    mount.into_iter().for_each(MountedDirectory::stop);
+    mount.stop();
 
     old.ok("rm /source");
     old.ok("purge --yes /source");
@@ -55,9 +55,6 @@ fn copy_and_change(ctl: &Ctl, folder: &Path, name: &str) -> Vec<(String, Vec<u8>
     ctl.ok(&format!("mkdir /site/{name}"));
     ctl.ok(&format!("cp /source /site/{name}/copy"));
     let mut files = vec![(format!("/site/{name}/copy"), bytes(SIZE, 1))];
-    if !can_mount() {
-        return files;
-    }
     let mount = MountedDirectory::start_by(ctl, &folder.join(name), "/", &[]);
     fs::copy(mount.path().join("source"), mount.path().join(format!("site/{name}/ranges"))).unwrap();
     files.push((format!("/site/{name}/ranges"), bytes(SIZE, 1)));

@@ -20,24 +20,15 @@ use super::{crash, machine_of, options, row, start, write};
 const GROUPS: [u16; 3] = [0, 3, 255];
 /// For the process that may open only few files.
 const DIRECTORY: &str = "EGGS_TEST_DIRECTORY";
-/// For the process that is root in a namespace of its own.
-const NAMESPACE: &str = "EGGS_TEST_NAMESPACE";
 
 /// A small disk in memory, which exists as long as this value.
 struct Disk(PathBuf);
 
 impl Disk {
-    /// Returns `None` without the right to mount. Then `test`, which asks for the disk, has already run as
-    /// root of a user namespace, if that is possible.
-    fn mount(at: &Path, test: &str) -> Option<Disk> {
+    fn mount(at: &Path) -> Disk {
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(at).status();
-        if mounted.is_ok_and(|status| status.success()) {
-            return Some(Disk(at.to_owned()));
-        }
-        if std::env::var_os(NAMESPACE).is_some() || !run_as_root(test) {
-            eggs_testkit::skip("neither this user nor root of a user namespace may mount a small disk");
-        }
-        None
+        assert!(mounted.unwrap().success(), "cannot mount a tmpfs");
+        Disk(at.to_owned())
     }
 
     fn remount(&self, options: &str) {
@@ -64,24 +55,6 @@ impl Disk {
     fn filler(&self) -> PathBuf {
         self.0.join("filler")
     }
-}
-
-/// Runs a test of this file again, as root of a user namespace. Returns false if that is not possible.
-fn run_as_root(test: &str) -> bool {
-    /// The exit status of a process with a failed test.
-    const FAILED: i32 = 101;
-    let output = Command::new("unshare")
-        .args(["--map-root-user", "--mount"])
-        .arg(std::env::current_exe().unwrap())
-        .args([&format!("thread::refused::{test}"), "--exact", "--nocapture"])
-        .env(NAMESPACE, "")
-        .output();
-    let Ok(output) = output else { return false };
-    println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_ne!(output.status.code(), Some(FAILED), "as root of a namespace");
-    let has_run = String::from_utf8_lossy(&output.stdout).contains("1 passed");
-    assert_eq!(has_run, output.status.success(), "there is no test {test}");
-    has_run
 }
 
 impl Drop for Disk {
@@ -127,7 +100,7 @@ async fn assert_as_before(directory: &Path, state: u64) {
 #[tokio::test]
 async fn a_full_disk_is_no_damage() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(folder.path(), "a_full_disk_is_no_damage") else { return };
+    let disk = Disk::mount(folder.path());
     let directory = folder.path().join("store");
     let state = used(&directory).await;
     let ballast = fs::metadata(directory.join("ballast")).unwrap();
@@ -156,8 +129,7 @@ async fn a_full_disk_is_no_damage() {
 #[tokio::test]
 async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
     let folder = tempfile::tempdir().unwrap();
-    let test = "a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state";
-    let Some(disk) = Disk::mount(folder.path(), test) else { return };
+    let disk = Disk::mount(folder.path());
     for snapshot_is in ["whole", "damaged", "gone"] {
         let is_snapshot_damaged = snapshot_is != "whole";
         let directory = folder.path().join(format!("store-{snapshot_is}"));
@@ -214,10 +186,7 @@ async fn a_store_whose_log_finds_no_room_goes_on_in_the_space_of_its_state() {
 #[tokio::test]
 async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(_disk) = Disk::mount(folder.path(), "a_damaged_state_is_not_kept_on_a_disk_it_would_fill")
-    else {
-        return;
-    };
+    let _disk = Disk::mount(folder.path());
     let directory = folder.path().join("store");
     for (bytes, kept) in [(1 << 20, true), (30 << 20, false)] {
         used(&directory).await;
@@ -232,7 +201,7 @@ async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
 #[tokio::test]
 async fn a_read_only_disk_is_no_damage() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(folder.path(), "a_read_only_disk_is_no_damage") else { return };
+    let disk = Disk::mount(folder.path());
     let directory = folder.path().join("store");
     let state = used(&directory).await;
     disk.remount("ro");

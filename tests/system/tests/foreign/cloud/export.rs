@@ -25,7 +25,7 @@ fn assert_mirrors(cloud: &Cloud, ctl: &Ctl) {
 
 #[test]
 fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
-    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let cloud = Cloud::start(Software::Garage);
     let ((mut up, mut ctl), mut rng) = (cloud.up_with(&[], &[]), rng("kills"));
     make_files(&cloud.path("tree"));
     ctl.ok("sync tree eggs:/data");
@@ -75,7 +75,7 @@ fn a_bucket_follows_its_tree_through_renames_faults_and_kills() {
 
 #[test]
 fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
-    let Some(cloud) = Cloud::start(Software::Azurite) else { return };
+    let cloud = Cloud::start(Software::Azurite);
     let (up, ctl) = cloud.up();
     write(&cloud.path("theirs/foreign"), "theirs");
     drop(cloud.rclone("copy theirs :mirror").code(0));
@@ -92,8 +92,10 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
     until_complete(&ctl);
     assert_eq!(cloud.keys("mirror"), ["foreign", "ours"]);
     ctl.refused("sync eggs:/data az://eggs/mirror/below", &["az://eggs/mirror"]);
-    ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
-    until_complete(&ctl);
-    assert!(ctl.ok("export ls").text().contains("left out"));
+    // Only the round that meets such a name reports it, so each round gets a new version.
+    until("the name is reported", TOO_LONG, || {
+        ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
+        ctl.ok("export ls").text().contains("left out").then_some(())
+    });
     up.stop();
 }

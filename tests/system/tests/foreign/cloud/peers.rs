@@ -57,7 +57,7 @@ fn read_anew(up: &Up, contents: &[u8]) -> u64 {
 
 #[test]
 fn four_hosts_fetch_a_cold_file_once() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up();
     let contents = store(&ctl, 40 * MIB);
     let hosts = ["a", "b", "c", "d"].map(|name| Host::start(&ctl, name));
@@ -78,7 +78,7 @@ fn four_hosts_fetch_a_cold_file_once() {
 /// CA-1, CA-2.
 #[test]
 fn a_damaged_stopped_or_killed_peer_fails_no_read() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up();
     let contents = store(&ctl, 24 * MIB);
     let mut host = Host::start(&ctl, "a");
@@ -106,7 +106,7 @@ fn a_damaged_stopped_or_killed_peer_fails_no_read() {
 /// CA-4.
 #[test]
 fn peers_are_only_those_with_the_same_login() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let (up, admin) = cloud.up();
     let contents = store(&admin, 5 * MIB);
     let [(ann, as_ann), (bob, as_bob)] = ["ann", "bob"].map(|name| {

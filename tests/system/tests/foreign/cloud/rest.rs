@@ -95,15 +95,14 @@ fn neither_a_web_page_nor_another_user_of_the_host_can_use_it() {
             assert!((400..500).contains(&status), "{method} with {header}: {status}");
         }
     }
-    if let Some(user) = OtherUser::new() {
-        let mut command = Command::new("curl");
-        user.runs(&mut command);
-        assert!(
-            run(command.args(["-s", "--noproxy", "*", "-w", "%{http_code}", &url]), b"", TOO_LONG)
-                .text()
-                .ends_with("401")
-        );
-    }
+    let user = OtherUser::new();
+    let mut command = Command::new("curl");
+    user.runs(&mut command);
+    assert!(
+        run(command.args(["-s", "--noproxy", "*", "-w", "%{http_code}", &url]), b"", TOO_LONG)
+            .text()
+            .ends_with("401")
+    );
     assert_eq!(curl(folder.path(), &[&url]), (200, b"private".to_vec()));
     up.stop();
 }

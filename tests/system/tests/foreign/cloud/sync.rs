@@ -11,7 +11,7 @@ use super::{Cloud, assert_no_secret, make_files, write};
 const NAMES: [&str; 8] = ["with blank", "grün/日本語", "a+b=c&d", "100%25", "<&>\"'", "#?[*]", "-", "~/x:y"];
 
 fn both_ways_through_faults(software: Software) {
-    let Some(cloud) = Cloud::start(software) else { return };
+    let cloud = Cloud::start(software);
     let ((up, ctl), url, tree) = (cloud.up_with(&[], &[]), cloud.server.url("p/q"), cloud.path("tree"));
     make_files(&tree);
     for name in NAMES {
@@ -73,7 +73,7 @@ fn both_ways_with_azurite() {
 
 #[test]
 fn a_listing_has_pages_may_lag_and_erases_nothing() {
-    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), url) = (cloud.up_with(&[], &[]), cloud.server.url("many"));
     for n in 0..1100 {
         write(&cloud.path(&format!("tree/{n:04}")), n.to_string());
@@ -105,7 +105,7 @@ fn a_listing_has_pages_may_lag_and_erases_nothing() {
 
 #[test]
 fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
-    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), variables) = (cloud.up_with(&[], &[]), cloud.variables());
     let (user, long) = (format!("{}:{}", variables[0].1, variables[1].1), "x".repeat(300));
     for key in ["good", "d/good", "d//twice", "marker/", "line%0Abreak", &long] {
@@ -137,7 +137,7 @@ fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
 #[test]
 fn wrong_settings_get_one_message_without_the_credentials() {
     for software in [Software::Minio, Software::Azurite] {
-        let Some(cloud) = Cloud::start(software) else { return };
+        let cloud = Cloud::start(software);
         let ((up, ctl), url, variables) = (cloud.up_with(&[], &[]), cloud.server.url("p"), cloud.variables());
         write(&cloud.path("tree/f"), "f");
         ctl.ok("sync tree eggs:/a");

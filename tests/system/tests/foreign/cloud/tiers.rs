@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use eggs_testkit::{Fault, Software};
 use eggs_tests::{
-    Ctl, Daemons, MountedDirectory, Process, TOO_LONG, assert_same_tree, bytes, can_mount, files_below,
-    program, remove_folder, reserve_port, until,
+    Ctl, Daemons, MountedDirectory, Process, TOO_LONG, assert_same_tree, bytes, files_below, program,
+    remove_folder, reserve_port, until,
 };
 
 use super::{Cloud, MIB, assert_no_secret, make_files, write};
@@ -41,7 +40,7 @@ fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
 const LARGE: &str = "d1/size-17825797";
 
 fn files_live_in_the_bucket(software: Software) {
-    let Some(cloud) = Cloud::start(software) else { return };
+    let cloud = Cloud::start(software);
     let (up, ctl) = cloud.up();
     make_files(&cloud.path("tree"));
     ctl.ok("mkdir /c");
@@ -99,14 +98,13 @@ fn files_live_in_azurite() {
 
 #[test]
 fn spans_are_copied_leave_the_disks_and_come_back() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), large) = (cloud.up(), format!("/a/{LARGE}"));
     make_files(&cloud.path("tree"));
     ctl.ok("sync tree eggs:/a");
     put(&ctl, "/elsewhere", &bytes(2 * MIB, 1));
-    let mount =
-        can_mount().then(|| MountedDirectory::start(up.address(), &cloud.path("mount"), &["--no-cache"]));
-    let open = mount.as_ref().map(|mount| fs::File::open(mount.path().join(&large[1..])).unwrap());
+    let mount = MountedDirectory::start(up.address(), &cloud.path("mount"), &["--no-cache"]);
+    let mut file = fs::File::open(mount.path().join(&large[1..])).unwrap();
 
     cloud.misbehave();
     ctl.ok("policy set /a cloud=1s");
@@ -120,11 +118,10 @@ fn spans_are_copied_leave_the_disks_and_come_back() {
     ctl.ok(&format!("cp {large} /a/shares"));
     assert_eq!(places(&ctl, "/a/shares"), [""; 0], "it has no spans of its own");
     ctl.ok("rm /a/shares");
-    if let Some(mut file) = open {
-        let mut read = Vec::new();
-        std::io::Read::read_to_end(&mut file, &mut read).unwrap();
-        assert!(read == fs::read(cloud.path("tree").join(LARGE)).unwrap());
-    }
+    let mut read = Vec::new();
+    std::io::Read::read_to_end(&mut file, &mut read).unwrap();
+    assert!(read == fs::read(cloud.path("tree").join(LARGE)).unwrap());
+    drop(file);
     drop(mount);
 
     cloud.behave();
@@ -140,7 +137,7 @@ fn spans_are_copied_leave_the_disks_and_come_back() {
 /// TI-1.
 #[test]
 fn a_kill_between_the_object_and_its_proof_loses_nothing() {
-    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a");
     put(&ctl, "/a/f", &contents);
@@ -170,7 +167,7 @@ fn a_kill_between_the_object_and_its_proof_loses_nothing() {
 /// TI-1.
 #[test]
 fn either_tier_makes_up_for_what_the_other_has_lost() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a /b");
     ctl.ok("policy set /a cloud=1s");
@@ -202,7 +199,7 @@ fn either_tier_makes_up_for_what_the_other_has_lost() {
 
 #[test]
 fn an_object_with_other_bytes_is_found_by_a_reader_and_replaced() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let ((up, ctl), contents) = (cloud.up(), bytes(3 * MIB, 1));
     ctl.ok("mkdir /a");
     ctl.ok("policy set /a cloud=1s");
@@ -223,7 +220,7 @@ fn an_object_with_other_bytes_is_found_by_a_reader_and_replaced() {
 
 #[test]
 fn what_does_not_fit_on_the_disks_spills() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let (up, ctl) = cloud.up_with(&[&cloud.disk()], &[("EGGS_TEST_DISK_BYTES", (4 * MIB).to_string())]);
     ctl.ok("mkdir /a");
     let contents = bytes(80 * MIB, 1);
@@ -239,7 +236,7 @@ fn what_does_not_fit_on_the_disks_spills() {
 
 #[test]
 fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
-    let Some(cloud) = Cloud::start(Software::Minio) else { return };
+    let cloud = Cloud::start(Software::Minio);
     let (options, contents) = ([&cloud.disk(), "--cloud-timeout=2s", "--lost-after=1s"], bytes(MIB, 1));
     let wrong = [("AWS_SECRET_ACCESS_KEY", "wrong".to_owned())];
     let mut refused = cloud.spawn_up(&options, &wrong);
@@ -269,8 +266,9 @@ fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
     ctl.ok("purge /c --yes");
     std::thread::scope(|threads| {
         let reader = threads.spawn(|| ctl.run(["cat", "/c/f"]));
-        // Longer than the janitor waits for a disk.
-        std::thread::sleep(Duration::from_secs(4));
+        // The outage lasts until another reader gives up, who waits longer than the janitor does for a disk.
+        assert_ne!(ctl.run(["cat", "/c/f", "--timeout=4s"]).code, Some(0));
+        assert!(!reader.is_finished());
         cloud.behave();
         assert!(reader.join().unwrap().code(0).stdout == contents);
     });
@@ -281,7 +279,7 @@ fn a_bucket_that_is_away_is_waited_for_and_never_given_up() {
 
 #[test]
 fn one_of_two_hosts_serves_a_bucket_and_another_cluster_is_refused_it() {
-    let Some(cloud) = Cloud::start(Software::Garage) else { return };
+    let cloud = Cloud::start(Software::Garage);
     let daemons = Daemons::start(&cloud.path("daemons"));
     let (ctl, contents) = (cloud.ctl(&daemons.ctl()), bytes(5 * MIB, 1));
     let start = |host: &str| {

@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use eggs_tests::{Process, TOO_LONG, Up, reserve_port, rng, rounds, seed, until};
+use eggs_tests::{Process, TOO_LONG, Up, blocks, reserve_port, rng, rounds, seed, until};
 use rand::Rng as _;
 use rustix::process::Signal;
 
 use super::{Cluster, QUICK, SUITE_TOO_LONG, beside, passes};
-use crate::collect::blocks;
 
 /// What `faketime` would set. That program stays as a parent, which does not pass signals on.
 const TWO_HOURS_LATER: [(&str, &str); 3] = [
@@ -30,7 +29,7 @@ fn wait_for_next(clients: &Process, request: &str) {
 #[test]
 fn answers_hold_while_gateways_are_killed() {
     let cluster = Cluster::start();
-    let (Some(mut python), Some(_)) = (cluster.python(), cluster.client("faketime")) else { return };
+    let mut python = cluster.python();
     cluster.ctl.ok("policy set / keep=0s --now");
     let addresses = [reserve_port(), reserve_port()];
     let mut gateways = addresses.map(|address| cluster.gateway(address, &[]));
@@ -72,7 +71,7 @@ fn parts_that_no_object_uses_are_collected_although_the_bucket_keeps_its_past() 
     let cluster = Cluster::start();
     let python = |script: &str| {
         let script = format!("from conftest import *; bucket = Bucket(connect(), 'bucket'); {script}");
-        Some(passes(cluster.python()?.env("PYTHONPATH", beside("")).args(["-c", &script])))
+        passes(cluster.python().env("PYTHONPATH", beside("")).args(["-c", &script]))
     };
     let complete = |bodies: &str| {
         python(&format!(
@@ -80,9 +79,7 @@ fn parts_that_no_object_uses_are_collected_although_the_bucket_keeps_its_past() 
              bucket.complete_multipart_upload(MultipartUpload=parts, **upload)"
         ))
     };
-    if python("bucket.create_bucket()").is_none() {
-        return;
-    }
+    python("bucket.create_bucket()");
     complete("[b'1' * MIB]");
     let of_one_part = blocks(&cluster.up);
     complete("[b'2' * MIB, b'3' * MIB]");

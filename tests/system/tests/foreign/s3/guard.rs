@@ -8,7 +8,8 @@ fn run_guard(scheme: &str, options: &[&str]) {
     const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -subj /CN=eggs -addext subjectAltName=IP:127.0.0.1 \
                                -keyout key.pem -out certificate.pem";
     let (cluster, address) = (Cluster::start(), reserve_port());
-    let (Some(mut openssl), Some(mut pytest)) = (cluster.client("openssl"), cluster.pytest()) else { return };
+    let mut openssl = cluster.client("openssl");
+    let mut pytest = cluster.pytest();
     passes(openssl.args(CERTIFICATE.split(' ')));
     let gateway = cluster.gateway(address, options);
     let metrics = |line: &str| Some(line.split_once(" metrics=")?.1.split(' ').next()?.to_owned());
@@ -31,7 +32,7 @@ fn the_same_holds_over_tls_1_2() {
 #[test]
 fn directories_come_and_go_with_their_keys() {
     let cluster = Cluster::start();
-    let Some(mut pytest) = cluster.pytest() else { return };
+    let mut pytest = cluster.pytest();
     passes(pytest.arg(beside("paths.py")));
     cluster.ctl.assert_clean();
 }

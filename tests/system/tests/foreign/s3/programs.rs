@@ -33,20 +33,18 @@ fn assert_same_contents(left: &Path, right: &Path) {
 fn rclone_syncs_checks_moves_and_purges() {
     let cluster = Cluster::start();
     let rclone = |words: &str| {
-        let mut rclone = cluster.client("rclone")?;
+        let mut rclone = cluster.client("rclone");
         rclone.args(words.split(' ')).arg(format!("--s3-endpoint=http://{}", cluster.address));
         rclone.args(["--s3-provider=Other", "--s3-env-auth", "--retries=1", "--low-level-retries=1"]);
-        Some(passes(rclone.args(["--s3-upload-cutoff=5M", "--s3-copy-cutoff=5M", "--s3-list-chunk=7"])))
+        passes(rclone.args(["--s3-upload-cutoff=5M", "--s3-copy-cutoff=5M", "--s3-list-chunk=7"]))
     };
-    if rclone("mkdir :s3:bucket").is_none() {
-        return;
-    }
+    rclone("mkdir :s3:bucket");
     let source = cluster.path("source");
     make_files(&source);
     rclone("sync source :s3:bucket/first");
     rclone("check source :s3:bucket/first");
     // Nothing is copied again, so sizes and times were kept.
-    let again = rclone("sync source :s3:bucket/first --combined=-").unwrap();
+    let again = rclone("sync source :s3:bucket/first --combined=-");
     assert_eq!(again.lines().filter(|line| line.starts_with("= ")).count(), files_below(&source).len());
 
     fs::remove_dir_all(source.join("a")).unwrap();
@@ -67,13 +65,11 @@ fn rclone_syncs_checks_moves_and_purges() {
 fn restic_backs_up_checks_prunes_and_restores() {
     let cluster = Cluster::start();
     let restic = |words: &str| {
-        let mut restic = cluster.client("restic")?;
+        let mut restic = cluster.client("restic");
         restic.env("RESTIC_REPOSITORY", format!("s3:http://{}/backups/restic", cluster.address));
-        Some(passes(restic.env("RESTIC_PASSWORD", "password").arg("--no-cache").args(words.split(' '))))
+        passes(restic.env("RESTIC_PASSWORD", "password").arg("--no-cache").args(words.split(' ')))
     };
-    if restic("init").is_none() {
-        return;
-    }
+    restic("init");
     let source = cluster.path("source");
     make_files(&source);
     restic("backup source");

@@ -1,11 +1,11 @@
 //! boto3, DuckDB and Delta Lake. The tests themselves are in the Python files that are named here.
 
-use eggs_tests::{MountedDirectory, can_mount, reserve_port};
+use eggs_tests::{MountedDirectory, reserve_port};
 
 use super::{Cluster, beside, passes};
 
 fn run_tests(cluster: &Cluster, file: &str) {
-    let Some(mut pytest) = cluster.pytest() else { return };
+    let mut pytest = cluster.pytest();
     passes(pytest.arg(beside(file)));
     cluster.ctl.assert_clean();
 }
@@ -21,7 +21,8 @@ fn boto3_works_over_tls() {
     const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -subj /CN=eggs -addext subjectAltName=IP:127.0.0.1 \
                                -addext basicConstraints=CA:FALSE -keyout key.pem -out certificate.pem";
     let (cluster, address) = (Cluster::start(), reserve_port());
-    let (Some(mut openssl), Some(mut pytest)) = (cluster.client("openssl"), cluster.pytest()) else { return };
+    let mut openssl = cluster.client("openssl");
+    let mut pytest = cluster.pytest();
     passes(openssl.args(CERTIFICATE.split(' ')));
     let _gateway = cluster.gateway(address, &["--tls-certificate=certificate.pem", "--tls-key=key.pem"]);
     pytest.env("AWS_ENDPOINT_URL", format!("https://{address}"));
@@ -36,9 +37,6 @@ fn a_key_has_the_rights_of_its_user() {
 
 #[test]
 fn objects_are_files() {
-    if !can_mount() {
-        return;
-    }
     let cluster = Cluster::start();
     let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
     run_tests(&cluster, "files.py");

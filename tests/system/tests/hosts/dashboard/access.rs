@@ -19,7 +19,7 @@ pub fn user(ctl: &Ctl, folder: &Path, name: &str, role: &str) -> Ctl {
 /// DB-1. The cluster is another user's, so the browser is a stranger to it, as on another machine.
 #[test]
 fn a_link_logs_in_once() {
-    let Some(owner) = OtherUser::new() else { return };
+    let owner = OtherUser::new();
     let (up, folder) = (Up::start_by(&owner), scratch());
     write_private(&folder.path().join("ann"), &up.ctl().run_by(&owner).add_user("ann", "writer"));
     up.ctl().refused("dashboard", &["closed"]);

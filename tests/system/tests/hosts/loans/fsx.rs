@@ -3,11 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use eggs_tests::{MountedDirectory, TOO_LONG, can_mount, rng, rounds, run, until};
+use eggs_tests::{MountedDirectory, TOO_LONG, rng, rounds, run, until};
 use rand::Rng as _;
 
 use super::{Cluster, LIMIT};
-use crate::mount::has;
 
 /// Changes in one run of fsx.
 const CHANGES: &str = "600";
@@ -34,9 +33,6 @@ fsync = 8
 
 #[test]
 fn a_file_is_changed_at_random_while_the_janitor_works() {
-    if !can_mount() || !has("fsx") {
-        return;
-    }
     let cluster = Cluster::start();
     let (ctl, folder) = (&cluster.ctl, cluster.folder.path());
     fs::write(folder.join("fsx.toml"), FSX).unwrap();

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use eggs_client::{Client, Login, Replace};
-use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, runtime, scratch, until};
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, runtime, scratch, until};
 
 use super::rights::limited;
 
@@ -205,9 +205,6 @@ fn open_files_are_read_on_when_another_grant_is_revoked_and_not_when_their_own_i
 
 #[test]
 fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let (up, ann) = start(folder.path());
     let ctl = up.ctl();

@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use eggs_client::{Client, ClusterSecret, CreateOptions, Options};
 use eggs_daemon::Secret;
-use eggs_tests::{Ctl, Daemons, OtherUser, TOO_LONG, Up, bytes, runtime, scratch, until, until_upgraded};
+use eggs_tests::{
+    Ctl, Daemons, OtherUser, TOO_LONG, Up, bytes, checkout, runtime, scratch, unpack, until, until_upgraded,
+};
 use tokio::runtime::Runtime;
 
 use super::NOT_LET_IN;
-use crate::compat::unpack;
 
 const SIZE: usize = 100_000;
 
@@ -45,7 +46,8 @@ impl Drop for Stop<'_> {
 
 #[test]
 fn programs_go_on_while_their_cluster_is_closed() {
-    let (Some(ann), Some(stranger)) = (OtherUser::new(), OtherUser::new()) else { return };
+    let ann = OtherUser::new();
+    let stranger = OtherUser::new();
     let folder = scratch();
     let mut daemons = Daemons::start(folder.path());
     let ctl = daemons.ctl().with_secret(daemons.secret());
@@ -108,10 +110,10 @@ fn programs_go_on_while_their_cluster_is_closed() {
 
 #[test]
 fn a_cluster_of_an_earlier_version_stays_open_until_it_is_closed() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let folder = scratch();
     let data = folder.path().join("one-stopped");
-    unpack("0.1.0", "one-stopped", &data);
+    unpack(&checkout().join("tests/compat/0.1.0/stored.tar.zst"), "one-stopped", &data);
     let up = Up::start(&data);
     runtime().block_on(async { until_upgraded(&up.client().await).await });
     let theirs = up.ctl().run_by(&user);

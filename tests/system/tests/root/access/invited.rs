@@ -28,7 +28,7 @@ const UNINVITED: usize = HOSTS;
 
 #[test]
 fn only_invited_hosts_get_in_and_only_encrypted() {
-    let Some(network) = Network::new(HOSTS + 1) else { return };
+    let network = Network::new(HOSTS + 1);
     let network = Arc::new(network);
     let folder = scratch();
     let config = HostsConfig { network: Some(Arc::clone(&network)), closed: true, ..HostsConfig::new(HOSTS) };

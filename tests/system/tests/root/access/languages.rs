@@ -11,7 +11,7 @@ use super::plain::{Plain, key, login};
 
 #[test]
 fn a_program_needs_its_login_and_one_header() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     let theirs = up.ctl().run_by(&user);
     theirs.ok("mkdir /seen");

@@ -27,7 +27,7 @@ fn take_port(address: SocketAddr) -> Forger {
 fn a_program_on_the_port_of_a_service_learns_nothing() {
     let folder = scratch();
     let (login, joined) = (folder.path().join("login"), folder.path().join("joined"));
-    let Some(network) = Network::new(1) else { return };
+    let network = Network::new(1);
     network.on_host(0, || {
         // Invitations are only made by a cluster that other hosts can reach.
         let address = SocketAddr::from((network.address(0), 5000));
@@ -115,8 +115,9 @@ fn a_process_knows_from_its_start_that_the_cluster_was_upgraded() {
 fn another_users_port_gets_no_secret_with_0_1_0() {
     /// A system account, such as that of a web server.
     const SYSTEM: u32 = 333;
-    let (Some(user), Some(old)) = (OtherUser::new(), old_programs("0.1.0")) else { return };
-    let Some(network) = Network::new(1) else { return };
+    let user = OtherUser::new();
+    let old = old_programs("0.1.0");
+    let network = Network::new(1);
     let theirs = user.home().join("old");
     std::fs::copy(old.join("eggsctl"), &theirs).unwrap();
     chown(user.home(), Some(SYSTEM), None).unwrap();
@@ -175,7 +176,7 @@ fn stores_and_reads(ctl: &Ctl) {
 /// As with `ssh -L`, the user who runs the cluster makes the connections to it. The client cannot reach the address in the map.
 #[test]
 fn a_login_has_its_own_role_through_a_forwarded_port() {
-    let Some(network) = Network::new(1) else { return };
+    let network = Network::new(1);
     let folder = scratch();
     let up = network.on_host(0, || Up::start(&folder.path().join("data")));
     let [ann, rita] = [("ann", "writer"), ("rita", "reader")].map(|(name, role)| {
@@ -211,7 +212,7 @@ fn a_login_has_its_own_role_through_a_forwarded_port() {
 /// As with `docker -p`, the client connects to its own host, and the cluster sees a connection from another one.
 #[test]
 fn a_login_works_through_a_port_that_another_host_forwards() {
-    let Some(network) = Network::new(1) else { return };
+    let network = Network::new(1);
     let folder = scratch();
     let (data, login) = (folder.path().join("data"), folder.path().join("login"));
     let port = SocketAddr::from((network.address(0), 5000));
@@ -249,7 +250,7 @@ fn login_takes_the_addresses_of_its_line_if_the_named_ones_do_not_answer() {
 /// Services of 0.2.0 speak plain text within a host, and are upgraded one after the other.
 #[test]
 fn services_share_a_host_with_0_2_0() {
-    let Some(old) = old_programs("0.2.0") else { return };
+    let old = old_programs("0.2.0");
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
     // A cluster that this version has founded refuses stores of 0.2.0, so that version founds another one.

@@ -18,7 +18,7 @@ const REGISTRY: &str = "/eggs.v1.RegistryService/Call";
 
 #[test]
 fn another_user_gets_in_by_a_login_only() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let (ctl, theirs) = (up.ctl(), up.ctl().run_by(&user));
@@ -77,7 +77,7 @@ fn a_removed_login_is_refused_also_if_the_local_user_has_it() {
 
 #[test]
 fn root_is_a_stranger_to_the_cluster_of_another_user() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     up.ctl().run(["ls", "/"]).refused(&NOT_LET_IN);
     for (pages, expected) in [
@@ -96,11 +96,7 @@ fn root_is_a_stranger_to_the_cluster_of_another_user() {
 /// The kernel says that a socket belongs to root once its process has closed it.
 #[test]
 fn whoever_has_gone_already_is_a_stranger() {
-    let Some(user) = OtherUser::new() else { return };
-    if Command::new("bash").arg("--version").output().is_err() {
-        eggs_testkit::skip("there is no bash");
-        return;
-    }
+    let user = OtherUser::new();
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let (ctl, address) = (up.ctl(), up.address());

@@ -137,7 +137,7 @@ async fn allowed(caller: &Plain, role: Role) -> [Vec<u32>; 4] {
 
 #[test]
 fn each_role_may_do_what_the_table_says() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {
         let stranger = Plain::connect(up.address()).await;
@@ -208,7 +208,7 @@ fn is_not_half_done(ctl: &Ctl, writer: &Ctl) {
 
 #[test]
 fn people_may_do_what_their_role_says() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let (ctl, theirs) = (up.ctl(), up.ctl().run_by(&user));

@@ -13,7 +13,7 @@ use super::plain::{Plain, key, login};
 
 #[test]
 fn a_pass_is_good_in_its_cluster_as_it_was_signed() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     runtime().block_on(async {
         let stranger = Plain::connect(up.address()).await;
@@ -44,7 +44,7 @@ fn a_pass_is_good_in_its_cluster_as_it_was_signed() {
 
 #[test]
 fn the_passes_of_a_user_end_with_the_user() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     let theirs = up.ctl().run_by(&user);
     let [ann, bob] = ["ann", "bob"].map(|name| login(&theirs.add_user(name, "writer")));
@@ -76,7 +76,7 @@ fn the_passes_of_a_user_end_with_the_user() {
 #[test]
 fn programs_go_on_while_the_registry_is_away() {
     const HALF: usize = 8 << 20;
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let folder = scratch();
     let mut daemons = Daemons::start_closed(folder.path());
     let (ctl, theirs) = (daemons.ctl().with_secret(daemons.secret()), daemons.ctl().run_by(&user));

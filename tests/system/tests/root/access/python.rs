@@ -1,4 +1,4 @@
-//! Programs in Python, which has gRPC and no library of ours: the one that docs/use/libraries.md shows, and one that was written for 0.1.0.
+//! Programs in Python, which has gRPC and no library of ours: the one that docs/reference/json-and-http.md shows, and one that was written for 0.1.0.
 //!
 //! Needs `python3` with its module venv, `openssl`, and PyPI.
 
@@ -8,8 +8,7 @@ use std::process::Command;
 use eggs_tests::{OtherUser, Outcome, TOO_LONG, Up, checkout, run, scratch, write_private};
 
 /// As the page says, but always of the same versions.
-const INSTALL: &str =
-    "openssl version && python3 -m venv venv && pip install --quiet grpcio==1.86.1 grpcio-tools==1.86.0";
+const INSTALL: &str = "openssl version && python3 -m venv venv && pip install --quiet --no-compile grpcio==1.86.1 grpcio-tools==1.86.0";
 
 /// A folder with Python and the modules for gRPC.
 struct Python {
@@ -19,49 +18,42 @@ struct Python {
 }
 
 impl Python {
-    fn new(folder: PathBuf) -> Option<Python> {
+    fn new(folder: PathBuf) -> Python {
         std::fs::create_dir(&folder).expect("a folder");
         let system = std::env::var("PATH").expect("PATH");
         let path = format!("{}:{system}", folder.join("venv/bin").display());
         let python = Python { folder, path };
-        let installed = python.shell(INSTALL);
-        if installed.code != Some(0) {
-            eggs_testkit::skip(format_args!(
-                "no python3 with venv and gRPC, or no openssl: {}",
-                installed.stderr
-            ));
-            return None;
-        }
+        drop(python.shell(INSTALL).code(0));
         let stubs = documented("grpc_tools.protoc").replace("../eggsfs", &checkout().display().to_string());
         let _ = python.shell(&stubs).code(0);
-        Some(python)
+        python
     }
 
     /// Runs what people type, in the folder.
     fn shell(&self, line: &str) -> Outcome {
         let mut shell = Command::new("sh");
         shell.args(["-c", line]).current_dir(&self.folder).env("PATH", &self.path);
-        run(&mut shell, b"", 2 * TOO_LONG)
+        run(&mut shell, b"", 10 * TOO_LONG)
     }
 }
 
-/// The block of docs/use/libraries.md that has these words.
+/// The block of docs/reference/json-and-http.md that has these words.
 fn documented(words: &str) -> String {
-    let page =
-        std::fs::read_to_string(checkout().join("docs/use/libraries.md")).expect("docs/use/libraries.md");
+    let page = std::fs::read_to_string(checkout().join("docs/reference/json-and-http.md"))
+        .expect("docs/reference/json-and-http.md");
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(words));
     // Behind the marks may be the name of a language.
     let block = block.and_then(|block| block.split_once('\n'));
-    block.unwrap_or_else(|| panic!("no block of docs/use/libraries.md has '{words}'")).1.to_owned()
+    block.unwrap_or_else(|| panic!("no block of docs/reference/json-and-http.md has '{words}'")).1.to_owned()
 }
 
 #[test]
 fn programs_in_python_get_in() {
     let folder = scratch();
-    let Some(python) = Python::new(folder.path().join("python")) else { return };
+    let python = Python::new(folder.path().join("python"));
     one_of_0_1_0(&python, &folder.path().join("data"));
     // The program is a stranger to a cluster that another user runs.
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     one_with_a_login(&python, &user);
 }
 

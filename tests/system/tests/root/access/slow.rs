@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use super::plain::Plain;
-use crate::hostile;
+use crate::hosts::hostile;
 
 /// The beginning of HTTP/2.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -37,7 +37,7 @@ async fn say(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) {
 
 #[test]
 fn half_open_connections_end_and_hinder_nobody() {
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let up = Up::start_by(&user);
     let (address, secret) = (up.address(), Secret::load(&up.data().join("secret")).expect("a secret"));
     runtime().block_on(async {
@@ -77,7 +77,7 @@ fn half_open_connections_end_and_hinder_nobody() {
 #[test]
 fn nonsense_is_refused_before_and_inside_tls() {
     seed();
-    let Some(user) = OtherUser::new() else { return };
+    let user = OtherUser::new();
     let mut up = Up::start_by(&user);
     let (address, secret) = (up.address(), Secret::load(&up.data().join("secret")).expect("a secret"));
     let target = hostile::target(address, up.process());

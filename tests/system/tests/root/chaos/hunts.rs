@@ -202,15 +202,3 @@ fn the_demos_show_their_races() {
     let venv = scene.chaos("demo venv").ok().text();
     assert!(venv.contains("It broke") && venv.ends_with("It held.\n"), "{venv}");
 }
-
-#[test]
-fn the_script_of_the_manual_is_caught() {
-    let scene = Scene::new();
-    let page = read(checkout().join("docs/use/chaos.md"));
-    let script = page.split_once("$ cat test.sh\n").unwrap().1.split_once("$ eggsctl").unwrap().0;
-    fs::write(scene.path("test.sh"), script).unwrap();
-    assert_has(
-        &scene.chaos("run --preset nfs -- sh test.sh").code(1).text(),
-        "b: lookup result: ENOENT, but a made it",
-    );
-}

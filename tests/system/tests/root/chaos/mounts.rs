@@ -7,7 +7,7 @@ use std::process::Command;
 use eggs_tests::{OtherUser, Process, TOO_LONG, Up, binary, checkout, is_mounted, until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{LATE, Scene, assert_has, finish, has, read, server_in};
+use super::{LATE, Scene, assert_has, finish, read, server_in};
 
 fn kill(server: i32) {
     kill_process(Pid::from_raw(server).unwrap(), Signal::KILL).unwrap();
@@ -20,7 +20,7 @@ fn has_ended(server: i32) -> bool {
 
 #[test]
 fn places_that_are_not_fit_are_refused() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     for directory in ["empty", "full/x", "backing/inside"] {
         scene.directory(directory);
     }
@@ -64,7 +64,7 @@ fn places_that_are_not_fit_are_refused() {
 
 #[test]
 fn bad_values_are_wrong_usage() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     for (option, reason) in [
         ("--meta-ttl -5", "a time from 0"),
         ("--write-delay soon", "a time from 0"),
@@ -87,7 +87,7 @@ fn bad_values_are_wrong_usage() {
 
 #[test]
 fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     symlink(binary("eggsctl"), scene.path("chaosfs")).unwrap();
     let chaosfs = |words: &str, variables: &[(&str, &str)]| {
         let mut command = Command::new(scene.path("chaosfs"));
@@ -133,7 +133,7 @@ fn under_the_name_chaosfs_flags_win_over_variables_and_these_over_defaults() {
 
 #[test]
 fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     let mountpoint = scene.directory("m");
     for signal in [Some(Signal::INT), Some(Signal::TERM), Some(Signal::KILL), None] {
         let mut mount = Process::spawn("mount", &mut scene.command("mount backing m --debug"));
@@ -158,7 +158,7 @@ fn in_the_foreground_it_logs_and_unmounts_however_it_ends() {
 
 #[test]
 fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     scene.directory("other");
     let (dead, server) = scene.mount_from("other", "dead", "");
     kill(server);
@@ -183,7 +183,7 @@ fn the_sweep_takes_dead_and_busy_mounts_and_no_others() {
 
 #[test]
 fn mounts_that_start_at_once_get_one_server() {
-    let Some(scene) = Scene::new() else { return };
+    let scene = Scene::new();
     let mount = |name| {
         scene.directory(name);
         Process::spawn("mount", &mut scene.command(&format!("mount backing {name} --background")))
@@ -194,7 +194,7 @@ fn mounts_that_start_at_once_get_one_server() {
 
 #[test]
 fn orders_from_another_mount_namespace_are_refused() {
-    let Some(mut scene) = Scene::new().filter(|_| rustix::process::geteuid().is_root()) else { return };
+    let mut scene = Scene::new();
     scene.mount("a", "");
     let mut settle = Command::new("unshare");
     scene.prepare(settle.arg("--mount").arg(binary("eggsctl")).args(["chaos", "settle", "m/a"]));
@@ -203,8 +203,8 @@ fn orders_from_another_mount_namespace_are_refused() {
 
 #[test]
 fn users_need_no_root() {
-    let Some(scene) = Scene::new().filter(|_| has("fusermount3")) else { return };
-    let Some(user) = OtherUser::new() else { return };
+    let scene = Scene::new();
+    let user = OtherUser::new();
     // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
     let mut script = Command::new("unshare");
     script.args(["--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh"]);
@@ -214,7 +214,7 @@ fn users_need_no_root() {
 
 #[test]
 fn a_cluster_is_a_backing() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     let up = Up::start(&scene.path("data"));
     up.ctl().ok("mkdir /shared");
     let options = format!("--cluster --shuckle {} {LATE}", up.address());

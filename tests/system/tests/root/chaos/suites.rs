@@ -8,7 +8,7 @@ use std::process::Command;
 use eggs_tests::{rng, rounds};
 use rand::Rng as _;
 
-use super::{Scene, finish, has};
+use super::{Scene, finish};
 
 /// Linux has two users of these names.
 const PJDFSTEST: &str = r#"
@@ -24,7 +24,7 @@ weights = { read = 9, write = 9, mapread = 9, mapwrite = 3, truncate = 3, punch_
 
 #[test]
 fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
-    let Some(mut scene) = Scene::new().filter(|_| has("pjdfstest")) else { return };
+    let mut scene = Scene::new();
     fs::set_permissions(scene.path(""), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(scene.path("settings"), PJDFSTEST).unwrap();
     let mount = scene.mount("a", "--preset none --allow-other");
@@ -43,7 +43,7 @@ fn a_mirror_agrees_with_its_backing_on_names_and_attributes() {
 /// With `classic` there is a second client, for which the former bytes are kept. The writer must see none of them (CH-2).
 #[test]
 fn one_client_reads_what_it_has_written() {
-    let Some(mut scene) = Scene::new().filter(|_| has("fsx")) else { return };
+    let mut scene = Scene::new();
     fs::write(scene.path("settings"), FSX).unwrap();
     let mut random = rng("fsx");
     for preset in ["none", "classic", "nfs"] {

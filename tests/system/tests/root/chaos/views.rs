@@ -25,7 +25,7 @@ fn errno<T>(result: io::Result<T>) -> Option<Errno> {
 
 #[test]
 fn clients_see_each_other_late_and_the_trace_says_why() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     for name in ["written", "moved", "removed"] {
         fs::write(scene.path("backing").join(name), "former").unwrap();
     }
@@ -66,7 +66,7 @@ fn clients_see_each_other_late_and_the_trace_says_why() {
 
 #[test]
 fn with_other_users_modes_and_owners_are_never_stale() {
-    let Some(mut scene) = Scene::new().filter(|_| rustix::process::geteuid().is_root()) else { return };
+    let mut scene = Scene::new();
     fs::write(scene.path("backing/f"), "former").unwrap();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --allow-other")).join("f"));
     fs::write(&a, "new").unwrap();
@@ -78,7 +78,7 @@ fn with_other_users_modes_and_owners_are_never_stale() {
 
 #[test]
 fn only_what_is_named_is_late_slow_or_fails() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, &format!("{LATE} --only *.late")));
     for name in ["f.late", "f"] {
         fs::write(a.join(name), "").unwrap();
@@ -105,7 +105,7 @@ fn only_what_is_named_is_late_slow_or_fails() {
 
 #[test]
 fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     let [a, b] = ["a", "b"].map(|client| scene.mount(client, "--preset nfs --debug"));
     let held = File::create(a.join("lock")).unwrap();
     held.lock().unwrap();
@@ -125,7 +125,7 @@ fn a_lock_is_waited_for_and_the_wait_can_be_ended() {
 
 #[test]
 fn a_removed_file_stays_until_it_is_closed() {
-    let Some(mut scene) = Scene::new() else { return };
+    let mut scene = Scene::new();
     let a = scene.mount("a", "--preset nfs");
     let mut open = File::create(a.join("f")).unwrap();
     fs::write(a.join("g"), "new").unwrap();
@@ -182,7 +182,7 @@ fn is_like_its_twin(scene: &mut Scene, name: &str, options: &str) -> bool {
 #[test]
 fn the_backing_is_what_the_successful_changes_make_it() {
     for round in 0..rounds(1) {
-        let Some(mut scene) = Scene::new() else { return };
+        let mut scene = Scene::new();
         assert!(is_like_its_twin(&mut scene, &format!("dropped{round}"), "--drop-prob 0.1"), "CH-1");
         // The one exception shows that the check can fail.
         assert!(!is_like_its_twin(&mut scene, "after", "--fail change:*:EIO:0.3:after"));

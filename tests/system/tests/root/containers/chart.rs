@@ -30,11 +30,11 @@ struct Release(Vec<Value>);
 struct Pod(Vec<(Container, Value)>);
 
 impl Release {
-    fn render(values: &str) -> Option<Release> {
+    fn render(values: &str) -> Release {
         let arguments =
             ["template", "files", "deploy/kubernetes/chart", "--namespace=storage", "--set", values];
-        let json = output("python3", &["-c", TO_JSON], &output("helm", &arguments, b"")?)?;
-        Some(Release(serde_json::from_slice(&json).unwrap()))
+        let json = output("python3", &["-c", TO_JSON], &output("helm", &arguments, b""));
+        Release(serde_json::from_slice(&json).unwrap())
     }
 
     fn only(&self, kind: &str) -> &Value {
@@ -244,10 +244,8 @@ fn scrape(release: &Release, node: &Node, pods: [(&str, &Pod); 3]) {
 
 #[test]
 fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
-    let Some(mut release) = Release::render("monitoring.serviceMonitor.enabled=true,s3.enabled=true") else {
-        return;
-    };
-    let Some(node) = Node::new(SPARE + 1) else { return };
+    let mut release = Release::render("monitoring.serviceMonitor.enabled=true,s3.enabled=true");
+    let node = Node::new(SPARE + 1);
     let (hosts, [first, second, _third]) = release.start_hosts(&node);
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
     let (mut mount, cache) = (pod.start(&node, 0), pod.start(&node, 1));
@@ -292,8 +290,8 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
 
 #[test]
 fn mounts_of_the_chart_work_with_a_login_instead_of_the_secret() {
-    let Some(mut release) = Release::render("mount.loginSecret=nodes") else { return };
-    let Some(node) = Node::new(MOUNT + 1) else { return };
+    let mut release = Release::render("mount.loginSecret=nodes");
+    let node = Node::new(MOUNT + 1);
     let (hosts, _processes) = release.start_hosts(&node);
     let host = &hosts[0].0[0].0;
     release.add_login(&node, host, "nodes", "--role=writer");
@@ -308,10 +306,8 @@ fn mounts_of_the_chart_work_with_a_login_instead_of_the_secret() {
 
 #[test]
 fn gateways_of_the_chart_encrypt_with_the_certificate_of_a_secret() {
-    let Some(mut release) = Release::render("s3.enabled=true,s3.loginSecret=gateway,s3.tlsSecret=tls") else {
-        return;
-    };
-    let Some(node) = Node::new(GATEWAY + 1) else { return };
+    let mut release = Release::render("s3.enabled=true,s3.loginSecret=gateway,s3.tlsSecret=tls");
+    let node = Node::new(GATEWAY + 1);
     let (hosts, _processes) = release.start_hosts(&node);
     let (host, address) = (&hosts[0].0[0].0, node.network.address(GATEWAY));
     let [key, certificate] = ["/var/lib/eggsfs/tls.key", "/var/lib/eggsfs/tls.crt"];
@@ -329,7 +325,7 @@ fn gateways_of_the_chart_encrypt_with_the_certificate_of_a_secret() {
 #[test]
 fn the_chart_has_the_alerts_and_the_dashboard_of_the_checkout() {
     let values = "monitoring.prometheusRule.enabled=true,monitoring.grafanaDashboard.enabled=true";
-    let Some(release) = Release::render(values) else { return };
+    let release = Release::render(values);
     let read = |path: &str| std::fs::read_to_string(checkout().join(path)).unwrap();
     let dashboard = text(&release.only("ConfigMap")["data"]["eggsfs.json"]);
     assert_eq!(dashboard.trim(), read("deploy/monitoring/grafana.json").trim());

@@ -44,8 +44,8 @@ fn container(node: &Node, service: &Value, host: usize) -> Container {
 #[test]
 fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
     let arguments = ["--file", "deploy/container/compose.yaml", "config", "--format", "json"];
-    let Some(file) = output("docker-compose", &arguments, b"") else { return };
-    let Some(node) = Node::new(SERVICES.len()) else { return };
+    let file = output("docker-compose", &arguments, b"");
+    let node = Node::new(SERVICES.len());
     let file: Value = serde_json::from_slice(&file).unwrap();
     assert!(file["services"].as_object().unwrap().keys().eq(SERVICES));
     let service = |number: usize| &file["services"][SERVICES[number]];

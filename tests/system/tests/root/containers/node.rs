@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use eggs_tests::{
-    DISK_BYTES, Network, Outcome, Process, TOO_LONG, binary, bytes, can_mount, checkout, run, scratch, until,
+    DISK_BYTES, Network, Outcome, Process, TOO_LONG, binary, bytes, checkout, run, scratch, until,
 };
 use rustix::process::Signal;
 
@@ -55,9 +55,8 @@ pub fn image_user() -> (u32, Vec<String>) {
 }
 
 impl Node {
-    /// `None` if this machine does not allow it; the test is then skipped.
-    pub fn new(addresses: usize) -> Option<Node> {
-        let network = can_mount().then(|| Network::new(addresses))??;
+    pub fn new(addresses: usize) -> Node {
+        let network = Network::new(addresses);
         let folder = scratch();
         let path = |name: &str| folder.path().join(name);
         for name in ["root", "volumes"] {
@@ -71,7 +70,7 @@ impl Node {
         command.args(["--", "sh", "-c", "echo ready; exec sleep 1200"]);
         let holder = Process::spawn("node", &mut command);
         holder.wait_for("ready", TOO_LONG, |line| (line == "ready").then_some(()));
-        Some(Node { holder, network, folder })
+        Node { holder, network, folder }
     }
 
     /// Where this process finds a path of the node.

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use eggs_client::{Cache, CacheSettings, Client};
 use eggs_tests::{
-    MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, can_mount, files_below, run, runtime, scratch, until,
+    MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, files_below, run, runtime, scratch, until,
 };
 use rustix::process::Signal;
 
@@ -167,7 +167,7 @@ fn files_that_are_flipped_cut_swapped_and_deleted_under_readers_are_misses() {
 fn a_frozen_full_or_read_only_disk_fails_no_read() {
     let folder = scratch();
     let directory = folder.path().join("cache");
-    let Some(disk) = SlowDisk::mount(&directory, 64 << 20) else { return };
+    let disk = SlowDisk::mount(&directory, 64 << 20);
     let up = Up::start(&folder.path().join("data"));
     let (all, cache) = (store(&up, &SIZES), open(&directory, 0));
     runtime().block_on(async {
@@ -264,9 +264,6 @@ fn commands_warm_list_drop_and_prune() {
 
 #[test]
 fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let (all, settings) = (store(&up, &[SIZES[0], SIZES[1], SIZES[2], 5]), folder.path().join("mount.toml"));
@@ -313,9 +310,6 @@ fn an_offline_mount_reads_what_it_has_read_and_never_undoes_its_changes() {
 
 #[test]
 fn a_mount_takes_settings_from_a_file_and_from_variables() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

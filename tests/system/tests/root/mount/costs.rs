@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
-use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, bytes, can_mount, get, reserve_port, scratch, until};
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, scratch, until};
 use rustix::fs::{FallocateFlags, SeekFrom, copy_file_range, fallocate, seek};
 
 const MIB: usize = 1 << 20;
@@ -23,9 +23,6 @@ struct Hosts {
 
 impl Hosts {
     fn run(test: impl FnOnce(&Hosts)) {
-        if !can_mount() {
-            return;
-        }
         let folder = scratch();
         let up = Up::start(&folder.path().join("data"));
         let (here, there, metrics) = (folder.path().join("one"), folder.path().join("other"), reserve_port());

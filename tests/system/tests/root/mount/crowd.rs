@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-use eggs_tests::{Up, bytes, can_mount, rounds, scratch};
+use eggs_tests::{Up, bytes, rounds, scratch};
 
 use super::{names, two_mounts};
 
@@ -39,9 +39,6 @@ fn is_whole(contents: &[u8]) -> bool {
 
 #[test]
 fn a_hundred_readers_and_writers_do_not_block_each_other() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     for _ in 0..rounds(1) {
@@ -126,7 +123,7 @@ fn write(directory: &Path, writer: usize) {
     }
 }
 
-/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few times (docs/use/mount.md).
+/// Opens the log. If the programs of the other mount save it again and again meanwhile, that may fail a few times (docs/reference/limits.md).
 fn append(log: &Path) -> File {
     let mut tries = (0..100).map(|_| OpenOptions::new().append(true).create(true).open(log));
     let is_final = |opened: &io::Result<File>| {

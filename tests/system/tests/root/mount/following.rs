@@ -6,16 +6,13 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 use std::process::Command;
 
-use eggs_tests::{Process, TOO_LONG, Up, bytes, can_mount, scratch, until};
+use eggs_tests::{Process, TOO_LONG, Up, bytes, scratch, until};
 
 use super::writing::script;
-use super::{has, names, two_mounts};
+use super::{names, two_mounts};
 
 /// Runs a test with the same directory in two mounts.
 fn on_two_hosts(options: &[&str], test: impl FnOnce(&Path, &Path)) {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), options);
@@ -129,16 +126,9 @@ fn the_first_line_replaces_an_older_log_unless_the_job_is_killed() {
     });
 }
 
+/// Kernels before 6.16 do not wait for the pages of a mapping.
 #[test]
 fn a_mapping_is_stored_when_its_program_has_ended() {
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = release.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
-    if version < vec![6, 16] {
-        return eggs_testkit::skip(format_args!("this kernel does not wait for the pages of a mapping"));
-    }
-    if !has("python3") {
-        return;
-    }
     on_two_hosts(&[], |here, there| {
         for byte in 1..=5u8 {
             script("mapping.py", &[&here.join("f"), Path::new(&byte.to_string())]).ok();

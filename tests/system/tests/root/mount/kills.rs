@@ -12,8 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use eggs_tests::{
-    Daemons, MountedDirectory, Process, TOO_LONG, Up, assert_same_tree, bytes, can_mount, rng, rounds,
-    scratch, until,
+    Daemons, MountedDirectory, Process, TOO_LONG, Up, assert_same_tree, bytes, rng, rounds, scratch, until,
 };
 use rand::Rng;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -133,9 +132,6 @@ fn kill_writers(mut writers: Vec<Writer>, sources: &Sources, other: &MountedDire
 
 #[test]
 fn programs_are_killed_while_they_write() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
@@ -154,9 +150,6 @@ fn programs_are_killed_while_they_write() {
 
 #[test]
 fn the_mount_process_is_killed_while_programs_write() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
@@ -180,9 +173,6 @@ fn the_mount_process_is_killed_while_programs_write() {
 
 #[test]
 fn every_daemon_is_killed_while_programs_read_and_write() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let mut daemons = Daemons::start(&folder.path().join("cluster"));
     let sources = Sources::make(folder.path().join("sources"), &SIZES[..3]);

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, can_mount, forget_peak, peak_bytes, scratch, until};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, forget_peak, peak_bytes, scratch, until};
 use rustix::fs::{FallocateFlags, fallocate};
 
 const MIB: usize = 1 << 20;
@@ -17,9 +17,6 @@ const LARGE_MIB: usize = COPY_MIB_MAX * 5 / 4;
 
 #[test]
 fn a_change_in_the_middle_of_a_large_file_takes_little_memory() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let (local, part) = (folder.path().join("local"), bytes(MIB, 1));
     let mut file = File::create(&local).unwrap();
@@ -57,9 +54,6 @@ fn a_change_in_the_middle_of_a_large_file_takes_little_memory() {
 fn a_third_long_copy_waits_for_one_of_the_others() {
     /// Files that are longer go to the cluster while they are written.
     const STREAMED_MIB: usize = 16;
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let room = (2 * STREAMED_MIB * MIB).to_string();
@@ -97,9 +91,6 @@ fn files_that_are_written_in_order_are_longer_than_the_staging_size() {
     const PARTS: usize = 24;
     const LENGTH: u64 = (PARTS * MIB) as u64;
     type Begin = fn(&mut File);
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--staging-size", "8M"]);

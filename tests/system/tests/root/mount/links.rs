@@ -6,16 +6,19 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::process::Command;
 
-use eggs_tests::{Ctl, TOO_LONG, Up, bytes, can_mount, run, scratch};
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, run, scratch, until_hard_links_are_allowed};
 use rustix::fs::{FlockOperation, flock};
 
-use super::{has, two_mounts};
-use crate::links::prepare;
+use super::two_mounts;
+
+/// Makes `/one` and `/other` once the new cluster has its policies.
+fn prepare(up: &Up) -> Ctl {
+    until_hard_links_are_allowed(up);
+    up.ctl().ok("mkdir /one /other");
+    up.ctl()
+}
 
 fn in_two_mounts(test: impl FnOnce(&Ctl, &Path, &Path)) {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = prepare(&up);
@@ -125,11 +128,9 @@ fn cp_tar_and_git_make_links() {
         git clone -q . ../../other/clone
         cd "$0/other/clone"; git fsck --strict
         test "$(find .git/objects -type f -links 2 | wc -l)" = 3"#;
-    if has("git") {
-        in_two_mounts(|_, here, there| {
-            run(Command::new("bash").args(["-ec", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG).ok();
-        });
-    }
+    in_two_mounts(|_, here, there| {
+        run(Command::new("bash").args(["-ec", SCRIPT]).arg(there).current_dir(here), b"", TOO_LONG).ok();
+    });
 }
 
 #[test]

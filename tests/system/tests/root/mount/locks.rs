@@ -6,13 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_tests::{
-    Cut, Hosts, HostsConfig, MountedDirectory, Network, Process, TOO_LONG, Up, can_mount, checkout, rng,
-    rounds, run, scratch, until,
+    Cut, Hosts, HostsConfig, MountedDirectory, Network, Process, TOO_LONG, Up, checkout, rng, rounds, run,
+    scratch, until,
 };
 use rand::Rng as _;
 use rustix::process::Signal;
-
-use super::has;
 
 /// No lock expires while a test runs.
 const PATIENT: &[&str] = &["--lock-ttl", "10min", "--meta-ttl", "1h"];
@@ -26,9 +24,6 @@ fn python<'a>(function: &str, mounts: impl IntoIterator<Item = &'a MountedDirect
 }
 
 fn with_mounts<const N: usize>(options: [&[&str]; N], test: impl FnOnce(&Up, [MountedDirectory; N])) {
-    if !can_mount() || !has("python3") || !has("flock") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount =
@@ -168,10 +163,7 @@ fn sqlite_keeps_every_commit_while_mounts_are_stopped() {
 
 #[test]
 fn sqlite_keeps_every_commit_through_partitions() {
-    if !can_mount() || !has("python3") {
-        return;
-    }
-    let Some(network) = Network::new(3).map(Arc::new) else { return };
+    let network = Arc::new(Network::new(3));
     let (folder, config) =
         (scratch(), HostsConfig { network: Some(Arc::clone(&network)), ..HostsConfig::new(1) });
     let cluster = Hosts::start(folder.path(), config);

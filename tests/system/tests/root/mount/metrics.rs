@@ -2,13 +2,10 @@
 
 use std::fs;
 
-use eggs_tests::{MountedDirectory, Up, bytes, can_mount, get, reserve_port, scratch};
+use eggs_tests::{MountedDirectory, Up, bytes, get, reserve_port, scratch};
 
 #[test]
 fn a_mount_counts_requests_errors_and_bytes() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());

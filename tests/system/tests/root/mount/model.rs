@@ -9,7 +9,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, sym
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use eggs_tests::{MountedDirectory, Up, bytes, can_mount, rng, rounds, scratch};
+use eggs_tests::{MountedDirectory, Up, bytes, rng, rounds, scratch};
 use rand::Rng;
 use rand::seq::IndexedRandom as _;
 use rustix::fs::RenameFlags;
@@ -182,9 +182,6 @@ fn steps_that_do_not_matter_are_left_out() {
 
 #[test]
 fn random_calls_end_as_in_memory() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let memory = Path::new("/dev/shm");
     let memory = if memory.is_dir() { memory } else { folder.path() };

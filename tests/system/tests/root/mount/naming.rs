@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 
-use eggs_tests::{Ctl, TOO_LONG, Up, bytes, can_mount, run, scratch};
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, run, scratch};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, XattrFlags, getxattr, linkat, setxattr};
 use rustix::io::Errno;
 
@@ -15,9 +15,6 @@ use super::{names, rename, two_mounts};
 
 /// Both kernels believe names for the whole test, so that each race is lost however slow the machine is.
 fn on_two_hosts(test: impl FnOnce(&Ctl, &Path, &Path)) {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mounts = two_mounts(up.address(), folder.path(), &["--meta-ttl", "1h"]);

@@ -4,16 +4,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
 use std::process::Command;
 
-use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, can_mount, run, scratch, until, write_private};
+use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, run, scratch, until, write_private};
 
 use super::InBackground;
 
 #[test]
 fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
     const MOVES: usize = 8;
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -41,9 +38,6 @@ fn a_directory_that_was_moved_elsewhere_can_be_moved_on() {
 /// the directory once it has failed, and that brings it to its new place.
 #[test]
 fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -69,9 +63,6 @@ fn a_directory_with_a_program_in_it_is_moved_on_by_the_second_mv() {
 
 #[test]
 fn a_reader_cannot_open_a_file_to_write_it() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let (ctl, login) = (up.ctl().in_folder(folder.path()), folder.path().join("login"));
@@ -96,9 +87,6 @@ fn a_reader_cannot_open_a_file_to_write_it() {
 
 #[test]
 fn a_close_that_has_stored_nothing_is_counted() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

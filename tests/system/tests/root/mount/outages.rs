@@ -7,20 +7,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use eggs_client::Client;
-use eggs_tests::{
-    Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, can_mount, run, runtime, scratch, until,
-};
+use eggs_tests::{Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, run, runtime, scratch, until};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
 /// More than a mount keeps in memory of what is written to a file.
 const STAGED: usize = 1 << 20;
+/// Longer than a writer waits for room.
+const OUTAGE: Duration = Duration::from_secs(7);
 
 #[test]
 fn a_read_times_out_and_the_next_one_works() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let mut up = Up::start(&folder.path().join("data"));
     let contents = bytes(3 << 20, 1);
@@ -54,10 +51,11 @@ fn a_write_waits_for_the_disks_of_a_cluster_that_was_away_for_long() {
     let client = runtime.block_on(connecting).unwrap();
     let root = runtime.block_on(client.directory("/")).unwrap();
     ["blockd-a", "blockd-b", "shard"].into_iter().for_each(|name| daemons.kill(name));
+    let mut write = Box::pin(root.make("f").file(contents.clone()));
+    let early = runtime.block_on(async { tokio::time::timeout(OUTAGE, &mut write).await });
+    assert!(early.is_err(), "the write has stopped waiting");
     std::thread::scope(|scope| {
-        let writer = scope.spawn(|| runtime.block_on(root.make("f").file(contents.clone())));
-        // Longer than a writer waits for room.
-        std::thread::sleep(Duration::from_secs(7));
+        let writer = scope.spawn(|| runtime.block_on(write));
         daemons.launch("shard");
         daemons.ctl().ok("ls /");
         ["blockd-a", "blockd-b"].into_iter().for_each(|name| daemons.launch(name));
@@ -84,12 +82,9 @@ impl Drop for Frozen<'_> {
 
 #[test]
 fn a_dead_cache_directory_fails_only_the_writes_that_need_it() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let cache = folder.path().join("m.cache");
-    let Some(_disk) = SlowDisk::mount(&cache, 64 << 20) else { return };
+    let _disk = SlowDisk::mount(&cache, 64 << 20);
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);

@@ -4,15 +4,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::process::Command;
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, can_mount, run, scratch, until};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, run, scratch, until};
 
 use super::names;
 
 #[test]
 fn snapshots_are_listed_and_read_by_name() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -63,9 +60,6 @@ fn snapshots_are_listed_and_read_by_name() {
 
 #[test]
 fn a_time_that_is_relative_moves_on() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
@@ -87,9 +81,6 @@ fn a_time_that_is_relative_moves_on() {
 
 #[test]
 fn a_real_directory_can_be_called_eggs() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -117,6 +108,22 @@ fn a_real_directory_can_be_called_eggs() {
     assert_eq!(fs::read(other.path().join(".eggs/dead")).unwrap(), b"real");
     assert_eq!(fs::read(other.path().join(".eggs/at/now/.eggs/f")).unwrap(), b"f");
     other.stop();
+    mount.stop();
+    up.stop();
+}
+
+#[test]
+fn a_snapshot_is_mounted_after_the_names_above_it_were_removed_and_purged() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /top/p/u /top/q");
+    ctl.run_with(["put", "-", "/top/p/u/f"], b"then").ok();
+    ctl.ok("snapshot create kept /top/p/u");
+    ctl.ok("rm -r /top");
+    drop(ctl.run(["purge", "/", "--yes"]).code(1));
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--at", "kept"]);
+    assert_eq!(fs::read_to_string(mount.path().join("top/p/u/f")).unwrap(), "then");
     mount.stop();
     up.stop();
 }

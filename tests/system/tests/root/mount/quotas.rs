@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::Path;
 
-use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, can_mount, scratch, until};
+use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, scratch, until};
 use rustix::fs::{AtFlags, CWD, FallocateFlags, Mode, OFlags, fallocate, linkat, statvfs};
 
 const MIB: u64 = 1 << 20;
@@ -23,9 +23,6 @@ fn df(path: &Path) -> [u64; 4] {
 }
 
 fn programs_meet_a_quota(options: &[&str]) {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -95,9 +92,6 @@ fn programs_get_edquot_while_changes_are_queued() {
 
 #[test]
 fn a_new_quota_stops_a_file_that_is_being_written() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use eggs_proto::Time;
-use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, can_mount, runtime, scratch, until};
+use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, runtime, scratch, until};
 use rustix::io::Errno;
 
 /// A tree whose two files say which it is.
@@ -34,9 +34,6 @@ fn mount_of(up: &Up, path: &str, mountpoint: &Path) -> MountedDirectory {
 
 #[test]
 fn a_mount_follows_its_path() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -83,9 +80,6 @@ fn a_mount_follows_its_path() {
 
 #[test]
 fn a_directory_of_a_replaced_tree_is_never_empty() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -122,9 +116,6 @@ fn a_directory_of_a_replaced_tree_is_never_empty() {
 #[test]
 fn a_listing_of_the_root_is_of_one_tree() {
     const FILES: usize = 1000;
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -162,9 +153,6 @@ pub fn begin_removal(up: &Up, path: &str) {
 
 #[test]
 fn the_name_of_a_replaced_tree_is_no_path_to_it() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -197,9 +185,6 @@ fn the_name_of_a_replaced_tree_is_no_path_to_it() {
 #[test]
 fn readers_always_find_one_of_the_trees() {
     const PUBLISHES: usize = 4;
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

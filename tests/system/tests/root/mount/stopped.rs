@@ -8,18 +8,15 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, can_mount, scratch, until};
+use eggs_tests::{MountedDirectory, Process, TOO_LONG, Up, Watchdog, binary, scratch, until};
 
+use super::two_mounts;
 use super::writing::script;
-use super::{has, two_mounts};
 
 const BLIND: &str = "cannot tell who closes files";
 
 /// Runs `closers.py`, and `then` with what it has left.
 fn end_writers(options: &[&str], then: impl FnOnce(&Up)) {
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let one = MountedDirectory::start(up.address(), &folder.path().join("one"), options);
@@ -67,9 +64,6 @@ for n in range(100):
     database.execute('insert into t values (?)', (n,))
 os.kill(os.getpid(), int(sys.argv[4]))";
     const COUNT: &str = "import sqlite3, sys; print(*sqlite3.connect(sys.argv[1]).execute('select count(*) from t').fetchone())";
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
@@ -94,12 +88,6 @@ os.kill(os.getpid(), int(sys.argv[4]))";
 
 #[test]
 fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
-    if !can_mount() || !has("unshare") || !has("setpriv") {
-        return;
-    }
-    if !rustix::process::geteuid().is_root() {
-        return eggs_testkit::skip("namespaces and capabilities need root");
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -138,9 +126,6 @@ fn a_mount_that_cannot_see_its_programs_empties_no_file_and_says_so() {
 
 #[test]
 fn a_new_file_has_no_empty_version_in_the_past() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
@@ -174,9 +159,6 @@ fn a_new_file_has_no_empty_version_in_the_past() {
 
 #[test]
 fn a_new_file_stays_usable_when_its_placeholder_is_gone() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
@@ -207,9 +189,6 @@ fn a_new_file_stays_usable_when_its_placeholder_is_gone() {
 
 #[test]
 fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mut mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);
@@ -226,9 +205,6 @@ fn a_program_that_outlasts_its_mount_is_not_told_that_its_file_is_stored() {
 
 #[test]
 fn what_was_written_in_a_directory_that_is_gone_can_be_undeleted() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();

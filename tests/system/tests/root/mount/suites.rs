@@ -7,12 +7,9 @@ use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{
-    MountedDirectory, SlowDisk, TOO_LONG, Up, can_mount, checkout, rng, rounds, run, runtime, scratch,
-    until_upgraded,
+    MountedDirectory, SlowDisk, TOO_LONG, Up, checkout, rng, rounds, run, runtime, scratch, until_upgraded,
 };
 use rand::Rng as _;
-
-use super::has;
 
 /// The tests of pjdfstest that fail in a mount and not on ext4, each with the reason.
 const DIFFERENCES: &str = "tests/system/tests/root/mount/differences.txt";
@@ -64,12 +61,9 @@ const AT_TIMES: &str = "at times: ";
 
 #[test]
 fn names_and_attributes_are_as_on_ext4() {
-    if !can_mount() || !has("pjdfstest") {
-        return;
-    }
     let folder = scratch();
     let ext4 = folder.path().join("ext4");
-    let Some(_disk) = SlowDisk::mount(&ext4, EXT4_BYTES) else { return };
+    let _disk = SlowDisk::mount(&ext4, EXT4_BYTES);
     let settings = folder.path().join("pjdfstest.toml");
     fs::write(&settings, PJDFSTEST).unwrap();
     let up = Up::start(&folder.path().join("data"));
@@ -139,9 +133,6 @@ fn failed_tests_are_found_with_what_they_said() {
 
 #[test]
 fn a_file_is_changed_at_random() {
-    if !can_mount() || !has("fsx") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("fsx");

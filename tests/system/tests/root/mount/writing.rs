@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use eggs_tests::{
-    MountedDirectory, Outcome, TOO_LONG, Tree, Up, assert_same_tree, bytes, can_mount, checkout, run,
-    scratch, until,
+    MountedDirectory, Outcome, TOO_LONG, Tree, Up, assert_same_tree, bytes, checkout, run, scratch, until,
 };
 use rustix::fs::{FallocateFlags, OFlags, SeekFrom as SeekTo, fallocate, fcntl_setfl, seek};
 
-use super::{has, two_mounts};
+use super::two_mounts;
 
 /// Runs a program in a folder, without settings of this user.
 fn program(name: &str, folder: &Path, arguments: &[&str]) -> Outcome {
@@ -38,9 +37,6 @@ fn text(path: &Path) -> &str {
 
 #[test]
 fn trees_are_copied_and_unpacked() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let tree = Tree::generate(&folder.path().join("tree"));
     let up = Up::start(&folder.path().join("data"));
@@ -67,9 +63,6 @@ fn trees_are_copied_and_unpacked() {
 
 #[test]
 fn git_and_vim_work() {
-    if !can_mount() || !has("git") {
-        return;
-    }
     let folder = scratch();
     let source = folder.path().join("source");
     fs::create_dir(&source).unwrap();
@@ -97,20 +90,15 @@ fn git_and_vim_work() {
     git(&clone, "fsck --full --strict");
     assert_eq!(git(&clone, "log --oneline main").lines().count(), 2);
 
-    if has("vim") {
-        let words = ["-es", "-u", "NONE", "-i", "NONE", "1.txt", "-c", "%s/1/2/", "-c", "wq"];
-        program("vim", &clone, &words).ok();
-        assert_eq!(fs::read_to_string(clone.join("1.txt")).unwrap(), "2\n".repeat(100));
-    }
+    let words = ["-es", "-u", "NONE", "-i", "NONE", "1.txt", "-c", "%s/1/2/", "-c", "wq"];
+    program("vim", &clone, &words).ok();
+    assert_eq!(fs::read_to_string(clone.join("1.txt")).unwrap(), "2\n".repeat(100));
     mount.stop();
     up.stop();
 }
 
 #[test]
 fn databases_work() {
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
@@ -122,9 +110,6 @@ fn databases_work() {
 
 #[test]
 fn appending_counts_as_it_is_at_each_write() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
@@ -150,9 +135,6 @@ fn appending_counts_as_it_is_at_each_write() {
 /// Otherwise tar says that the file changed as it was read, and git reads it again.
 #[test]
 fn a_file_that_was_closed_keeps_its_times() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
@@ -184,9 +166,6 @@ fn a_file_that_was_closed_keeps_its_times() {
 
 #[test]
 fn files_are_changed_in_every_way() {
-    if !can_mount() || !has("python3") {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl().in_folder(folder.path());
@@ -273,9 +252,6 @@ fn files_are_changed_in_every_way() {
 
 #[test]
 fn two_mounts_see_what_the_other_has_closed() {
-    if !can_mount() {
-        return;
-    }
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let mounts = two_mounts(up.address(), folder.path(), &["--meta-ttl", "5s"]);

@@ -25,12 +25,8 @@ fn blocks_are_made_and_rebuilt() {
 fn so_they_are_on_an_old_processor() {
     let mut emulated = std::process::Command::new("qemu-x86_64");
     emulated.args(["-cpu", "Nehalem"]).arg(std::env::current_exe().unwrap());
-    let output = match emulated.args(["--exact", "blocks_are_made_and_rebuilt"]).output() {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return eggs_testkit::skip("there is no qemu-x86_64 (Debian's qemu-user)");
-        }
-        output => output.unwrap(),
-    };
+    let test = "foreign::old_processor::blocks_are_made_and_rebuilt";
+    let output = emulated.args(["--exact", test]).output().expect("qemu-x86_64");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.contains("1 passed"), "{}: {said}", output.status);
 }

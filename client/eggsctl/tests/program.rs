@@ -1,0 +1,24 @@
+//! The program without a cluster.
+//!
+//! `cargo test` builds a package's program only if the package has a test in this directory, and `tests/quick`
+//! runs that program.
+
+use std::process::{Command, Output};
+
+fn eggsctl(argument: &str) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_eggsctl")).env_clear().arg(argument).output().unwrap()
+}
+
+#[test]
+fn it_prints_its_version_without_any_environment() {
+    let output = eggsctl("--version");
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains(env!("CARGO_PKG_VERSION")), "{output:?}");
+}
+
+#[test]
+fn a_mistyped_command_gets_a_suggestion() {
+    let output = eggsctl("undelte");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("undelete"), "{output:?}");
+}

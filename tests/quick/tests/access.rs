@@ -1,0 +1,135 @@
+//! Users, their grants, and what a limited user is refused.
+
+use std::path::Path;
+
+use eggs_tests::{Ctl, Up, scratch, write_private};
+use serde_json::Value;
+
+/// `eggsctl` as a new user without a role.
+fn limited(ctl: &Ctl, folder: &Path, name: &str) -> Ctl {
+    write_private(&folder.join(name), &ctl.add_user(name, "none"));
+    ctl.with_login(folder.join(name))
+}
+
+/// Some fields of each row of a list, joined by blanks.
+fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
+    let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let row = |row: &Value| Vec::from_iter(fields.iter().map(|field| word(&row[field]))).join(" ");
+    list.as_array().unwrap().iter().map(row).collect()
+}
+
+#[test]
+fn admins_grant_and_revoke_and_users_see_their_own() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let (ann, bob) = (limited(&ctl, folder.path(), "ann"), limited(&ctl, folder.path(), "bob"));
+    ctl.ok("mkdir -p /team/x /team/y");
+    assert_eq!(ann.ok("whoami --json").json()["role"], "none");
+    assert_eq!(ann.ok("grants").text(), "no grants\n");
+    ctl.refused("grant eve /team/x reader", &["there is no user eve"]);
+    ctl.refused("grant ann /team/z reader", &["no such file"]);
+    for grant in ["ann /team/x admin", "ann /team/y reader", "bob /team/y writer", "anonymous /team/y reader"]
+    {
+        ctl.ok(&format!("grant {grant}"));
+    }
+    let grants = |ctl: &Ctl, user: &str| {
+        rows(
+            &ctl.ok(format!("grants --json {user}").trim()).json(),
+            &["user", "path", "role", "ready", "found"],
+        )
+    };
+    assert_eq!(grants(&ctl, "").len(), 4);
+    assert_eq!(grants(&ann, ""), ["ann /team/x admin true true", "ann /team/y reader true true"]);
+    assert_eq!(grants(&ann, "ann"), grants(&ctl, "ann"));
+    for command in
+        ["grants bob", "grant bob /team/x reader", "revoke bob /team/y", "s3 key list", "status", "events"]
+    {
+        let refused = ann.run(command.split(' ')).code(1);
+        assert!(refused.stderr.contains("permission denied"), "{command}: {refused:?}");
+    }
+
+    ctl.ok("mv /team/y /team/w");
+    assert_eq!(grants(&ctl, "bob"), ["bob /team/w writer true true"]);
+    assert_eq!(grants(&bob, ""), ["bob /team/y writer true false"], "bob cannot list /team");
+    ctl.ok("revoke bob /team/w");
+    ctl.refused("revoke bob /team/w", &["bob has no grant"]);
+    ctl.ok("rmdir /team/w");
+    ctl.ok("revoke anonymous /team/y");
+    ctl.ok("user rm ann");
+    assert_eq!(grants(&ctl, ""), [""; 0]);
+    let audit = ctl.ok("events --audit").text();
+    for words in ["ann with the role admin in /team/x", "bob in /team/w"] {
+        assert!(audit.contains(words), "{words}: {audit}");
+    }
+    up.stop();
+}
+
+#[test]
+fn grants_with_the_same_path_are_revoked_by_inode() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.add_user("ann", "none");
+    let grants = |field| rows(&ctl.ok("grants --json").json(), &[field]);
+    for command in ["mkdir /x", "grant ann /x writer", "s3 key add ann --root /x --json"] {
+        ctl.ok(command);
+    }
+    for command in ["rmdir /x", "mkdir /x", "grant ann /x writer"].repeat(2) {
+        ctl.ok(command);
+    }
+    assert_eq!(grants("found"), ["false", "false", "true"]);
+    assert_eq!(rows(&ctl.ok("s3 key list --json").json(), &["root", "found"]), ["/x false"]);
+    assert!(ctl.ok("s3 key list").text().contains("moved or deleted"));
+    let inodes = grants("inode");
+    assert!(ctl.ok("grants").text().contains(&inodes[0]));
+    ctl.ok(&format!("revoke ann --inode {}", inodes[0]));
+    ctl.refused(&format!("revoke ann --inode {}", inodes[0]), &["ann has no grant"]);
+    assert_eq!(grants("inode"), inodes[1..]);
+
+    ctl.ok("rmdir /x");
+    ctl.run_with(["put", "-", "/x"], b"a file").ok();
+    ctl.refused("revoke ann /x", &["2 grants", "inode"]);
+    ctl.ok(&format!("revoke ann --inode {}", inodes[1]));
+    ctl.ok("revoke ann /x");
+    assert_eq!(grants("inode"), [""; 0]);
+    up.stop();
+}
+
+/// RG-37.
+#[test]
+fn an_admin_of_an_area_lowers_daily_and_weekly_but_does_not_raise_them() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("mkdir -p /x/below");
+    ctl.ok("grant ann /x admin");
+    let set = |ctl: &Ctl, words: &str| ctl.run(format!("policy set {words}").split(' '));
+    let _ = set(&ctl, "/x daily=7").code(0);
+    for words in ["/x daily=7 keep=40d", "/x daily=3", "/x/below weekly=0"] {
+        let _ = set(&ann, words).code(0);
+    }
+    for words in ["/x daily=4", "/x weekly=1", "/x/below daily=1"] {
+        set(&ann, words).refused(&["raising", "in the whole cluster"]);
+    }
+    up.stop();
+}
+
+#[test]
+fn refusals_name_the_directories_that_a_limited_user_cannot_list() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("mkdir -p /team/x/deep");
+    ctl.ok("grant ann /team/x writer");
+    ann.refused("log /team/x", &["kept in its directory", "no grant covers /team"]);
+    for path in ["/team/x/deep", "/team/x", "/team"] {
+        ctl.ok(&format!("quota set {path} --bytes 1K"));
+        ann.run_with(["put", "-", "/team/x/deep/f"], &[7; 2000])
+            .refused(&[&format!("quota exceeded ({path} has")]);
+        ctl.ok(&format!("quota set {path} --bytes none"));
+    }
+    up.stop();
+}

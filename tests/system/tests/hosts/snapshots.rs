@@ -1,0 +1,19 @@
+//! Snapshots that the command line of an earlier release has made.
+
+use eggs_tests::{Up, old_programs, scratch};
+
+#[test]
+fn snapshots_keep_their_ways_if_made_with_0_2_0() {
+    let old = old_programs("0.2.0");
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, old_ctl) = (up.ctl(), up.ctl().with_programs(old));
+    old_ctl.ok("mkdir -p /p/u");
+    old_ctl.run_with(["put", "-", "/p/u/f"], b"then").ok();
+    let at = old_ctl.ok("snapshot create --json s /p/u").json()["at_ns"].clone();
+    old_ctl.ok("mv /p/u /p/old");
+    ctl.refused("purge / --yes", &["/p/u", "snapshot s keeps it"]);
+    assert_eq!(old_ctl.ok(&format!("cat --at {at} /p/u/f")).text(), "then");
+    assert_eq!(ctl.ok("cat --at s /p/u/f").text(), "then");
+    up.stop();
+}
