@@ -54,7 +54,7 @@ impl Hosts {
         let status = report("status");
         let reasons = status["reasons"].as_array().map(Vec::as_slice);
         matches!(reasons, Some([only]) if only["kind"] == "exposed")
-            && report("repairs")["janitors"].as_array().is_some_and(Vec::is_empty)
+            && report("repairs").get("janitor").is_some_and(|janitor| janitor["alive"] != true)
     }
 
     /// What the cluster's map says that is not so any more, or not yet.
