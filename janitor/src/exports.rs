@@ -133,10 +133,11 @@ async fn round(context: &Arc<Context>, export: &pb::Export, pause: &mut Duration
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
     match &sent {
         Ok(_) => {
+            let tag = pb::Export::FINISHED_TAG;
             let problem = match &*left_out.lock() {
                 (0, _) => String::new(),
-                (1, why) => one_line(why.clone()),
-                (count, why) => one_line(format!("{count} names like {why}")),
+                (1, why) => one_line(format!("{tag}{why}")),
+                (count, why) => one_line(format!("{tag}{count} names like {why}")),
             };
             upkeep
                 .report_export(pb::Export { complete_at: at, problem, ..export.clone() })

@@ -88,6 +88,21 @@ impl Tiers {
 }
 
 impl pb::Export {
+    /// Begins the `problem` of a round that has finished, but left names out. It is stored, so it must not change. A field of its own
+    /// would need a new level, because replicas of 0.3.0 would drop it.
+    pub const FINISHED_TAG: &str = "[finished] ";
+
+    /// Whether its last round has failed.
+    pub fn has_failed(&self) -> bool {
+        !self.problem.is_empty() && !self.problem.starts_with(Self::FINISHED_TAG)
+    }
+
+    /// Why the last round has failed, or what it has left out.
+    pub fn problem_text(&self) -> Option<&str> {
+        let text = self.problem.strip_prefix(Self::FINISHED_TAG).unwrap_or(&self.problem);
+        (!text.is_empty()).then_some(text)
+    }
+
     /// The name of its snapshot of an instant.
     pub fn pin_name(&self, instant: u64) -> String {
         format!("export-{}-{instant}", self.id)

@@ -23,9 +23,10 @@ pub struct Export {
 }
 
 impl From<pb::Export> for Export {
-    fn from(pb::Export { id, directory, path, bucket, complete_at, problem }: pb::Export) -> Export {
-        let (complete_at, problem) =
-            ((complete_at != 0).then_some(Time(complete_at)), (!problem.is_empty()).then_some(problem));
+    fn from(export: pb::Export) -> Export {
+        let problem = export.problem_text().map(str::to_owned);
+        let pb::Export { id, directory, path, bucket, complete_at, .. } = export;
+        let complete_at = (complete_at != 0).then_some(Time(complete_at));
         Export { id, directory: InodeId(directory), path, bucket, complete_at, problem }
     }
 }

@@ -73,7 +73,7 @@ pub enum Kind {
     /// Of a reason that was made as in 0.2.0, which had no kinds.
     #[doc(hidden)]
     Other,
-    /// An export fails, or its first copy has not finished.
+    /// An export fails. As a note: its first copy has not finished, or it has left names out.
     ExportBehind,
 }
 

@@ -147,7 +147,8 @@ const FAULTS: &[Fault] = &[
     (Kind::NoJanitor, Healthy, "no janitor is running", |map| map.janitor = None),
     (Kind::NoJanitor, Degraded, "unreachable", |map| map.janitor.as_mut().unwrap().alive = false),
     (Kind::ExportBehind, Degraded, "/x is behind: refused", |map| add_export(map, "refused")),
-    (Kind::ExportBehind, Degraded, "its first copy has not finished", |map| add_export(map, "")),
+    (Kind::ExportBehind, Healthy, "its first copy has not finished", |map| add_export(map, "")),
+    (Kind::ExportBehind, Healthy, "behind: a: left out", |map| add_export(map, "[finished] a: left out")),
 ];
 
 fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {

@@ -208,7 +208,7 @@ fn a_lost_disk_is_followed_to_its_repair() {
 }
 
 #[test]
-fn an_export_is_a_problem_until_it_has_worked_and_while_it_fails() {
+fn an_export_is_a_problem_only_while_it_fails() {
     use pb::change_export::Change;
     let mut watched = Watched::new();
     let mut change = |change| {
@@ -222,9 +222,12 @@ fn an_export_is_a_problem_until_it_has_worked_and_while_it_fails() {
     let directory = eggs_proto::InodeId::ROOT.0;
     let new = pb::Export { directory, path: "/".into(), bucket: "s3://b".into(), ..Default::default() };
     let (export, is_problem) = change(Change::Add(new));
+    assert!(!is_problem, "its first copy is running");
+    let (export, is_problem) = change(Change::Report(pb::Export { problem: "refused".into(), ..export }));
     assert!(is_problem, "it has never worked");
-    let (export, is_problem) = change(Change::Report(pb::Export { complete_at: 1, ..export }));
-    assert!(!is_problem);
+    let problem = format!("{}a: left out", pb::Export::FINISHED_TAG);
+    let (export, is_problem) = change(Change::Report(pb::Export { complete_at: 1, problem, ..export }));
+    assert!(!is_problem, "it only leaves a name out");
     let (_, is_problem) = change(Change::Report(pb::Export { problem: "refused".into(), ..export }));
     assert!(is_problem);
     assert!(watched.events().contains(&"the export of / is behind: refused".to_owned()));

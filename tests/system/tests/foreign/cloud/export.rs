@@ -97,5 +97,9 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
         ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
         ctl.ok("export ls").text().contains("left out").then_some(())
     });
+    until("the name is a note of the doctor", TOO_LONG, || {
+        ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
+        ctl.run(["doctor", "--json"]).json()["notes"].to_string().contains("left out").then_some(())
+    });
     up.stop();
 }
