@@ -16,7 +16,7 @@ use crate::prompt;
 /// Said at the end, because only people know whether others could listen. Replacing the secret takes more than this command: see
 /// docs/internals/adr/0035.
 const SECRET_WAS_SENT: &str = "earlier versions sent the cluster's secret unencrypted: if others may have read it, replace it \
-                               (docs/operating.md, \"A new secret\")";
+                               (docs/operate/access.md, \"A new secret\")";
 
 /// Close an open cluster: require authentication, permanently
 ///
