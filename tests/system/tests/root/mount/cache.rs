@@ -319,6 +319,8 @@ fn a_mount_takes_settings_from_a_file_and_from_variables() {
     fs::write(folder.path().join("mount.toml"), settings).unwrap();
     let start = |size: &str| {
         let mut command = ctl.command(["mount", "--cache=all"]);
+        // The harness sets this variable, which would override the file.
+        command.env_remove("EGGS_CACHE_DIR");
         command.env("EGGS_MOUNT_CONFIG", "mount.toml").env("EGGS_MOUNT_CACHE_SIZE", size);
         run(command.arg(&mount.mountpoint), b"", TOO_LONG)
     };
