@@ -5,7 +5,6 @@ use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use eggs_client::{AttributeChanges, CreateOptions, file_time};
@@ -320,17 +319,14 @@ fn a_file_that_changes_while_it_is_read_replaces_nothing() {
     fs::write(&log, bytes(64 << 20, 1)).unwrap();
     let ctl = up.ctl().in_folder(folder.path());
     ctl.ok("put log /log");
-    let stop = AtomicBool::new(false);
+    let mut log = File::options().append(true).open(&log).unwrap();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let log = File::options().append(true).open(&log).unwrap();
-            while !stop.load(Ordering::Relaxed) {
-                (&log).write_all(b"one more line\n").unwrap();
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        });
-        ctl.refused("put log /log", &["log", "changed while it was read; nothing was replaced"]);
-        stop.store(true, Ordering::Relaxed);
+        let put = scope.spawn(|| ctl.run(["put", "log", "/log"]));
+        while !put.is_finished() {
+            log.write_all(b"one more line\n").unwrap();
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        put.join().unwrap().refused(&["log", "changed while it was read; nothing was replaced"]);
     });
     assert_eq!(ctl.ok("stat --json /log").json()["size"], 64_u64 << 20);
     up.stop();
