@@ -6349,7 +6349,7 @@ pub struct Export {
     /// The bucket has had the directory as it was then; 0: not yet.
     #[prost(fixed64, tag = "5")]
     pub complete_at: u64,
-    /// Why the last round has failed. After the tag `[finished] `: what a round that has finished left out.
+    /// Why the last round has failed. After the tag `\[finished\] `: what a round that has finished left out.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
 }
