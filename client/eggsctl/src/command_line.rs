@@ -150,7 +150,7 @@ commands! {
     "Cluster" {
         Host(host) = "host";
         Disk(disk) = "disk";
-        Drain(drain) = "drain";
+        Drain(host) = "drain";
         Shard(shard) = "shard";
         Repairs(repairs) = "repairs";
         Scrub(scrub) = "scrub";

@@ -1,12 +1,13 @@
 //! `host`: the machines of the cluster.
 
+mod drain;
 mod join;
 
 use clap::{Args, Subcommand};
 use eggs_report::heard_map;
 
+pub use self::drain::Drain;
 use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
-use super::drain::Drain;
 use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;

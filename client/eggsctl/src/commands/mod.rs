@@ -18,7 +18,6 @@ pub mod diff;
 pub mod disk;
 pub mod doctor;
 pub mod down;
-pub mod drain;
 pub mod du;
 pub mod events;
 pub mod export;
