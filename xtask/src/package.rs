@@ -70,12 +70,21 @@ fn missing(workspace: &Workspace) -> Result<Vec<&str>> {
 
 fn exists(workspace: &Workspace, folder: &Path, source: &str) -> bool {
     let Ok(built) = Path::new(source).strip_prefix(BUILT) else {
-        return folder.join(source).is_file();
+        return matches_a_file(&folder.join(source));
     };
     let mut programs = workspace.packages.iter().flat_map(|package| &package.targets);
     built.starts_with(MADE)
         || programs
             .any(|target| target.kind.iter().any(|kind| kind == "bin") && built == Path::new(&target.name))
+}
+
+/// The name may begin with `*`.
+fn matches_a_file(pattern: &Path) -> bool {
+    let Some(suffix) = pattern.file_name().and_then(|name| name.to_str()?.strip_prefix('*')) else {
+        return pattern.is_file();
+    };
+    let Ok(entries) = pattern.with_file_name("").read_dir() else { return false };
+    entries.flatten().any(|entry| entry.file_name().to_string_lossy().ends_with(suffix))
 }
 
 #[cfg(test)]
@@ -97,10 +106,11 @@ mod tests {
                 ["target/release/eggsctl", "usr/bin/", "755"],
                 ["target/release/package/man/*.gz", "usr/share/man/man1/", "644"],
                 ["target/release/first", "usr/bin/", "755"],
+                ["*.md", "usr/share/doc/", "644"],
                 ["settings.toml", "etc/", "644"]
             ]}}
         }]}"#;
         let workspace: Workspace = serde_json::from_str(workspace).unwrap();
-        assert_eq!(missing(&workspace).unwrap(), ["target/release/first", "settings.toml"]);
+        assert_eq!(missing(&workspace).unwrap(), ["target/release/first", "*.md", "settings.toml"]);
     }
 }
