@@ -21,7 +21,7 @@ clean_up() {
     while read -r _ place _; do
         [[ $place != "$HOME"/* ]] || umount --lazy "$place"
     done <<<"$(</proc/self/mounts)"
-    eggsctl down
+    eggsctl down --data ~/.local/share/eggsfs
     wait
 }
 trap 'clean_up &>/dev/null' EXIT
