@@ -75,18 +75,23 @@ async fn three_found_one_cluster_and_bear_the_loss_of_one() {
     register(&registry, disks(vec![disk(1, 1), disk(2, 2)])).await;
     let set = pb::SetFlags { block_services: vec![2], set: flags::NO_WRITE, clear: 0 };
     registry.call(pb::registry_request::Op::SetFlags(set)).await.unwrap();
-    let leads = leader(&shuckles).await;
     for (host, shuckle) in shuckles.iter().enumerate() {
+        // Leadership may move between two questions.
+        eventually("it knows whether it leads", async || {
+            let leads = leader(&shuckles).await;
+            shuckle.json("/api/v1/cluster").await["registry"]["here"] == (host == leads)
+        })
+        .await;
         let known = shuckle.json("/api/v1/cluster").await;
         assert_eq!(known["stores"].as_array().map(Vec::len), Some(3), "{known}");
         assert_eq!(known["groups"][1]["replicas"].as_array().map(Vec::len), Some(3));
-        assert_eq!(known["registry"]["here"], host == leads);
         assert_eq!(known["registry"]["trouble"], "");
         let names: Vec<&str> =
             known["hosts"].as_array().unwrap().iter().map(|host| host["name"].as_str().unwrap()).collect();
         assert_eq!(names, HOSTS);
     }
 
+    let leads = leader(&shuckles).await;
     shuckles.remove(leads).stop().await;
     eventually("another leads", async || group(&registry).await.is_some_and(|place| place.leader != 0)).await;
     let map = registry.map(false).await.unwrap();
