@@ -40,10 +40,12 @@ fn opens_whole(release: &str, name: &str) {
         let client = up.client().await;
         until_upgraded(&client).await;
         eggs_tests::assert_totals_are_right(&up.ctl());
-        let past = up.ctl().ok("du -s --past /").text();
+        // Meanwhile, garbage collection removes the parts of the S3 upload that 0.3.0 has stored below /teams.
+        let history = if release == "0.3.0" { "du -s --past /tree" } else { "du -s --past /" };
+        let past = up.ctl().ok(history).text();
         eggs_tests::until_propagated(&client).await;
         eggs_tests::assert_totals_are_right(&up.ctl());
-        assert_eq!(up.ctl().ok("du -s --past /").text(), past);
+        assert_eq!(up.ctl().ok(history).text(), past);
     });
     stored::change(&up.ctl());
     up.stop();
