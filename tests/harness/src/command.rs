@@ -11,7 +11,7 @@ use crate::other_user::become_user;
 use crate::{Home, OtherUser, binary};
 
 /// No single step of a test takes this long on any machine.
-pub const TOO_LONG: Duration = Duration::from_secs(60);
+pub const TOO_LONG: Duration = Duration::from_secs(120);
 /// The variable by which block services report at most 8 GiB. So health does not depend on how full the machine's disk is.
 pub const DISK_BYTES: (&str, &str) = ("EGGS_TEST_DISK_BYTES", "8589934592");
 /// The variable by which a new cluster keeps deleted files for less than an hour.

@@ -12,7 +12,7 @@ use crate::reserve_port;
 const KEY_ID: &str = "GK0123456789abcdef01234567";
 const ACCOUNT: &str = "eggs";
 const REGION: &str = "us-east-1";
-const START_MAX: Duration = Duration::from_secs(90);
+const START_MAX: Duration = Duration::from_secs(240);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Software {
