@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
-use std::os::unix::fs::{FileExt as _, FileTypeExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -290,24 +290,6 @@ fn copies_in_the_cluster_keep_owners_and_times_when_asked() {
     ctl.ok("cp /d/below/file /new");
     let (new, old) = (told("/new"), told("/d/below/file"));
     assert!(new.1 != old.1 && new.3 != old.3 && new.4 != old.4, "{new:?}");
-    up.stop();
-}
-
-/// Nobody could wait for all its zeros to be read.
-#[test]
-fn a_file_that_is_nearly_all_hole_is_copied_at_once() {
-    const BYTES: u64 = 300 << 30;
-    let folder = scratch();
-    let local = folder.path().join("image");
-    let file = File::create(&local).unwrap();
-    file.set_len(BYTES).unwrap();
-    file.write_all_at(b"in the middle", BYTES / 2).unwrap();
-    let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl().in_folder(folder.path());
-    ctl.ok("put image /image");
-    assert_eq!(ctl.ok("stat --json /image").json()["size"], BYTES);
-    let offset = (BYTES / 2).to_string();
-    assert_eq!(ctl.ok(&format!("cat /image --offset {offset} --length 13")).stdout, b"in the middle");
     up.stop();
 }
 

@@ -34,6 +34,7 @@ mod safety;
 mod settings;
 mod sharing;
 mod snapshots;
+mod sparse;
 mod spread;
 mod starting;
 mod steps;
