@@ -85,7 +85,7 @@ bugs! {
     /// A store whose log is damaged cuts it there and goes on under its old id.
     DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 8;
     /// Stores believe their state after a power cut as they do after a killed process.
-    BelieveAfterPowerCut = "believe-after-power-cut", caught by Replicas, seed 1;
+    BelieveAfterPowerCut = "believe-after-power-cut", caught by Daemons, seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
     DeleteAtOnce = "delete-at-once", caught by TurnSize, seed 1;
     /// A log is refused because files are missing that an earlier version had purged.
