@@ -141,7 +141,7 @@ impl Outcome {
 
     /// What was said on standard error, but for progress and the word that there is no answer yet: clusters that are busy, start or
     /// elect may take that long. The warning about [`DISK_BYTES`] is left out, too, since [`program`] causes it.
-    fn complaints(&self) -> Vec<&str> {
+    pub fn complaints(&self) -> Vec<&str> {
         self.stderr
             .lines()
             .filter(|line| !line.contains("no cluster answers at") && !line.ends_with(" so far"))

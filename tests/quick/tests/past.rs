@@ -417,7 +417,7 @@ fn a_dry_run_says_what_would_come_back() {
     assert_eq!(ctl.names("/d"), ["taken"]);
     // As it is done.
     let done = ctl.run(words.split_whitespace()).code(1);
-    assert_eq!(done.stderr, dry.stderr);
+    assert_eq!(done.complaints(), dry.complaints());
     assert_eq!(ctl.names("/d"), ["below", "f", "taken"]);
     up.stop();
 }
