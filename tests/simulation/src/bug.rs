@@ -151,7 +151,7 @@ bugs! {
     /// The collector takes the names through which the directory of a snapshot was reached.
     ForgetWay = "forget-way", caught by Kept, seed 1;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", caught by Tree, seed 3;
+    OwnerFirst = "owner-first", caught by Kept, seed 3;
     /// Of the places where a directory was, only today's says how long its past is kept.
     OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 11;
     /// A name that has lost old versions says that it was not there.
@@ -183,7 +183,7 @@ bugs! {
     /// A shard whose disk is almost full also refuses what needs no room.
     FullRefusesAll = "full-refuses-all", caught by FullDisk, seed 4;
     /// A shard keeps its counts of spans when disks with blocks get another failure domain.
-    CountsStay = "counts-stay", caught by Safety, seed 1;
+    CountsStay = "counts-stay", caught by Tree, seed 1;
     /// The leader of a shard that is counting its spans again reports that it has none.
     UncountedIsSafe = "uncounted-is-safe", caught by Safety, seed 1;
     /// A store keeps its ballast when another program has filled its disk.
