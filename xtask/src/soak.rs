@@ -21,7 +21,8 @@ const SEEDS: [(&str, &str); 7] = [
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.
-const SIZES: [(&str, (&str, &str)); 4] = [
+const SIZES: [(&str, (&str, &str)); 5] = [
+    ("planted_bugs_are_caught", ("EGGS_TEST_STRIDE", "1")),
     ("explore::every_pair", ("EGGS_EXPLORE", "crashes")),
     ("hosts::deep::", ("EGGS_TEST_DEPTH", "1250")),
     ("root::heavy_crash::", ("EGGS_TEST_ROUNDS", "3")),

@@ -1,4 +1,4 @@
-//! A few seeds of each workload, one seed twice, and every planted bug caught by its check.
+//! A few seeds of each workload, one seed twice, and planted bugs, each caught by its check.
 //!
 //! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
@@ -17,6 +17,8 @@ const SEEDS: [u64; 2] = [3, 4];
 const BUG_SEEDS_MAX: u64 = 50;
 /// The search for a bug ends after this many runs in which only other checks have fired.
 const MISMATCHES_MAX: usize = 4;
+/// The full suite plants every fourth bug, since all of them take ten minutes. `cargo xtask soak` plants all.
+const BUG_STRIDE: usize = 4;
 
 /// Calls `each` for all items, on every core.
 fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Sync) {
@@ -93,9 +95,10 @@ fn without_faults_every_client_is_answered() {
 
 /// Tests the checks. It fails only after all bugs have run, and lists every one that was missed.
 #[test]
-fn every_planted_bug_is_caught() {
+fn planted_bugs_are_caught() {
     let missed = Mutex::new(BTreeSet::new());
-    on_all_cores(Bug::ALL.iter().copied(), |bug| match catch(bug) {
+    let stride = std::env::var("EGGS_TEST_STRIDE").map_or(BUG_STRIDE, |text| text.parse().unwrap());
+    on_all_cores(Bug::ALL.iter().copied().step_by(stride), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
         Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),
         Err(report) => _ = missed.lock().unwrap().insert(report),
