@@ -142,9 +142,11 @@ fn why_tells_what_was_fetched_and_what_was_rebuilt() {
     );
     let fetches = span["fetches"].as_array().unwrap();
     assert!(fetches.iter().all(|fetch| fetch["end"] == "fetched" || fetch["end"] == "given up"), "{told}");
-    // A cell and no more.
-    let small = ctl.ok("why /f --offset 1000 --length 10 --json").json();
-    assert_eq!(small["spans"][0]["fetches"].as_array().unwrap().len(), 1, "{small}");
+    // A cell and no more. A read that was slow is hedged, and fetches from other disks too.
+    eggs_tests::until("a small read with one fetch", TOO_LONG, || {
+        let small = ctl.ok("why /f --offset 1000 --length 10 --json").json();
+        (small["spans"][0]["fetches"].as_array().unwrap().len() == 1).then_some(())
+    });
 
     // The disk of the first data block goes.
     let first = span["blocks"][0]["path"].as_str().unwrap().to_owned();
