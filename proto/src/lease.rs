@@ -6,6 +6,8 @@ use crate::{InodeId, ShardId, pb};
 
 /// After a recall, a directory is not held for this long, so that hosts that share it do not pass it back and forth.
 pub const HOLD_PAUSE: Duration = Duration::from_secs(10);
+/// The lease of a holder is not renewed while a recall is older than this (HO-6).
+pub const RECALL_GRACE: Duration = Duration::from_secs(1);
 /// Inode ids that one operation reserves.
 pub const RESERVED_MAX: u32 = 4096;
 /// The lifetime of a lease unless its holder asks for another.

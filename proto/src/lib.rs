@@ -6,11 +6,13 @@
 //! Apart from the messages, what this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod access;
+pub mod acl;
 pub mod address;
 pub mod balance;
 #[cfg(feature = "rpc")]
 #[doc(hidden)]
 pub mod codec;
+mod counted_paths;
 pub mod errors;
 pub mod flags;
 pub mod ids;
@@ -24,8 +26,10 @@ mod operations;
 pub mod pass;
 pub mod permission;
 pub mod policy;
+pub mod properties;
 pub mod retention;
 pub mod room;
+pub mod settings;
 pub mod special_file;
 pub mod spread;
 pub mod text;
@@ -34,6 +38,7 @@ pub mod tiers;
 pub mod time;
 pub mod totals;
 pub mod traffic;
+pub mod xattr_alias;
 pub mod xattrs;
 
 /// The messages of `proto/eggs/v1/*.proto`. `cargo xtask proto` writes their code.

@@ -7,11 +7,11 @@ pub const PROTOCOL_VERSION: u32 = 3;
 /// The newest version of data directories that this build reads; a newer one is refused untouched. Directories begin with version
 /// 2, and get the version of a level once the cluster can switch to it ([`crate::level::FORMATS`]).
 /// Disks and snapshot files have versions of their own.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 /// What the replicas of a store can apply, as it tells the registry; stores of 0.1.0 tell nothing, which is 0. Replicas
 /// that apply a command differently are no copies any more: a command is sent only when the cluster has switched to its level
 /// ([`crate::level`]).
-pub const LEVEL: u32 = LEVEL_PLACEHOLDERS;
+pub const LEVEL: u32 = LEVEL_NEEDS;
 /// Blocks of files in writing are replaced.
 pub const LEVEL_MOVES_IN_WRITING: u32 = 1;
 /// Names, attributes and directories remember what they were, publication has conditions, the past is collected, and shards change
@@ -31,6 +31,8 @@ pub const LEVEL_TOTALS: u32 = LEVEL_PLACEHOLDERS;
 pub const MARK_ITSELF: &[u8] = &[0xff];
 /// From this level on there are grants, areas and access keys.
 pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
+/// Servers keep what is still needed, and what is set on a directory outlives its contents. 0.3.0 does not know this level.
+pub const LEVEL_NEEDS: u32 = 4;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
@@ -94,7 +96,7 @@ pub const DATA_MESSAGE_BYTES: usize = 1 << 20;
 pub const PAGE_ENTRIES_MAX: u32 = 4096;
 pub const XATTR_NAME_BYTES_MAX: usize = 255;
 pub const XATTR_BYTES_MAX: usize = 64 << 10;
-/// Former attributes that are kept of one inode.
+/// Changes of an inode's attributes that stay in its history however old they are. Earlier ones stay for the grace and for snapshots.
 pub const PAST_ATTRIBUTES_MAX: usize = 16;
 /// Former parents that are kept of one directory. The oldest stands for all before it, too, when there were more.
 pub const FORMER_PARENTS_MAX: usize = 16;
@@ -149,6 +151,8 @@ pub const POLICY_DELAY: Duration = Duration::from_secs(24 * 3600);
 pub const KEPT_AT_FIRST: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How long `HoldFiles` holds a file.
 pub const HOLD: Duration = Duration::from_secs(3600);
+/// A file counts as open for this long after its client has last said so. A killed program delays a purge no longer.
+pub const IN_USE: Duration = Duration::from_secs(120);
 /// A session not used this long may be forgotten; a retry must come before.
 pub const SESSION_TTL: Duration = Duration::from_secs(24 * 3600);
 /// A host whose wall clock is further from the others' than this does not lead.

@@ -63,12 +63,13 @@ messages! {
 
     // Rows of all groups, of shards, of the coordinator and of the registry.
     AppliedRow Membership SessionRow
+    ArchivedXattrsRow
     BlockCountRow DeadEdgeRow DirectoryRow Done EdenRow EdgeRow FileRow KeptRow PastAttributesRow ShardMetaRow Span TransactionRow
     LeaseRow LocksRow KeyRow ChangedRow ChildRow
     DiskDomains SpanCountRow
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
-    BlockServiceRow Export GroupRow InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
+    BlockServiceRow Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
     AccessKey Area AuditEntry ClusterEvent Sample
 
     // What people paste.

@@ -56,6 +56,8 @@ pub fn user_name(name: &str) -> bool {
 
 /// The user whose grants unsigned requests of S3 have.
 pub const ANONYMOUS: &str = "anonymous";
+/// The same where they read a snapshot. It is also the id by which a gateway asks for these grants.
+pub const ANONYMOUS_HISTORY: &str = "anonymous-history";
 pub const ACCESS_KEY_PREFIX: &str = "EG";
 /// The length of an access key's id, as at AWS.
 pub const ACCESS_KEY_BYTES: usize = 20;

@@ -119,11 +119,13 @@ macro_rules! shard_writes {
                 Unmark              unmark::apply(&op);
                 Collect             collect::apply(&op);
                 Visited             visited::apply(&op);
+                CollectAttributes   collect_attributes::apply(&op);
                 CountIn             propagate_totals::count_in(&op);
                 TellTotals          propagate_totals::apply(op);
                 Told                propagate_totals::propagated(&op);
                 CountEntries        count_entries::apply(&op);
                 MarkArea            mark_area::apply(&op);
+                SetSuccessor        set_successor::apply(&op);
                 // Of the coordinator.
                 ForgetTransactions  forget_transactions::apply(&op);
                 // Of the shard's own leader. No caller may ask for it.

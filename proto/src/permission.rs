@@ -42,7 +42,7 @@ impl registry_request::Op {
             Self::RegisterMount(_) | Self::ListMounts(_) | Self::ListPins(_) | Self::ReportBlocks(_) => {
                 Needs::READER
             }
-            Self::Whoami(_) | Self::ReportActivity(_) => Needs::READER,
+            Self::Whoami(_) | Self::ReportActivity(_) | Self::CheckPurge(_) => Needs::READER,
             // The list has the names of users.
             Self::ListActivity(_) => Needs::ADMIN,
             Self::ReadSamples(_) | Self::ListEvents(_) | Self::ListProblems(_) => Needs::READER,
@@ -54,6 +54,11 @@ impl registry_request::Op {
             // A snapshot keeps more of the past, and its end less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
+            Self::FindSettings(_) => Needs::READER,
+            // The janitor compares the sender's rights with the directories.
+            Self::ChangeHandover(change) if change.is_of_sender() => Needs::WRITER,
+            Self::ListHandovers(list) if list.id != 0 => Needs::WRITER,
+            Self::ChangeHandover(_) | Self::ListHandovers(_) => Needs::DAEMON,
             // It makes the janitor do sooner what it does anyway.
             Self::PutJob(job) if job.id == 0 && job.kind() == JanitorTaskKind::JanitorTaskCollect => {
                 Needs::WRITER
@@ -100,6 +105,10 @@ impl registry_request::Op {
                 | Self::ListCaches(_)
                 | Self::ListExports(_)
                 | Self::ListPins(_)
+                | Self::CheckPurge(_)
+                | Self::FindSettings(_)
+                | Self::ChangeHandover(_)
+                | Self::ListHandovers(_)
                 | Self::PutPin(_)
                 | Self::DeletePin(_) => caller.has_grant(needs.role),
                 _ => false,
@@ -111,6 +120,7 @@ impl registry_request::Op {
         match (self, self.needs().role) {
             (Self::PutPin(_), _) => "making snapshots",
             (Self::DeletePin(_), _) => "removing snapshots",
+            (Self::ChangeHandover(_) | Self::ListHandovers(_), Role::Writer) => purpose::CHANGE_DIRECTORIES,
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
             (Self::ListActivity(_), _) => "seeing what others do",
             (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",

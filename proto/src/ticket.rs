@@ -86,6 +86,7 @@ impl Office<'_> {
             grants: self.caller.grants().iter().copied().chain(of_cluster).collect(),
             lenders: self.accept(TicketKind::TicketLender, shown),
             identities: self.accept(TicketKind::TicketIdentity, shown),
+            purges: None,
         })
     }
 

@@ -3,7 +3,7 @@
 //! A span is on disks, in a bucket, or in both. In a bucket it is one block, its *object*. The object of a span on disks is
 //! [`pb::Blocks::copy`].
 
-use crate::limits::CLASS_CLOUD;
+use crate::limits::{CLASS_CLOUD, LEVEL_NEEDS};
 use crate::pb::{self, Policies, Retention, Tiers};
 use crate::retention;
 
@@ -21,6 +21,13 @@ pub fn overlap(one: &str, other: &str) -> bool {
         inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     is_in(one, other) || is_in(other, one)
+}
+
+/// The birthmarks of the stores of a registry, as far as they have reported. Empty while hosts may go back to a version without them.
+pub fn birthmarks(map: &pb::ClusterMapReply) -> Vec<pb::StoreBirthmark> {
+    let stores = map.stores.iter().filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
+    let reported = stores.filter(|store| store.birthmark != 0 && map.level >= LEVEL_NEEDS);
+    reported.map(|store| pb::StoreBirthmark { store: store.id, birthmark: store.birthmark }).collect()
 }
 
 impl pb::Span {
@@ -88,19 +95,14 @@ impl Tiers {
 }
 
 impl pb::Export {
-    /// Begins the `problem` of a round that has finished, but left names out. It is stored, so it must not change. A field of its own
-    /// would need a new level, because replicas of 0.3.0 would drop it.
-    pub const FINISHED_TAG: &str = "[finished] ";
-
     /// Whether its last round has failed.
     pub fn has_failed(&self) -> bool {
-        !self.problem.is_empty() && !self.problem.starts_with(Self::FINISHED_TAG)
+        !self.problem.is_empty() && self.outcome() != pb::ExportOutcome::Finished
     }
 
-    /// Why the last round has failed, or what it has left out.
+    /// Why the last round has failed, or which files the bucket lacks.
     pub fn problem_text(&self) -> Option<&str> {
-        let text = self.problem.strip_prefix(Self::FINISHED_TAG).unwrap_or(&self.problem);
-        (!text.is_empty()).then_some(text)
+        (!self.problem.is_empty()).then_some(&self.problem)
     }
 
     /// The name of its snapshot of an instant.
@@ -108,8 +110,9 @@ impl pb::Export {
         format!("export-{}-{instant}", self.id)
     }
 
+    /// Whether the snapshot is one of its own. It may be of a directory that the export had before.
     pub fn has_pin(&self, pin: &pb::Pin) -> bool {
-        pin.directory == self.directory && pin.name == self.pin_name(pin.instant)
+        pin.name == self.pin_name(pin.instant)
     }
 }
 

@@ -21,7 +21,8 @@ fn header() -> pb::RequestHeader {
 
 #[test]
 fn a_request_to_a_shard() {
-    let unlink = pb::Unlink { directory: 0x0020_0000_0000_0000, name: "f".into(), expected: 0 };
+    let unlink =
+        pb::Unlink { directory: 0x0020_0000_0000_0000, name: "f".into(), expected: 0, ..Default::default() };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::Unlink(unlink)) };
     let write = pb::Write { ops: vec![op], ..Default::default() };
     let request =

@@ -114,12 +114,18 @@ pub struct Attributes {
     /// Files: a reader holds the file, and it is not collected before then; 0: no reader does.
     #[prost(fixed64, tag = "16")]
     pub held_until: u64,
+    /// Files: a program has the file open, and it is neither purged nor collected before then.
+    #[prost(fixed64, tag = "220")]
+    pub in_use_until: u64,
     /// Files: the first version of a line in which each only appends to the one before; 0: the inode itself.
     #[prost(fixed64, tag = "80")]
     pub grows_from: u64,
     /// Set if the file has pieces: the size of its own spans, which are then not its contents.
     #[prost(uint64, optional, tag = "81")]
     pub own_size: ::core::option::Option<u64>,
+    /// Files: how much of `size` is holes, or 0 if it was written below level 4. It equals `size` only if the file has no data.
+    #[prost(uint64, tag = "240")]
+    pub hole_bytes: u64,
     /// The file was purged, and stays only for those that borrow from it.
     #[prost(bool, tag = "82")]
     pub nameless: bool,
@@ -133,6 +139,9 @@ pub struct Attributes {
     /// The areas that it is in, in ascending order.
     #[prost(uint64, repeated, tag = "200")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0: the directory that has taken the place of this one, and has its settings.
+    #[prost(fixed64, tag = "235")]
+    pub successor: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Linked {
@@ -182,8 +191,12 @@ pub struct MoreAttributes {
     #[prost(fixed64, tag = "4")]
     pub identity: u64,
     /// Of a new directory, from level 3 on: it begins with the policy keep 0. Any writer may ask for this, since no past gets shorter.
+    /// Of a new file, from level 4 on: it is a placeholder, though it has contents.
     #[prost(bool, tag = "200")]
     pub scratch: bool,
+    /// Of a regular file that replaces one of its own shard, from level 4 on.
+    #[prost(enumeration = "Inheritance", tag = "240")]
+    pub inheritance: i32,
 }
 /// Per directory; an unset field is inherited from the parent.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -535,6 +548,42 @@ pub struct Reach {
     pub lenders: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "4")]
     pub identities: ::prost::alloc::vec::Vec<u64>,
+    /// Level 4: the registry's answer about the purges of the command.
+    #[prost(message, optional, tag = "220")]
+    pub purges: ::core::option::Option<PurgeCheck>,
+}
+/// Names an entry of a dead map.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadEntry {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub died_at: u64,
+    #[prost(fixed64, tag = "4")]
+    pub target: u64,
+}
+/// The answer to CheckPurge.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PurgeCheck {
+    #[prost(message, repeated, tag = "1")]
+    pub spared: ::prost::alloc::vec::Vec<Spared>,
+    /// As in Removal. Only daemons get it.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub pinned: ::prost::alloc::vec::Vec<u64>,
+}
+/// An entry that must not be purged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Spared {
+    #[prost(message, optional, tag = "1")]
+    pub entry: ::core::option::Option<DeadEntry>,
+    /// What needs it, as the JSON of `eggsctl purge` names that. Empty if there is no such entry.
+    #[prost(string, tag = "2")]
+    pub need: ::prost::alloc::string::String,
+    /// The same for people.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
 }
 /// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -564,6 +613,38 @@ impl ErrorCause {
             "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
             "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
             "ERROR_CAUSE_NO_CLUSTER" => Some(Self::NoCluster),
+            _ => None,
+        }
+    }
+}
+/// What a shard changes of the attributes that a writer has given (`eggs_proto::properties`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Inheritance {
+    /// A file with an `identity` loses what S3 has noted, because mounts of 0.3.0 pass that on to other contents.
+    Unspecified = 0,
+    Nothing = 1,
+    /// The file gets mode, owner and ACL of the regular file that it replaces.
+    Permissions = 2,
+}
+impl Inheritance {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "INHERITANCE_UNSPECIFIED",
+            Self::Nothing => "INHERITANCE_NOTHING",
+            Self::Permissions => "INHERITANCE_PERMISSIONS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "INHERITANCE_UNSPECIFIED" => Some(Self::Unspecified),
+            "INHERITANCE_NOTHING" => Some(Self::Nothing),
+            "INHERITANCE_PERMISSIONS" => Some(Self::Permissions),
             _ => None,
         }
     }
@@ -896,13 +977,17 @@ pub struct WalkReply {
     /// version: then the asker sends it as a request of its own.
     #[prost(message, optional, boxed, tag = "12")]
     pub second: ::core::option::Option<::prost::alloc::boxed::Box<WalkReply>>,
+    /// The latest created_at of the edges resolved, if that is later than `created_at`: a directory on the way was moved there.
+    #[prost(fixed64, tag = "240")]
+    pub moved_at: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stat {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
-    /// The attributes it had at this instant; 0 is now. Of each inode the last 16 changes are known: what was before is shown as
-    /// the oldest that is known. `atime`, `parent` and policies are those of now; `changed_at` is 0 when only a later one is
+    /// The attributes it had at this instant; 0 is now. They are known for snapshots, for the grace, and for the last 16 changes
+    /// of each inode; otherwise the next ones that are known are shown.
+    /// `atime`, `parent` and policies are those of now; `changed_at` is 0 when only a later one is
     /// known, and `mtime` of a directory is 0 when it has changed since. The same holds in List and Walk.
     #[prost(fixed64, tag = "2")]
     pub at: u64,
@@ -1266,6 +1351,9 @@ pub struct ListDueReply {
     /// The visit of the first directory, which has waited longest.
     #[prost(fixed64, tag = "4")]
     pub first_visit: u64,
+    /// Shards in which CollectAttributes has work.
+    #[prost(uint32, repeated, tag = "5")]
+    pub attribute_shards: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEden {
@@ -1442,6 +1530,9 @@ pub struct NewPieces {
     pub keeps: u64,
     #[prost(bool, tag = "4")]
     pub restripe: bool,
+    /// With the last pieces of a file: its holes outside its own spans, as the writer counts them. Ignored below level 4.
+    #[prost(uint64, tag = "240")]
+    pub hole_bytes: u64,
 }
 /// The sums of a file with pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1873,6 +1964,9 @@ pub struct Write {
     pub token: u64,
     #[prost(message, optional, tag = "151")]
     pub queue: ::core::option::Option<Queue>,
+    /// A condition for the first operation. It is ignored below level 4.
+    #[prost(message, optional, tag = "152")]
+    pub unchanged: ::core::option::Option<Unchanged>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteReply {
@@ -1883,7 +1977,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -1985,6 +2079,8 @@ pub mod write_op {
         Collect(super::Collect),
         #[prost(message, tag = "58")]
         Visited(super::Visited),
+        #[prost(message, tag = "290")]
+        CollectAttributes(super::CollectAttributes),
         /// Of clients.
         #[prost(message, tag = "31")]
         Exchange(super::Exchange),
@@ -2067,6 +2163,8 @@ pub mod write_op {
         Told(super::Told),
         #[prost(message, tag = "200")]
         MarkArea(super::MarkArea),
+        #[prost(message, tag = "235")]
+        SetSuccessor(super::SetSuccessor),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2076,7 +2174,7 @@ pub struct WriteResult {
     pub time: u64,
     #[prost(
         oneof = "write_result::Result",
-        tags = "1, 2, 3, 110, 4, 5, 80, 6, 7, 150, 90, 91, 180, 200"
+        tags = "1, 2, 3, 110, 4, 5, 80, 6, 290, 7, 150, 90, 91, 180, 200"
     )]
     pub result: ::core::option::Option<write_result::Result>,
 }
@@ -2100,6 +2198,8 @@ pub mod write_result {
         Lend(super::LendReply),
         #[prost(message, tag = "6")]
         Collect(super::CollectReply),
+        #[prost(message, tag = "290")]
+        CollectAttributes(super::CollectAttributesReply),
         #[prost(message, tag = "7")]
         LocalMkdir(super::LocalMkdirReply),
         #[prost(message, tag = "150")]
@@ -2314,6 +2414,10 @@ pub struct LinkEden {
     /// More extended attributes, which replace those of StartEden that have the same names. From level 3 on.
     #[prost(message, repeated, tag = "200")]
     pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
+    /// The file gets no name, and `directory` may be gone. The answer is an EdenReply: a new eden file with the same cookie borrows all of
+    /// this one, which stays for as long as it is lent. From level 4 on.
+    #[prost(bool, tag = "210")]
+    pub parks: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
@@ -2449,6 +2553,9 @@ pub struct Unlink {
     /// 0: whatever has the name.
     #[prost(fixed64, tag = "3")]
     pub expected: u64,
+    /// A placeholder, symlink or special file stays, and the answer is NotFound. Ignored below level 4.
+    #[prost(bool, tag = "210")]
+    pub spares_placeholder: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetAttributes {
@@ -2594,6 +2701,12 @@ pub struct SetRetention {
 pub struct HoldFiles {
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0 (level 4): the client with this random number has them open. They are neither purged nor collected for `IN_USE`.
+    #[prost(fixed64, tag = "2")]
+    pub holder: u64,
+    /// That client has closed them.
+    #[prost(bool, tag = "3")]
+    pub release: bool,
 }
 /// Housekeeping: eden files past their deadline lose their writer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3015,7 +3128,7 @@ pub struct SwapSpan {
     /// Where the span begins.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    #[prost(oneof = "swap_span::Change", tags = "3, 4, 5")]
+    #[prost(oneof = "swap_span::Change", tags = "3, 4, 5, 6")]
     pub change: ::core::option::Option<swap_span::Change>,
 }
 /// Nested message and enum types in `SwapSpan`.
@@ -3029,9 +3142,12 @@ pub mod swap_span {
         DropDisks(u64),
         #[prost(fixed64, tag = "5")]
         DropCopy(u64),
+        /// From level 4 on: blocks on disks replace the object of a span that is only in a bucket.
+        #[prost(message, tag = "6")]
+        ToDisks(super::AddCopy),
     }
 }
-/// An eden file of the same shard whose only span is in progress in a bucket, with the same size and CRC. It ends with this.
+/// An eden file of the same shard whose only span is in progress, with the same size and CRC. It ends with this.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddCopy {
     #[prost(fixed64, tag = "1")]
@@ -3103,6 +3219,18 @@ pub struct Visited {
     /// Set if it has looked at the entries: the bytes of those that only snapshots keep. Ignored below level 3.
     #[prost(uint64, optional, tag = "180")]
     pub pinned_bytes: ::core::option::Option<u64>,
+}
+/// One step in removing archived attributes that no snapshot has. From level 4 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectAttributes {
+    #[prost(message, optional, tag = "1")]
+    pub removal: ::core::option::Option<Removal>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CollectAttributesReply {
+    /// Another step has work.
+    #[prost(bool, tag = "1")]
+    pub more: bool,
 }
 /// One step in counting the spans that were stored before level 3, or before a disk moved to another failure domain.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3192,6 +3320,24 @@ pub struct Queue {
     /// One for each operation.
     #[prost(message, repeated, tag = "1")]
     pub ops: ::prost::alloc::vec::Vec<Queued>,
+}
+/// What a holder saw when it answered a change that it sends after its lease. If another client has changed that, the change is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Unchanged {
+    /// Of Rename and LocalMove: what the old name and the new name led to. 0: no condition.
+    #[prost(fixed64, tag = "1")]
+    pub moved: u64,
+    #[prost(fixed64, tag = "2")]
+    pub replaced: u64,
+    /// Of SetAttributes: the former values. Only those that the operation changes are compared, and `mtime` not for a directory.
+    #[prost(uint32, tag = "3")]
+    pub mode: u32,
+    #[prost(uint32, tag = "4")]
+    pub uid: u32,
+    #[prost(uint32, tag = "5")]
+    pub gid: u32,
+    #[prost(fixed64, tag = "6")]
+    pub mtime: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Queued {
@@ -3369,6 +3515,18 @@ pub struct MarkAreaReply {
     /// Empty: that was the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
+}
+/// Of the janitor, for both directories of a handover. From level 4 on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetSuccessor {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// The directory that has its settings now; 0: it has them itself.
+    #[prost(fixed64, tag = "2")]
+    pub successor: u64,
+    /// The retention that it had before its last changes holds at least until then.
+    #[prost(fixed64, tag = "3")]
+    pub former_retention_until: u64,
 }
 /// Where new directories go that are made in a directory, as its shard says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5281,7 +5439,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -5321,6 +5479,8 @@ pub mod registry_request {
         DeletePin(super::DeletePin),
         #[prost(message, tag = "17")]
         ListPins(super::ListPins),
+        #[prost(message, tag = "220")]
+        CheckPurge(super::CheckPurge),
         #[prost(message, tag = "18")]
         PauseCollection(super::PauseCollection),
         /// A mount's heartbeat. Any client may mount, so it needs no secret.
@@ -5384,6 +5544,13 @@ pub mod registry_request {
         ListAccessKeys(super::ListAccessKeys),
         #[prost(message, tag = "207")]
         GetAccessKey(super::GetAccessKey),
+        /// What is set on directories, and its way to those that take their places. From level 4 on.
+        #[prost(message, tag = "235")]
+        FindSettings(super::FindSettings),
+        #[prost(message, tag = "236")]
+        ChangeHandover(super::ChangeHandover),
+        #[prost(message, tag = "237")]
+        ListHandovers(super::ListHandovers),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5392,7 +5559,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 220, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203, 235, 236"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -5417,6 +5584,8 @@ pub mod registry_reply {
         Pin(super::Pin),
         #[prost(message, tag = "9")]
         ListPins(super::ListPinsReply),
+        #[prost(message, tag = "220")]
+        PurgeCheck(super::PurgeCheck),
         #[prost(message, tag = "10")]
         ListMounts(super::ListMountsReply),
         #[prost(message, tag = "11")]
@@ -5449,6 +5618,10 @@ pub mod registry_reply {
         AccessKeys(super::AccessKeys),
         #[prost(message, tag = "203")]
         AccessKey(super::OpenAccessKey),
+        #[prost(message, tag = "235")]
+        Settings(super::FoundSettings),
+        #[prost(message, tag = "236")]
+        Handovers(super::Handovers),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5528,6 +5701,9 @@ pub struct StoreInfo {
     /// The disk with its data is almost full, so requests that add data to its groups are refused.
     #[prost(bool, tag = "22")]
     pub full: bool,
+    /// As in RegisterStore.
+    #[prost(fixed64, tag = "24")]
+    pub birthmark: u64,
 }
 /// A replicated group: 0 to 255 the shards, 256 the coordinator, 257 the registry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5644,6 +5820,8 @@ pub struct BlockServiceInfo {
     /// Of a bucket: the other hosts that serve it.
     #[prost(string, repeated, tag = "170")]
     pub also_at: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(enumeration = "ErasedBlocks", tag = "171")]
+    pub erased_blocks: i32,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5718,6 +5896,12 @@ pub struct ClusterMapReply {
     /// The exports that have a problem, or that have never been complete. Registries up to 0.3.0 send none.
     #[prost(message, repeated, tag = "60")]
     pub exports_behind: ::prost::alloc::vec::Vec<Export>,
+    /// Running mounts whose directories were removed, as `HOST:MOUNTPOINT`.
+    #[prost(message, optional, tag = "240")]
+    pub lost_mounts: ::core::option::Option<CountedPaths>,
+    /// The janitor lists the handovers only while this is set.
+    #[prost(bool, tag = "260")]
+    pub has_unfinished_handovers: bool,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5772,6 +5956,9 @@ pub struct RegisterStore {
     /// Programs below this level refuse to open its data directory.
     #[prost(uint32, tag = "23")]
     pub closed_below: u32,
+    /// Tells its data directory from copies of it. 0: not known.
+    #[prost(fixed64, tag = "24")]
+    pub birthmark: u64,
     /// Stores that share a group with it, and from which nothing arrives.
     #[prost(fixed64, repeated, tag = "40")]
     pub unheard: ::prost::alloc::vec::Vec<u64>,
@@ -5882,12 +6069,17 @@ pub struct BlockServiceReport {
     /// It is there and is not lost, but was not opened yet; until then it is read-only too.
     #[prost(bool, tag = "14")]
     pub opening: bool,
+    #[prost(enumeration = "ErasedBlocks", tag = "15")]
+    pub erased_blocks: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
     /// As in ClusterMapReply.
     #[prost(message, optional, tag = "1")]
     pub access: ::core::option::Option<Access>,
+    /// For a janitor: the map has work that a user waits for.
+    #[prost(bool, tag = "2")]
+    pub refresh_map: bool,
 }
 /// Clients and daemons tell of blocks that could not be read right.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5951,6 +6143,8 @@ pub struct RegisterJanitor {
     /// The bytes of blocks that it has written since it started.
     #[prost(uint64, tag = "22")]
     pub bytes_moved: u64,
+    #[prost(message, optional, tag = "240")]
+    pub lost_directories: ::core::option::Option<LostDirectories>,
 }
 /// Published files, deleted ones too, that can lose no other block because disks are away or lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6006,6 +6200,8 @@ pub struct JanitorInfo {
     /// By host. A registry of 0.2.0 lists none: the chosen janitor does everything.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<JanitorMember>,
+    #[prost(message, optional, tag = "240")]
+    pub lost_directories: ::core::option::Option<LostDirectories>,
 }
 /// What it is doing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6099,6 +6295,15 @@ pub struct JobProgress {
     pub bytes_done: u64,
     #[prost(bool, tag = "6")]
     pub done: bool,
+    /// From level 4 on: the files that have kept their redundancy, by what needs it.
+    #[prost(uint64, tag = "7")]
+    pub spared_for_links: u64,
+    #[prost(uint64, tag = "8")]
+    pub spared_for_borrowers: u64,
+    #[prost(uint64, tag = "9")]
+    pub spared_for_snapshots: u64,
+    #[prost(uint64, tag = "10")]
+    pub spared_for_other_names: u64,
 }
 /// Adds a job (id 0), or ends one. Answers job. Needs the cluster secret, but for a job that collects what is due.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6134,12 +6339,21 @@ pub struct Pin {
     pub path: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "7")]
     pub made_at: u64,
+    /// Not 0: this directory has taken the place of `directory`, and the snapshot is listed there. Set by the registry.
+    #[prost(fixed64, tag = "235")]
+    pub successor: u64,
+    /// An admin of the cluster has made it, so no grant allows removing it. Set by the registry, from level 4 on.
+    #[prost(bool, tag = "240")]
+    pub is_protected: bool,
 }
 /// Answers pin. The instant must not be older than three quarters of the cluster's grace.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutPin {
     #[prost(message, optional, tag = "1")]
     pub pin: ::core::option::Option<Pin>,
+    /// The instant means "now". If a purge has overtaken the request, the snapshot is of the purge fence instead (GC-14).
+    #[prost(bool, tag = "240")]
+    pub is_of_now: bool,
 }
 /// Answers the pin that was there.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6148,9 +6362,16 @@ pub struct DeletePin {
     pub name: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
+    /// The sender is no admin of the cluster. Set by the registry.
+    #[prost(bool, tag = "240")]
+    pub is_by_grant: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListPins {}
+pub struct ListPins {
+    /// Not 0: the sender will purge entries that died until then. The registry first raises the purge fence at least that far.
+    #[prost(fixed64, tag = "240")]
+    pub purges_until: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListPinsReply {
     /// By directory and name.
@@ -6159,6 +6380,24 @@ pub struct ListPinsReply {
     /// All pins that were made until then are here, but for those that were deleted.
     #[prost(fixed64, tag = "2")]
     pub read_at: u64,
+    /// The caller sees only the snapshots of its areas.
+    #[prost(bool, tag = "220")]
+    pub is_partial: bool,
+    /// As in RegistryMetaRow.
+    #[prost(fixed64, tag = "240")]
+    pub purge_fence: u64,
+}
+/// Asks which of these entries are still needed, also by what a user with grants cannot see. At most `BATCH_OPS_MAX`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckPurge {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<DeadEntry>,
+    /// For old versions of a file with hard links: how many of its names the purge covers.
+    #[prost(uint32, tag = "2")]
+    pub links: u32,
+    /// A daemon asks for the user with these grants. For other callers, their own count.
+    #[prost(message, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<Grant>,
 }
 /// Stops the collector, or lets it go on. Answers registered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6203,6 +6442,15 @@ pub struct Mount {
     pub unfinished: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "13")]
     pub unfinished_count: u64,
+    /// The directory that it shows, or showed last. 0 for a mount of the past.
+    #[prost(fixed64, tag = "240")]
+    pub directory: u64,
+    /// That directory has left the mounted path, and the mount has gone along.
+    #[prost(bool, tag = "241")]
+    pub has_moved: bool,
+    /// That directory was removed, and no other has the mounted path.
+    #[prost(bool, tag = "242")]
+    pub is_lost: bool,
 }
 /// Answers registered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6333,14 +6581,14 @@ pub struct Caches {
     pub secret: ::prost::bytes::Bytes,
 }
 /// A directory that the janitor mirrors to a bucket.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Export {
     /// When it was added.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
     #[prost(fixed64, tag = "2")]
     pub directory: u64,
-    /// As it was typed, for people.
+    /// For people: where the janitor last saw the directory.
     #[prost(string, tag = "3")]
     pub path: ::prost::alloc::string::String,
     /// `s3://bucket/prefix`
@@ -6349,23 +6597,69 @@ pub struct Export {
     /// The bucket has had the directory as it was then; 0: not yet.
     #[prost(fixed64, tag = "5")]
     pub complete_at: u64,
-    /// Why the last round has failed. After the tag `\[finished\] `: what a round that has finished left out.
+    /// For people: why the last round has failed, or which files the bucket lacks.
     #[prost(string, tag = "6")]
     pub problem: ::prost::alloc::string::String,
+    /// The rest is stored from level 4 on.
+    #[prost(enumeration = "ExportOutcome", tag = "240")]
+    pub outcome: i32,
+    /// As of `complete_at`. Unset: not counted yet.
+    #[prost(message, optional, tag = "241")]
+    pub left_out: ::core::option::Option<LeftOut>,
+    /// The registry's stores when the last round began. They tell the cluster from its copies.
+    #[prost(message, repeated, tag = "242")]
+    pub owner: ::prost::alloc::vec::Vec<StoreBirthmark>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreBirthmark {
+    #[prost(fixed64, tag = "1")]
+    pub store: u64,
+    /// As in RegisterStore.
+    #[prost(fixed64, tag = "2")]
+    pub birthmark: u64,
+}
+/// The entries of an exported tree that have no objects.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeftOut {
+    /// Files and directories whose paths cannot be keys.
+    #[prost(message, optional, tag = "1")]
+    pub names: ::core::option::Option<CountedPaths>,
+    /// Symlinks and special files.
+    #[prost(message, optional, tag = "2")]
+    pub links: ::core::option::Option<CountedPaths>,
+    /// Files and directories whose objects lack some of their attributes.
+    #[prost(message, optional, tag = "3")]
+    pub attributes: ::core::option::Option<CountedPaths>,
+}
+/// A number of things, and the paths of a few of them, for people.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountedPaths {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(string, repeated, tag = "2")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Removed directories that rows of the registry still refer to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostDirectories {
+    #[prost(message, optional, tag = "1")]
+    pub of_grants: ::core::option::Option<CountedPaths>,
+    #[prost(message, optional, tag = "2")]
+    pub of_access_keys: ::core::option::Option<CountedPaths>,
 }
 /// Answers exports, with the one that it is about. Needs the cluster secret.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeExport {
     #[prost(oneof = "change_export::Change", tags = "1, 2, 3")]
     pub change: ::core::option::Option<change_export::Change>,
 }
 /// Nested message and enum types in `ChangeExport`.
 pub mod change_export {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Change {
         #[prost(message, tag = "1")]
         Add(super::Export),
-        /// Of the janitor: `id`, `complete_at` and `problem`.
+        /// Of the janitor: the export after a round. It changes neither `directory` nor `bucket`.
         #[prost(message, tag = "2")]
         Report(super::Export),
         /// Its snapshots go with it.
@@ -6587,6 +6881,9 @@ pub struct AccessKey {
     /// Set by the registry.
     #[prost(fixed64, tag = "8")]
     pub added_at: u64,
+    /// The permission bits that new files and directories do not get. Unset: 022. From level 4 on.
+    #[prost(uint32, optional, tag = "240")]
+    pub umask: ::core::option::Option<u32>,
 }
 /// Answers access_key, without a pass. The connection must be encrypted or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6616,7 +6913,7 @@ pub struct AccessKeys {
 /// Of a gateway. Answers access_key. The connection must be encrypted or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetAccessKey {
-    /// Empty: for unsigned requests, which have the grants of the user `anonymous`.
+    /// Empty: for unsigned requests, which have the grants of the user `anonymous`. `anonymous-history`: for those that read snapshots.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     /// The login of a gateway. It is in the request because an open cluster looks at no pass. Absent: the cluster secret is needed.
@@ -6663,6 +6960,146 @@ pub struct JoinReply {
 /// Closes the cluster for good. Answers registered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Close {}
+/// Which settings the registry has of these directories: at most `eggs_proto::settings::DIRECTORIES_MAX`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindSettings {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub directories: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FoundSettings {
+    /// Only those that have some.
+    #[prost(message, repeated, tag = "1")]
+    pub directories: ::prost::alloc::vec::Vec<RegisteredSettings>,
+    /// An unfinished handover names one of the directories, so settings may be on their way there.
+    #[prost(bool, tag = "2")]
+    pub is_changing: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RegisteredSettings {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// Not 0: it has grants, and is the top of this area.
+    #[prost(uint64, tag = "2")]
+    pub area: u64,
+    #[prost(bool, tag = "3")]
+    pub has_snapshots: bool,
+    #[prost(bool, tag = "4")]
+    pub has_export: bool,
+    #[prost(bool, tag = "5")]
+    pub has_access_key: bool,
+    #[prost(bool, tag = "6")]
+    pub has_mount: bool,
+}
+/// One tree takes the place of another, with all that is set on its directories. The janitor does that for a user.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Handover {
+    /// Set by the registry: when it was added.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub old: ::core::option::Option<NamedDirectory>,
+    #[prost(message, optional, tag = "3")]
+    pub new: ::core::option::Option<NamedDirectory>,
+    /// Empty: the two names are exchanged. Otherwise `new` is a copy of `old`, and is renamed to this.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub renamed_to: ::prost::bytes::Bytes,
+    /// Of `old`, for people.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub path: ::prost::bytes::Bytes,
+    /// Set by the registry: the sender, and its rights. Its role in the cluster is a grant on area 0.
+    #[prost(string, tag = "6")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "7")]
+    pub grants: ::prost::alloc::vec::Vec<Grant>,
+    #[prost(enumeration = "HandoverState", tag = "8")]
+    pub state: i32,
+    /// Why one that is done has changed nothing.
+    #[prost(message, optional, tag = "9")]
+    pub refusal: ::core::option::Option<HandoverRefusal>,
+    /// Of one that is running: what janitors may have set in the new tree. Each report adds to it.
+    #[prost(message, repeated, tag = "10")]
+    pub copied: ::prost::alloc::vec::Vec<CopiedPolicies>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CopiedPolicies {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// From bit 0: span, block, stripe, keep, versions, daily, weekly, share, cloud, local, spill, quota.
+    #[prost(uint32, tag = "2")]
+    pub policies: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedDirectory {
+    #[prost(fixed64, tag = "1")]
+    pub parent: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "3")]
+    pub inode: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandoverRefusal {
+    /// A ShardErrorCode.
+    #[prost(uint32, tag = "1")]
+    pub code: u32,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeHandover {
+    #[prost(oneof = "change_handover::Change", tags = "1, 2, 3, 4")]
+    pub change: ::core::option::Option<change_handover::Change>,
+}
+/// Nested message and enum types in `ChangeHandover`.
+pub mod change_handover {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Add(super::Handover),
+        /// Of its sender: `id`. One that is running stays.
+        #[prost(message, tag = "2")]
+        Remove(super::Handover),
+        /// Of the janitor: `id`, `state` and `refusal`.
+        #[prost(message, tag = "3")]
+        Report(super::Handover),
+        /// Of the janitor: the registry's settings of these directories go to their successors.
+        #[prost(message, tag = "4")]
+        Rebind(super::Successors),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Successors {
+    #[prost(message, repeated, tag = "1")]
+    pub successors: ::prost::alloc::vec::Vec<Successor>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Successor {
+    #[prost(fixed64, tag = "1")]
+    pub old: u64,
+    #[prost(fixed64, tag = "2")]
+    pub new: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListHandovers {
+    /// 0, for the janitor: all that are not done.
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    /// Set by the registry: the sender, who sees only its own.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Handovers {
+    /// The oldest first.
+    #[prost(message, repeated, tag = "1")]
+    pub handovers: ::prost::alloc::vec::Vec<Handover>,
+    /// Of a list.
+    #[prost(bool, tag = "2")]
+    pub has_janitor: bool,
+}
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -6693,6 +7130,39 @@ impl StoreKind {
             "STORE_SHARD" => Some(Self::StoreShard),
             "STORE_CROSSDIR" => Some(Self::StoreCrossdir),
             "STORE_SHUCKLE" => Some(Self::StoreShuckle),
+            _ => None,
+        }
+    }
+}
+/// What a bucket does with the blocks that were erased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErasedBlocks {
+    /// No old versions were seen, or a lifecycle rule expires them.
+    Freed = 0,
+    /// It has versioning, and its lifecycle rules or its versions cannot be read.
+    PerhapsKept = 1,
+    /// It has them as old versions, which no rule expires.
+    Kept = 2,
+}
+impl ErasedBlocks {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Freed => "ERASED_BLOCKS_FREED",
+            Self::PerhapsKept => "ERASED_BLOCKS_PERHAPS_KEPT",
+            Self::Kept => "ERASED_BLOCKS_KEPT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERASED_BLOCKS_FREED" => Some(Self::Freed),
+            "ERASED_BLOCKS_PERHAPS_KEPT" => Some(Self::PerhapsKept),
+            "ERASED_BLOCKS_KEPT" => Some(Self::Kept),
             _ => None,
         }
     }
@@ -6811,6 +7281,42 @@ impl JanitorTaskKind {
         }
     }
 }
+/// How the last round of an export has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ExportOutcome {
+    /// It has failed if there is a problem.
+    Unspecified = 0,
+    Finished = 1,
+    /// The directory was removed, so the round has left the bucket alone.
+    NoDirectory = 2,
+    /// The cluster is a copy of the export's owner, so the round has left the bucket alone.
+    Foreign = 3,
+}
+impl ExportOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "EXPORT_OUTCOME_UNSPECIFIED",
+            Self::Finished => "EXPORT_OUTCOME_FINISHED",
+            Self::NoDirectory => "EXPORT_OUTCOME_NO_DIRECTORY",
+            Self::Foreign => "EXPORT_OUTCOME_FOREIGN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "EXPORT_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "EXPORT_OUTCOME_FINISHED" => Some(Self::Finished),
+            "EXPORT_OUTCOME_NO_DIRECTORY" => Some(Self::NoDirectory),
+            "EXPORT_OUTCOME_FOREIGN" => Some(Self::Foreign),
+            _ => None,
+        }
+    }
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum AreaState {
@@ -6841,6 +7347,36 @@ impl AreaState {
             "AREA_STATE_MARKING" => Some(Self::Marking),
             "AREA_STATE_MARKED" => Some(Self::Marked),
             "AREA_STATE_CLEARING" => Some(Self::Clearing),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HandoverState {
+    HandoverWaiting = 0,
+    /// The janitor has checked it. It cannot be withdrawn any more.
+    HandoverRunning = 1,
+    HandoverDone = 2,
+}
+impl HandoverState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::HandoverWaiting => "HANDOVER_WAITING",
+            Self::HandoverRunning => "HANDOVER_RUNNING",
+            Self::HandoverDone => "HANDOVER_DONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HANDOVER_WAITING" => Some(Self::HandoverWaiting),
+            "HANDOVER_RUNNING" => Some(Self::HandoverRunning),
+            "HANDOVER_DONE" => Some(Self::HandoverDone),
             _ => None,
         }
     }
@@ -8659,6 +9195,9 @@ pub struct ChosenOp {
     pub token: u64,
     #[prost(message, optional, tag = "151")]
     pub queued: ::core::option::Option<Queued>,
+    /// From level 4 on.
+    #[prost(message, optional, tag = "152")]
+    pub unchanged: ::core::option::Option<Unchanged>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirCommand {
@@ -8774,7 +9313,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -8838,6 +9377,11 @@ pub mod registry_command {
         AddAccessKey(super::AddAccessKey),
         #[prost(message, tag = "203")]
         RemoveAccessKey(super::RemoveAccessKey),
+        #[prost(message, tag = "235")]
+        ChangeHandover(super::ChangeHandover),
+        /// Level 4: raises RegistryMetaRow.purge_fence to this instant.
+        #[prost(fixed64, tag = "240")]
+        RaisePurgeFence(u64),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -8997,6 +9541,9 @@ pub struct DirectoryRow {
     pub areas: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, tag = "201")]
     pub marked_at: u64,
+    /// As in Attributes.
+    #[prost(fixed64, tag = "235")]
+    pub successor: u64,
 }
 /// The counters of a directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9098,6 +9645,9 @@ pub struct KeptRow {
 /// F
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FileRow {
+    /// The clients that have it open.
+    #[prost(message, repeated, tag = "220")]
+    pub uses: ::prost::alloc::vec::Vec<FileUse>,
     #[prost(uint64, tag = "1")]
     pub size: u64,
     #[prost(fixed64, tag = "2")]
@@ -9136,6 +9686,8 @@ pub struct FileRow {
     pub held_until: u64,
     #[prost(fixed64, tag = "80")]
     pub grows_from: u64,
+    #[prost(uint64, tag = "240")]
+    pub hole_bytes: u64,
     #[prost(bool, tag = "81")]
     pub nameless: bool,
     /// Another version has continued its line.
@@ -9176,7 +9728,18 @@ pub struct PastAttributesRow {
     /// That of the inode until then.
     #[prost(fixed64, tag = "6")]
     pub changed_at: u64,
+    /// The instant of the inode's change before this one; 0 if there was none. Unset below level 4.
+    #[prost(fixed64, optional, tag = "7")]
+    pub since: ::core::option::Option<u64>,
 }
+/// a is a PastAttributesRow in which unchanged fields are set, too. It has no `xattrs`.
+/// x: all extended attributes that an inode had until the instant in the key.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchivedXattrsRow {
+    #[prost(message, repeated, tag = "1")]
+    pub xattrs: ::prost::alloc::vec::Vec<ExtendedAttribute>,
+}
+/// g has no fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PastExtendedAttribute {
     #[prost(bytes = "bytes", tag = "1")]
@@ -9233,6 +9796,12 @@ pub struct EdenRow {
     /// Not 0, of an expired file: the loans were made for this other file.
     #[prost(fixed64, tag = "83")]
     pub borrower: u64,
+    /// With `StartEden.may_move`, from level 4 on: the areas of the directory in which it began.
+    #[prost(uint64, repeated, tag = "210")]
+    pub areas: ::prost::alloc::vec::Vec<u64>,
+    /// From level 4 on: the size of its spans of zeros, and the `hole_bytes` of its pieces.
+    #[prost(uint64, tag = "240")]
+    pub hole_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -9514,6 +10083,9 @@ pub struct RegistryMetaRow {
     /// Of all users together.
     #[prost(uint64, tag = "14")]
     pub grants: u64,
+    /// Level 4: purges may remove what died until then without reading the snapshots again (GC-14).
+    #[prost(fixed64, tag = "240")]
+    pub purge_fence: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
@@ -9611,6 +10183,14 @@ pub struct AppliedRow {
     pub hash: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "4")]
     pub membership: ::core::option::Option<Membership>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileUse {
+    /// As in HoldFiles. 0 stands for all clients for which the row had no room.
+    #[prost(fixed64, tag = "1")]
+    pub holder: u64,
+    #[prost(fixed64, tag = "2")]
+    pub until: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerBatch {

@@ -1,0 +1,261 @@
+//! Every property of a file, what it belongs to, and who gets it: a new name, a new version or a copy (ADR 0059).
+//!
+//! Shards call [`Permissions::of_replacement`] and [`drop_notes`] in `apply`, so a change of their results needs a new level.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::InodeType;
+use crate::acl::{self, Creation, Parent};
+
+/// The extended attribute with the ETag, checksums and headers of an object.
+pub const RECORD: &str = "eggs.s3";
+/// The tags have an attribute of their own, so that they are changed without a read.
+pub const TAGS: &str = "eggs.s3.tags";
+/// Says which `user.*` attributes came as `x-amz-meta-*`: see [`noted`].
+pub const NOTED: &str = "eggs.s3.noted";
+/// Names the object of a bucket from which a file was imported.
+pub const SOURCE_ETAG: &str = "user.eggsfs.etag";
+pub const CAPABILITIES: &str = "security.capability";
+/// Begins the attributes that S3 shows as `x-amz-meta-*`.
+pub const USER: &str = "user.";
+/// The umask of a writer that has none of its own.
+pub const USUAL_UMASK: u32 = 0o022;
+
+/// Objects of 0.3.0 lack [`NOTED`]. These are the names under which clients keep times and checksums of the contents.
+const USUAL_NOTES: [&str; 8] =
+    ["mtime", "file-mtime", "md5chksum", "md5", "sha256", "crc32", "s3cmd-attrs", "mc-attrs"];
+const FINGERPRINT_DIGITS: usize = 16;
+/// The setuid and setgid bits.
+const SETID: u32 = 0o6000;
+
+/// Names and values of extended attributes.
+pub type Xattrs = Vec<(Bytes, Bytes)>;
+
+/// What a file has beside its contents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Property {
+    /// User and group.
+    Owner,
+    Mode,
+    /// An access ACL or a default ACL.
+    Acl,
+    /// The label of SELinux.
+    Label,
+    /// An extended attribute that a user or a program has set.
+    Xattr,
+    Tags,
+    /// The times of modification and access.
+    Times,
+    /// ETag, checksums, headers and metadata from S3.
+    Note,
+    /// Mounts remove them when the kernel would: at a write, but not when a mapped page is written back.
+    Capabilities,
+    /// An attribute that EggsFS keeps for itself.
+    Internal,
+}
+
+/// What a property belongs to, which decides how long it lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// It stays when an upload replaces the file.
+    Name,
+    /// It stays when a program changes the file in a mount. An upload brings its own.
+    File,
+    /// It describes these contents, and goes with them.
+    Version,
+    /// No upload or copy gets it.
+    Inode,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Copying {
+    /// The copy is a new file of the caller.
+    Plain,
+    /// As `cp -p`, `sync`, a rollback, an import and an export.
+    Preserving,
+}
+
+impl Property {
+    /// The name of a `user.*` attribute does not show whether it is a note; [`drop_notes`] finds that out.
+    pub fn of_xattr(name: &[u8]) -> Property {
+        match std::str::from_utf8(name) {
+            Ok(RECORD | NOTED | SOURCE_ETAG) => Property::Note,
+            Ok(TAGS) => Property::Tags,
+            Ok(CAPABILITIES) => Property::Capabilities,
+            Ok("security.selinux") => Property::Label,
+            _ if acl::is_acl(name) => Property::Acl,
+            _ if name.starts_with(b"eggs.") => Property::Internal,
+            _ => Property::Xattr,
+        }
+    }
+
+    pub fn scope(self) -> Scope {
+        match self {
+            Property::Owner | Property::Mode | Property::Acl | Property::Label => Scope::Name,
+            Property::Xattr | Property::Tags => Scope::File,
+            Property::Times | Property::Note | Property::Capabilities => Scope::Version,
+            Property::Internal => Scope::Inode,
+        }
+    }
+
+    /// Whether a copy with the same contents carries it.
+    pub fn is_copied(self, copying: Copying) -> bool {
+        match self {
+            Property::Mode | Property::Xattr | Property::Tags | Property::Note => true,
+            Property::Owner | Property::Acl | Property::Times | Property::Capabilities => {
+                copying == Copying::Preserving
+            }
+            // The policy of a host gives labels by path.
+            Property::Label | Property::Internal => false,
+        }
+    }
+}
+
+/// Mode, owner and extended attributes of an inode. Of the attributes, only those of [`Scope::Name`] count.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Permissions {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    pub xattrs: Xattrs,
+}
+
+impl Permissions {
+    /// Those of an upload that replaces this file. The setuid and setgid bits go, as they do at a write: the uploader's program must
+    /// not run with the owner's rights.
+    #[must_use]
+    pub fn of_replacement(mut self) -> Permissions {
+        self.xattrs.retain(|(name, _)| belongs_to_name(name));
+        Permissions { mode: self.mode & !SETID, ..self }
+    }
+
+    /// Those of a new name in this directory.
+    #[must_use]
+    pub fn of_new(&self, uid: u32, new: Creation) -> Permissions {
+        let parent = Parent { mode: self.mode, gid: self.gid, xattrs: &self.xattrs };
+        let acl::Permissions { mode, gid, xattrs } = acl::of_new(parent, new);
+        Permissions { mode, uid, gid, xattrs }
+    }
+
+    /// Those of a copy that `put` or a plain `cp` makes below this directory. What was chosen for the original stays: its ACLs, and
+    /// a group other than that of the user who copies.
+    #[must_use]
+    pub fn of_copy(&self, mut original: Permissions, kind: InodeType, own_gid: u32) -> Permissions {
+        original.xattrs.retain(|(name, _)| belongs_to_name(name));
+        let mut copy =
+            self.of_new(original.uid, Creation { kind, mode: original.mode, umask: 0, gid: original.gid });
+        if !original.xattrs.is_empty() {
+            copy.mode |= original.mode;
+            copy.xattrs = original.xattrs;
+        }
+        if original.gid != own_gid {
+            copy.gid = original.gid;
+        }
+        // A program must not run with the rights of another group.
+        if copy.gid != original.gid && kind != InodeType::Directory {
+            copy.mode &= !acl::SETGID;
+        }
+        copy
+    }
+
+    /// Puts its extended attributes in place of those among `xattrs` that belong to the name.
+    pub fn give_to(&self, xattrs: &mut Xattrs) {
+        xattrs.retain(|(name, _)| !belongs_to_name(name));
+        xattrs.extend(self.xattrs.iter().cloned());
+    }
+}
+
+impl Creation {
+    /// What a writer outside a mount asks for. A mode that it has chosen is not subject to its umask.
+    pub fn asked(kind: InodeType, chosen: Option<u32>, umask: u32, gid: u32) -> Creation {
+        let widest = if kind == InodeType::File { 0o666 } else { 0o777 };
+        Creation {
+            kind,
+            mode: chosen.unwrap_or(widest),
+            umask: if chosen.is_some() { 0 } else { umask },
+            gid,
+        }
+    }
+}
+
+fn belongs_to_name(xattr: &[u8]) -> bool {
+    Property::of_xattr(xattr).scope() == Scope::Name
+}
+
+/// The attribute that marks the `user.*` attributes among these as notes, if there are any. It has a fingerprint of each name and value,
+/// so an attribute to which a user gives another value is the user's own from then on.
+pub fn noted(metadata: &[(Bytes, Bytes)]) -> Option<(Bytes, Bytes)> {
+    let notes = metadata.iter().filter(|(name, _)| name.starts_with(USER.as_bytes()));
+    let fingerprints = BTreeSet::from_iter(notes.map(fingerprint));
+    (!fingerprints.is_empty()).then(|| (NOTED.into(), String::from_iter(fingerprints).into()))
+}
+
+fn fingerprint((name, value): &(Bytes, Bytes)) -> String {
+    let hash = blake3::Hasher::new().update(name).update(b"\0").update(value).finalize();
+    hash.to_hex()[..FINGERPRINT_DIGITS].to_owned()
+}
+
+/// Removes what S3 and its clients have noted about contents that the file no longer has.
+pub fn drop_notes(xattrs: &mut Xattrs) {
+    let value_of =
+        |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    let is_object = value_of(RECORD).is_some();
+    let noted = value_of(NOTED).unwrap_or_default();
+    let fingerprints = BTreeSet::from_iter(noted.chunks(FINGERPRINT_DIGITS));
+    let is_note = |xattr: &(Bytes, Bytes)| match xattr.0.strip_prefix(USER.as_bytes()) {
+        _ if Property::of_xattr(&xattr.0) == Property::Note => true,
+        Some(name) if noted.is_empty() => {
+            is_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name)
+        }
+        Some(_) => fingerprints.contains(fingerprint(xattr).as_bytes()),
+        None => false,
+    };
+    xattrs.retain(|xattr| !is_note(xattr));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn xattrs(names: &[&'static str]) -> Xattrs {
+        names.iter().map(|&name| (name.into(), "1".into())).collect()
+    }
+
+    #[test]
+    fn other_contents_lose_the_notes_and_keep_the_rest() {
+        let own = xattrs(&["user.own", "user.mtime", "user.changed", "trusted.a", TAGS]);
+        let mut all = [xattrs(&[RECORD, SOURCE_ETAG, "user.iv"]), own.clone()].concat();
+        all.extend(noted(&[("user.iv".into(), "1".into()), ("user.changed".into(), "0".into())]));
+        drop_notes(&mut all);
+        assert_eq!(all, own);
+        drop_notes(&mut all);
+        assert_eq!(all, own, "a file that is no object has no notes");
+    }
+
+    #[test]
+    fn an_object_of_0_3_0_loses_the_usual_notes() {
+        let mut all = xattrs(&[RECORD, "user.mtime", "user.md5chksum", "user.s3cmd-attrs", "user.own"]);
+        drop_notes(&mut all);
+        assert_eq!(all, xattrs(&["user.own"]));
+    }
+
+    #[test]
+    fn a_copy_joins_the_group_of_a_setgid_directory_unless_it_has_a_chosen_one() {
+        let of = |mode, gid| Permissions { mode, gid, ..Permissions::default() };
+        let team = of(0o2770, 50);
+        assert_eq!(team.of_copy(of(0o2755, 7), InodeType::File, 7), of(0o755, 50));
+        assert_eq!(team.of_copy(of(0o2755, 8), InodeType::File, 7), of(0o2755, 8));
+        assert_eq!(team.of_copy(of(0o700, 7), InodeType::Directory, 7), of(0o2700, 50));
+        assert_eq!(of(0o755, 50).of_copy(of(0o666, 7), InodeType::File, 7), of(0o666, 7));
+    }
+
+    #[test]
+    fn a_replacement_gets_what_belongs_to_the_name_but_no_privileges() {
+        let kept = xattrs(&["security.selinux", "system.posix_acl_access"]);
+        let all = [xattrs(&[RECORD, TAGS, CAPABILITIES, "eggs.links", "user.own"]), kept.clone()].concat();
+        let old = Permissions { mode: 0o6750, uid: 1, gid: 2, xattrs: all };
+        assert_eq!(old.of_replacement(), Permissions { mode: 0o750, uid: 1, gid: 2, xattrs: kept });
+    }
+}
