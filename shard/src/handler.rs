@@ -5,15 +5,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId, Views};
+use eggs_daemon::registry::Registry;
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role};
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
-use eggs_shard_core::{Admitted, Cluster, admit, check_room, holds, leases, prepare, read_access, totals};
+use eggs_shard_core::{
+    Admitted, Cluster, admit, check_room, holds, leases, limited_purge, prepare, read_access, settings,
+    totals,
+};
 use tokio::sync::watch;
 
 use crate::changes;
@@ -39,6 +44,8 @@ pub(crate) struct Handler {
     /// The block services in the latest map of shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
     pub(crate) leases: Arc<Leases>,
+    /// Set once this store has joined.
+    pub(crate) registry: Arc<OnceLock<Registry>>,
 }
 
 impl Handler {
@@ -74,7 +81,7 @@ impl Handler {
         let office = self.secret.gate().ticket_key().office(caller);
         let reach = office.reach(op.needs().role, &header.tickets).filter(|_| !authorized).map(Arc::new);
         match op {
-            Op::Write(write) => self.write(shard, &header, (caller.name(), authorized, reach), write).await,
+            Op::Write(write) => self.write(shard, &header, (caller.clone(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
             Op::AwaitChange(op) => Box::pin(self.await_change(shard, op, reach)).await,
             read => match eggs_shard_core::read_kind(&read) {
@@ -88,9 +95,13 @@ impl Handler {
         &self,
         shard: ShardId,
         header: &pb::RequestHeader,
-        (by, authorized, reach): (Arc<str>, bool, Reach),
+        (caller, authorized, reach): (Caller, bool, Reach),
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
+        let reach = match reach {
+            Some(reach) => Some(self.with_purges(reach, &write).await?),
+            None => None,
+        };
         let cluster = Arc::clone(&self.cluster.borrow());
         let room = check_room(shard, &write, authorized, &cluster, self.shell.consensus.is_almost_full());
         let prepare = {
@@ -100,9 +111,14 @@ impl Handler {
                 let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
                 let command =
                     room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
+                let command = command.and_then(|mut command| {
+                    settings::guard(view, &mut command, &caller).map_err(|error| internal(shard, &error))?;
+                    Ok(command)
+                });
                 match command {
                     Ok(command) => {
-                        let (by, reach) = (by.to_string(), reach.map(Arc::unwrap_or_clone));
+                        let by = caller.name().to_string();
+                        let reach = reach.map(Arc::unwrap_or_clone);
                         Ok(pb::ShardCommand { by, reach, ..command }.encode_to_vec().into())
                     }
                     Err(error) => Err(Bytes::from(error.encode_to_vec())),
@@ -122,6 +138,26 @@ impl Handler {
             }
             Applied::Stale => Err(ShardError::StaleSession.bare()),
         }
+    }
+
+    /// Adds the registry's answer about the purges of a request (GC-13).
+    async fn with_purges(
+        &self,
+        mut reach: Arc<pb::Reach>,
+        write: &pb::Write,
+    ) -> Result<Arc<pb::Reach>, pb::Error> {
+        let entries = limited_purge::entries(write);
+        if entries.is_empty() {
+            return Ok(reach);
+        }
+        let registry = self.registry.get().ok_or(ShardError::Busy)?;
+        // This store may not have a map yet.
+        let level = self.cluster.borrow().level.max(registry.level());
+        if level >= LEVEL_NEEDS {
+            let checked = registry.check_purge(entries, &reach.grants).await;
+            Arc::make_mut(&mut reach).purges = Some(checked.map_err(|why| ShardError::Busy.with(why))?);
+        }
+        Ok(reach)
     }
 
     /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that is refused.

@@ -54,6 +54,7 @@ impl StoreService for Service {
             cluster_id: Arc::clone(store.cluster()),
             cluster: receiver,
             leases,
+            registry: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
@@ -74,6 +75,7 @@ impl StoreService for Service {
     ) -> BoxFuture<'a, Result<(), StartError>> {
         Box::pin(async move {
             let Some(joined) = self.store.join(true, &stop).await? else { return Ok(()) };
+            let _ = self.handler.registry.set(joined.registry.clone());
             let reported = || -> BoxFuture<'_, Reported> { Box::pin(self.reported()) };
             tokio::select! {
                 result = self.store.serve(&joined, advertised, &reported, stop) => result,

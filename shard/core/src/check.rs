@@ -151,6 +151,15 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             Some(Key::Mark(file)) => self.mark(file, value)?,
             Some(Key::Eden(id)) => self.eden(id, value)?,
             Some(Key::PastAttributes(inode, until)) => self.past_attributes(inode, until, value)?,
+            Some(Key::Archived(inode, until)) => {
+                let what = self.archived(inode, until)?;
+                self.decode::<pb::PastAttributesRow>(&what, value);
+            }
+            Some(Key::ArchivedXattrs(inode, until)) => {
+                let what = self.archived(inode, until)?;
+                self.decode::<pb::ArchivedXattrsRow>(&what, value);
+            }
+            Some(Key::ArchiveVisit(_, inode, until)) => drop(self.archived(inode, until)?),
             Some(Key::Blocks(service, file)) => self.blocks(service, file, value)?,
             Some(Key::Count(subject)) => self.count(&subject, value)?,
             Some(Key::Listed(subject, file)) => self.listed(&subject, file, value)?,
@@ -326,11 +335,8 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         }
         if row.placeholder && row.transaction == 0 {
             let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
-            if row.thinned || file.is_none_or(|file| file.size > 0) {
-                self.find(
-                    23,
-                    format_args!("{what} is a placeholder, but thinned or without an empty file here"),
-                );
+            if row.thinned || file.is_none() {
+                self.find(23, format_args!("{what} is a placeholder, but thinned or without a file here"));
             }
         }
         let (transaction, name) = (row.transaction, Bytes::copy_from_slice(name));
@@ -561,6 +567,16 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             self.find(20, format_args!("{what}: there are more than {PAST_ATTRIBUTES_MAX} before"));
         }
         Ok(())
+    }
+
+    /// SH-20 and SH-9 of a key of the archive. Returns its name for findings.
+    fn archived(&mut self, inode: InodeId, until: Time) -> Result<String, TableError> {
+        let what = format!("archived attributes of {inode} until {}", until.0);
+        self.instant(&what, until.0);
+        if !self.exists(&schema::archived_key(inode, until))? {
+            self.find(20, format_args!("{what}: their row does not exist"));
+        }
+        Ok(what)
     }
 
     /// SH-22 from the row's side.

@@ -23,7 +23,7 @@ pub struct Cluster {
     pub disks_hash: u64,
     pub(crate) full: FullHosts,
     /// What all stores can apply, for good.
-    pub(crate) level: u32,
+    pub level: u32,
     /// How long the root directory keeps its past from the beginning; 0: it is not said.
     pub(crate) keep_ns: u64,
     /// 0: the usual one.

@@ -1,7 +1,7 @@
 //! What the operations on files in writing have in common: finding one, placing a span, accepting it.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{EDEN_DEADLINE, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
+use eggs_proto::limits::{CLASS_EMPTY, EDEN_DEADLINE, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, NOTE_BYTES_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::block_index;
@@ -73,9 +73,19 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     pub fn append(&mut self, file: InodeId, row: &mut pb::EdenRow, span: pb::Span) -> Result<(), TableError> {
         row.crc = span::combine(row.crc, span.crc, u64::from(span.size));
         row.size += u64::from(span.size);
+        if span.storage_class == u32::from(CLASS_EMPTY) {
+            self.count_holes(row, span.size.into());
+        }
         self.recount(file, &[], block_index::blocks(&span))?;
         self.count_span(file, None, &span)?;
         self.put(schema::span_key(file, row.size - 1), &span)
+    }
+
+    /// Adds to the holes of a file, once all replicas count them.
+    pub fn count_holes(&self, row: &mut pb::EdenRow, bytes: u64) {
+        if self.meta().level >= LEVEL_NEEDS {
+            row.hole_bytes = row.hole_bytes.saturating_add(bytes);
+        }
     }
 
     /// What a certification does to the file, without doing it: the span to append (SH-14).

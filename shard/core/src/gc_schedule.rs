@@ -8,6 +8,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::context::Context;
+use crate::past::archive;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
 
@@ -64,7 +65,7 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     if from >= to {
         return Ok(pb::ListDueReply::default());
     }
-    for view in ShardId::all().filter_map(views) {
+    for view in ShardId::all().filter_map(&views) {
         let mut found = 0;
         scan(view, &from, &to, |key, _| {
             let Some(Key::Visit(at, directory)) = Key::parse(key) else {
@@ -85,5 +86,11 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     due.truncate(limit);
     let [first_visit, last_visit] = [due.first(), due.last()].map(|due| due.map_or(0, |(at, _)| at.0));
     let directories = due.into_iter().map(|(_, directory)| directory.0).collect();
-    Ok(pb::ListDueReply { directories, more, last_visit, first_visit })
+    let mut attribute_shards = Vec::new();
+    for (shard, view) in ShardId::all().filter_map(|shard| Some((shard, views(shard)?))) {
+        if !archive::due(view, until, 1)?.is_empty() {
+            attribute_shards.push(shard.0.into());
+        }
+    }
+    Ok(pb::ListDueReply { directories, more, last_visit, first_visit, attribute_shards })
 }

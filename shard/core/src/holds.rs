@@ -3,21 +3,22 @@
 //!
 //! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of
 //! another client is refused as busy. The leader then logs a recall, which the holder hears by `AwaitChange`,
-//! and the other client asks again.
+//! and the other client asks again. A holder that does not let go loses its lease (HO-6).
 //!
 //! The holder answers programs from memory, so its queued operations bring the inode ids and times that these
 //! have seen.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::lease::{HOLD_PAUSE, RESERVED_MAX};
+use eggs_proto::lease::{HOLD_PAUSE, RECALL_GRACE, RESERVED_MAX};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
 
-use crate::context::{Answer, Context, Stop, done, local_directory, next_inode};
+use crate::context::{Answer, Context, Stop, done, local_directory, next_inode, permissions};
 use crate::leases::{Effect, living};
+use crate::publish::expect;
 use crate::{list, read, schema, trees};
 
 /// Entries that come with a grant. The reply is stored with its session.
@@ -81,6 +82,19 @@ fn to_recall<T: Table + ?Sized>(
     let is_new =
         |lease: &pb::LeaseRow| lease.recalled.len() < RECALLED_MAX && !lease.recalled.contains(&directory.0);
     Ok(holder(view, &row)?.filter(is_new).map(|lease| (row, lease)))
+}
+
+/// Refuses to renew a lease whose holder is late with a release (HO-6). It may release and ask again until the
+/// lease ends. The leader decides this and logs the refusal, so it holds at every level.
+pub(crate) fn check_renewal<T: Table + ?Sized>(view: &T, lease: u64, now: Time) -> Result<(), Stop> {
+    let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
+    for directory in row.unwrap_or_default().recalled {
+        let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(InodeId(directory)))?;
+        if row.is_some_and(|row| row.held_by == lease && now.since(Time(row.recalled_at)) > RECALL_GRACE) {
+            return Err(ShardError::Busy.with("a recalled directory was not released").into());
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::TakeHold) -> Answer {
@@ -157,6 +171,11 @@ fn gone(meta: &mut pb::ShardMetaRow, kind: InodeType) -> &mut u64 {
     if kind == InodeType::Directory { &mut meta.gone_directories } else { &mut meta.gone_files }
 }
 
+/// Whether `new` would replace a value that was set after `seen`.
+fn undoes<V: Copy + PartialEq>(new: Option<V>, seen: V, now: V) -> bool {
+    now != seen && new.is_some_and(|new| new != now)
+}
+
 impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// A living lease of the client that has sent this operation.
     pub fn own_lease(&self, lease: u64) -> Result<pb::LeaseRow, Stop> {
@@ -165,6 +184,56 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Err(ShardError::Malformed.with("the lease is not for the holds of this client").into());
         }
         Ok(row)
+    }
+
+    /// Refuses an operation of a holder if its lease has ended, or its condition is not met.
+    pub fn check_holder(&self, op: &Op, chosen: &pb::ChosenOp) -> Result<(), Stop> {
+        if let Some(queued) = chosen.queued {
+            self.own_lease(queued.lease)?;
+        }
+        chosen.unchanged.map_or(Ok(()), |seen| self.check_unchanged(op, &seen))
+    }
+
+    /// Refuses a late change that would undo what another client has done since (HO-8).
+    fn check_unchanged(&self, op: &Op, seen: &pb::Unchanged) -> Result<(), Stop> {
+        match op {
+            Op::Rename(op) => {
+                self.check_name(op.directory, &op.old_name, seen.moved)?;
+                self.check_name(op.directory, &op.new_name, seen.replaced)
+            }
+            Op::LocalMove(op) => {
+                self.check_name(op.old_directory, &op.old_name, seen.moved)?;
+                self.check_name(op.new_directory, &op.new_name, seen.replaced)
+            }
+            Op::SetAttributes(op) => self.check_attributes(op, seen),
+            _ => Err(ShardError::Malformed.with("this operation takes no condition").into()),
+        }
+    }
+
+    fn check_name(&self, directory: u64, name: &[u8], target: u64) -> Result<(), Stop> {
+        let (directory, _) = self.directory(directory)?;
+        expect(target, self.edge(directory, name)?.as_ref(), name)
+    }
+
+    fn check_attributes(&self, op: &pb::SetAttributes, seen: &pb::Unchanged) -> Result<(), Stop> {
+        let inode = self.behind_link(self.local(op.inode)?)?;
+        let now = if inode.is_directory() {
+            // Each change of a name sets its mtime, also those of the same queue.
+            let (_, pb::DirectoryRow { mode, uid, gid, .. }) = self.directory(inode.0)?;
+            pb::Unchanged { mode, uid, gid, ..*seen }
+        } else {
+            let row = schema::get(&*self.tx, &schema::file_key(inode))?;
+            let pb::FileRow { mode, uid, gid, mtime, .. } = row.ok_or(ShardError::NotFound)?;
+            pb::Unchanged { mode, uid, gid, mtime, ..*seen }
+        };
+        if undoes(op.mode.map(permissions), seen.mode, now.mode)
+            || undoes(op.uid, seen.uid, now.uid)
+            || undoes(op.gid, seen.gid, now.gid)
+            || undoes(op.mtime, seen.mtime, now.mtime)
+        {
+            return Err(ShardError::Changed.with(format_args!("the attributes of inode {inode}")).into());
+        }
+        Ok(())
     }
 
     /// The time that attributes get: what the holder has shown to programs, or else now.

@@ -9,7 +9,7 @@ use std::mem::take;
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::{
-    LEVEL, LEVEL_AREAS, LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS,
+    LEVEL, LEVEL_AREAS, LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, LEVEL_TIERS, LEVEL_TOTALS,
 };
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
@@ -67,7 +67,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 7] = [
+    const STEPS: [(u32, Take); 13] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -75,6 +75,12 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_TIERS, take_tiers),
         (LEVEL_TOTALS, take_totals),
         (LEVEL_AREAS, take_areas),
+        (LEVEL_NEEDS, take_handovers),
+        (LEVEL_NEEDS, take_uses),
+        (LEVEL_NEEDS, take_unpublished),
+        (LEVEL_NEEDS, take_archive),
+        (LEVEL_NEEDS, take_inheritance),
+        (LEVEL_NEEDS, take_return_to_disks),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -85,6 +91,54 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 4 that is about the attributes of snapshots.
+fn take_archive(op: &mut Op) -> Addition {
+    match op {
+        Op::CollectAttributes(_) => Addition::All("collecting attributes"),
+        _ => Addition::Parts(None),
+    }
+}
+
+/// The part of level 4 that is about files which mounts have not published yet.
+fn take_unpublished(op: &mut Op) -> Addition {
+    match op {
+        Op::LinkEden(op) => return Addition::Parts(take(&mut op.parks).then_some("parking a file")),
+        Op::Unlink(op) => op.spares_placeholder = false,
+        _ => {}
+    }
+    Addition::Parts(None)
+}
+
+/// The part of level 4 that is about draining the last bucket.
+fn take_return_to_disks(op: &mut Op) -> Addition {
+    let Op::SwapSpan(op) = op else { return Addition::Parts(None) };
+    let taken = op.change.take_if(|change| matches!(change, pb::swap_span::Change::ToDisks(_)));
+    Addition::Parts(taken.map(|_| "moving spans back to the disks"))
+}
+
+/// The part of level 4 that is about what a new version inherits. Only the row of an eden file stores the field.
+fn take_inheritance(op: &mut Op) -> Addition {
+    if let Op::StartEden(pb::StartEden { more: Some(more), .. }) = op {
+        more.inheritance = 0;
+    }
+    Addition::Parts(None)
+}
+
+/// The part of level 4 that is about open files.
+fn take_uses(op: &mut Op) -> Addition {
+    let Op::HoldFiles(op) = op else { return Addition::Parts(None) };
+    op.release = false;
+    Addition::Parts((take(&mut op.holder) != 0).then_some("reporting open files"))
+}
+
+/// The part of level 4 that is about the settings of directories.
+fn take_handovers(op: &mut Op) -> Addition {
+    match op {
+        Op::SetSuccessor(_) => Addition::All("handing over settings"),
+        _ => Addition::Parts(None),
+    }
 }
 
 /// Takes out of an operation the fields that 0.2.0 did not know.
@@ -247,6 +301,7 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::TellTotals(_)
         | Op::Told(_)
         | Op::MarkArea(_)
+        | Op::SetSuccessor(_)
         | Op::SetSharing(_)
         | Op::Lend(_)
         | Op::ReturnLoans(_)
@@ -267,6 +322,7 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::RemoveKey(_)
         | Op::SkipNumbers(_)
         | Op::CountSpans(_)
+        | Op::CollectAttributes(_)
         | Op::CertifyEarly(_)
         | Op::Undelete(_)
         | Op::ReviveDirectory(_)

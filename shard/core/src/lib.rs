@@ -47,12 +47,13 @@
 //! - **SH-18** The contents of a published file never change. Its blocks do: by proven copies of the blocks that are there, or
 //!   all at once by spans of the same size and CRC; in the same step the old ones are listed as garbage.
 //! - **SH-19** The blocks of a span are on different block services.
-//! - **SH-20** A holds former attributes of inodes of this shard, at most 16 for each inode.
+//! - **SH-20** A holds former attributes of inodes of this shard, at most 16 for each inode. From level 4 on, earlier ones are archived in `a`,
+//!   and stay while a snapshot has them or a new one could (GC-5). Every `x` and `g` row has its `a` row.
 //! - **SH-21** What a group does depends on its rows alone: below level 2 a command has the effects and the rows that it had in 0.1.0,
 //!   below level 3 those of 0.2.0, and only an entry of the group's own log raises the level.
 //! - **SH-22** G lists every directory that has a time for the collector's next look, once each. K has instants of snapshots before
 //!   the last death that was removed from the directory.
-//! - **SH-23** A placeholder is a living edge to an empty file of its own shard. No instant shows it, it is never marked as thinned, and it
+//! - **SH-23** A placeholder is a living edge to an empty or scratch file of its own shard. No instant shows it, it is never marked as thinned, and it
 //!   leaves no dead edge. Its file goes in the step that replaces or unlinks it.
 //! - **SH-24** N counts the spans of the files that counting has reached and that are published or have a writer, by their shapes under
 //!   the failure domains in W, and by the domains that they cannot do without. U has the same numbers for each file, but for spans that
@@ -105,8 +106,10 @@ mod full_disk;
 mod garbage;
 mod gc_schedule;
 pub mod holds;
+mod inherit;
 pub mod leases;
 pub mod level;
+pub mod limited_purge;
 mod links;
 pub mod list;
 mod list_ahead;
@@ -125,6 +128,7 @@ pub mod read_mode;
 mod removal;
 mod rights;
 pub mod schema;
+pub mod settings;
 pub mod shapes;
 mod sign;
 mod span;

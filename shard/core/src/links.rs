@@ -12,7 +12,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
 use crate::edges::{Lookup, resolve};
-use crate::ops::purge_file;
+use crate::ops::{hold_files, purge_file};
 use crate::read;
 use crate::schema::{self, ShardTable};
 use crate::tally::Owner;
@@ -212,7 +212,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     fn release_version(&mut self, edge: &pb::DeadEdgeRow) -> Result<bool, TableError> {
         let version = InodeId(edge.target);
         let row: pb::FileRow = schema::get(&*self.tx, &schema::file_key(version))?.unwrap_or_default();
-        if edge.transaction != 0 || row.held_until > self.time.0 {
+        if edge.transaction != 0 || hold_files::is_held(&row, self.time) {
             return Ok(false);
         }
         // GC-2: the name that the file had before its first link may still be kept. That entry owns it again.

@@ -82,9 +82,9 @@ fn apply_one<T: Table + ?Sized>(
     let outcome = match (beyond.or(chosen.refused.take().map(Stop::Refused)), op) {
         (Some(stop), _) => settle(context.time, Err(stop)),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
-        (None, Some(op)) => match chosen.queued.map(|queued| context.own_lease(queued.lease)) {
-            Some(Err(ended)) => settle(context.time, Err(ended)),
-            _ => dispatch(context, op, &chosen),
+        (None, Some(op)) => match context.check_holder(&op, &chosen) {
+            Err(stop) => settle(context.time, Err(stop)),
+            Ok(()) => dispatch(context, op, &chosen),
         },
     }?;
     if let Some(domains) = chosen.domains.filter(|_| !is_refusal(&outcome)) {

@@ -3,31 +3,43 @@
 //! A change of attributes saves what it replaces, under its instant. To read an earlier instant, the changes after it are taken
 //! back, the latest first. Access times change without a trace, and so do modification times of directories: each entry changes
 //! them, and so does each run of `sync`, which would soon use up the rows that are kept.
+//!
+//! The table has the last [`PAST_ATTRIBUTES_MAX`] changes of an inode. Earlier ones move to the [`archive`], for snapshots.
+
+pub(crate) mod archive;
 
 use eggs_machine::table::prefix_end;
-use eggs_machine::{Table, TableError};
-use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
+use eggs_machine::{Row, Table, TableError};
+use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
 use eggs_proto::{InodeId, Time, pb};
 
 use crate::context::Context;
-use crate::schema::{self, ShardTable};
-use crate::xattrs;
+use crate::schema::{self, Key, ShardTable};
+use crate::{read, xattrs};
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// Keeps what a change of attributes has replaced, in the place of the oldest when there are many.
+    /// Keeps what a change of attributes replaces. The caller writes the inode's row afterwards.
     pub fn keep_attributes(
         &mut self,
         inode: InodeId,
-        replaced: &pb::PastAttributesRow,
+        mut replaced: pb::PastAttributesRow,
     ) -> Result<(), TableError> {
+        let has_archive = self.meta().level >= LEVEL_NEEDS;
         let kept = self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)?;
-        if kept.len() == PAST_ATTRIBUTES_MAX {
-            self.tx.delete(kept[0].0.clone())?;
+        if has_archive {
+            replaced.since = Some(kept.last().map_or(Ok(Time::ZERO), instant_of)?.0);
         }
-        self.put(schema::past_attributes_key(inode, self.time), replaced)
+        if kept.len() == PAST_ATTRIBUTES_MAX {
+            let oldest = &kept[0];
+            if has_archive && let Some(before) = before_changes(&*self.tx, inode, &kept)? {
+                self.archive_attributes(before, instant_of(oldest)?, schema::decode(oldest.1.clone())?)?;
+            }
+            self.tx.delete(oldest.0.clone())?;
+        }
+        self.put(schema::past_attributes_key(inode, self.time), &replaced)
     }
 
-    /// The inode goes for good.
+    /// The inode goes for good. Its archive may be large, and is left to the collector.
     pub fn forget_attributes(&mut self, inode: InodeId) -> Result<(), TableError> {
         for (key, _) in self.tx.first_rows(schema::PAST_ATTRIBUTES, inode.0, PAST_ATTRIBUTES_MAX)? {
             self.tx.delete(key)?;
@@ -48,23 +60,54 @@ pub(crate) fn at<T: Table + ?Sized>(
     let inode = InodeId(attributes.inode);
     let end = prefix_end(&schema::id_key(schema::PAST_ATTRIBUTES, inode.0));
     let changes = view.page(&schema::past_attributes_key(inode, at.next()), &end, PAST_ATTRIBUTES_MAX)?;
-    // Then earlier ones may have been forgotten.
-    let is_full = changes.len() == PAST_ATTRIBUTES_MAX;
-    for (_, value) in changes.into_iter().rev() {
-        let replaced: pb::PastAttributesRow = schema::decode(value)?;
+    let mut since = take_back(&mut attributes, &changes)?;
+    let may_be_older = changes.len() == PAST_ATTRIBUTES_MAX;
+    if may_be_older && let Some(archived) = archive::first_after(view, inode, at)? {
+        if let Some(xattrs) = archive::xattrs(view, inode, instant_of(&archived)?)? {
+            attributes.xattrs = xattrs;
+        }
+        since = take_back(&mut attributes, &[archived])?;
+    }
+    attributes.later = may_be_older && since > at;
+    // Moves, and entries of a directory, change it without a row of their own.
+    if attributes.changed_at > at.0 {
+        attributes.changed_at = 0;
+    }
+    Ok(attributes)
+}
+
+/// The attributes of an inode before `changes`, which are all its A rows. `None` if it was purged.
+fn before_changes<T: Table + ?Sized>(
+    view: &T,
+    inode: InodeId,
+    changes: &[Row],
+) -> Result<Option<pb::Attributes>, TableError> {
+    let Some(mut attributes) = read::stored(view, inode, Time::ZERO)? else { return Ok(None) };
+    take_back(&mut attributes, changes)?;
+    Ok(Some(attributes))
+}
+
+/// Takes back changes, which are passed oldest first. Returns the instant since when the inode is known to have had the result.
+fn take_back(attributes: &mut pb::Attributes, changes: &[Row]) -> Result<Time, TableError> {
+    let mut since = None;
+    for (_, value) in changes.iter().rev() {
+        let replaced: pb::PastAttributesRow = schema::decode(value.clone())?;
         attributes.mode = replaced.mode.unwrap_or(attributes.mode);
         attributes.uid = replaced.uid.unwrap_or(attributes.uid);
         attributes.gid = replaced.gid.unwrap_or(attributes.gid);
         attributes.mtime = replaced.mtime.unwrap_or(attributes.mtime);
         attributes.changed_at = replaced.changed_at;
+        since = replaced.since;
         xattrs::take_back(&mut attributes.xattrs, replaced.xattrs);
     }
-    // Moves, and entries of a directory, change it without a row of their own.
-    if attributes.changed_at > at.0 {
-        attributes.later = is_full;
-        attributes.changed_at = 0;
+    Ok(Time(since.unwrap_or(attributes.changed_at)))
+}
+
+fn instant_of((key, _): &Row) -> Result<Time, TableError> {
+    match Key::parse(key) {
+        Some(Key::PastAttributes(_, until) | Key::Archived(_, until)) => Ok(until),
+        _ => Err(TableError("a key of former attributes is invalid".to_owned())),
     }
-    Ok(attributes)
 }
 
 /// The modification time that a directory had at an instant (0: now); 0 when it has changed since.

@@ -68,6 +68,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Err(ShardError::TooLarge.with("the pieces together").into());
         }
         row.composition = Some(sums);
+        self.count_holes(row, new.hole_bytes);
         let lenders = sizes.into_keys().filter(|lender| lender.shard() == self.shard).collect();
         Ok(Accepted { offset, pieces: &new.pieces, lenders })
     }
@@ -133,7 +134,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         written: pb::EdenRow,
         (directory, name): (InodeId, &Bytes),
     ) -> Result<(), TableError> {
+        row.hole_bytes = written.hole_bytes;
         let Some(sums) = written.composition else { return Ok(()) };
+        // The writer's count may be too high, and `tar --sparse` does not read a file that seems to have no data.
+        let may_have_data = row.size > 0 || !written.lenders.is_empty();
+        row.hole_bytes = row.hole_bytes.min(sums.size.saturating_sub(may_have_data.into()));
         row.composition =
             Some(pb::Composition { own_size: row.size, own_crc: row.crc, published_at: self.time.0, ..sums });
         (row.size, row.crc, row.lenders) = (sums.size, sums.crc, written.lenders);

@@ -114,7 +114,7 @@ pub(crate) fn shortage(cluster: &Cluster, wanted: &Wanted<'_>, layout: &str) -> 
     let free = services.iter().filter(|service| wanted.may_take(service)).count();
     let roomy = services.iter().filter(|service| wanted.can_take(service)).count();
     if wanted.is_object() {
-        "no bucket takes blocks".to_owned()
+        "no bucket takes blocks: see `eggsctl status`".to_owned()
     } else if free < needed {
         format!("{layout} needs {needed} {other}{class} {disks} {take} blocks, {}", there_are(free))
     } else if roomy < needed {

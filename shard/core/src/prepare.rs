@@ -3,7 +3,10 @@
 
 use bytes::Bytes;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX};
+use eggs_proto::limits::{
+    BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS, MESSAGE_BYTES_MAX, WRITE_PIECES_MAX,
+};
+use eggs_proto::pb::swap_span::Change as SpanChange;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::policy::layout_name;
 use eggs_proto::{BlockId, BlockServiceId, Message, ServiceError, ShardError, ShardId, Time, mac, pb};
@@ -15,7 +18,7 @@ use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
-use crate::{level, shapes, span};
+use crate::{holds, level, shapes, span};
 
 /// Makes the choices for a write on the leader's current state.
 ///
@@ -76,6 +79,9 @@ pub fn prepare<T: Table + ?Sized>(
     let mut ops = ops.map_err(|error| ShardError::Internal.with(error))?;
     let mut queue = write.queue.unwrap_or_default().ops.into_iter();
     ops.iter_mut().for_each(|op| (op.token, op.queued) = (write.token, queue.next()));
+    if let Some(first) = ops.first_mut() {
+        first.unchanged = write.unchanged.filter(|_| meta.level >= LEVEL_NEEDS);
+    }
     // A shard that learned of a disk only after it had blocks there would have to count all its spans again.
     if let Some(placing) = ops.iter_mut().find(|op| !op.block_services.is_empty()) {
         placing.domains = shapes::new_domains(&meta, cluster);
@@ -117,6 +123,7 @@ fn directories_made(op: &pb::WriteOp) -> usize {
 fn removal_of(op: &mut Op) -> Option<&mut pb::Removal> {
     match op {
         Op::Collect(op) => op.removal.as_mut(),
+        Op::CollectAttributes(op) => op.removal.as_mut(),
         Op::PurgeDeadEdge(op) => op.removal.as_mut(),
         _ => None,
     }
@@ -152,9 +159,11 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::PlaceReplacements(op)) => self.place_replacements(op, &mut chosen),
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
-            Some(Op::SwapSpan(pb::SwapSpan { change: Some(pb::swap_span::Change::Add(op)), .. })) => {
-                self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen)
-            }
+            Some(Op::SwapSpan(pb::SwapSpan {
+                change: Some(SpanChange::Add(op) | SpanChange::ToDisks(op)),
+                ..
+            })) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
+            Some(Op::RenewLease(op)) => holds::check_renewal(self.view, op.lease, self.now),
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
             Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_) | Op::RecallHold(_)) => {
                 Err(ShardError::Unauthorized.bare().into())

@@ -1,6 +1,7 @@
 //! What LinkEden and PutSmall have in common: a file gets its first name, and its row.
 
 use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Context, Stop, permissions};
@@ -22,10 +23,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         (file, directory, areas): (InodeId, InodeId, &[u64]),
         created_at: u64,
         (size, crc): (u64, u32),
-        attributes: pb::NewAttributes,
-        more: pb::MoreAttributes,
+        mut attributes: pb::NewAttributes,
+        mut more: pb::MoreAttributes,
         replaced: Option<&pb::EdgeRow>,
     ) -> Result<pb::FileRow, TableError> {
+        if let Some(replaced) = replaced.filter(|_| file.is_file()) {
+            self.inherit(InodeId(replaced.target), &mut attributes, &mut more)?;
+        }
         let line = self.line(file, replaced)?;
         let identity = if more.identity == 0 { line.identity } else { more.identity };
         let continued = Some(line.born_at).filter(|&born_at| identity == line.identity && born_at != 0);
@@ -48,6 +52,13 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             counted_in: if self.has_totals() { directory.0 } else { 0 },
             ..Default::default()
         })
+    }
+
+    /// Whether a new file is a placeholder with contents (SH-23). In the place of an ordinary file it is a version like any other.
+    pub fn is_scratch(&self, more: Option<&pb::MoreAttributes>, replaced: Option<&pb::EdgeRow>) -> bool {
+        more.is_some_and(|more| more.scratch)
+            && self.meta().level >= LEVEL_NEEDS
+            && replaced.is_none_or(|replaced| replaced.placeholder)
     }
 
     /// The file of `row` only appends to `before`, and inherits its `grows_from`. Only one file does, also after an undelete: so of two

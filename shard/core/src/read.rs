@@ -120,14 +120,23 @@ pub(crate) fn attributes<T: Table + ?Sized>(
     inode: InodeId,
     at: Time,
 ) -> Result<Option<pb::Attributes>, TableError> {
-    let now = if inode.is_directory() {
+    let now = stored(view, inode, at)?;
+    now.map_or(Ok(None), |now| links::attributes(view, past::at(view, now, at)?, at))
+}
+
+/// The attributes in the inode's own row. `at` is for [`of_directory`].
+pub(crate) fn stored<T: Table + ?Sized>(
+    view: &T,
+    inode: InodeId,
+    at: Time,
+) -> Result<Option<pb::Attributes>, TableError> {
+    Ok(if inode.is_directory() {
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(inode))?;
         row.map(|row| of_directory(inode, row, at))
     } else {
         let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(inode))?;
         row.map(|row| of_file(inode, row))
-    };
-    now.map_or(Ok(None), |now| links::attributes(view, past::at(view, now, at)?, at))
+    })
 }
 
 /// With the modification time of an instant, since there are no rows of former ones; the rest is of now.
@@ -149,11 +158,14 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         changed_at: row.changed_at,
         born_at: 0,
         held_until: 0,
+        in_use_until: 0,
         grows_from: 0,
         own_size: None,
+        hole_bytes: 0,
         nameless: false,
         device: 0,
         linked: None,
+        successor: row.successor,
         later: false,
         areas: row.areas,
     }
@@ -177,9 +189,12 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         changed_at: row.changed_at,
         born_at: row.born_at,
         held_until: row.held_until,
+        in_use_until: crate::ops::hold_files::in_use_until(&row.uses),
         grows_from: row.grows_from,
         own_size: row.composition.map(|sums| sums.own_size),
+        hole_bytes: row.hole_bytes,
         nameless: row.nameless,
+        successor: 0,
         device: row.device,
         linked: (row.anchor != 0).then_some(pb::Linked { version: inode.0, anchor: row.anchor, names: 0 }),
         later: false,

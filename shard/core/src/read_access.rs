@@ -62,6 +62,15 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
         Ok(areas::of(view, InodeId(inode))?.is_some_and(|areas| self.rights.covers(&areas)))
     }
 
+    /// Whether the inode is a hard link of this shard, to a file that the caller may read.
+    fn is_link_of_own(&self, inode: u64) -> Result<bool, TableError> {
+        if !InodeId(inode).is_link() {
+            return Ok(false);
+        }
+        let row: Option<pb::FileRow> = schema::get(self.view, &schema::file_key(InodeId(inode)))?;
+        row.map_or(Ok(false), |row| self.is_own(row.anchor))
+    }
+
     fn check(&self, op: &Op) -> Result<(), Stop> {
         let (rights, view) = (self.rights, self.view);
         match op {
@@ -103,6 +112,10 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
                 for report in std::mem::take(&mut totals.reports) {
                     totals.reports.extend(if self.is_own(report.inode)? {
                         Some(report)
+                    } else if self.is_link_of_own(report.inode)? {
+                        // Writers need the policies of all names of a file (JA-14).
+                        let pb::TotalsReport { inode, counted_in, .. } = report;
+                        Some(pb::TotalsReport { inode, counted_in, ..Default::default() })
                     } else {
                         of_quota(report)
                     });

@@ -11,6 +11,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
 use crate::dead_edges::Death;
+use crate::ops::hold_files::is_held;
 use crate::schema;
 use crate::tally::Owner;
 
@@ -24,8 +25,13 @@ pub(crate) fn order(removal: Option<&pb::Removal>) -> Result<pb::Removal, pb::Er
     Ok(order)
 }
 
+/// Refuses a purge. With this code, clients of every version show the message.
+pub(crate) fn still_needed(message: &str) -> pb::Error {
+    pb::Error { message: message.to_owned(), ..ShardError::Malformed.bare() }
+}
+
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// Whether the collector may take an entry (GC-2, GC-4, GC-5), as far as this shard can tell. People may purge whatever is dead.
+    /// Whether the collector may take an entry (GC-2, GC-4, GC-5), as far as this shard can tell. These rules do not apply to a purge.
     pub fn may_collect(
         &self,
         row: &pb::DeadEdgeRow,
@@ -50,7 +56,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(true);
         }
         let file: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(file))?;
-        Ok(file.is_none_or(|file| file.held_until <= self.time.0))
+        Ok(file.is_none_or(|file| !is_held(&file, self.time)))
     }
 
     /// GC-2: an inode stays readable under the names that it had before. Those of other shards the collector asks for.

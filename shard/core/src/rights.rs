@@ -78,13 +78,16 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             | Op::SetSharing(pb::SetSharing { directory, .. })
             | Op::SetTiers(pb::SetTiers { directory, .. })
             | Op::Undelete(pb::Undelete { directory, .. })
-            | Op::Purge(pb::Purge { directory, .. })
             | Op::LocalMkdir(pb::LocalMkdir { parent: directory, .. })
             | Op::LocalRmdir(pb::LocalRmdir { parent: directory, .. })
             | Op::MarkLink(pb::MarkLink { link: directory, .. })
             | Op::TakeHold(pb::TakeHold { directory, .. })
             | Op::PutKey(pb::PutKey { directory, .. })
             | Op::RemoveKey(pb::RemoveKey { directory, .. }) => rights.check(view, &[*directory]),
+            Op::Purge(op) => {
+                rights.check(view, &[op.directory])?;
+                crate::limited_purge::check(view, rights, op)
+            }
             Op::SetRetention(op) => {
                 rights.check(view, &[op.directory])?;
                 self.check_snapshot_policy(rights, op)

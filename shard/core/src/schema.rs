@@ -16,6 +16,9 @@
 //! V file                   MarkRow           files with pieces that the janitor should restripe
 //! E file                   EdenRow           files in writing, and what is left of those given up
 //! A inode until            PastAttributesRow what a change of attributes at that instant replaced; the last 16
+//! a inode until            PastAttributesRow the archive: attributes before the last 16 changes, each row complete
+//! x inode until            ArchivedXattrsRow the extended attributes of the `a` rows since the `x` row before
+//! g time inode until       (empty)           `a` rows to be looked at when the grace has passed since
 //! B block_service file     BlockCountRow     reverse index for migration
 //! N subject                SpanCountRow      spans that are not garbage and have a shape, or need a failure domain
 //! U subject file           SpanCountRow      the same of one file, for under-spread shapes and for domains
@@ -50,6 +53,9 @@ pub const LOAN: u8 = b'R';
 pub const MARK: u8 = b'V';
 pub const EDEN: u8 = b'E';
 pub const PAST_ATTRIBUTES: u8 = b'A';
+pub const ARCHIVED: u8 = b'a';
+pub const ARCHIVED_XATTRS: u8 = b'x';
+pub const ARCHIVE_VISIT: u8 = b'g';
 pub const BLOCKS: u8 = b'B';
 pub const COUNT: u8 = b'N';
 pub const LISTED: u8 = b'U';
@@ -143,6 +149,18 @@ pub fn eden_key(file: InodeId) -> Vec<u8> {
 
 pub fn past_attributes_key(inode: InodeId, until: Time) -> Vec<u8> {
     two_ids(PAST_ATTRIBUTES, inode.0, until.0)
+}
+
+pub fn archived_key(inode: InodeId, until: Time) -> Vec<u8> {
+    two_ids(ARCHIVED, inode.0, until.0)
+}
+
+pub fn archived_xattrs_key(inode: InodeId, until: Time) -> Vec<u8> {
+    two_ids(ARCHIVED_XATTRS, inode.0, until.0)
+}
+
+pub fn archive_visit_key(at: Time, inode: InodeId, until: Time) -> Vec<u8> {
+    [&two_ids(ARCHIVE_VISIT, at.0, inode.0)[..], &until.0.to_be_bytes()].concat()
 }
 
 pub fn blocks_key(service: BlockServiceId, file: InodeId) -> Vec<u8> {
@@ -280,6 +298,10 @@ pub enum Key<'a> {
     Mark(InodeId),
     Eden(InodeId),
     PastAttributes(InodeId, Time),
+    Archived(InodeId, Time),
+    ArchivedXattrs(InodeId, Time),
+    /// The time of the visit, and the key of the archived row.
+    ArchiveVisit(Time, InodeId, Time),
     Blocks(BlockServiceId, InodeId),
     Count(Subject),
     Listed(Subject, InodeId),
@@ -332,6 +354,13 @@ impl<'a> Key<'a> {
             MARK => only(Key::Mark(InodeId(first))),
             EDEN => only(Key::Eden(InodeId(first))),
             PAST_ATTRIBUTES => Some(Key::PastAttributes(InodeId(first), Time(then_u64()?))),
+            ARCHIVED => Some(Key::Archived(InodeId(first), Time(then_u64()?))),
+            ARCHIVED_XATTRS => Some(Key::ArchivedXattrs(InodeId(first), Time(then_u64()?))),
+            ARCHIVE_VISIT => {
+                let (inode, until) = take_u64(rest)?;
+                let until = u64::from_be_bytes(until.try_into().ok()?);
+                Some(Key::ArchiveVisit(Time(first), InodeId(inode), Time(until)))
+            }
             BLOCKS => Some(Key::Blocks(BlockServiceId(first), InodeId(then_u64()?))),
             VISIT => Some(Key::Visit(Time(first), InodeId(then_u64()?))),
             LEASE => only(Key::Lease(first)),

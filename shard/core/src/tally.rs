@@ -116,7 +116,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         Ok(tally)
     }
 
-    /// A name of the directory has changed, or the attributes of one of its files.
+    /// A name of the directory has changed, or its attributes, or those of one of its files.
     pub fn note_change(&mut self, directory: InodeId, is_deletion: bool) -> Result<(), TableError> {
         if self.has_totals() {
             let (changed_at, deleted_at) = (self.time.0, if is_deletion { self.time.0 } else { 0 });

@@ -82,6 +82,8 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         reply.consumed += 1;
         reply.inode = target.0;
         reply.directory = here.0;
+        let latest_before = reply.moved_at.max(reply.created_at);
+        reply.moved_at = if latest_before > created_at { latest_before } else { 0 };
         reply.created_at = created_at;
         let Some(there) = there else {
             led = false;

@@ -4,6 +4,7 @@
 //! coordinator needs no new transaction, and a client that ends in between leaves only a dead entry.
 
 use eggs_machine::Table;
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::names::{ANCHORED, stub};
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, TransactionId, pb};
 
@@ -39,7 +40,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         None => first_link(context, file, op)?,
     };
     let mut row = pb::DirectoryRow { owner: to.0, ..row };
-    let link = new_link(context, file, anchor, &mut row)?;
+    let link = new_link(context, file, to, anchor, &mut row)?;
     context.put(schema::directory_key(anchor), &row)?;
     if to.shard() == context.shard {
         context.link(to, &op.new_name, link, replaced.as_ref(), None)?;
@@ -76,7 +77,7 @@ fn first_link<T: Table + ?Sized>(
         areas: directory_row.areas.clone(),
         ..Default::default()
     };
-    let link = new_link(context, file, anchor, &mut row)?;
+    let link = new_link(context, file, directory, anchor, &mut row)?;
     context.put(schema::file_key(file), &pb::FileRow { anchor: anchor.0, ..version })?;
     let (came_from, went_to) =
         (context.other_name(directory, &op.name), context.other_name(anchor, ANCHORED));
@@ -94,6 +95,7 @@ fn first_link<T: Table + ?Sized>(
 fn new_link<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     file: InodeId,
+    directory: InodeId,
     anchor: InodeId,
     row: &mut pb::DirectoryRow,
 ) -> Result<InodeId, Stop> {
@@ -106,6 +108,8 @@ fn new_link<T: Table + ?Sized>(
         named: true,
         created_at: now,
         changed_at: now,
+        // The next writer needs the policies of all names, and cannot wait for the totals (JA-14).
+        counted_in: if context.meta().level >= LEVEL_NEEDS { directory.0 } else { 0 },
         areas: row.areas.clone(),
         ..Default::default()
     };

@@ -1,23 +1,51 @@
-//! HoldFiles: a client reads these files, which may have lost their names. The collector leaves them for an hour (GC-4).
+//! HoldFiles: a client uses these files, which may have lost their names.
+//!
+//! With a holder, neither a purge nor the collector takes them until the holder releases them or falls silent (GC-12). Without one,
+//! nothing can release them, so only the collector leaves them, for an hour (GC-4).
 
 use eggs_machine::Table;
-use eggs_proto::limits::{BATCH_OPS_MAX, HOLD};
-use eggs_proto::{ServiceError, ShardError, pb};
+use eggs_proto::limits::{BATCH_OPS_MAX, HOLD, IN_USE};
+use eggs_proto::{ServiceError, ShardError, Time, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
+
+/// The holders that a row tells apart. Thousands of hosts may read one file.
+const HOLDERS_MAX: usize = 32;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::HoldFiles) -> Answer {
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }
     let files = op.files.iter().map(|&file| context.local(file)).collect::<Result<Vec<_>, _>>()?;
-    let held_until = context.time.saturating_add(HOLD).0;
     for file in files {
         let key = schema::file_key(file);
-        if let Some(row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? {
-            context.put(key, &pb::FileRow { held_until, ..row })?;
+        let Some(mut row) = schema::get::<pb::FileRow, _>(&*context.tx, &key)? else { continue };
+        match op.holder {
+            0 => row.held_until = context.time.saturating_add(HOLD).0,
+            _ => note_use(&mut row.uses, op, context.time),
         }
+        context.put(key, &row)?;
     }
     done()
+}
+
+fn note_use(uses: &mut Vec<pb::FileUse>, op: &pb::HoldFiles, now: Time) {
+    uses.retain(|other| other.holder != op.holder && other.until > now.0);
+    if op.release {
+        return;
+    }
+    let known = uses.iter().filter(|other| other.holder != 0).count();
+    let holder = if known < HOLDERS_MAX { op.holder } else { 0 };
+    uses.retain(|other| other.holder != holder);
+    uses.push(pb::FileUse { holder, until: now.saturating_add(IN_USE).0 });
+}
+
+pub(crate) fn in_use_until(uses: &[pb::FileUse]) -> u64 {
+    uses.iter().map(|used| used.until).max().unwrap_or(0)
+}
+
+/// Whether the collector must leave a file.
+pub(crate) fn is_held(row: &pb::FileRow, now: Time) -> bool {
+    row.held_until.max(in_use_until(&row.uses)) > now.0
 }

@@ -1,12 +1,16 @@
 //! LinkEden: publishes a file under a name; the span in progress is certified in the same step.
+//!
+//! A file can be *parked* instead: it gets no name, and lends its contents to a new eden file of its writer. So the writer can read it and
+//! borrow from it, whatever happens to directories, and it becomes garbage when the writer is gone.
 
+use bytes::Bytes;
 use eggs_machine::Table;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb};
 
-use crate::context::{Answer, Context, Stop};
+use crate::context::{Answer, Context, Stop, local_directory};
 use crate::eden::sums;
 use crate::publish::expect;
-use crate::{schema, xattrs};
+use crate::{areas, schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -14,11 +18,73 @@ pub(crate) fn apply<T: Table + ?Sized>(
     choices: &pb::ChosenOp,
 ) -> Answer {
     context.check_fence(op.not_after)?;
-    let (file, mut row) = context.writing(op.file, op.cookie)?;
+    let (file, row) = context.writing(op.file, op.cookie)?;
+    if op.parks {
+        return park(context, (file, row), op, choices);
+    }
     let (directory, directory_row, name) =
         context.destination((op.directory, &op.name), op.expected, row.more.as_ref())?;
     let old = context.replaceable(directory, &name, file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &name)?;
+    let placeholder = context.is_scratch(row.more.as_ref(), old.as_ref());
+    let place = Place { directory, name: &name, areas: &directory_row.areas, replaced: old.as_ref() };
+    let mut published = finish(context, (file, row), op, choices, &place)?;
+    if op.appends {
+        context.grow(InodeId(op.expected), &mut published)?;
+    }
+    context.put(schema::file_key(file), &published)?;
+    let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(published.size), ..Default::default() };
+    let reply = context.link_as(directory, &name, edge, old.as_ref())?;
+    context.touch_for((directory, directory_row), &published, old.as_ref())?;
+    Ok(reply)
+}
+
+fn park<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    (file, row): (InodeId, pb::EdenRow),
+    op: &pb::LinkEden,
+    choices: &pb::ChosenOp,
+) -> Answer {
+    if op.size == 0 {
+        return Err(ShardError::Malformed.with("parking an empty file").into());
+    }
+    let mut keeper_row = pb::EdenRow {
+        cookie: row.cookie,
+        note: row.note.clone(),
+        attributes: row.attributes,
+        created_at: context.time.0,
+        ..Default::default()
+    };
+    let directory = local_directory(context.shard, op.directory)?;
+    let areas = areas::of(&*context.tx, directory)?.unwrap_or_else(|| row.areas.clone());
+    let place = Place { directory, name: &Bytes::new(), areas: &areas, replaced: None };
+    let parked = finish(context, (file, row), op, choices, &place)?;
+    context.put(schema::file_key(file), &pb::FileRow { nameless: true, xattrs: Vec::new(), ..parked })?;
+
+    let keeper = context.new_inode(InodeType::File)?;
+    let whole = pb::Piece { lender: file.0, size: op.size, crc: op.crc, ..Default::default() };
+    let pieces = pb::NewPieces { pieces: vec![whole], ..Default::default() };
+    let accepted = context.accept_pieces(keeper, &mut keeper_row, 0, Some(&pieces))?;
+    context.add_pieces(keeper, &accepted)?;
+    Ok(context.keep_eden(keeper, &mut keeper_row, Vec::new(), false)?)
+}
+
+/// Where a file is published.
+struct Place<'a> {
+    directory: InodeId,
+    name: &'a Bytes,
+    areas: &'a [u64],
+    replaced: Option<&'a pb::EdgeRow>,
+}
+
+/// Ends an eden file, and returns the row that the caller stores for it. A refusal comes before any change.
+fn finish<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    (file, mut row): (InodeId, pb::EdenRow),
+    op: &pb::LinkEden,
+    choices: &pb::ChosenOp,
+    &Place { directory, name, areas, replaced }: &Place<'_>,
+) -> Result<pb::FileRow, Stop> {
     let certified = context.certified(file, &mut row, op.certify.as_ref(), &choices.proven_blocks)?;
     let own = sums(&row, certified.as_ref())?;
     let pieces = context.accept_pieces(file, &mut row, own.0, op.pieces.as_ref())?;
@@ -39,19 +105,12 @@ pub(crate) fn apply<T: Table + ?Sized>(
         context.append(file, &mut row, span)?;
     }
     let attributes = row.attributes.unwrap_or_default();
-    let place = (file, directory, &directory_row.areas[..]);
-    let mut published = context.published(place, row.created_at, own, attributes, more, old.as_ref())?;
+    let place = (file, directory, areas);
+    let mut published = context.published(place, row.created_at, own, attributes, more, replaced)?;
     context.add_pieces(file, &pieces)?;
-    context.publish_pieces(file, &mut published, row, (directory, &name))?;
-    if op.appends {
-        context.grow(InodeId(op.expected), &mut published)?;
-    }
-    context.put(schema::file_key(file), &published)?;
+    context.publish_pieces(file, &mut published, row, (directory, name))?;
     context.tx.delete(schema::eden_key(file))?;
-    let edge = pb::EdgeRow { target: file.0, size: Some(published.size), ..Default::default() };
-    let reply = context.link_as(directory, &name, edge, old.as_ref())?;
-    context.touch_for((directory, directory_row), &published, old.as_ref())?;
-    Ok(reply)
+    Ok(published)
 }
 
 /// Blocks that were replaced while the file was written may hold bytes: they stay listed under an

@@ -5,6 +5,7 @@
 
 pub(crate) mod abandon_eden;
 pub(crate) mod collect;
+pub(crate) mod collect_attributes;
 pub(crate) mod count_entries;
 pub(crate) mod count_spans;
 pub(crate) mod create_directories;
@@ -48,6 +49,7 @@ pub(crate) mod set_policy;
 pub(crate) mod set_quota;
 pub(crate) mod set_retention;
 pub(crate) mod set_sharing;
+pub(crate) mod set_successor;
 pub(crate) mod set_tiers;
 pub(crate) mod settle_edge;
 pub(crate) mod skip_numbers;

@@ -6,11 +6,11 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::context::{Answer, Context, done, local_directory};
+use crate::context::{Answer, Context, Stop, done, local_directory};
 use crate::dead_edges::Death;
 use crate::edges::quoted;
-use crate::ops::purge_file;
-use crate::removal;
+use crate::ops::{hold_files, purge_file};
+use crate::{removal, schema};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Purge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
@@ -32,10 +32,20 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
             let what = format_args!("{} leads to a file of shard {}", quoted(&op.name), target.shard());
             return Err(ShardError::Malformed.with(what).into());
         }
+        check_unused(context, target)?;
         purge_file::purge(context, target)?;
     }
     context.purge_edge(death, &row, &removal)?;
     done()
+}
+
+/// GC-12. The client has checked this, but a program may have opened the file since, and clients up to 0.3.0 do not check.
+fn check_unused<T: Table + ?Sized>(context: &Context<'_, '_, T>, file: InodeId) -> Result<(), Stop> {
+    let row: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
+    match row.is_some_and(|row| hold_files::in_use_until(&row.uses) > context.time.0) {
+        true => Err(removal::still_needed("a program has it open").into()),
+        false => Ok(()),
+    }
 }
 
 pub(crate) fn step<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::PurgeDeadEdge) -> Answer {

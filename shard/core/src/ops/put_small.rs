@@ -20,6 +20,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
     }
     let old = context.replaceable(directory, &name, some_file, op.replace, TransactionId(0))?;
     expect(op.expected, old.as_ref(), &name)?;
+    let is_scratch = context.is_scratch(op.more.as_ref(), old.as_ref());
     let more = xattrs::of_new(op.more.unwrap_or_default())?;
     let special = SpecialFile::from_number(op.special_file);
     let mut written = pb::EdenRow::default();
@@ -44,7 +45,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         context.put_new(schema::span_key(file, sums.0 - 1), &span::inline(op.bytes, crc));
     }
     // A name that goes from one file to the next must not be missing from the past in between.
-    let placeholder = op.placeholder && old.as_ref().is_none_or(|old| old.placeholder);
+    let placeholder = is_scratch || (op.placeholder && old.as_ref().is_none_or(|old| old.placeholder));
     let edge = pb::EdgeRow { target: file.0, placeholder, size: Some(row.size), ..Default::default() };
     let reply = context.link_as(directory, &name, edge, old.as_ref())?;
     context.touch_for((directory, directory_row), &row, old.as_ref())?;

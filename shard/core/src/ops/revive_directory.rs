@@ -15,6 +15,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     let (_, mut row) = removed(context, op.directory)?;
     row.owner = op.owner;
+    // The policies that it comes back with are its own again.
+    row.successor = 0;
     row.transaction = op.transaction;
     context.put(schema::directory_key(directory), &row)?;
     done()

@@ -1,7 +1,9 @@
 //! SetAttributes: of a directory, file or symlink. Contents never change. What the attributes were is kept ([`crate::past`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::properties::RECORD;
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
 use crate::context::{Answer, Context, done, permissions};
 use crate::{schema, xattrs};
@@ -22,6 +24,10 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         if replaced.mtime.take().is_some() && context.has_past() {
             row.mtime_set_at = context.time.0;
         }
+        // Exports look only where the totals show a change.
+        if context.meta().level >= LEVEL_NEEDS && replaced != pb::PastAttributesRow::default() {
+            context.note_change(inode, false)?;
+        }
         keep(context, inode, replaced, row.changed_at)?;
         row.changed_at = context.changed_at();
         context.put(schema::directory_key(inode), &row)?;
@@ -29,6 +35,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         let key = schema::file_key(inode);
         let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
         let mut row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
+        if context.meta().level >= LEVEL_NEEDS {
+            settle_record(&mut row, &op);
+        }
         let fields = Fields {
             mode: &mut row.mode,
             uid: &mut row.uid,
@@ -46,6 +55,20 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         context.put(key, &row)?;
     }
     done()
+}
+
+/// Stores what readers have seen of a [stamped record](xattr_alias), before the time or the record changes. Otherwise `touch` would
+/// end notes that hold, and a new record would bring back those that do not.
+fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
+    let mtime = Some(Time(row.mtime));
+    let Some(record) = row.xattrs.iter_mut().find(|xattr| xattr.name == RECORD) else { return };
+    if !xattr_alias::confirm(&mut record.value, mtime)
+        && op.set_xattrs.iter().any(|xattr| xattr.name == RECORD)
+    {
+        let mut pairs = Vec::from_iter(row.xattrs.drain(..).map(|xattr| (xattr.name, xattr.value)));
+        xattr_alias::settle(&mut pairs, mtime);
+        row.xattrs.extend(pairs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
+    }
 }
 
 /// What the rows of directories and files have in common.
@@ -72,6 +95,7 @@ impl Fields<'_> {
             gid: set(self.gid, op.gid),
             xattrs: xattrs::replaced(&had, self.xattrs),
             changed_at: 0,
+            since: None,
         })
     }
 }
@@ -91,5 +115,5 @@ fn keep<T: Table + ?Sized>(
     if !context.has_past() || replaced == pb::PastAttributesRow::default() {
         return Ok(());
     }
-    context.keep_attributes(inode, &pb::PastAttributesRow { changed_at, ..replaced })
+    context.keep_attributes(inode, pb::PastAttributesRow { changed_at, ..replaced })
 }

@@ -13,6 +13,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     totals::set_quota(&mut policies, quota);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
+    // No successor has this setting.
+    row.successor = 0;
     context.changing(directory)?.own.get_or_insert_default().quotas = tally::quota(&row).is_some().into();
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;

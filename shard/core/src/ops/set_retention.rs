@@ -22,6 +22,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
+    // No successor has this setting.
+    row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()

@@ -12,6 +12,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     policy::set_share(&mut policies, op.share);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
     row.changed_at = context.changed_at();
+    // No successor has this setting.
+    row.successor = 0;
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()

@@ -4,11 +4,12 @@
 //! file stands for one.
 
 use eggs_machine::Table;
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop};
 use crate::eden::{check_place, cut_note};
-use crate::{schema, xattrs};
+use crate::{areas, schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -37,6 +38,9 @@ pub(crate) fn apply<T: Table + ?Sized>(
         more,
         ..Default::default()
     };
+    if op.may_move && context.meta().level >= LEVEL_NEEDS {
+        row.areas = areas::of(&*context.tx, InodeId(op.directory))?.unwrap_or_default();
+    }
     context.list_lenders(&mut row, &op.lenders)?;
     let file = context.new_inode(InodeType::File)?;
     let blocks = context.place(file, &mut row, op.span, &choices.block_services)?;

@@ -48,6 +48,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     context.note_file(file)?;
     [file, eden].into_iter().try_for_each(|file| context.count_file(file, 1))?;
     (row.size, row.crc) = pieces::own_sums(&published);
+    published.hole_bytes = std::mem::take(&mut row.hole_bytes);
     context.drop_pieces(file, &mut published.composition, pieces::ROWS_MAX)?;
     let lenders = context.end_loans(file, &mut published.lenders, LENDERS_MAX)?;
     if !published.lenders.is_empty() {

@@ -1,7 +1,8 @@
-//! SwapSpan: a span on disks gets a copy in a bucket, or a span that is in both loses one of them. What it loses becomes the garbage of an
-//! eden file. It never loses its last set of blocks, and a copy is added only with its proof (TI-1).
+//! SwapSpan: a span on disks gets a copy in a bucket, a span that is in both loses one of them, or a span in a bucket returns to the disks.
+//! What it loses becomes the garbage of an eden file. It never loses its last set of blocks, and gets blocks only with their proofs (TI-1).
 
 use eggs_machine::{Table, TableError};
+use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::pb::swap_span::Change;
 use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
@@ -18,12 +19,26 @@ pub(crate) fn apply<T: Table + ?Sized>(
     read::file_row(&*context.tx, file)?;
     let changed = || ShardError::Changed.with(format_args!("span at {} of {file}", op.offset));
     let old = read::span_at(&*context.tx, file, op.offset)?.ok_or_else(changed)?;
+    if let Some(Change::ToDisks(add)) = &op.change
+        && old.is_object()
+    {
+        let is_on_disks = |span: &pb::Span| span.storage_class != u32::from(CLASS_CLOUD);
+        let (eden, row, new) = proven_span(context, add, choices, is_on_disks, "span on disks")?;
+        if (new.size, new.crc) != (old.size, old.crc) {
+            return Err(changed().into());
+        }
+        discard(context, block_index::blocks(&old))?;
+        replace(context, file, &old, &pb::Span { offset: old.offset, ..new })?;
+        context.note_file(file)?;
+        context.expire(eden, row)?;
+        return done();
+    }
     let on_disks = old.blocks.clone().filter(|_| !old.is_object()).ok_or_else(changed)?;
     let with_copy = |copy| pb::Span { blocks: Some(pb::Blocks { copy, ..on_disks }), ..old.clone() };
     let object = old.copy_block();
     match (&op.change, old.copy()) {
         (Some(Change::Add(add)), None) => {
-            let (eden, row, copy) = proven_copy(context, add, choices)?;
+            let (eden, row, copy) = proven_span(context, add, choices, pb::Span::is_object, "object")?;
             if (copy.size, copy.crc) != (old.size, old.crc) {
                 return Err(changed().into());
             }
@@ -45,17 +60,19 @@ pub(crate) fn apply<T: Table + ?Sized>(
     done()
 }
 
-/// Takes its only span from an eden file.
-fn proven_copy<T: Table + ?Sized>(
+/// Takes its only span from an eden file. `what` names the spans that `fits` accepts.
+fn proven_span<T: Table + ?Sized>(
     context: &Context<'_, '_, T>,
     add: &pb::AddCopy,
     choices: &pb::ChosenOp,
+    fits: fn(&pb::Span) -> bool,
+    what: &str,
 ) -> Result<(InodeId, pb::EdenRow, pb::Span), Stop> {
     let (eden, mut row) = context.writing(add.eden, add.cookie)?;
     let copy = context.certified(eden, &mut row, add.certify.as_ref(), &choices.proven_blocks)?;
-    match copy.filter(|copy| copy.is_object() && row.size == 0) {
+    match copy.filter(|copy| fits(copy) && row.size == 0) {
         Some(copy) => Ok((eden, row, copy)),
-        None => Err(ShardError::BadSpan.with(format_args!("{eden} is not one object in progress")).into()),
+        None => Err(ShardError::BadSpan.with(format_args!("{eden} is not one {what} in progress")).into()),
     }
 }
 

@@ -16,6 +16,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     };
     let mut edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(op.expected, Some(&edge), &op.name)?;
+    if op.spares_placeholder && (edge.placeholder || !context.behind_link(InodeId(edge.target))?.is_file()) {
+        return Err(ShardError::NotFound.with(quoted(&op.name)).into());
+    }
     if InodeId(edge.target).is_directory() {
         return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
     }

@@ -140,6 +140,35 @@ fn an_inode_goes_with_the_last_of_its_names() {
     shard.verify();
 }
 
+/// GC-12
+#[test]
+fn an_open_file_stays_until_each_holder_has_released_it_or_is_silent() {
+    // A row does not tell 40 holders apart.
+    for (holders, released, must_expire) in [(2, 2, false), (2, 1, true), (40, 39, true)] {
+        let mut shard = Shard::raised();
+        shard.put(ROOT, "f", b"1");
+        shard.ok(unlink(ROOT, "f"));
+        shard.now += 2 * HOUR;
+        let deaths = dead(&shard, ROOT);
+        let pb::Entry { died_at, target, .. } = deaths[0];
+        let purge =
+            pb::Purge { directory: ROOT, name: "f".into(), died_at, target, owned: true, removal: None };
+        for (count, release) in [(holders, false), (released, true)] {
+            for holder in 1..=count {
+                shard.ok(Op::HoldFiles(pb::HoldFiles { files: vec![target], holder, release }));
+            }
+        }
+        if must_expire {
+            let now = order(&shard, &[], 0);
+            assert_eq!(collect(&mut shard, &now, &deaths).left, [0]);
+            assert_eq!(shard.refused(Op::Purge(purge.clone())), ShardError::Malformed);
+            shard.now += eggs_proto::limits::IN_USE.as_secs() * SECOND;
+        }
+        shard.ok(Op::Purge(purge));
+        shard.verify();
+    }
+}
+
 /// GC-4
 #[test]
 fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
@@ -170,7 +199,7 @@ fn what_lives_is_locked_or_is_read_stays_whatever_the_collector_says() {
         new_name: "again".into(),
     };
     shard.ok(Op::Undelete(undelete));
-    shard.ok(Op::HoldFiles(pb::HoldFiles { files: vec![held.target] }));
+    shard.ok(Op::HoldFiles(pb::HoldFiles { files: vec![held.target], ..Default::default() }));
     shard.ok(Op::LockDeadEdge(pb::LockDeadEdge {
         transaction: 3,
         directory: ROOT,
@@ -226,7 +255,7 @@ fn a_removed_directory_goes_with_its_name_once_it_is_empty_and_free() {
 #[test]
 fn one_request_holds_no_more_files_than_one_operation() {
     let mut shard = Shard::raised();
-    let hold = |files| Op::HoldFiles(pb::HoldFiles { files: vec![1; files] });
+    let hold = |files| Op::HoldFiles(pb::HoldFiles { files: vec![1; files], ..Default::default() });
     let error = shard.prepare(vec![hold(BATCH_OPS_MAX), hold(1)], false).unwrap_err();
     assert_eq!(code(&error), ShardError::Malformed);
     shard.prepare(vec![hold(BATCH_OPS_MAX - 1), hold(1)], false).unwrap();

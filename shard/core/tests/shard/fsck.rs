@@ -239,6 +239,8 @@ fn sh_8_counts_of_blocks() {
 #[test]
 fn sh_20_attributes_of_what_is_not_there() {
     let row = || pb::PastAttributesRow::default().encode_to_vec();
+    expect("SH-20", |ruin| ruin.put(schema::archived_xattrs_key(ruin.file, Time(1)), row()));
+    expect("SH-20", |ruin| ruin.put(schema::archive_visit_key(Time(1), ruin.file, Time(1)), row()));
     expect("SH-20", |ruin| {
         let gone = InodeId(ruin.file.0 + 0x1000);
         ruin.put(schema::past_attributes_key(gone, Time(1)), row());

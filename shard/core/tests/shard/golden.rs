@@ -62,6 +62,7 @@ fn sample_of_the_past() -> Shard {
         xattrs: vec![pb::ExtendedAttribute { name: "a".into(), value: "b".into() }],
         identity: 3,
         scratch: false,
+        inheritance: 0,
     };
     let Op::PutSmall(put) = put_small(ROOT, "f", b"", pb::Replace::File) else { unreachable!() };
     let file = link(shard.ok(Op::PutSmall(pb::PutSmall { more: Some(more()), ..put }))).inode;

@@ -91,7 +91,14 @@ fn more() -> impl Strategy<Value = Option<pb::MoreAttributes>> {
     prop::option::of((prop::option::of(times()), times(), xattrs).prop_map(|(atime, identity, xattrs)| {
         let xattr = |(name, value)| pb::ExtendedAttribute { name, value };
         let xattrs = xattrs.into_iter().map(xattr).collect();
-        pb::MoreAttributes { atime, born_at: atime, xattrs, identity, scratch: false }
+        pb::MoreAttributes {
+            atime,
+            born_at: atime,
+            xattrs,
+            identity,
+            scratch: false,
+            inheritance: (identity % 4) as i32,
+        }
     }))
 }
 
@@ -242,7 +249,8 @@ fn client_ops() -> impl Strategy<Value = Op> {
         (ids(), names(), ids()).prop_map(|(directory, name, expected)| Op::Unlink(pb::Unlink {
             directory,
             name,
-            expected
+            expected,
+            ..Default::default()
         })),
         (ids(), prop::option::of(times()), xattrs, prop::collection::vec(names(), 0..2)).prop_map(
             |(inode, mtime, set_xattrs, remove_xattrs)| {

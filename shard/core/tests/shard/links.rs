@@ -135,7 +135,7 @@ fn held_and_very_many_versions_are_left_to_the_collector() {
     shard.batch(vec![
         unlink(ROOT, "a"),
         unlink(ROOT, "b"),
-        Op::HoldFiles(pb::HoldFiles { files: vec![last] }),
+        Op::HoldFiles(pb::HoldFiles { files: vec![last], ..Default::default() }),
     ]);
     (0..3).for_each(|_| purge_last(&mut shard));
     assert_eq!(shard.refused(hard_link(last, ROOT, "c")), ShardError::NotFound);

@@ -32,8 +32,13 @@ fn zeros(size: usize) -> pb::Piece {
 }
 
 fn new_pieces(pieces: &[pb::Piece], receipts: &[pb::Receipt]) -> Option<pb::NewPieces> {
-    let new =
-        pb::NewPieces { pieces: pieces.to_vec(), receipts: receipts.to_vec(), keeps: 9, restripe: true };
+    let new = pb::NewPieces {
+        pieces: pieces.to_vec(),
+        receipts: receipts.to_vec(),
+        keeps: 9,
+        restripe: true,
+        hole_bytes: 0,
+    };
     (!pieces.is_empty()).then_some(new)
 }
 

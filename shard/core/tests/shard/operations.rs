@@ -151,7 +151,12 @@ fn unlink_moves_to_the_dead_map() {
     let mut shard = Shard::default();
     let file = shard.put(ROOT, "f", b"1");
     shard.mkdir(1, ROOT, "d");
-    let other = Op::Unlink(pb::Unlink { directory: ROOT, name: "f".into(), expected: file + 1 });
+    let other = Op::Unlink(pb::Unlink {
+        directory: ROOT,
+        name: "f".into(),
+        expected: file + 1,
+        ..Default::default()
+    });
     assert_eq!(shard.refused(other), ShardError::Changed);
     assert_eq!(shard.refused(unlink(ROOT, "d")), ShardError::IsDirectory);
     assert_eq!(shard.refused(unlink(ROOT, "g")), ShardError::NotFound);

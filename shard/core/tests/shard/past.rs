@@ -1,5 +1,6 @@
 //! What a group can do from level 2 on, and that it does nothing of it before. The files in `past/` have the tests.
 
+mod archive;
 mod attributes;
 mod levels;
 mod listings;
@@ -26,6 +27,7 @@ fn more() -> pb::MoreAttributes {
         xattrs: vec![xattr("user.b"), xattr("user.a")],
         identity: 0,
         scratch: false,
+        inheritance: 0,
     }
 }
 

@@ -371,7 +371,7 @@ pub fn publish(
 }
 
 pub fn unlink(directory: u64, name: &str) -> Op {
-    Op::Unlink(pb::Unlink { directory, name: name.to_owned().into(), expected: 0 })
+    Op::Unlink(pb::Unlink { directory, name: name.to_owned().into(), expected: 0, ..Default::default() })
 }
 
 pub fn rename(directory: u64, old: &str, new: &str, replace: pb::Replace) -> Op {

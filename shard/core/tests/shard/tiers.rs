@@ -79,6 +79,30 @@ fn a_span_is_copied_and_leaves_the_disks_but_never_loses_its_last_blocks() {
 }
 
 #[test]
+fn an_object_is_replaced_only_by_proven_blocks_with_its_bytes() {
+    let (mut shard, file) = with_file(Shard::raised());
+    let (good, first) = written(&mut shard, blocks_span(0, 1000, 77, 2, 1));
+    let id = copy(&mut shard, file);
+    assert_eq!(shard.refused(swap(file, Change::ToDisks(good.clone()))), ShardError::Changed);
+    shard.ok(swap(file, Change::DropDisks(id)));
+    let (other, _) = written(&mut shard, blocks_span(0, 1000, 78, 2, 1));
+    for (add, error) in [
+        (pb::AddCopy { certify: other.certify.clone(), ..good.clone() }, ShardError::BadProof),
+        (pb::AddCopy { certify: None, ..good.clone() }, ShardError::BadSpan),
+        (written(&mut shard, object(1000, 77)).0, ShardError::BadSpan),
+        (other, ShardError::Changed),
+    ] {
+        assert_eq!(shard.refused(swap(file, Change::ToDisks(add))), error);
+    }
+    let attributes = shard.stat(file);
+    shard.ok(swap(file, Change::ToDisks(good)));
+    shard.verify();
+    assert!(matches!(ids(&shard, file)[..], [found, _, _] if found == first));
+    assert!(garbage(&shard).contains(&id) && !garbage(&shard).contains(&first));
+    assert_eq!(shard.stat(file), attributes);
+}
+
+#[test]
 fn a_drop_names_the_copy_that_its_sender_has_checked() {
     let (mut shard, file) = with_file(Shard::raised());
     let (on_disks, first) = (shard.spans(file), copy(&mut shard, file));

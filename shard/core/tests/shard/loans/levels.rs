@@ -1,6 +1,6 @@
 //! What earlier releases see of pieces, and the policy `share`.
 
-use eggs_proto::limits::{LEVEL_LOANS, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST};
 use eggs_proto::{policy, retention};
 use eggs_shard_core::{Cluster, level};
 
@@ -64,6 +64,19 @@ fn nothing_is_shared_below_the_level() {
     assert_eq!((shard.rows_of(b"QRV"), shard.check_all().borrowed.len()), (0, 0));
     assert_eq!(shard.stat(file.file + 1).unwrap().grows_from, 0);
     assert!(!policy::shares(&policies(&shard, &[])));
+}
+
+#[test]
+fn holes_are_counted_from_their_level_on_and_never_hide_all_data() {
+    for (level, claimed, counted) in [(LEVEL_LOANS, 8, 0), (LEVEL_NEEDS, 8, 8), (LEVEL_NEEDS, u64::MAX, 9)] {
+        let mut shard = Shard::at_level(level);
+        let mut put = small("f", b"ab", &[zeros(8), piece(0, 0, b"ab")]);
+        put.pieces.as_mut().unwrap().hole_bytes = claimed;
+        let file = link(shard.ok(Op::PutSmall(put))).inode;
+        assert_eq!(shard.stat(file).unwrap().hole_bytes, counted);
+        shard.make_plain(file, b"\0\0\0\0\0\0\0\0ab");
+        assert_eq!(shard.stat(file).unwrap().hole_bytes, 0);
+    }
 }
 
 #[test]

@@ -39,6 +39,30 @@ fn the_link_certifies_the_span_that_its_pieces_name() {
 }
 
 #[test]
+fn a_parked_file_stays_for_its_writer_and_then_for_its_borrowers() {
+    let parking = |shard: &mut Shard| {
+        let file = eden(shard.ok(start(ROOT, Some(inline_span(0, b"abcd")))));
+        let Op::LinkEden(op) = publish(&file, None, "", 4, crc(b"abcd")) else { unreachable!() };
+        (file.file, Op::LinkEden(pb::LinkEden { parks: true, ..op }))
+    };
+    let mut shard = Shard::raised();
+    let (parked, op) = parking(&mut shard);
+    let keeper = eden(shard.ok(op));
+    shard.verify();
+    shard.compose("f", b"", &[piece(parked, 1, b"bc")]);
+    shard.ok(Op::AbandonEden(pb::AbandonEden { file: keeper.file, cookie: keeper.cookie }));
+    assert!(shard.stat(parked).unwrap().nameless);
+    shard.destroy(ROOT, "f");
+    assert_eq!(shard.stat(parked), None);
+
+    let (unused, op) = parking(&mut shard);
+    let keeper = eden(shard.ok(op));
+    shard.ok(Op::AbandonEden(pb::AbandonEden { file: keeper.file, cookie: keeper.cookie }));
+    assert_eq!(shard.stat(unused), None);
+    shard.verify_empty();
+}
+
+#[test]
 fn pieces_are_packed_into_rows_and_read_in_pages() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));

@@ -1,14 +1,14 @@
 //! Attributes can be read as they were at an instant, and their changes take few rows.
 
 use eggs_proto::ShardError;
-use eggs_proto::limits::PAST_ATTRIBUTES_MAX;
+use eggs_proto::limits::{LEVEL_NEEDS, PAST_ATTRIBUTES_MAX};
 use eggs_shard_core::schema;
 
 use super::*;
 
 #[test]
-fn attributes_are_kept_with_the_instant_until_which_they_held() {
-    let mut shard = Shard::raised();
+fn below_level_4_only_the_last_changes_are_kept() {
+    let mut shard = Shard::at_level(LEVEL_NEEDS - 1);
     let file = shard.put(ROOT, "f", b"1");
     let mut modes = vec![(shard.stat(file).unwrap().created_at, 0o644)];
     for mode in 0..PAST_ATTRIBUTES_MAX as u32 + 3 {

@@ -1,7 +1,7 @@
 //! SH-23: a placeholder is an empty file in the present, and nothing in the past.
 
 use eggs_machine::Batch;
-use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, InodeType, ShardError, ShardId};
 use eggs_shard_core::schema;
 
@@ -155,13 +155,29 @@ fn in_the_place_of_a_file_it_is_a_version() {
 }
 
 #[test]
-fn fsck_finds_one_with_contents() {
+fn fsck_finds_one_that_is_thinned() {
     let mut shard = Shard::raised();
     let target = shard.put(ROOT, "f", b"1");
-    let row = pb::EdgeRow { target, placeholder: true, size: Some(1), ..Default::default() };
+    let row = pb::EdgeRow { target, placeholder: true, thinned: true, size: Some(1), ..Default::default() };
     let (key, row) = (schema::living_key(InodeId::ROOT, b"f"), prost::Message::encode_to_vec(&row));
     shard.table.apply(Batch { changes: vec![(key.into(), Some(row.into()))] });
     assert!(matches!(&shard.findings()[..], [finding] if finding.starts_with("SH-23")));
+}
+
+#[test]
+fn a_scratch_file_is_one_from_its_level_on() {
+    let scratch = put("f", |put| put.more = Some(pb::MoreAttributes { scratch: true, ..Default::default() }));
+    for (level, kept) in [(LEVEL_NEEDS - 1, 2), (LEVEL_NEEDS, 0)] {
+        let mut shard = Shard::at_level(level);
+        for op in [scratch.clone(), scratch.clone(), unlink(ROOT, "f")] {
+            shard.ok(op);
+            shard.verify();
+        }
+        assert_eq!(dead(&shard).len(), kept);
+        shard.put(ROOT, "f", b"ordinary");
+        let version = link(shard.ok(scratch.clone()));
+        assert_eq!(f_at(&shard, shard.now), Some(version.inode));
+    }
 }
 
 #[test]

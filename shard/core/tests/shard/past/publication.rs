@@ -1,8 +1,44 @@
 //! What a new version of a file takes over from the one before, and which version it may replace.
 
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, ShardError, SpecialFile};
 
 use super::*;
+
+#[test]
+fn a_new_version_inherits_as_its_writer_asks() {
+    use pb::Inheritance::{Nothing, Permissions, Unspecified};
+    const ACL: &str = "system.posix_acl_access";
+    let given = ["eggs.s3", "user.mtime", "user.own"];
+    let file = |mode, uid, names: &[&'static str], identity, inheritance: pb::Inheritance| {
+        let xattrs = names.iter().copied().map(xattr).collect();
+        put("f", |put| {
+            put.attributes = Some(pb::NewAttributes { mode, uid, ..Default::default() });
+            put.more =
+                Some(pb::MoreAttributes { xattrs, identity, inheritance: inheritance.into(), ..more() });
+        })
+    };
+    for (level, inheritance, is_from_mount, mode, uid, names) in [
+        (LEVEL_NEEDS, Permissions, false, 0o700, 1, &["eggs.s3", ACL, "user.mtime", "user.own"][..]),
+        (LEVEL_NEEDS, Unspecified, false, 0o644, 2, &given[..]),
+        (LEVEL_NEEDS, Unspecified, true, 0o644, 2, &["user.own"][..]),
+        (LEVEL_NEEDS, Nothing, true, 0o644, 2, &given[..]),
+        (LEVEL_NEEDS - 1, Permissions, false, 0o644, 2, &given[..]),
+        (LEVEL_NEEDS - 1, Unspecified, true, 0o644, 2, &given[..]),
+    ] {
+        let mut shard = Shard::at_level(level);
+        let old = link(shard.ok(file(0o4700, 1, &[ACL, "user.old"], 0, Unspecified))).inode;
+        let identity = if is_from_mount { old } else { 0 };
+        let new = link(shard.ok(file(0o644, 2, &given, identity, inheritance))).inode;
+        let found = shard.stat(new).unwrap();
+        let xattrs = Vec::from_iter(names.iter().copied().map(xattr));
+        assert_eq!(
+            (found.mode, found.uid, found.xattrs),
+            (mode, uid, xattrs),
+            "{inheritance:?} at level {level}"
+        );
+    }
+}
 
 #[test]
 fn a_file_that_is_saved_over_stays_the_same_file() {

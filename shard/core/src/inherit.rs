@@ -1,0 +1,69 @@
+//! What a new file takes over from the one that it replaces, in the step that publishes it (ADR 0059).
+//!
+//! The writer has looked at that file before. But a `chmod` may have come since, and mounts of 0.3.0 do not know the rules. A file of
+//! another shard cannot be read here, so the writer's attributes stay then.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::properties::{self, Permissions, Xattrs};
+use eggs_proto::{InodeId, pb, xattrs};
+
+use crate::context::Context;
+use crate::schema;
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Corrects the attributes that a writer has given.
+    pub fn inherit(
+        &self,
+        replaced: InodeId,
+        attributes: &mut pb::NewAttributes,
+        more: &mut pb::MoreAttributes,
+    ) -> Result<(), TableError> {
+        if self.meta().level < LEVEL_NEEDS || replaced.shard() != self.shard {
+            return Ok(());
+        }
+        match more.inheritance() {
+            pb::Inheritance::Permissions => {
+                let Some(kept) = self.permissions_of(replaced)?.map(Permissions::of_replacement) else {
+                    return Ok(());
+                };
+                let mut all = pairs(&more.xattrs);
+                kept.give_to(&mut all);
+                // A mode must not come without its ACL, for which there may be no room.
+                if let Ok(all) = xattrs::of_new(&stored(all)) {
+                    more.xattrs = all;
+                    *attributes =
+                        pb::NewAttributes { mode: kept.mode, uid: kept.uid, gid: kept.gid, ..*attributes };
+                }
+            }
+            pb::Inheritance::Unspecified if more.identity != 0 => {
+                let mut all = pairs(&more.xattrs);
+                properties::drop_notes(&mut all);
+                more.xattrs = stored(all);
+            }
+            pb::Inheritance::Unspecified | pb::Inheritance::Nothing => {}
+        }
+        Ok(())
+    }
+
+    /// Those of a regular file.
+    fn permissions_of(&self, inode: InodeId) -> Result<Option<Permissions>, TableError> {
+        let file = self.behind_link(inode)?;
+        let row: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(file))?;
+        let row = row.filter(|_| file.is_file() && !file.is_link());
+        Ok(row.map(|row| Permissions {
+            mode: row.mode,
+            uid: row.uid,
+            gid: row.gid,
+            xattrs: pairs(&row.xattrs),
+        }))
+    }
+}
+
+fn pairs(xattrs: &[pb::ExtendedAttribute]) -> Xattrs {
+    xattrs.iter().map(|xattr| (xattr.name.clone(), xattr.value.clone())).collect()
+}
+
+fn stored(xattrs: Xattrs) -> Vec<pb::ExtendedAttribute> {
+    xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }).collect()
+}

@@ -1,0 +1,27 @@
+//! CollectAttributes: one step in removing archived attributes that no snapshot has ([`archive`]).
+//!
+//! It takes only what was replaced a grace before the collector read the snapshots, so it is safe however late it arrives (GC-5).
+
+use eggs_machine::Table;
+use eggs_proto::{Time, pb};
+
+use crate::context::{Answer, Context};
+use crate::past::archive;
+use crate::removal;
+
+/// Rows of one step. All shards of the host wait meanwhile.
+const STEP_ROWS: usize = 256;
+
+pub(crate) fn apply<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    op: &pb::CollectAttributes,
+) -> Answer {
+    let order = removal::order(op.removal.as_ref())?;
+    let until = order.pins_read_at.min(context.time.0).saturating_sub(order.grace_ns);
+    let due = archive::due(&*context.tx, Time(until), STEP_ROWS + 1)?;
+    for (visit, _) in due.iter().take(STEP_ROWS) {
+        context.visit_archived(visit, &order)?;
+    }
+    let more = due.len() > STEP_ROWS;
+    Ok(pb::write_result::Result::CollectAttributes(pb::CollectAttributesReply { more }))
+}

@@ -1,0 +1,25 @@
+//! SetSuccessor: notes which directory has the settings of this one now (ADR 0058). A writer may remove one that has a successor.
+//!
+//! The successor's own history must not end sooner because a writer has published it. So its former retention can be extended.
+
+use eggs_machine::Table;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+
+use crate::context::{Answer, Context, done};
+use crate::schema;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetSuccessor) -> Answer {
+    let successor = InodeId(op.successor);
+    if op.successor == op.directory || !(successor.is_null() || successor.is_directory()) {
+        return Err(ShardError::Malformed.with(format_args!("successor {successor}")).into());
+    }
+    let (directory, mut row) = context.directory(op.directory)?;
+    row.successor = op.successor;
+    if let Some(retention) = row.policies.as_mut().and_then(|own| own.retention.as_mut()) {
+        for former in retention.before.iter_mut().filter(|former| former.until > context.time.0) {
+            former.until = former.until.max(op.former_retention_until);
+        }
+    }
+    context.put(schema::directory_key(directory), &row)?;
+    done()
+}
