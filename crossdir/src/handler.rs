@@ -8,13 +8,14 @@ use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId};
 use eggs_crossdir_core::driver::{QUEUE_MAX, Received};
 use eggs_crossdir_core::{
-    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare,
+    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare, settings,
 };
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
+use eggs_daemon::registry::Registry;
 use eggs_machine::Table;
 use eggs_proto::access::{Caller, Needs};
-use eggs_proto::limits::{SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_NEEDS, SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
 use eggs_proto::pb::begin_transaction::Op as Intent;
 use eggs_proto::pb::crossdir_reply::Result as Answer;
 use eggs_proto::pb::crossdir_request::Op;
@@ -43,6 +44,7 @@ pub(crate) struct Handler {
     pub(crate) secret: Secret,
     /// Set once the cluster is known.
     pub(crate) joined: Arc<OnceLock<(ClusterId, Shards)>>,
+    pub(crate) registry: Arc<OnceLock<Registry>>,
 }
 
 impl Handler {
@@ -82,14 +84,37 @@ impl Handler {
                 self.shell.agreed(GROUP, self.shell.consensus.read(vec![GROUP], |_, _| ())).await?;
                 self.wait(Awaited::Move(TransactionId(op.transaction)), session, sequence).await
             }
-            op => {
+            mut op => {
                 let Some((_, shards)) = joined else { return Err(CrossdirError::Busy.bare()) };
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
-                let areas = areas_of(&op, caller, shards).await;
+                let mut areas = areas_of(&op, caller, shards).await;
+                if areas.is_ok() {
+                    areas = self.check_purge(&mut op, caller, shards.level()).await.and(areas);
+                }
                 self.transaction(op, session, sequence, (shards.level(), shard), room, (caller.name(), areas))
                     .await
             }
+        }
+    }
+
+    /// Refuses a user with grants to purge what is still needed, and keeps the instants of all snapshots readable (GC-13).
+    async fn check_purge(&self, op: &mut Op, caller: &Caller, level: u32) -> Result<(), pb::Error> {
+        let is_limited = areas::check_role(op, caller, &[]).is_err();
+        let Op::PurgeInode(op) = op else { return Ok(()) };
+        let registry = self.registry.get().ok_or(CrossdirError::Busy)?;
+        if !is_limited || level.max(registry.level()) < LEVEL_NEEDS {
+            return Ok(());
+        }
+        let pb::PurgeInode { directory, died_at, target, .. } = *op;
+        let entry = pb::DeadEntry { directory, name: op.name.clone(), died_at, target };
+        let checked = registry.check_purge(vec![entry], caller.grants()).await;
+        let pb::PurgeCheck { mut spared, pinned } = checked.map_err(|why| CrossdirError::Busy.with(why))?;
+        op.removal = Some(pb::Removal { pinned, ..pb::Removal::default() });
+        match spared.pop() {
+            None => Ok(()),
+            Some(spared) if spared.need.is_empty() => Err(CrossdirError::NotFound.bare()),
+            Some(spared) => Err(pb::Error { message: spared.message, ..CrossdirError::Malformed.bare() }),
         }
     }
 
@@ -218,12 +243,21 @@ async fn areas_of(op: &Op, caller: &Caller, shards: &Shards) -> Result<Vec<u64>,
     {
         areas::check_role(op, caller, &list)?;
     }
+    if let Some(removed) = settings::to_check(op, caller, shards.level())
+        && let Some(removed) = attributes_of(removed, shards).await?
+    {
+        settings::check(&removed, caller)?;
+    }
     areas::agreed(op, caller, lists)
 }
 
 async fn list_of(directory: InodeId, shards: &Shards) -> Result<Option<Vec<u64>>, pb::Error> {
+    Ok(attributes_of(directory, shards).await?.map(|attributes| attributes.areas))
+}
+
+async fn attributes_of(directory: InodeId, shards: &Shards) -> Result<Option<pb::Attributes>, pb::Error> {
     match shards.stat(directory).await {
-        Received::Answer(stat) => Ok(stat.attributes.map(|attributes| attributes.areas)),
+        Received::Answer(stat) => Ok(stat.attributes),
         // What is wrong with an invalid id is said by `prepare`.
         Received::Refused(error)
             if error.code == ShardError::NotFound.code() || !directory.is_directory() =>

@@ -41,8 +41,13 @@ impl StoreService for Service {
         };
         let machine = |group: GroupId| (group == GROUP).then_some(CrossdirMachine);
         let store = Store::open(config.with_kind(pb::StoreKind::StoreCrossdir), machine, on_event)?;
-        let handler =
-            Handler { shell: store.shell(SHELL), driving, secret, joined: Arc::new(OnceLock::new()) };
+        let handler = Handler {
+            shell: store.shell(SHELL),
+            driving,
+            secret,
+            joined: Arc::new(OnceLock::new()),
+            registry: Arc::default(),
+        };
         Ok(Service { handler, events: Mutex::new(Some(events)), store })
     }
 
@@ -76,6 +81,7 @@ impl StoreService for Service {
             let events = self.events.lock().take();
             let events = events.ok_or_else(|| failed("run was called twice".to_owned()))?;
             let driving = driving::drive(events, self.handler.driving.clone(), consensus, shards.clone());
+            let _ = self.handler.registry.set(joined.registry.clone());
             let _ = self.handler.joined.set((joined.cluster(), shards));
             let reported = || -> BoxFuture<'_, Reported> { Box::pin(self.handler.reported()) };
             tokio::select! {

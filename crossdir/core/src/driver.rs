@@ -676,6 +676,7 @@ fn write_outcome(result: pb::WriteResult) -> Result<Outcome, String> {
             | Wire::Lease(_)
             | Wire::Lock(_)
             | Wire::Collect(_)
+            | Wire::CollectAttributes(_)
             | Wire::LocalMkdir(_),
         )
         | None => Err("a reply of another kind".to_owned()),

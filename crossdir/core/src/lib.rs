@@ -65,6 +65,7 @@ mod moves;
 mod prepare;
 mod room;
 mod schema;
+pub mod settings;
 mod transaction;
 
 pub use admit::{Admitted, admit, operation};

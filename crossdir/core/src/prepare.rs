@@ -113,6 +113,8 @@ fn checked_mkdir(op: &pb::Mkdir) -> Result<pb::Mkdir, pb::Error> {
     check_name(&op.name)?;
     let mut op = op.clone();
     if let Some(more) = &mut op.more {
+        // It is only for files, and replicas of 0.3.0 would not store it.
+        more.inheritance = 0;
         more.xattrs = xattrs::of_new(&more.xattrs).map_err(|error| match error {
             XattrError::Name => CrossdirError::InvalidName.with(error),
             XattrError::TooLarge => CrossdirError::Malformed.with(error),

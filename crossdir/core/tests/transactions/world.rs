@@ -46,6 +46,7 @@ impl Rng {
 }
 
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "few are in flight at a time")]
 enum Event {
     Request(Output),
     Reply(Input),
@@ -482,7 +483,7 @@ pub fn put_small(directory: u64, name: &[u8]) -> pb::WriteOp {
 }
 
 pub fn unlink(directory: u64, name: &[u8]) -> pb::WriteOp {
-    let op = pb::Unlink { directory, name: Bytes::copy_from_slice(name), expected: 0 };
+    let op = pb::Unlink { directory, name: Bytes::copy_from_slice(name), expected: 0, ..Default::default() };
     pb::WriteOp { op: Some(Op::Unlink(op)) }
 }
 

@@ -86,6 +86,7 @@ impl Call {
 }
 
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "few are in flight at a time")]
 enum What {
     Request(Output),
     Reply(Input),
