@@ -46,6 +46,12 @@ pub(crate) fn object(op: &Op) -> Option<String> {
             Change::Remove(id) => Some(format!("export {id}, removed")),
             Change::Report(_) => None,
         },
+        Op::ChangeHandover(op) => match op.change.as_ref()? {
+            pb::change_handover::Change::Add(handover) => {
+                Some(format!("the settings of {}", String::from_utf8_lossy(&handover.path)))
+            }
+            _ => None,
+        },
         Op::NoteChange(op) => Some(format!("{}: {}", op.operation, op.object)),
         Op::Hello(_)
         | Op::ListCaches(_)
@@ -53,6 +59,8 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::Whoami(_)
         | Op::ListGrants(_)
         | Op::ListAreas(_)
+        | Op::FindSettings(_)
+        | Op::ListHandovers(_)
         | Op::FinishArea(_)
         | Op::ListAccessKeys(_)
         | Op::GetAccessKey(_)
@@ -70,6 +78,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::ListBadBlocks(_)
         | Op::PutPin(_)
         | Op::ListPins(_)
+        | Op::CheckPurge(_)
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)
@@ -87,10 +96,10 @@ pub(crate) fn entry(
 ) -> Option<pb::AuditEntry> {
     let (operation, object) = match op {
         Op::NoteChange(op) => (&op.operation[..], op.object.clone()),
-        Op::PutPin(pb::PutPin { pin: Some(pin) }) if is_by_admin(pin, caller) => {
+        Op::PutPin(pb::PutPin { pin: Some(pin), .. }) if is_by_admin(pin, caller) => {
             (operation_name(op), format!("snapshot {} of {}", pin.name, pin.path))
         }
-        Op::PutJob(_) if op.needs().role < Role::Admin => return None,
+        Op::PutJob(_) | Op::ChangeHandover(_) if op.needs().role < Role::Admin => return None,
         Op::DeletePin(op) if is_of_export(&op.name) || !caller.may(Needs::ADMIN, has_secret) => return None,
         op => (operation_name(op), object(op)?),
     };
@@ -104,9 +113,8 @@ pub(crate) fn entry(
     })
 }
 
-/// The janitor makes the snapshots of exports, and those of policies such as `daily=7`.
 fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {
-    caller.may(Needs::ADMIN, false) && !pin.is_of_export() && !pin.made_by.contains('=')
+    caller.may(Needs::ADMIN, false) && !pin.is_automatic()
 }
 
 fn is_of_export(name: &str) -> bool {
@@ -148,9 +156,10 @@ mod tests {
         let put = |name: &str, made_by: &str| {
             let pin =
                 pb::Pin { name: name.into(), made_by: made_by.into(), instant: 5, ..Default::default() };
-            Op::PutPin(pb::PutPin { pin: Some(pin) })
+            Op::PutPin(pb::PutPin { pin: Some(pin), is_of_now: false })
         };
-        let delete = |name: &str| Op::DeletePin(pb::DeletePin { name: name.into(), directory: 1 });
+        let delete =
+            |name: &str| Op::DeletePin(pb::DeletePin { name: name.into(), directory: 1, is_by_grant: false });
         assert!(has_entry(put("s", "ann"), Role::Admin) && has_entry(delete("export-1"), Role::Admin));
         assert!(!has_entry(put("s", "ann"), Role::Writer));
         let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();

@@ -28,6 +28,7 @@ mod changes;
 mod dashboard;
 mod joining;
 mod last_known;
+mod purges;
 pub mod registry;
 pub mod service;
 pub mod state;

@@ -30,6 +30,7 @@ use tokio::sync::Notify;
 use tonic::{Extensions, Request, Status};
 
 use crate::changes;
+use crate::purges::Purges;
 use crate::service::GROUP;
 use crate::state::Known;
 
@@ -61,6 +62,7 @@ struct Inner {
     news: Notify,
     /// This store as part of the cluster, for requests to others.
     joined: OnceLock<Joined>,
+    purges: Purges,
 }
 
 impl Registry {
@@ -70,6 +72,7 @@ impl Registry {
         patience: Duration,
         stopwatch: Stopwatch,
         health: Arc<Mutex<Health>>,
+        advertised: &str,
     ) -> Registry {
         let inner = Inner {
             shell: store.shell(SHELL),
@@ -81,6 +84,7 @@ impl Registry {
             health,
             news: Notify::new(),
             joined: OnceLock::new(),
+            purges: Purges::new(advertised),
         };
         Registry { inner: Arc::new(inner) }
     }
@@ -176,7 +180,11 @@ impl Registry {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
             Op::Map(op) if is_limited => Answer::Map(limited::map(&self.map(op).await?)),
             Op::Map(op) => Answer::Map(self.map(op).await?),
-            Op::ListPins(_) => Answer::ListPins(self.pins(limited).await?),
+            Op::ListPins(op) => {
+                self.fence_purge(Time(op.purges_until)).await?;
+                Answer::ListPins(self.pins(limited).await?)
+            }
+            Op::CheckPurge(op) => Answer::PurgeCheck(self.check_purge(op, limited).await?),
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // These answers have secrets.
@@ -263,6 +271,39 @@ impl Registry {
             }))
         };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+
+    /// Orders a purge of what died `until` then with the snapshots that are being made (GC-14).
+    async fn fence_purge(&self, until: Time) -> Result<(), pb::Error> {
+        if until.is_unset() {
+            return Ok(());
+        }
+        let shell = &self.inner.shell;
+        shell.consensus.observe(until);
+        let prepare =
+            move |view: &dyn Table, now: Time| match eggs_shuckle_core::fence_purge(view, until, now) {
+                Ok(Some(command)) => Ok(command.encode_to_vec().into()),
+                Ok(None) => Err(encode(Answer::Registered(pb::Registered::default()))),
+                Err(error) => Err(encode(Answer::Error(storage(&error)))),
+            };
+        let written = shell.consensus.write(GROUP, SessionId(0), 0, prepare);
+        match decode(shell.agreed(GROUP, written).await?)? {
+            Answer::Error(error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a user.
+    async fn check_purge(
+        &self,
+        op: pb::CheckPurge,
+        limited: Option<Caller>,
+    ) -> Result<pb::PurgeCheck, pb::Error> {
+        let Inner { purges, secret, .. } = &*self.inner;
+        let Some(caller) = limited else { return purges.check(secret, &op, &[]).await };
+        let op = pb::CheckPurge { grants: caller.grants().to_vec(), ..op };
+        let visible = self.pins(Some(caller)).await?.pins;
+        Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(secret, &op, &visible).await? })
     }
 
     /// An access key for a gateway, with a pass of its user.
@@ -390,7 +431,7 @@ impl Registry {
         match answer {
             Answer::Registered(registered) => {
                 self.learn(registered.access.as_ref());
-                Answer::Registered(pb::Registered { access: Some(secret.gate().access()) })
+                Answer::Registered(pb::Registered { access: Some(secret.gate().access()), ..registered })
             }
             Answer::Authority(_) => {
                 let key_hash = Bytes::copy_from_slice(&secret.trust().authority());
@@ -437,7 +478,7 @@ impl Registry {
         let is_logged = matches!(applied, Applied::Reply(_));
         match decode(applied)? {
             Answer::Error(error) => return Err(error),
-            Answer::Registered(pb::Registered { access: Some(access) }) => {
+            Answer::Registered(pb::Registered { access: Some(access), .. }) => {
                 tracing::debug!(epoch = access.epoch, "the passes of the oldest epoch have ended");
                 self.learn(Some(&access));
             }

@@ -211,7 +211,8 @@ impl Service {
             let opened = tokio::task::spawn_blocking(open).await;
             let store = Arc::new(opened.map_err(|error| OpenError::Founding(error.to_string()))??);
             store.reachable_at(&config.advertised);
-            let registry = Registry::new(&store, secret.clone(), patience, stopwatch, health);
+            let registry =
+                Registry::new(&store, secret.clone(), patience, stopwatch, health, &config.advertised);
             let service = Service {
                 dashboard: Dashboard::new(registry.clone(), &secret, &config.directory, &config.advertised),
                 registry,

@@ -33,6 +33,7 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::ForgetBlockServices(_) => "forget_block_services",
         Op::PutPin(_) => "put_pin",
         Op::DeletePin(_) => "delete_pin",
+        Op::CheckPurge(_) => "check_purge",
         Op::ListPins(_) => "list_pins",
         Op::PauseCollection(_) => "pause_collection",
         Op::RegisterMount(_) => "register_mount",
@@ -46,6 +47,9 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::ListGrants(_) => "list_grants",
         Op::ListAreas(_) => "list_areas",
         Op::FinishArea(_) => "finish_area",
+        Op::FindSettings(_) => "find_settings",
+        Op::ChangeHandover(_) => "change_handover",
+        Op::ListHandovers(_) => "list_handovers",
         Op::AddAccessKey(_) => "add_access_key",
         Op::RemoveAccessKey(_) => "remove_access_key",
         Op::ListAccessKeys(_) => "list_access_keys",
@@ -125,7 +129,7 @@ pub(crate) fn raise_epoch<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseEp
 /// Stores the row, and answers with what the ports must know from now on.
 pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, meta: &pb::RegistryMetaRow) -> Result<Reply, Stop> {
     tx.put(schema::META, meta.encode_to_vec())?;
-    Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)) }))
+    Ok(Reply::Registered(pb::Registered { access: Some(access_of(meta)), refresh_map: false }))
 }
 
 impl Health {
@@ -184,7 +188,10 @@ pub(crate) mod tests {
         assert!(!access(&table).closed);
         assert_eq!(request(&table, close()).unwrap(), log(close()));
         let closed = Some(pb::Access { closed: true, ..pb::Access::default() });
-        assert_eq!(apply(&mut table, 3, close()), Reply::Registered(pb::Registered { access: closed }));
+        assert_eq!(
+            apply(&mut table, 3, close()),
+            Reply::Registered(pb::Registered { access: closed, refresh_map: false })
+        );
         apply(&mut table, 4, founded(2, 1));
         assert!(access(&table).closed, "RG-24");
     }

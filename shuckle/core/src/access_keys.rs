@@ -5,8 +5,8 @@
 
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::LEVEL_AREAS;
-use eggs_proto::names::ANONYMOUS;
+use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
 use eggs_proto::pass::{self, Pass};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::UserRole;
@@ -28,7 +28,9 @@ const NOBODY: u32 = 65534;
 pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "access keys are")?;
     match &command {
-        Command::AddAccessKey(op) => drop(validate::access_key(op)?),
+        Command::AddAccessKey(op) if validate::access_key(op)?.umask.is_some() => {
+            level::reached(view, LEVEL_NEEDS, "access keys with a umask are")?;
+        }
         Command::RemoveAccessKey(op) => drop(find(view, &op.id)?),
         _ => {}
     }
@@ -118,8 +120,14 @@ fn open<T: Table + ?Sized>(
             return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
         }
     }
-    let is_signed = !op.id.is_empty();
-    let key = if is_signed { find(view, &op.id)? } else { unsigned() };
+    let is_signed = !op.id.is_empty() && op.id != ANONYMOUS_HISTORY;
+    let key = match op.id.as_str() {
+        "" => unsigned(),
+        ANONYMOUS_HISTORY => {
+            pb::AccessKey { id: op.id.clone(), user: op.id.clone(), read_only: true, ..unsigned() }
+        }
+        id => find(view, id)?,
+    };
     let user = users::with_rights(view, &key.user)?;
     let epoch = epoch.max(schema::meta(view)?.ok_or_else(founding)?.epoch);
     let mut pass = users::pass_of(&key.user, &user, epoch);

@@ -60,6 +60,12 @@ pub fn admit(
     }
     match &mut op {
         Op::ListCaches(op) => crate::caches::bind(op, caller),
+        Op::ChangeHandover(op) => crate::handovers::bind(op, caller, has_secret),
+        Op::PutPin(pb::PutPin { pin: Some(pin), .. }) => {
+            pin.is_protected = caller.may(Needs::ADMIN, has_secret) && !pin.is_automatic();
+        }
+        Op::DeletePin(op) => op.is_by_grant = is_limited,
+        Op::ListHandovers(op) => op.user = caller.name().to_string(),
         Op::ListGrants(op) if op.own => {
             // No user has the number 0.
             let is_user = matches!(caller, Caller::Known { number: 1.., .. });

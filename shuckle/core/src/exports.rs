@@ -1,7 +1,7 @@
 //! Exports: directories that the janitor mirrors to buckets, each with the instant up to which its bucket is complete.
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::tiers::overlap;
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::change_export::Change;
@@ -10,7 +10,7 @@ use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
 use crate::machine::{Stop, conflict};
-use crate::validate::{PROBLEM_BYTES_MAX, text};
+use crate::validate::{PROBLEM_BYTES_MAX, STORES_MAX, counted_paths, text};
 use crate::{level, schema};
 
 /// Each has up to two snapshots with instants of their own.
@@ -28,6 +28,13 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeExport) -> Res
             text("path", &export.path, PATH_BYTES_MAX)?;
             text("bucket", &export.bucket, PATH_BYTES_MAX)?;
             text("problem", &export.problem, PROBLEM_BYTES_MAX)?;
+            if export.owner.len() > STORES_MAX {
+                return Err(RegistryError::Malformed.with("an export names too many stores").into());
+            }
+            if let Some(left_out) = &export.left_out {
+                let pb::LeftOut { names, links, attributes } = left_out;
+                [names, links, attributes].into_iter().flatten().try_for_each(counted_paths)?;
+            }
         }
         Some(Change::Remove(_)) | None => {}
     }
@@ -42,7 +49,48 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<Reply, Stop> {
 pub(crate) fn behind<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Export>, TableError> {
     let mut exports = schema::exports(view)?;
     exports.retain(|export| !export.problem.is_empty() || export.complete_at == 0);
+    for export in &mut exports {
+        export.left_out = None;
+        export.owner.clear();
+    }
     Ok(exports)
+}
+
+/// The row after a report of the janitor. A janitor that was replaced may report late.
+fn reported(known: pb::Export, report: pb::Export, level: u32) -> pb::Export {
+    if level < LEVEL_NEEDS {
+        let complete_at = known.complete_at.max(report.complete_at);
+        return pb::Export { complete_at, problem: report.problem, ..known };
+    }
+    if report.complete_at < known.complete_at || report.directory != known.directory {
+        return known;
+    }
+    pb::Export { bucket: known.bucket, ..report }
+}
+
+/// The row of a new export. A copy of a cluster takes an export over by adding it again. That keeps the id, which its objects have.
+fn added<T: Table + ?Sized>(
+    view: &T,
+    all: &[pb::Export],
+    new: pb::Export,
+    now: Time,
+) -> Result<pb::Export, Stop> {
+    let pb::Export { directory, path, bucket, .. } = new;
+    let same = all.iter().find(|known| known.directory == directory && known.bucket == bucket);
+    // No row has an outcome below `LEVEL_NEEDS`.
+    if let Some(foreign) = same.filter(|known| known.outcome() == pb::ExportOutcome::Foreign) {
+        return Ok(pb::Export { id: foreign.id, directory, path, bucket, ..Default::default() });
+    }
+    let services = schema::block_services(view)?.into_iter().map(|(_, row)| row.path);
+    let mut taken = all.iter().map(|export| export.bucket.clone()).chain(services);
+    if let Some(taken) = taken.find(|taken| overlap(taken, &bucket)) {
+        return Err(conflict(format!("the cluster writes to {taken} already")).into());
+    }
+    if all.len() >= EXPORTS_MAX {
+        return Err(conflict(format!("there are {EXPORTS_MAX} exports already")).into());
+    }
+    let id = all.last().map_or(now.0, |last| now.0.max(last.id.saturating_add(1)));
+    Ok(pb::Export { id, directory, path, bucket, ..Default::default() })
 }
 
 /// Answers the export that it is about.
@@ -52,34 +100,22 @@ pub(crate) fn change<T: Table + ?Sized>(
     op: pb::ChangeExport,
 ) -> Result<Reply, Stop> {
     let all = schema::exports(tx)?;
+    let level = schema::meta(tx)?.map_or(0, |meta| meta.level);
     let find = |id: u64| {
         let missing =
             || pb::Error { message: "there is no such export".to_owned(), ..RegistryError::NotFound.bare() };
         all.iter().find(|export| export.id == id).cloned().ok_or_else(missing)
     };
     let export = match op.change {
-        Some(Change::Add(pb::Export { directory, path, bucket, .. })) => {
-            let services = schema::block_services(tx)?.into_iter().map(|(_, row)| row.path);
-            let mut taken = all.iter().map(|export| export.bucket.clone()).chain(services);
-            if let Some(taken) = taken.find(|taken| overlap(taken, &bucket)) {
-                return Err(conflict(format!("the cluster writes to {taken} already")).into());
-            }
-            if all.len() >= EXPORTS_MAX {
-                return Err(conflict(format!("there are {EXPORTS_MAX} exports already")).into());
-            }
-            let id = all.last().map_or(now.0, |last| now.0.max(last.id.saturating_add(1)));
-            pb::Export { id, directory, path, bucket, ..Default::default() }
-        }
-        Some(Change::Report(report)) => {
-            let known = find(report.id)?;
-            // A janitor that was replaced may report late.
-            let complete_at = known.complete_at.max(report.complete_at);
-            pb::Export { complete_at, problem: report.problem, ..known }
-        }
+        Some(Change::Add(new)) => added(tx, &all, new, now)?,
+        Some(Change::Report(report)) => reported(find(report.id)?, report, level),
         Some(Change::Remove(id)) => {
             let export = find(id)?;
             tx.delete(schema::export_key(id))?;
-            for pin in schema::pins(tx)?.iter().filter(|pin| export.has_pin(pin)) {
+            let is_own = |pin: &&pb::Pin| {
+                export.has_pin(pin) && (level >= LEVEL_NEEDS || pin.directory == export.directory)
+            };
+            for pin in schema::pins(tx)?.iter().filter(is_own) {
                 tx.delete(schema::pin_key(pin.directory, &pin.name))?;
             }
             return Ok(Reply::Exports(pb::Exports { exports: vec![export] }));

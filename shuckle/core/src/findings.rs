@@ -4,9 +4,11 @@
 //! returns, and have no rules about the map of their own. `doctor` adds what only a client can find out.
 
 mod disks;
+mod exports;
 mod groups;
 mod hosts;
 pub(crate) mod janitor;
+mod lost_directories;
 mod network;
 mod space;
 mod spread;
@@ -63,6 +65,8 @@ pub const KINDS: &[Kind] = &[
     Kind::SnapshotsMissing,
     Kind::NoJanitor,
     Kind::ExportBehind,
+    Kind::DirectoryLost,
+    Kind::ErasedBlocksKept,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -200,7 +204,8 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
         found.extend(network::new_leader(map, &hosts));
     }
     // An export is the cause of neither, so it must not hide them.
-    found.extend(map.exports_behind.iter().map(janitor::export_behind));
+    found.extend(map.exports_behind.iter().map(exports::behind));
+    found.extend(lost_directories::find(map));
     found.sort_by_key(|finding| Reverse(finding.state));
     found
 }

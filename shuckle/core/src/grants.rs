@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS};
-use eggs_proto::names::ANONYMOUS;
+use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -40,6 +40,9 @@ pub(crate) fn area_of<T: Table + ?Sized>(view: &T, directory: u64) -> Result<Opt
 /// Checks a request to grant or revoke.
 pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
+    if op.user == ANONYMOUS_HISTORY {
+        level::reached(view, LEVEL_NEEDS, "public snapshots are")?;
+    }
     validate::set_grant(op)?;
     if !schema::meta(view)?.ok_or_else(founding)?.closed {
         let why = "this cluster is open, so everybody may use every directory: run `eggsctl close` first";
@@ -61,9 +64,10 @@ pub(crate) fn set<T: Table + ?Sized>(
 ) -> Result<Reply, Stop> {
     validate::set_grant(op)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_NEEDS);
     let mut user = match users::with_rights(tx, &op.user) {
-        // The first grant to `anonymous` adds that user, without a login.
-        Err(Stop::Refused(_)) if op.user == ANONYMOUS && schema::user(tx, ANONYMOUS)?.is_none() => {
+        // The first grant for unsigned requests adds their user, without a login.
+        Err(Stop::Refused(_)) if is_public && schema::user(tx, &op.user)?.is_none() => {
             meta.users_added += 1;
             let (role, number) = (UserRole::None.into(), meta.users_added);
             pb::UserRow { role, number, added_at: time.0, ..Default::default() }

@@ -28,12 +28,13 @@ use crate::forgetting::is_forgotten;
 use crate::history::{History, audit, events};
 use crate::machine::Stop;
 use crate::mounts::Mounts;
+use crate::settings::SettingsIndex;
 use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, access_keys, exports, grants, invitations, janitor, machine, members, pins, planner, schema,
-    usage, users, validate,
+    access, access_keys, exports, grants, handovers, invitations, janitor, machine, members, pins, planner,
+    schema, usage, users, validate,
 };
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
@@ -94,6 +95,7 @@ pub struct Health {
     pub(crate) caches: Caches,
     pub(crate) bucket_hosts: BucketHosts,
     pub(crate) last_map: LastMap,
+    pub(crate) settings_index: SettingsIndex,
     pub(crate) outlooks: Outlooks,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
@@ -162,6 +164,7 @@ impl Health {
             caches: Caches::default(),
             bucket_hosts: BucketHosts::default(),
             last_map: LastMap::default(),
+            settings_index: SettingsIndex::default(),
             outlooks: Outlooks::default(),
             raising: 0,
             epoch_at: now,
@@ -200,15 +203,17 @@ impl Health {
             Op::RegisterBlockServices(op) => self.register_block_services(view, op, now),
             Op::SetReplicas(op) => self.set_replicas(view, op, now),
             Op::DrainHost(op) => members::drain_host(view, op),
-            Op::RegisterJanitor(op) => {
-                self.register_janitor(view, op, now).inspect(|_| self.note_outlooks(op))
-            }
+            Op::RegisterJanitor(op) => self
+                .register_janitor(view, op, now)
+                .inspect(|_| self.note_outlooks(op))
+                .and_then(|step| handovers::announce(view, step)),
             Op::ListBadBlocks(op) => self.list_bad_blocks(op),
             Op::PutJob(op) => janitor::put_job(view, op),
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
             Op::PutPin(op) => pins::request(view, Command::PutPin(op.clone())),
             Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone())),
             // These are read with `list_pins`, after the others have confirmed that this one still leads.
+            Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, None, now),
@@ -222,6 +227,9 @@ impl Health {
             Op::ListGrants(op) => grants::list(view, op).map(Step::Answer),
             Op::ListAreas(_) => Ok(Step::Answer(Reply::Areas(pb::AreaList { areas: schema::areas(view)? }))),
             Op::FinishArea(op) => grants::request_finish(view, *op),
+            Op::FindSettings(op) => self.find_settings(view, op, now),
+            Op::ChangeHandover(op) => handovers::request(view, op),
+            Op::ListHandovers(op) => self.list_handovers(view, op, now),
             Op::AddAccessKey(op) => access_keys::request(view, Command::AddAccessKey(op.clone())),
             Op::RemoveAccessKey(op) => access_keys::request(view, Command::RemoveAccessKey(op.clone())),
             Op::ListAccessKeys(op) => access_keys::list(view, op).map(Step::Answer),

@@ -75,6 +75,10 @@ pub enum Kind {
     Other,
     /// An export fails. As a note: its first copy has not finished, or it has left names out.
     ExportBehind,
+    /// The directory of an export, a grant, an access key or a mount was removed.
+    DirectoryLost,
+    /// A bucket keeps erased blocks as old versions. As a note: it is not known whether they expire.
+    ErasedBlocksKept,
 }
 
 impl Kind {

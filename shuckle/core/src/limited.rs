@@ -53,7 +53,7 @@ fn lack_of_room<T: Table + ?Sized>(
     let mut pins = schema::pins(view)?;
     // The row of an expired snapshot stays until the next snapshot is made.
     pins.retain(|pin| !is_over(pin, time));
-    let own = pins.iter().filter(|pin| pin.directory == directory).count();
+    let own = pins.iter().filter(|pin| pin.listed_at() == directory).count();
     let instants = BTreeSet::from_iter(pins.iter().map(|pin| pin.instant)).len();
     let bytes: usize = pins.iter().map(Message::encoded_len).sum();
     let is_full = own >= SNAPSHOTS_OF_DIRECTORY_MAX
@@ -78,7 +78,7 @@ fn refusal<T: Table + ?Sized>(
         Op::PutPin(op) => (op.pin.as_ref().map_or(0, |pin| pin.directory), false),
         Op::DeletePin(op) => {
             let pin = schema::pin(view, op.directory, &op.name)?;
-            (op.directory, pin.is_some_and(|pin| pin.is_of_export()))
+            pin.map_or((op.directory, false), |pin| (pin.listed_at(), pin.is_of_export()))
         }
         _ => return Ok(None),
     };
@@ -105,7 +105,8 @@ pub fn snapshots<T: Table + ?Sized>(
     if caller.role_in(&[]) < Role::Reader {
         let mut areas = schema::areas(view)?;
         areas.retain(|area| caller.role_in(&[area.number]) >= Role::Reader);
-        all.pins.retain(|pin| areas.iter().any(|area| area.directory == pin.directory));
+        all.is_partial = true;
+        all.pins.retain(|pin| areas.iter().any(|area| area.directory == pin.listed_at()));
     }
     Ok(all)
 }
@@ -153,7 +154,13 @@ mod tests {
                 ..Default::default()
             });
             match health
-                .limited_request(&table, &Op::PutPin(pb::PutPin { pin }), &ann, Time(0), Time(time))
+                .limited_request(
+                    &table,
+                    &Op::PutPin(pb::PutPin { pin, is_of_now: false }),
+                    &ann,
+                    Time(0),
+                    Time(time),
+                )
                 .unwrap()
             {
                 Step::Log(command) => code(&apply(&mut table, time, command.command.unwrap())) == 0,
@@ -224,8 +231,10 @@ mod tests {
         grant(&mut table, "bob", 4, UserRole::Admin);
         grant(&mut table, "bob", 0, UserRole::Writer);
         let pin = |n| pb::Pin { name: "s".to_owned(), directory: directory(n), ..Default::default() };
-        let put = |n| Op::PutPin(pb::PutPin { pin: Some(pin(n)) });
-        let delete = |n| Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory: directory(n) });
+        let put = |n| Op::PutPin(pb::PutPin { pin: Some(pin(n)), is_of_now: false });
+        let delete = |n| {
+            Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory: directory(n), is_by_grant: false })
+        };
         let rights = |name| {
             let caller = pass(&table, name).caller();
             let allowed = |op: &dyn Fn(u64) -> Op| {
@@ -233,7 +242,7 @@ mod tests {
                     (0..6).filter(|&n| refusal(&table, &op(n), &caller, Time(9)).unwrap().is_none()),
                 )
             };
-            let all = pb::ListPinsReply { pins: (0..6).map(pin).collect(), read_at: 1 };
+            let all = pb::ListPinsReply { pins: (0..6).map(pin).collect(), ..Default::default() };
             let seen = snapshots(&table, all, &caller).unwrap().pins;
             [Vec::from_iter((0..6).filter(|&n| seen.contains(&pin(n)))), allowed(&put), allowed(&delete)]
         };

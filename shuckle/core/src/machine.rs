@@ -15,8 +15,8 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, exports, forgetting, grants, invitations, janitor, pins, schema, usage, users,
-    validate,
+    access, access_keys, exports, forgetting, grants, handovers, invitations, janitor, pins, schema, usage,
+    users, validate,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -77,12 +77,14 @@ impl Machine for RegistryMachine {
             Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
             Some(Command::PutPin(op)) => pins::put(tx, time, op),
             Some(Command::DeletePin(op)) => pins::delete(tx, &op),
+            Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
             Some(Command::RemoveUser(op)) => users::remove(tx, &op),
             Some(Command::SetRole(op)) => users::set_role(tx, &op),
             Some(Command::SetGrant(op)) => grants::set(tx, time, &op),
             Some(Command::FinishArea(op)) => grants::finish(tx, op),
+            Some(Command::ChangeHandover(op)) => handovers::change(tx, time, op),
             Some(Command::AddAccessKey(op)) => access_keys::add(tx, time, &op),
             Some(Command::RemoveAccessKey(op)) => access_keys::remove(tx, &op),
             Some(Command::Invite(op)) => invitations::invite(tx, time, &op),
@@ -129,6 +131,7 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
         users_added: 0,
         areas_added: 0,
         grants: 0,
+        purge_fence: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))

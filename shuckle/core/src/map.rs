@@ -80,6 +80,8 @@ impl Health {
             listening: unheard && now.since(self.started_at) < STALE_AFTER,
             suspects_cut: self.suspects_cut(now),
             exports_behind: crate::exports::behind(view)?,
+            lost_mounts: self.mounts.lost(now),
+            has_unfinished_handovers: !crate::handovers::unfinished(view)?.is_empty(),
         };
         self.add_outlooks(&mut map);
         usage::settle(&mut map);
@@ -99,6 +101,7 @@ impl Health {
             clock_offset: heard.map_or(0, |heard| heard.clock_offset),
             clock_lead: heard.map_or(0, |heard| heard.clock_lead),
             level: heard.map_or(0, |heard| heard.level),
+            birthmark: heard.map_or(0, |heard| heard.birthmark),
             full: heard.is_some_and(|heard| heard.full),
             problem: heard.map(|heard| heard.problem.clone()).unwrap_or_default(),
             replicas: 0,
@@ -189,6 +192,7 @@ impl Health {
             dead_bytes: health.map_or(0, |health| health.report.dead_bytes),
             key: if with_keys { row.key } else { bytes::Bytes::new() },
             host: health.map_or(row.host, |health| health.host.clone()),
+            erased_blocks: health.map_or(0, |health| health.report.erased_blocks),
             repair: None,
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, MOUNT_AWAY_AFTER, MOUNT_TEXT_BYTES_MAX};
-use eggs_proto::{RegistryError, ServiceError, Time, pb};
+use eggs_proto::{InodeId, RegistryError, ServiceError, Time, pb};
 
 use crate::health::{Health, Step, registered};
 use crate::machine::Stop;
@@ -63,6 +63,12 @@ impl Heard {
 }
 
 impl Mounts {
+    /// The directories that running mounts show.
+    pub(crate) fn directories(&self, now: Time) -> impl Iterator<Item = u64> {
+        let running = self.0.values().filter(move |heard| !heard.has_ended && heard.is_recent(now));
+        running.map(|heard| heard.mount.directory)
+    }
+
     /// A `limited` user changes no entry of another one while that mount lives, and gets only half of the places (RG-37).
     fn report(
         &mut self,
@@ -104,6 +110,16 @@ impl Mounts {
         };
         self.0.remove(&silent);
         Ok(())
+    }
+
+    /// The running mounts whose directories were removed.
+    pub(crate) fn lost(&self, now: Time) -> Option<pb::CountedPaths> {
+        let lost =
+            self.0.values().filter(|heard| heard.mount.is_lost && !heard.has_ended && heard.is_recent(now));
+        let place = |mount: &pb::Mount| {
+            format!("{}:{} (inode {})", mount.host, mount.mountpoint, InodeId(mount.directory))
+        };
+        pb::CountedPaths::of(lost.map(|heard| place(&heard.mount)))
     }
 
     fn list(&mut self, now: Time) -> pb::ListMountsReply {

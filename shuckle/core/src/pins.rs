@@ -2,13 +2,13 @@
 //!
 //! A snapshot is one row, however large the directory is. The collector reads all snapshots before it removes anything.
 //! It removes only what had died before the oldest instant of which a new snapshot can be, so neither waits for the
-//! other.
+//! other. A purge cannot wait that long, so it raises a fence, and no later snapshot of "now" is older than that (GC-14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{CLOCK_AHEAD_MAX, GRACE, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
+use eggs_proto::limits::{CLOCK_AHEAD_MAX, GRACE, LEVEL_NEEDS, PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
 use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -31,7 +31,33 @@ pub fn reach(grace_ns: u64) -> Duration {
 pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsReply, TableError> {
     let mut pins = schema::pins(view)?;
     pins.retain(|pin| !is_over(pin, now));
-    Ok(pb::ListPinsReply { pins, read_at: now.0 })
+    let purge_fence = schema::meta(view)?.map_or(0, |meta| meta.purge_fence);
+    Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence })
+}
+
+/// The command, if any, that must be applied before the snapshots are read for a purge of what died `until` then.
+/// It raises the fence to `now`, so that one command serves a whole tree.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn fence_purge<T: Table + ?Sized>(
+    view: &T,
+    until: Time,
+    now: Time,
+) -> Result<Option<pb::RegistryCommand>, TableError> {
+    let is_due =
+        schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && meta.purge_fence < until.0);
+    Ok(is_due.then_some(pb::RegistryCommand { command: Some(Command::RaisePurgeFence(now.0)), audit: None }))
+}
+
+pub(crate) fn raise_fence<T: Table + ?Sized>(tx: &mut Tx<'_, T>, until: u64) -> Result<Reply, Stop> {
+    let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    if meta.level < LEVEL_NEEDS {
+        return Err(RegistryError::Malformed.with("command").into());
+    }
+    meta.purge_fence = meta.purge_fence.max(until);
+    tx.put(schema::META, meta.encode_to_vec())?;
+    Ok(Reply::Registered(pb::Registered::default()))
 }
 
 pub(crate) fn is_over(pin: &pb::Pin, now: Time) -> bool {
@@ -50,7 +76,14 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
 pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutPin) -> Result<Reply, Stop> {
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
-    let pin = pb::Pin { made_at: now.0, ..op.pin.unwrap_or_default() };
+    let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
+    pin.is_protected &= meta.level >= LEVEL_NEEDS;
+    if op.is_of_now {
+        pin.instant = pin.instant.max(meta.purge_fence);
+    }
+    if meta.level >= LEVEL_NEEDS && is_of_removed_export(tx, &pin)? {
+        return Err(RegistryError::NotFound.with("the export of this snapshot").into());
+    }
     let (mut others, mut bytes, mut instants) = (0, pin.encoded_len(), BTreeSet::from([pin.instant]));
     for other in schema::pins(tx)? {
         if is_over(&other, now) {
@@ -83,11 +116,21 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
     Ok(Reply::Pin(pin))
 }
 
+/// A round can outlast its export. Nobody would ever remove the snapshot that it makes then.
+fn is_of_removed_export<T: Table + ?Sized>(view: &T, pin: &pb::Pin) -> Result<bool, TableError> {
+    Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
+}
+
 pub(crate) fn delete<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::DeletePin) -> Result<Reply, Stop> {
     let Some(pin) = schema::pin(tx, op.directory, &op.name)? else {
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
     };
+    // The leader cannot check this earlier: the snapshot may be in the log, and not yet applied.
+    if pin.is_protected && op.is_by_grant {
+        let message = "permission denied: an admin of the cluster has made this snapshot, and only such an admin can remove it".to_owned();
+        return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
+    }
     tx.delete(schema::pin_key(op.directory, &op.name))?;
     Ok(Reply::Pin(pin))
 }
@@ -110,7 +153,7 @@ mod tests {
     }
 
     fn put(table: &mut MemoryTable, pin: pb::Pin) -> Reply {
-        apply(table, NOW.0, Command::PutPin(pb::PutPin { pin: Some(pin) }))
+        apply(table, NOW.0, Command::PutPin(pb::PutPin { pin: Some(pin), is_of_now: false }))
     }
 
     #[test]
@@ -135,11 +178,68 @@ mod tests {
         };
         assert_eq!(names(&table, NOW.0 + 4), ["long", "short"]);
         assert_eq!(names(&table, NOW.0 + 5), ["long"]);
-        let delete =
-            || Command::DeletePin(pb::DeletePin { name: "long".into(), directory: pin("", 0).directory });
+        let is_setting = |table: &MemoryTable, now| {
+            let mut health = crate::health::Health::new(NOW, std::time::Duration::ZERO);
+            let op = pb::FindSettings { directories: vec![pin("", 0).directory] };
+            let found = health.find_settings(table, &op, Time(now));
+            matches!(found, Ok(Step::Answer(Reply::Settings(found))) if !found.directories.is_empty())
+        };
+        assert!(is_setting(&table, NOW.0 + 5));
+        let delete = || {
+            Command::DeletePin(pb::DeletePin {
+                name: "long".into(),
+                directory: pin("", 0).directory,
+                is_by_grant: false,
+            })
+        };
         assert!(matches!(apply(&mut table, NOW.0, delete()), Reply::Pin(_)));
         assert!(matches!(apply(&mut table, NOW.0, delete()), Reply::Error(_)));
         assert!(names(&table, NOW.0 + 5).is_empty());
+        assert!(is_setting(&table, NOW.0 + 4));
+        assert!(!is_setting(&table, NOW.0 + 5));
+    }
+
+    fn cluster_at(level: u32) -> MemoryTable {
+        let mut table = upgraded_cluster();
+        apply(&mut table, 3, Command::RaiseLevel(pb::RaiseLevel { level }));
+        table
+    }
+
+    /// RG-37.
+    #[test]
+    fn a_grant_removes_no_snapshot_that_was_stored_as_protected() {
+        for (level, is_protected, is_by_grant, left) in [
+            (LEVEL_NEEDS, true, true, 1),
+            (LEVEL_NEEDS, true, false, 0),
+            (LEVEL_NEEDS, false, true, 0),
+            (LEVEL_NEEDS - 1, true, true, 0),
+        ] {
+            let mut table = cluster_at(level);
+            let made = put(&mut table, pb::Pin { is_protected, ..pin("s", NOW.0) });
+            let Reply::Pin(pb::Pin { name, directory, .. }) = made else { panic!("{made:?}") };
+            apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+            apply(&mut table, NOW.0, Command::DeletePin(pb::DeletePin { name, directory, is_by_grant }));
+            assert_eq!(schema::pins(&table).unwrap().len(), left, "{level} {is_protected} {is_by_grant}");
+        }
+    }
+
+    /// GC-14.
+    #[test]
+    fn a_snapshot_of_now_that_a_purge_has_overtaken_is_of_the_fence() {
+        let [early, death, fence] = [3, 2, 1].map(|ago| Time(NOW.0 - ago));
+        assert_eq!(fence_purge(&cluster_at(LEVEL_NEEDS - 1), death, fence).unwrap(), None);
+        let mut table = cluster_at(LEVEL_NEEDS);
+        let raise = fence_purge(&table, death, fence).unwrap().unwrap();
+        apply(&mut table, fence.0, raise.command.unwrap());
+        apply(&mut table, fence.0, Command::RaisePurgeFence(early.0));
+        assert_eq!(fence_purge(&table, fence, NOW).unwrap(), None);
+        for (name, asked, is_of_now, stored) in
+            [("overtaken", early, true, fence), ("later", NOW, true, NOW), ("dated", early, false, early)]
+        {
+            let op = pb::PutPin { pin: Some(pin(name, asked.0)), is_of_now };
+            let made = apply(&mut table, NOW.0, Command::PutPin(op));
+            assert!(matches!(&made, Reply::Pin(pin) if pin.instant == stored.0), "{made:?}");
+        }
     }
 
     #[test]
@@ -165,10 +265,26 @@ mod tests {
     fn they_wait_until_the_cluster_has_the_level() {
         let mut table = MemoryTable::default();
         apply(&mut table, 1, founded(1, 1));
-        let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)) });
+        let command = Command::PutPin(pb::PutPin { pin: Some(pin("a", NOW.0)), is_of_now: false });
         assert!(matches!(request(&table, command), Err(Stop::Refused(_))));
         let pause = |paused| Command::PauseCollection(pb::PauseCollection { paused });
         let table = upgraded_cluster();
         assert!(matches!(request(&table, pause(true)), Ok(Step::Log(_))));
+    }
+
+    #[test]
+    fn an_export_that_is_gone_gets_no_snapshot() {
+        let mut table = upgraded_cluster();
+        apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+        let export = pb::Export { id: 1, ..Default::default() };
+        for name in [export.pin_name(NOW.0), "plain".to_owned()] {
+            apply(
+                &mut table,
+                NOW.0,
+                Command::PutPin(pb::PutPin { pin: Some(pin(&name, NOW.0)), is_of_now: false }),
+            );
+        }
+        let pins = schema::pins(&table).unwrap();
+        assert_eq!(Vec::from_iter(pins.into_iter().map(|pin| pin.name)), ["plain"]);
     }
 }

@@ -12,6 +12,7 @@
 //! | `U` name | [`pb::UserRow`] |
 //! | `R` number of an area (u64, big endian) | [`pb::Area`] |
 //! | `K` id | [`pb::AccessKey`] |
+//! | `O` id (u64, big endian) | [`pb::Handover`] |
 //! | `I` BLAKE3 of a number | [`pb::InvitationRow`] |
 //! | `H` start of an hour (u64, big endian) | [`pb::Sample`] |
 //! | `V` complement of an id (u64, big endian) | [`pb::ClusterEvent`] |
@@ -35,6 +36,7 @@ const AREAS: &[u8] = b"R";
 const BLOCK_SERVICES: &[u8] = b"B";
 const EXPORTS: &[u8] = b"E";
 const GROUPS: &[u8] = b"G";
+const HANDOVERS: &[u8] = b"O";
 const INVITATIONS: &[u8] = b"I";
 const JOBS: &[u8] = b"J";
 const PINS: &[u8] = b"P";
@@ -93,6 +95,10 @@ pub(crate) fn job_key(id: u64) -> Vec<u8> {
 
 pub(crate) fn export_key(id: u64) -> Vec<u8> {
     [EXPORTS, &id.to_be_bytes()].concat()
+}
+
+pub(crate) fn handover_key(id: u64) -> Vec<u8> {
+    [HANDOVERS, &id.to_be_bytes()].concat()
 }
 
 pub(crate) fn pin_key(directory: u64, name: &str) -> Vec<u8> {
@@ -180,6 +186,11 @@ pub(crate) fn jobs<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Job>, TableEr
 pub(crate) fn exports<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Export>, TableError> {
     let rows = all(table, EXPORTS, u64::from_be_bytes, "export row")?;
     Ok(rows.into_iter().map(|(_, export)| export).collect())
+}
+
+/// The oldest first.
+pub(crate) fn handovers<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Handover>, TableError> {
+    values(table, HANDOVERS, "handover row")
 }
 
 pub(crate) fn pin<T: Table + ?Sized>(

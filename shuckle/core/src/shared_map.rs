@@ -52,6 +52,8 @@ impl LastMap {
                 | Op::Whoami(_)
                 | Op::ListGrants(_)
                 | Op::ListAreas(_)
+                | Op::FindSettings(_)
+                | Op::ListHandovers(_)
                 | Op::ListAccessKeys(_)
                 | Op::ReportActivity(_)
                 | Op::ListActivity(_)

@@ -84,6 +84,7 @@ impl Janitors {
             last_seen: chosen.last_seen.0,
             tasks: merged(&chosen.report, &sharing),
             at_risk: chosen.report.at_risk,
+            lost_directories: chosen.report.lost_directories.clone(),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
         })
     }

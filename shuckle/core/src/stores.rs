@@ -29,6 +29,7 @@ pub(crate) struct StoreHealth {
     pub(crate) clock_lead: u64,
     pub(crate) level: u32,
     pub(crate) closed_below: u32,
+    pub(crate) birthmark: u64,
     pub(crate) full: bool,
     pub(crate) problem: String,
     pub(crate) hearing: Hearing,
@@ -180,6 +181,7 @@ impl Health {
             clock_lead: op.clock_lead,
             level: op.level,
             closed_below: op.closed_below,
+            birthmark: op.birthmark,
             full: op.full,
             problem: op.problem.clone(),
         };

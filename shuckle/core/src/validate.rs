@@ -255,7 +255,15 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
         text("state of a task", &task.state, TASK_STATE_BYTES_MAX)?;
         at_most(OLD_POLICIES_MAX, "directories", task.old_policies.len())?;
     }
+    if let Some(lost) = &op.lost_directories {
+        lost.of_grants.iter().chain(&lost.of_access_keys).try_for_each(counted_paths)?;
+    }
     job_progress(&op.jobs)
+}
+
+pub(crate) fn counted_paths(counted: &pb::CountedPaths) -> Check {
+    at_most(pb::CountedPaths::PATHS_MAX, "paths", counted.paths.len())?;
+    counted.paths.iter().try_for_each(|path| text("path", path, MOUNT_TEXT_BYTES_MAX))
 }
 
 pub fn job_progress(jobs: &[pb::JobProgress]) -> Check {

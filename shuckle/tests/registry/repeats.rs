@@ -40,7 +40,7 @@ async fn rows(registry: &Registry) -> String {
         map.block_services.iter().map(|info| (info.id, info.flags & eggs_proto::flags::SETTABLE)).collect();
     let draining: Vec<_> = map.stores.iter().map(|info| (info.id, info.draining)).collect();
     let invitations = map.access_counts.unwrap().invitations;
-    let Ok(Answer::ListPins(pins)) = registry.call(Op::ListPins(pb::ListPins {})).await else {
+    let Ok(Answer::ListPins(pins)) = registry.call(Op::ListPins(pb::ListPins::default())).await else {
         panic!("no pins")
     };
     let users = registry.call(Op::ListUsers(pb::ListUsers {})).await.unwrap();
@@ -72,10 +72,11 @@ fn writes(now: u64) -> Vec<Op> {
     let cancel = |id| Op::PutJob(pb::PutJob { id, cancel: true, ..Default::default() });
     let pin = |instant| {
         Op::PutPin(pb::PutPin {
+            is_of_now: false,
             pin: Some(pb::Pin { name: "s".to_owned(), directory, instant, ..Default::default() }),
         })
     };
-    let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory });
+    let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory, is_by_grant: false });
     let pause = |paused| Op::PauseCollection(pb::PauseCollection { paused });
     let add = |secret| {
         Op::AddUser(pb::AddUser {
@@ -112,6 +113,9 @@ fn writes(now: u64) -> Vec<Op> {
             Op::Join(pb::Join { number: "number".into() }),
         ],
         vec![Op::NoteChange(pb::NoteChange { operation: "purge".to_owned(), object: "/d".to_owned() })],
+        vec![Op::ChangeHandover(pb::ChangeHandover {
+            change: Some(pb::change_handover::Change::Add(pb::Handover::default())),
+        })],
         vec![Op::Close(pb::Close {})],
         vec![grant(pb::UserRole::Admin), marked(2), grant(pb::UserRole::None), grant(pb::UserRole::Reader)],
         vec![add_key.clone(), Op::RemoveAccessKey(pb::RemoveAccessKey { id }), add_key],

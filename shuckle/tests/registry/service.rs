@@ -330,7 +330,7 @@ async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts(
     assert_eq!(Pass::open(&pass.text, &pass::key(&SECRET)).unwrap().name, name);
     let remove = registry.call(Op::RemoveUser(pb::RemoveUser { name })).await.unwrap();
     assert!(
-        matches!(remove, Answer::Registered(pb::Registered { access: Some(access) }) if access.removed == [1])
+        matches!(remove, Answer::Registered(pb::Registered { access: Some(access), .. }) if access.removed == [1])
     );
     assert_eq!(refused(&registry, login).await, RegistryError::Unauthorized, "RG-25");
 

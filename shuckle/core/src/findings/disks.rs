@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use eggs_proto::address::{host, is_local};
-use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply};
+use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, ErasedBlocks};
 use eggs_proto::text::count;
 use eggs_proto::{BlockServiceId, flags};
 
@@ -34,7 +34,10 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     rule(|info| is_missing_disk(info) && !is_lost(info), |disks| missing(Kind::DisksDown, disks, "down"));
     rule(|info| is_away(info) && flags::is_bucket(info.flags), missing_buckets);
     rule(|info| info.io_errors > 0 && info.flags & (flags::LOST | flags::DECOMMISSIONED) == 0, failing);
-    rule(|info| info.read_only && flags::writable(info.flags), read_only);
+    rule(|info| is_read_only(info) && !flags::is_bucket(info.flags), read_only);
+    rule(|info| is_read_only(info) && flags::is_bucket(info.flags), shared_buckets);
+    rule(|info| info.erased_blocks() == ErasedBlocks::Kept, keeps_erased_blocks);
+    rule(|info| info.erased_blocks() == ErasedBlocks::PerhapsKept, may_keep_erased_blocks);
     found.extend(bad_blocks(map));
     found.extend(replaced_hosts(map));
     found
@@ -42,6 +45,10 @@ pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
 
 fn is_missing_disk(info: &BlockServiceInfo) -> bool {
     is_away(info) && !flags::is_bucket(info.flags)
+}
+
+fn is_read_only(info: &BlockServiceInfo) -> bool {
+    info.read_only && flags::writable(info.flags)
 }
 
 fn is_lost(info: &BlockServiceInfo) -> bool {
@@ -110,6 +117,38 @@ fn read_only(disks: &[&BlockServiceInfo]) -> Finding {
     let advice = "check the file system and the log of eggs-blockd on that host";
     Finding::degraded(Kind::DisksReadOnly, text(disks, "read-only"), advice)
         .with_title(title(disks, "read-only"))
+}
+
+/// A bucket is read-only for one reason (BL-13).
+fn shared_buckets(buckets: &[&BlockServiceInfo]) -> Finding {
+    let state = "read-only, because another copy of this cluster has used the same bucket";
+    let command = "eggsctl fsck --buckets";
+    let advice = format!(
+        "if this cluster is a copy for a test, nothing is needed: it changes nothing in the bucket\n\
+         if this cluster should own the bucket, as after a move of its data directory, stop the other copy permanently. \
+         Move the objects that `{command}` reports as belonging to no file to another prefix: they hold the files \
+         that only the other copy has. Then delete the object `owner`, and `conflict` if it exists"
+    );
+    Finding::degraded(Kind::DisksReadOnly, text(buckets, state), advice)
+        .with_title(title(buckets, "read-only"))
+        .with_command(command)
+}
+
+fn keeps_erased_blocks(buckets: &[&BlockServiceInfo]) -> Finding {
+    let title = title(buckets, "keeping erased blocks as old versions");
+    let advice = "the contents of purged files are still stored there, and billed. Add a lifecycle rule that expires \
+                  noncurrent versions below this prefix, or suspend versioning and delete the old versions. \
+                  No rule may expire current versions";
+    Finding::new(Kind::ErasedBlocksKept, Severity::Warning, format!("{title}: {}", places(buckets)), advice)
+        .with_title(title)
+}
+
+fn may_keep_erased_blocks(buckets: &[&BlockServiceInfo]) -> Finding {
+    let title = title(buckets, "versioned, and may keep erased blocks");
+    let advice = "check that a lifecycle rule expires noncurrent versions below this prefix. On S3 the cluster checks \
+                  that itself, if its key has s3:GetLifecycleConfiguration and s3:ListBucketVersions";
+    Finding::new(Kind::ErasedBlocksKept, Severity::Note, format!("{title}: {}", places(buckets)), advice)
+        .with_title(title)
 }
 
 fn bad_blocks(map: &ClusterMapReply) -> Option<Finding> {

@@ -1,4 +1,4 @@
-//! Findings about the janitor and its work: damaged files, repairs, drains, garbage collection and exports.
+//! Findings about the janitor and its work: damaged files, repairs, drains and garbage collection.
 
 use eggs_proto::text::{count, duration};
 use eggs_proto::{BlockServiceId, Time, flags, pb};
@@ -162,25 +162,4 @@ fn stuck_repair(task: &pb::JanitorTask) -> Option<Finding> {
     }
     let advice = format!("`{WATCH}` shows what the repair waits for, and its progress once it continues");
     Some(Finding::degraded(Kind::RepairStuck, format!("repair: {}", task.state), advice).with_command(WATCH))
-}
-
-/// Only an export that fails degrades the cluster.
-pub(super) fn export_behind(export: &pb::Export) -> Finding {
-    let title = format!("the export of {} is behind", export.path);
-    let why = export.problem_text().unwrap_or("its first copy has not finished");
-    let text = format!("{title}: {why}");
-    let command = "eggsctl export ls";
-    let finding = if export.has_failed() {
-        let advice = format!(
-            "check that a janitor runs, reaches {} and has its credentials. `{command}` shows all exports",
-            export.bucket
-        );
-        Finding::degraded(Kind::ExportBehind, text, advice)
-            .with_title(title)
-            .with_next("the janitor keeps trying")
-    } else {
-        let advice = format!("`{command}` shows the time up to which each bucket is complete");
-        Finding::new(Kind::ExportBehind, Severity::Note, text, advice)
-    };
-    Finding { export: Some(export.id), ..finding.with_command(command) }
 }

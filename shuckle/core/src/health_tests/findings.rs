@@ -38,6 +38,15 @@ fn add_export(map: &mut Map, problem: &str) {
     map.exports_behind.push(pb::Export { path: "/x".into(), problem: problem.into(), ..Default::default() });
 }
 
+fn add_export_with(map: &mut Map, outcome: pb::ExportOutcome) {
+    add_export(map, "a: left out");
+    map.exports_behind.last_mut().unwrap().set_outcome(outcome);
+}
+
+fn lost_directories(map: &mut Map) -> &mut pb::LostDirectories {
+    map.janitor.as_mut().unwrap().lost_directories.get_or_insert_default()
+}
+
 fn add_transaction(map: &mut Map, age_seconds: u64) {
     let started_at = map.now - age_seconds * SECOND;
     map.slow_transactions.push(pb::TransactionInfo { started_at, ..Default::default() });
@@ -116,6 +125,12 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::DiskErrors, Degraded, "input/output errors", |map| map.block_services[0].io_errors = 1),
     (Kind::DisksReadOnly, Degraded, "read-only", |map| map.block_services[0].read_only = true),
+    (Kind::ErasedBlocksKept, Healthy, "keeping erased blocks", |map| {
+        map.block_services[0].set_erased_blocks(pb::ErasedBlocks::Kept);
+    }),
+    (Kind::ErasedBlocksKept, Healthy, "may keep erased blocks", |map| {
+        map.block_services[0].set_erased_blocks(pb::ErasedBlocks::PerhapsKept);
+    }),
     (Kind::BadBlocks, Degraded, "3 blocks", |map| map.block_services[0].reported_blocks = 3),
     (Kind::DrainingDisk, Degraded, "waiting for", |map| map.block_services[0].flags = DECOMMISSIONED),
     (Kind::RepairingDisk, Degraded, "waiting for", |map| map.block_services[0].flags = DECOMMISSIONED | LOST),
@@ -148,7 +163,19 @@ const FAULTS: &[Fault] = &[
     (Kind::NoJanitor, Degraded, "unreachable", |map| map.janitor.as_mut().unwrap().alive = false),
     (Kind::ExportBehind, Degraded, "/x is behind: refused", |map| add_export(map, "refused")),
     (Kind::ExportBehind, Healthy, "its first copy has not finished", |map| add_export(map, "")),
-    (Kind::ExportBehind, Healthy, "behind: a: left out", |map| add_export(map, "[finished] a: left out")),
+    (Kind::ExportBehind, Healthy, "behind: a: left out", |map| {
+        add_export_with(map, pb::ExportOutcome::Finished);
+    }),
+    (Kind::DirectoryLost, Degraded, "/x was removed", |map| {
+        add_export_with(map, pb::ExportOutcome::NoDirectory);
+    }),
+    (Kind::DirectoryLost, Healthy, "grants refer to removed directories: /g", |map| {
+        lost_directories(map).of_grants = pb::CountedPaths::of(["/g"]);
+    }),
+    (Kind::DirectoryLost, Healthy, "/k and 2 more", |map| {
+        lost_directories(map).of_access_keys = pb::CountedPaths::of(["/k"; 12]);
+    }),
+    (Kind::DirectoryLost, Healthy, "h:/m", |map| map.lost_mounts = pb::CountedPaths::of(["h:/m"])),
 ];
 
 fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {

@@ -1,6 +1,6 @@
 //! Samples, events and the audit log (RG-33, RG-34).
 
-use eggs_proto::limits::{LEVEL_HISTORY, NOTHING_AT_RISK};
+use eggs_proto::limits::{LEVEL_HISTORY, LEVEL_NEEDS, NOTHING_AT_RISK};
 use eggs_proto::{Message, flags};
 
 use super::*;
@@ -210,7 +210,7 @@ fn a_lost_disk_is_followed_to_its_repair() {
 #[test]
 fn an_export_is_a_problem_only_while_it_fails() {
     use pb::change_export::Change;
-    let mut watched = Watched::new();
+    let mut watched = Watched::at_level(LEVEL_NEEDS);
     let mut change = |change| {
         let op = Op::ChangeExport(pb::ChangeExport { change: Some(change) });
         let Reply::Exports(mut reply) = watched.registry.request(&op) else { panic!("{op:?}") };
@@ -225,10 +225,16 @@ fn an_export_is_a_problem_only_while_it_fails() {
     assert!(!is_problem, "its first copy is running");
     let (export, is_problem) = change(Change::Report(pb::Export { problem: "refused".into(), ..export }));
     assert!(is_problem, "it has never worked");
-    let problem = format!("{}a: left out", pb::Export::FINISHED_TAG);
-    let (export, is_problem) = change(Change::Report(pb::Export { complete_at: 1, problem, ..export }));
+    let failed = export.clone();
+    let outcome = pb::ExportOutcome::Finished.into();
+    let finished = pb::Export { complete_at: 1, problem: "a: left out".into(), outcome, ..export };
+    let (export, is_problem) = change(Change::Report(finished));
     assert!(!is_problem, "it only leaves a name out");
-    let (_, is_problem) = change(Change::Report(pb::Export { problem: "refused".into(), ..export }));
+    let of_former_directory = pb::Export { directory: directory + 1, complete_at: 2, ..failed.clone() };
+    for late in [failed.clone(), of_former_directory] {
+        assert_eq!(change(Change::Report(late)).0, export);
+    }
+    let (_, is_problem) = change(Change::Report(pb::Export { complete_at: 1, ..failed }));
     assert!(is_problem);
     assert!(watched.events().contains(&"the export of / is behind: refused".to_owned()));
 }

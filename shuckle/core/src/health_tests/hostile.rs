@@ -29,6 +29,7 @@ fn hostile_report() -> impl Strategy<Value = pb::BlockServiceReport> {
             read_only: byte % 2 == 1,
             dead_bytes: a,
             opening: byte % 3 == 1,
+            erased_blocks: i32::from(byte % 4),
         },
     )
 }

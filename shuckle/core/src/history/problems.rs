@@ -122,6 +122,7 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
             }
             // The event about the host says it.
             Kind::UnderReplicated => found.of_cluster(&finding, ""),
+            Kind::DirectoryLost => found.of_cluster(&finding, &finding.text),
             _ if finding.affects_health() => found.of_cluster(&finding, &finding.text),
             _ => {}
         }

@@ -1,0 +1,145 @@
+//! The settings of directories that the registry has: how they are found, and how they go to a successor (ADR 0058).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_machine::{Table, TableError, Tx, group};
+use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
+use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Health, Step};
+use crate::machine::Stop;
+use crate::{handovers, schema};
+
+/// The rows by their directories, so that a request does not read them all. It holds until the next entry is applied.
+#[derive(Debug, Default)]
+pub(crate) struct SettingsIndex {
+    /// The group's clock, which every applied entry moves.
+    built_at: Option<Time>,
+    areas: BTreeMap<u64, u64>,
+    /// When the last snapshot of each directory expires.
+    snapshots_until: BTreeMap<u64, Time>,
+    exported: BTreeSet<u64>,
+    roots: BTreeSet<u64>,
+    changing: BTreeSet<u64>,
+}
+
+impl SettingsIndex {
+    fn refresh<T: Table + ?Sized>(&mut self, view: &T) -> Result<(), TableError> {
+        let built_at = Some(group::clock(view)?);
+        if self.built_at == built_at {
+            return Ok(());
+        }
+        let mut snapshots_until = BTreeMap::new();
+        for pin in snapshots(view)? {
+            let until = if pin.until == 0 { Time::MAX } else { Time(pin.until) };
+            let last = snapshots_until.entry(pin.listed_at()).or_insert(until);
+            *last = until.max(*last);
+        }
+        *self = SettingsIndex {
+            built_at,
+            areas: granted_areas(view)?.map(|area| (area.directory, area.number)).collect(),
+            snapshots_until,
+            exported: schema::exports(view)?.iter().map(|export| export.directory).collect(),
+            roots: schema::access_keys(view)?.iter().map(|key| key.root).collect(),
+            changing: handovers::unfinished(view)?.iter().flat_map(pb::Handover::tops).collect(),
+        };
+        Ok(())
+    }
+}
+
+impl Health {
+    pub(crate) fn find_settings<T: Table + ?Sized>(
+        &mut self,
+        view: &T,
+        op: &pb::FindSettings,
+        now: Time,
+    ) -> Result<Step, Stop> {
+        if op.directories.len() > DIRECTORIES_MAX {
+            return Err(RegistryError::Malformed.with("too many directories at once").into());
+        }
+        self.settings_index.refresh(view)?;
+        let SettingsIndex { areas, snapshots_until, exported, roots, changing, .. } = &self.settings_index;
+        let mounted = BTreeSet::from_iter(self.mounts.directories(now));
+
+        let mut found = pb::FoundSettings::default();
+        for &directory in &op.directories {
+            let settings = pb::RegisteredSettings {
+                directory,
+                area: areas.get(&directory).copied().unwrap_or(0),
+                has_snapshots: snapshots_until.get(&directory).is_some_and(|&until| now < until),
+                has_export: exported.contains(&directory),
+                has_access_key: roots.contains(&directory),
+                has_mount: mounted.contains(&directory),
+            };
+            if settings != (pb::RegisteredSettings { directory, ..Default::default() }) {
+                found.directories.push(settings);
+            }
+            found.is_changing |= changing.contains(&directory);
+        }
+        Ok(Step::Answer(Reply::Settings(found)))
+    }
+}
+
+fn granted_areas<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb::Area> + use<T>, TableError> {
+    Ok(schema::areas(view)?.into_iter().filter(|area| area.state() != pb::AreaState::Clearing))
+}
+
+/// Those of exports are no settings: they say what a bucket has.
+fn snapshots<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb::Pin> + use<T>, TableError> {
+    Ok(schema::pins(view)?.into_iter().filter(|pin| !pin.is_of_export()))
+}
+
+/// Binds all settings of some directories to their successors, at one instant.
+pub(crate) fn rebind<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::Successors) -> Result<(), TableError> {
+    let successors = BTreeMap::from_iter(op.successors.iter().map(|pair| (pair.old, pair.new)));
+    Setting::ALL.into_iter().try_for_each(|setting| rebind_kind(tx, setting, &successors))
+}
+
+fn rebind_kind<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    setting: Setting,
+    successors: &BTreeMap<u64, u64>,
+) -> Result<(), TableError> {
+    match setting {
+        Setting::Grants => {
+            // A directory is the top of one area at most.
+            let mut tops = BTreeSet::from_iter(granted_areas(tx)?.map(|area| area.directory));
+            for area in granted_areas(tx)? {
+                let Some(&directory) = successors.get(&area.directory) else { continue };
+                if tops.insert(directory) {
+                    // An area that was made during the handover has no marks in the new tree yet.
+                    let state = pb::AreaState::Marking.into();
+                    tx.put(
+                        schema::area_key(area.number),
+                        pb::Area { directory, state, ..area }.encode_to_vec(),
+                    )?;
+                }
+            }
+        }
+        Setting::Snapshots => {
+            for pin in snapshots(tx)? {
+                let Some(&successor) = successors.get(&pin.listed_at()) else { continue };
+                tx.put(
+                    schema::pin_key(pin.directory, &pin.name),
+                    pb::Pin { successor, ..pin }.encode_to_vec(),
+                )?;
+            }
+        }
+        Setting::Export => {
+            for export in schema::exports(tx)? {
+                let Some(&directory) = successors.get(&export.directory) else { continue };
+                tx.put(schema::export_key(export.id), pb::Export { directory, ..export }.encode_to_vec())?;
+            }
+        }
+        Setting::AccessKeyRoot => {
+            for key in schema::access_keys(tx)? {
+                let Some(&root) = successors.get(&key.root) else { continue };
+                tx.put(schema::access_key_key(&key.id), pb::AccessKey { root, ..key }.encode_to_vec())?;
+            }
+        }
+        // Shards have these, and a mount finds its new directory itself.
+        Setting::Quota | Setting::Policies | Setting::Keys | Setting::Mount => {}
+    }
+    Ok(())
+}
