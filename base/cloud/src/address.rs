@@ -51,7 +51,31 @@ impl Address {
 
     /// Whether an object can have this path below the prefix.
     pub fn is_valid_path(&self, path: &str) -> bool {
-        self.path(path).is_ok()
+        // Azure turns a backslash into a slash.
+        self.is_valid_key(&self.key(path)) && !(self.provider == Provider::Azure && path.contains('\\'))
+    }
+
+    /// Whether a new object would be listed under this path. Azure may drop a dot at the end of a name.
+    #[doc(hidden)]
+    pub fn keeps_path(&self, path: &str) -> bool {
+        self.is_valid_path(path) && !(self.provider == Provider::Azure && path.ends_with('.'))
+    }
+
+    /// Whether there is a key for the marker of `directory`, which is empty or ends with a `/`. The top of a bucket has none.
+    #[doc(hidden)]
+    pub fn can_have_marker(&self, directory: &str) -> bool {
+        self.path(directory).is_ok() && self.key(directory).len() <= KEY_BYTES_MAX
+    }
+
+    fn is_valid_key(&self, key: &str) -> bool {
+        let is_allowed = |c: char| match c {
+            // The XML of a listing cannot carry other control characters.
+            '\t' | '\n' | '\r' => self.provider == Provider::S3,
+            _ => !c.is_ascii_control(),
+        };
+        key.len() <= KEY_BYTES_MAX
+            && key.chars().all(is_allowed)
+            && !key.split('/').any(|name| matches!(name, "" | "." | ".."))
     }
 
     /// The key of a path below the prefix.
@@ -59,11 +83,13 @@ impl Address {
         format!("{}{path}", self.prefix)
     }
 
+    /// A path that ends with a `/` is that of a directory's marker.
     pub(crate) fn path(&self, path: &str) -> Result<Path> {
         let key = self.key(path);
-        let parsed =
-            Path::parse(&key).ok().filter(|parsed| parsed.as_ref() == key && key.len() <= KEY_BYTES_MAX);
-        parsed.ok_or_else(|| Error::new(ErrorKind::InvalidKey, "is not a valid key of an object"))
+        match self.is_valid_key(key.strip_suffix('/').unwrap_or(&key)) {
+            true => Ok(crate::raw::path_of(&key)),
+            false => Err(Error::new(ErrorKind::InvalidKey, "is not a valid key of an object")),
+        }
     }
 }
 
@@ -86,7 +112,9 @@ impl FromStr for Address {
         let mut address = Address { provider, bucket: bucket.to_owned(), prefix: String::new() };
         let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
         if !prefix.is_empty() {
-            address.path(prefix).map_err(|_| format!("'{}' is not a valid prefix", prefix.escape_debug()))?;
+            if !address.is_valid_key(prefix) || prefix.contains(|c: char| c.is_ascii_control()) {
+                return Err(format!("'{}' is not a valid prefix", prefix.escape_debug()));
+            }
             address.prefix = format!("{prefix}/");
         }
         Ok(address)

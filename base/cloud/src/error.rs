@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use object_store::RetryError;
+
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,21 +22,34 @@ pub enum ErrorKind {
     Unusable,
     /// The server did not answer in time, or was busy all that time.
     Away,
+    /// An object that must be new is there already.
+    Exists,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
     kind: ErrorKind,
     message: String,
+    may_concern_one_key: bool,
 }
 
 impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into() }
+        Error {
+            kind,
+            message: message.into(),
+            may_concern_one_key: !matches!(kind, ErrorKind::Unusable | ErrorKind::Away),
+        }
     }
 
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// Whether requests for other keys may still work. A server can deny, or fail to read, a single object.
+    #[doc(hidden)]
+    pub fn may_concern_one_key(&self) -> bool {
+        self.may_concern_one_key
     }
 }
 
@@ -48,19 +63,24 @@ impl std::error::Error for Error {}
 
 impl From<object_store::Error> for Error {
     fn from(error: object_store::Error) -> Error {
+        if let Some(of_transport) = causes(&error).find_map(|cause| cause.downcast_ref::<Error>()) {
+            return of_transport.clone();
+        }
+        let answer = causes(&error).find_map(|cause| cause.downcast_ref::<RetryError>());
+        // The library gives the status of a deletion in Azure, and a redirection, only as text.
         let text = error.to_string();
-        let after = |mark: &str| {
-            Some(text.split_once(mark)?.1.split(|c: char| !c.is_ascii_alphanumeric()).next()?.to_owned())
-        };
-        let code = after("<Code>").or_else(|| after("(code: ")).unwrap_or_default();
+        let code = answer.and_then(|answer| word_after("<Code>", answer.body()?)).unwrap_or_default();
         let status = match error {
             object_store::Error::NotFound { .. } => Some(404),
             object_store::Error::Precondition { .. } => Some(412),
-            _ => after("status code: ").and_then(|status| status.parse::<u16>().ok()),
+            _ => match answer {
+                Some(answer) => answer.status().map(u16::from),
+                None => word_after("(code: ", &text).and_then(|status| status.parse().ok()),
+            },
         };
         let said = format!("{} {code}", status.map(|status| format!("HTTP {status}")).unwrap_or_default());
         let said = said.trim();
-        let (kind, message) = match (status, &code[..]) {
+        let (kind, message) = match (status, code) {
             (_, "NoSuchBucket" | "ContainerNotFound") => {
                 (ErrorKind::Unusable, "there is no such bucket".to_owned())
             }
@@ -71,23 +91,56 @@ impl From<object_store::Error> for Error {
             }
             (Some(401 | 403), _) | (_, "AuthorizationHeaderMalformed" | "ExpiredToken" | "InvalidToken") => (
                 ErrorKind::Unusable,
-                format!("access is denied ({said}): check the credentials, the region and the clock"),
+                format!(
+                    "access is denied ({said}): check the credentials, their rights, the region and the clock"
+                ),
             ),
-            (Some(408 | 429 | 500 | 502..), _) | (_, "RequestTimeout") => {
+            // S3 can fail after it has sent the status 200.
+            (Some(status), _) if is_busy(status) || status == 200 || code == "RequestTimeout" => {
                 (ErrorKind::Away, format!("the server is busy or fails ({said})"))
             }
             (Some(_), _) => (ErrorKind::Refused, format!("the server refuses the request ({said})")),
             (None, _) if text.contains("redirect without LOCATION") => {
                 (ErrorKind::Unusable, "the bucket is in another region: set AWS_REGION".to_owned())
             }
-            (None, "") => (ErrorKind::Away, format!("no answer from the server: {}", root_cause(&error))),
-            (None, _) => (ErrorKind::Away, format!("the server fails ({said})")),
+            (None, _) => (
+                ErrorKind::Refused,
+                format!("the request or its answer is not valid: {}", root_cause(&error)),
+            ),
         };
-        Error { kind, message }
+        let mut error = Error::new(kind, message);
+        error.may_concern_one_key |=
+            matches!(status, Some(403 | 500 | 503)) && !WRONG_CREDENTIALS.contains(&code);
+        error
     }
 }
 
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let root = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
+/// The codes of the status 403 that every key would get.
+const WRONG_CREDENTIALS: [&str; 6] = [
+    "InvalidAccessKeyId",
+    "SignatureDoesNotMatch",
+    "RequestTimeTooSkewed",
+    "ExpiredToken",
+    "InvalidToken",
+    "AuthenticationFailed",
+];
+
+/// Whether the same request may get a better status later.
+pub(crate) fn is_busy(status: u16) -> bool {
+    matches!(status, 408 | 429 | 500 | 502..)
+}
+
+fn word_after<'a>(mark: &str, text: &'a str) -> Option<&'a str> {
+    text.rsplit_once(mark)?.1.split(|c: char| !c.is_ascii_alphanumeric()).next()
+}
+
+pub(crate) fn causes<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |error| error.source())
+}
+
+pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let root = causes(error).last().unwrap_or(error);
     root.to_string().chars().take_while(|c| !c.is_control() && *c != '<').take(200).collect()
 }

@@ -1,14 +1,11 @@
 //! Lists one directory of a bucket, page by page.
 //!
-//! A key may be any text, but `object_store` refuses a whole page for one key that is not a path, such as `a//b`. So [`AnyKeys`] writes
+//! A key may be any text, but `object_store` refuses a whole page for one key that is not a path, such as `a//b`. So [`with_any_keys`] writes
 //! the keys of a page in hexadecimal before the library reads it.
 
 use data_encoding::HEXLOWER;
 use futures_util::future::BoxFuture;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpError, HttpRequest, HttpResponse};
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
 
@@ -19,7 +16,8 @@ use crate::{Bucket, Result};
 const TAGS: [&str; 3] = ["Key>", "Prefix>", "Name>"];
 const MARK: &str = "%hex%";
 
-/// Objects are in the order of their names, within a page and from one to the next. Names are as the server has them, and may be empty.
+/// Objects are in the order of their names, within a page and from one to the next: that of UTF-16 in Azure, else of UTF-8.
+/// Names are as the server has them, and may be empty.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Page {
@@ -27,6 +25,9 @@ pub struct Page {
     pub directories: Vec<String>,
     /// For [`Bucket::list`]. `None`: this is the last page.
     pub next: Option<String>,
+    /// The server lists nothing below `a/` while it has an object `a`.
+    #[doc(hidden)]
+    pub objects_hide_directories: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub struct Listed {
     pub name: String,
     pub size: u64,
     pub etag: String,
+    pub modified: std::time::SystemTime,
 }
 
 impl Bucket {
@@ -53,13 +55,20 @@ impl Bucket {
                 Some(Listed {
                     name: name(&object.location)?,
                     size: object.size,
+                    modified: object.last_modified.into(),
                     etag: etag(object.e_tag.as_deref()),
                 })
             });
             let directories = listed.result.common_prefixes.iter().filter_map(name);
             let directories = directories.map(|name| name.strip_suffix('/').unwrap_or(&name).to_owned());
             let next = listed.page_token.filter(|token| !token.is_empty());
-            Ok(Page { objects: objects.collect(), directories: directories.collect(), next })
+            let objects_hide_directories = listed.result.extensions.get::<OfMinio>().is_some();
+            Ok(Page {
+                objects: objects.collect(),
+                directories: directories.collect(),
+                next,
+                objects_hide_directories,
+            })
         })
     }
 }
@@ -79,31 +88,27 @@ fn with_keys_in_hex(xml: &str) -> String {
     xml.split('<').map(element).collect::<Vec<_>>().join("<")
 }
 
-#[derive(Debug)]
-pub(crate) struct AnyKeys;
+/// An extension of an answer.
+#[derive(Clone)]
+struct OfMinio;
 
-#[derive(Debug)]
-struct Rewriting(HttpClient);
-
-impl HttpConnector for AnyKeys {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Rewriting(ReqwestConnector::default().connect(options)?)))
-    }
+/// A proxy may replace the server's name, but keeps the id of the host, which MinIO writes as 64 hexadecimal digits.
+fn is_of_minio(headers: &http::HeaderMap) -> bool {
+    let header = |name: &str| headers.get(name).map_or(&[][..], http::HeaderValue::as_bytes);
+    header("server").starts_with(b"MinIO")
+        || HEXLOWER.decode(header("x-amz-id-2")).is_ok_and(|id| id.len() == 32)
 }
 
-#[async_trait::async_trait]
-impl HttpService for Rewriting {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let mut query = request.uri().query().unwrap_or_default().split('&');
-        let is_listing = query.any(|pair| pair == "list-type=2" || pair == "comp=list");
-        let response = self.0.execute(request).await?;
-        if !is_listing || !response.status().is_success() {
-            return Ok(response);
-        }
-        let (parts, body) = response.into_parts();
-        Ok(HttpResponse::from_parts(
-            parts,
-            with_keys_in_hex(&String::from_utf8_lossy(&body.bytes().await?)).into(),
-        ))
+pub(crate) fn is_listing(request: &HttpRequest) -> bool {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    query.any(|pair| pair == "list-type=2" || pair == "comp=list")
+}
+
+pub(crate) async fn with_any_keys(listing: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = listing.into_parts();
+    if is_of_minio(&head.headers) {
+        head.extensions.insert(OfMinio);
     }
+    let xml = body.bytes().await?;
+    Ok(HttpResponse::from_parts(head, with_keys_in_hex(&String::from_utf8_lossy(&xml)).into()))
 }

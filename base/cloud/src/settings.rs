@@ -1,6 +1,6 @@
 //! Where credentials come from, and how long a request may take.
 //!
-//! Keys are read from the environment, never from arguments, which other users can see. Without keys, the machine's own identity is used
+//! Keys are read from the environment or a profile, never from arguments, which other users can see. Without keys, the machine's own identity is used
 //! only if people ask for it, because that sends requests to the cloud's metadata address.
 
 use std::sync::Arc;
@@ -12,7 +12,9 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 
-use crate::listing::AnyKeys;
+use crate::access::{Access, Variables};
+use crate::raw::Signer;
+use crate::transport::Connector;
 use crate::{Address, Error, ErrorKind, Provider, Result};
 
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -24,7 +26,7 @@ const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
 #[group(id = "cloud")]
 #[non_exhaustive]
 pub struct Settings {
-    /// How long a request to a bucket is tried. One attempt, which moves up to 8 MiB, may take half of it
+    /// How long a request to a bucket is repeated. An attempt ends when no bytes have moved for half of this time
     #[arg(long = "cloud-timeout", id = "cloud_timeout", value_name = "TIME", default_value = "60s", value_parser = timeout)]
     pub timeout: Duration,
     /// Without keys in the environment, use the role or the managed identity of this machine
@@ -62,103 +64,103 @@ impl Settings {
 
     /// Sends no request.
     pub(crate) fn store(&self, address: &Address, environment: Environment<'_>) -> Result<Arc<dyn Store>> {
-        // It fails if a provider is installed already.
-        #[expect(deprecated, reason = "the other provider takes many times as long to build")]
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-        let get = |names: &[&str]| {
-            let found = names
-                .iter()
-                .find_map(|name| Some((name, environment(name).filter(|value| !value.is_empty())?)));
-            match found {
-                Some((name, value)) if !value.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                    Err(unusable(format!("{name} has spaces or other characters that it cannot have")))
-                }
-                found => Ok(found.map(|(_, value)| value)),
-            }
-        };
-        let (keys, endpoint): ([&str; 2], &[&str]) = match address.provider {
-            Provider::S3 => {
-                (["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
-            }
-            Provider::Azure => (["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_KEY"], &["AZURE_STORAGE_ENDPOINT"]),
-            Provider::Google => (["GCP_ACCESS_KEY_ID", "GCP_SECRET_ACCESS_KEY"], &["GCP_ENDPOINT_URL"]),
-        };
-        let (id, key, url) = (get(&keys[..1])?, get(&keys[1..])?, get(endpoint)?);
-        let is_plain = |url: &String| {
-            url.split_once("://").is_some_and(|(scheme, rest)| {
-                matches!(scheme, "http" | "https")
-                    && !rest.contains(['@', '?', '#'])
-                    && reqwest::Url::parse(url).is_ok()
-            })
-        };
-        if !url.as_ref().is_none_or(is_plain) {
-            return Err(unusable(format!(
-                "{} is not of the form https://HOST[:PORT][/PATH]",
-                endpoint.join(" or ")
-            )));
-        }
-        let has_identity = self.identity && address.provider != Provider::Google;
-        if !self.anonymous && !has_identity && (id.is_none() || key.is_none()) {
-            let or = if address.provider == Provider::Google { "" } else { ", or use --cloud-identity" };
-            return Err(unusable(format!("there are no credentials: set {} and {}{or}", keys[0], keys[1])));
-        }
-        let is_http = url.as_ref().is_some_and(|url| url.starts_with("http:"));
-        let options = ClientOptions::new().with_timeout(self.timeout / 2).with_allow_http(is_http);
+        install_tls();
+        let mut access = Access::find(address.provider, self, environment)?;
         // Loading the system's certificates takes time, and fails where there are none.
-        let options = options.with_no_system_certificates(is_http && !has_identity);
-        let backoff = BackoffConfig { init_backoff: FIRST_PAUSE, max_backoff: PAUSE_MAX, base: 2.0 };
-        let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: self.timeout };
-        let built: object_store::Result<Arc<dyn Store>> = if address.provider == Provider::Azure {
-            let mut azure =
-                if has_identity { MicrosoftAzureBuilder::from_env() } else { MicrosoftAzureBuilder::new() };
-            azure = azure.with_account(id.ok_or_else(|| unusable(format!("{} is not set", keys[0])))?);
-            azure = key.into_iter().fold(azure, MicrosoftAzureBuilder::with_access_key);
-            azure = url.into_iter().fold(azure, MicrosoftAzureBuilder::with_endpoint);
-            azure = azure.with_container_name(&address.bucket).with_skip_signature(self.anonymous);
-            azure
-                .with_client_options(options)
-                .with_retry(retry)
-                .with_http_connector(AnyKeys)
-                .build()
-                .map(|store| Arc::new(store) as _)
-        } else {
-            let mut s3 = if has_identity { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
-            if let Some((id, key)) = id.zip(key) {
-                s3 = s3.with_access_key_id(id).with_secret_access_key(key);
+        let issuers =
+            if access.is_http() && !access.uses_identity { Some(Vec::new()) } else { access.issuers.take() };
+        let connector = Connector { timeout: self.timeout, issuers, signer: Arc::default() };
+        let names = Variables::of(address.provider);
+        let built = match address.provider {
+            Provider::Azure if access.id.is_none() => {
+                return Err(unusable(format!("{} is not set", names.id)));
             }
-            if address.provider == Provider::Google {
-                s3 = s3
-                    .with_endpoint(GOOGLE_ENDPOINT)
-                    .with_region(get(&["GCP_REGION"])?.unwrap_or_else(|| "auto".to_owned()));
-            } else {
-                s3 = get(&["AWS_SESSION_TOKEN"])?.into_iter().fold(s3, AmazonS3Builder::with_token);
-                s3 = get(&["AWS_REGION", "AWS_DEFAULT_REGION"])?
-                    .into_iter()
-                    .fold(s3, AmazonS3Builder::with_region);
-            }
-            s3 = url.into_iter().fold(s3, AmazonS3Builder::with_endpoint);
-            // Google has no request that deletes many objects.
-            s3 = s3
-                .with_bucket_name(&address.bucket)
-                .with_skip_signature(self.anonymous)
-                .with_disable_bulk_delete(true);
-            s3.with_client_options(options)
-                .with_retry(retry)
-                .with_http_connector(AnyKeys)
-                .build()
-                .map(|store| Arc::new(store) as _)
+            Provider::Azure => self.azure(address, access, &connector),
+            Provider::S3 | Provider::Google => self.s3(address, access, &connector),
         };
         // The library's message may quote a part of the key.
         built.map_err(|_| {
             unusable(format!(
                 "{} or {} is not valid, or this host has no certificates for TLS",
-                keys[0], keys[1]
+                names.id, names.key
             ))
         })
     }
+
+    fn retry(&self) -> RetryConfig {
+        let backoff = BackoffConfig { init_backoff: FIRST_PAUSE, max_backoff: PAUSE_MAX, base: 2.0 };
+        RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: self.timeout }
+    }
+
+    fn azure(
+        &self,
+        address: &Address,
+        access: Access,
+        connector: &Connector,
+    ) -> object_store::Result<Arc<dyn Store>> {
+        let mut azure = if access.uses_identity {
+            MicrosoftAzureBuilder::from_env()
+        } else {
+            MicrosoftAzureBuilder::new()
+        };
+        azure = azure.with_client_options(ClientOptions::new().with_allow_http(access.is_http()));
+        azure = access.key.into_iter().fold(azure, MicrosoftAzureBuilder::with_access_key);
+        azure = access.url.into_iter().fold(azure, MicrosoftAzureBuilder::with_endpoint);
+        let account = access.id.unwrap_or_default();
+        let store = azure
+            .with_account(&account)
+            .with_container_name(&address.bucket)
+            .with_skip_signature(self.anonymous)
+            .with_retry(self.retry())
+            .with_http_connector(connector.clone())
+            .build()?;
+        connector
+            .signer
+            .get_or_init(|| Signer::Azure { credentials: Arc::downgrade(store.credentials()), account });
+        Ok(Arc::new(store))
+    }
+
+    fn s3(
+        &self,
+        address: &Address,
+        access: Access,
+        connector: &Connector,
+    ) -> object_store::Result<Arc<dyn Store>> {
+        let mut s3 = if access.uses_identity { AmazonS3Builder::from_env() } else { AmazonS3Builder::new() };
+        s3 = s3.with_client_options(ClientOptions::new().with_allow_http(access.is_http()));
+        if let Some((id, key)) = access.id.zip(access.key) {
+            s3 = s3.with_access_key_id(id).with_secret_access_key(key);
+        }
+        let is_google = address.provider == Provider::Google;
+        if is_google {
+            s3 = s3.with_endpoint(GOOGLE_ENDPOINT);
+        }
+        s3 = access.token.into_iter().fold(s3, AmazonS3Builder::with_token);
+        s3 = access.url.into_iter().fold(s3, AmazonS3Builder::with_endpoint);
+        let region = access.region.unwrap_or_else(|| if is_google { "auto" } else { "us-east-1" }.to_owned());
+        let store = s3
+            .with_region(&region)
+            .with_bucket_name(&address.bucket)
+            .with_skip_signature(self.anonymous)
+            // Google has no request that deletes many objects.
+            .with_disable_bulk_delete(true)
+            .with_retry(self.retry())
+            .with_http_connector(connector.clone())
+            .build()?;
+        connector
+            .signer
+            .get_or_init(|| Signer::S3 { credentials: Arc::downgrade(store.credentials()), region });
+        Ok(Arc::new(store))
+    }
 }
 
-fn unusable(message: String) -> Error {
+pub(crate) fn install_tls() {
+    // It fails if a provider is installed already.
+    #[expect(deprecated, reason = "the other provider takes many times as long to build")]
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+}
+
+pub(crate) fn unusable(message: String) -> Error {
     Error::new(ErrorKind::Unusable, message)
 }
 

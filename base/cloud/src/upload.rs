@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use object_store::{MultipartUpload, PutMultipartOptions, PutPayload};
+use object_store::{MultipartUpload, PutMultipartOptions, PutOptions, PutPayload};
 use tokio::task::JoinSet;
 
-use crate::bucket::attributes;
-use crate::{Bucket, Error, ErrorKind, Metadata, Result};
+use crate::{Bucket, Description, Error, ErrorKind, Metadata, Object, Result};
 
 /// An object up to this size needs one request. Parts are longer only if there would be more than [`PARTS_MAX`].
 const PART_BYTES: u64 = 8 << 20;
@@ -20,7 +19,7 @@ pub struct Upload {
     bucket: Bucket,
     path: String,
     size: u64,
-    metadata: Metadata,
+    description: Description,
     filling: Vec<Bytes>,
     filled: u64,
     multipart: Option<Box<dyn MultipartUpload>>,
@@ -30,9 +29,24 @@ pub struct Upload {
 impl Bucket {
     /// `metadata` must tell this object from others of the same path and size: it shows whether an unanswered upload has ended.
     pub fn upload(&self, path: &str, size: u64, metadata: Metadata) -> Result<Upload> {
+        self.upload_described(path, size, Description { metadata, ..Description::default() })
+    }
+
+    /// As [`Bucket::upload`], with headers and tags. It ends with [`Upload::finish`].
+    #[doc(hidden)]
+    pub fn upload_described(&self, path: &str, size: u64, description: Description) -> Result<Upload> {
         self.address.path(path)?;
         let (bucket, path, sending) = (self.clone(), path.to_owned(), JoinSet::new());
-        Ok(Upload { bucket, path, size, metadata, filling: Vec::new(), filled: 0, multipart: None, sending })
+        Ok(Upload {
+            bucket,
+            path,
+            size,
+            description,
+            filling: Vec::new(),
+            filled: 0,
+            multipart: None,
+            sending,
+        })
     }
 }
 
@@ -65,21 +79,70 @@ impl Upload {
     pub fn finish(mut self) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             if self.multipart.is_none() {
-                return self.bucket.put(&self.path, std::mem::take(&mut self.filling), &self.metadata).await;
+                return self
+                    .bucket
+                    .put_with(&self.path, std::mem::take(&mut self.filling), self.description.options())
+                    .await;
             }
-            self.send_part().await?;
-            self.wait_until_at_most(0).await?;
-            let Some(multipart) = &mut self.multipart else { return Ok(()) };
-            if let Err(error) = multipart.complete().await {
-                // If the answer was lost, the repetition finds no such upload.
-                let found = self.bucket.head(&self.path).await?;
-                if found.is_none_or(|found| (found.size, &found.metadata) != (self.size, &self.metadata)) {
-                    return Err(error.into());
-                }
-            }
-            drop(self.multipart.take());
-            Ok(())
+            self.send_rest().await?;
+            self.complete().await
         })
+    }
+
+    /// As [`Upload::finish`], but it replaces nothing. An object with the same size and metadata counts as this one.
+    ///
+    /// # Errors
+    /// `Exists`: another object has the path.
+    pub fn finish_new(mut self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            match self.store_new().await {
+                Err(error) if error.kind() == ErrorKind::Exists => {
+                    match self.bucket.head(&self.path).await? {
+                        Some(found) if self.is_same(&found) => Ok(()),
+                        Some(_) => Err(error),
+                        None => Err(Error::new(ErrorKind::Away, "another request is changing the object")),
+                    }
+                }
+                stored => stored,
+            }
+        })
+    }
+
+    async fn store_new(&mut self) -> Result<()> {
+        if self.multipart.is_none() {
+            return self
+                .bucket
+                .put_new(&self.path, std::mem::take(&mut self.filling), &self.description.metadata)
+                .await;
+        }
+        self.send_rest().await?;
+        // The library has no condition for the last request of such an upload.
+        self.bucket.check_free(&self.path).await?;
+        self.complete().await
+    }
+
+    async fn send_rest(&mut self) -> Result<()> {
+        self.send_part().await?;
+        self.wait_until_at_most(0).await
+    }
+
+    async fn complete(&mut self) -> Result<()> {
+        let Some(multipart) = &mut self.multipart else { return Ok(()) };
+        if let Err(error) = multipart.complete().await {
+            // If the answer was lost, the repetition finds no such upload.
+            let found = self.bucket.head(&self.path).await?;
+            if !found.is_some_and(|found| self.is_same(&found)) {
+                return Err(error.into());
+            }
+        }
+        drop(self.multipart.take());
+        Ok(())
+    }
+
+    /// A server may add metadata of its own.
+    fn is_same(&self, found: &Object) -> bool {
+        found.size == self.size
+            && self.description.metadata.iter().all(|(name, value)| found.metadata.get(name) == Some(value))
     }
 
     async fn send_part(&mut self) -> Result<()> {
@@ -88,8 +151,8 @@ impl Upload {
             Some(multipart) => multipart,
             none => {
                 let (bucket, path) = (&self.bucket, self.bucket.address.path(&self.path)?);
-                let options =
-                    PutMultipartOptions { attributes: attributes(&self.metadata), ..Default::default() };
+                let PutOptions { tags, attributes, extensions, .. } = self.description.options();
+                let options = PutMultipartOptions { tags, attributes, extensions };
                 none.insert(
                     bucket
                         .retrying(|| async {
@@ -99,8 +162,10 @@ impl Upload {
                 )
             }
         };
-        self.sending.spawn(multipart.put_part(PutPayload::from_iter(self.filling.drain(..))));
-        self.filled = 0;
+        let part = multipart.put_part(PutPayload::from_iter(self.filling.drain(..)));
+        let bytes = std::mem::take(&mut self.filled);
+        let bucket = self.bucket.clone();
+        self.sending.spawn(async move { bucket.when_room(bytes, part).await });
         Ok(())
     }
 

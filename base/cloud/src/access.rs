@@ -1,0 +1,154 @@
+//! Finds the endpoint and the credentials for a provider: in the environment, and for S3 also in a profile.
+//!
+//! The default profile counts only if nothing else says who the caller is. Its endpoint and region belong to its own keys.
+
+use crate::profile::{Profile, expand_home};
+use crate::settings::{Environment, unusable};
+use crate::{Provider, Result, Settings};
+
+/// It has no `Debug`, so that no log can show it.
+pub(crate) struct Access {
+    /// The id of the access key, or the account of Azure.
+    pub id: Option<String>,
+    pub key: Option<String>,
+    pub token: Option<String>,
+    pub url: Option<String>,
+    pub region: Option<String>,
+    /// `None`: those of the system.
+    pub issuers: Option<Vec<reqwest::Certificate>>,
+    pub uses_identity: bool,
+}
+
+/// The names of a provider's variables. Of several, the first one that is set counts.
+pub(crate) struct Variables {
+    pub id: &'static str,
+    pub key: &'static str,
+    token: &'static [&'static str],
+    url: &'static [&'static str],
+    region: &'static [&'static str],
+}
+
+impl Variables {
+    pub fn of(provider: Provider) -> Variables {
+        match provider {
+            Provider::S3 => Variables {
+                id: "AWS_ACCESS_KEY_ID",
+                key: "AWS_SECRET_ACCESS_KEY",
+                token: &["AWS_SESSION_TOKEN"],
+                url: &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"],
+                region: &["AWS_REGION", "AWS_DEFAULT_REGION"],
+            },
+            Provider::Azure => Variables {
+                id: "AZURE_STORAGE_ACCOUNT",
+                key: "AZURE_STORAGE_KEY",
+                token: &[],
+                url: &["AZURE_STORAGE_ENDPOINT"],
+                region: &[],
+            },
+            Provider::Google => Variables {
+                id: "GCP_ACCESS_KEY_ID",
+                key: "GCP_SECRET_ACCESS_KEY",
+                token: &[],
+                url: &["GCP_ENDPOINT_URL"],
+                region: &["GCP_REGION"],
+            },
+        }
+    }
+}
+
+impl Access {
+    pub fn find(provider: Provider, settings: &Settings, environment: Environment<'_>) -> Result<Access> {
+        let environment = &|name: &str| environment(name).filter(|value| !value.is_empty());
+        let get = |names: &[&str], check: Check| {
+            names.iter().find_map(|name| Some(check(name, environment(name)?))).transpose()
+        };
+        let names = Variables::of(provider);
+        let mut access = Access {
+            id: get(&[names.id], word)?,
+            key: get(&[names.key], word)?,
+            token: get(names.token, word)?,
+            url: get(names.url, url)?,
+            region: get(names.region, word)?,
+            issuers: None,
+            uses_identity: settings.identity && provider != Provider::Google,
+        };
+        let needs_keys = !settings.anonymous && !access.uses_identity;
+        let profile = match provider {
+            Provider::S3 => access.add_aws_files(needs_keys, environment)?,
+            _ => Profile::default(),
+        };
+        if needs_keys && (access.id.is_none() || access.key.is_none()) {
+            let mut message = format!("there are no credentials: set {} and {}", names.id, names.key);
+            if !profile.name().is_empty() {
+                message += &format!(", or give keys to the profile '{}' in ~/.aws", profile.name());
+            }
+            if provider != Provider::Google {
+                message += ", or use --cloud-identity";
+            }
+            return Err(unusable(message));
+        }
+        Ok(access)
+    }
+
+    pub fn is_http(&self) -> bool {
+        self.url.as_ref().is_some_and(|url| url.starts_with("http:"))
+    }
+
+    /// Adds what the environment lacks, and returns the profile that it came from.
+    fn add_aws_files(&mut self, needs_keys: bool, environment: Environment<'_>) -> Result<Profile> {
+        let lacks_keys = needs_keys && self.id.is_none() && self.key.is_none();
+        let profile = match environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE")) {
+            Some(name) => Profile::read(&name, environment)?,
+            None if lacks_keys => Profile::read("default", environment)?,
+            None => Profile::default(),
+        };
+        let get = |setting: &str, check: Check| {
+            let name = format!("{setting} of the profile '{}'", profile.name());
+            profile.get(setting).map(|value| check(&name, value)).transpose()
+        };
+        if lacks_keys {
+            profile.check_has_own_keys()?;
+            self.id = get("aws_access_key_id", word)?;
+            self.key = get("aws_secret_access_key", word)?;
+            self.token = get("aws_session_token", word)?;
+        }
+        if self.url.is_none() {
+            self.url = get("endpoint_url", url)?;
+        }
+        if self.region.is_none() {
+            self.region = get("region", word)?;
+        }
+        let bundle = environment("AWS_CA_BUNDLE").or_else(|| profile.get("ca_bundle"));
+        if let Some(path) = bundle.filter(|_| !self.is_http()) {
+            self.issuers = Some(read_issuers(&expand_home(&path, environment).unwrap_or(path))?);
+        }
+        Ok(profile)
+    }
+}
+
+/// Takes the name of a setting and its value. An error never quotes the value.
+type Check = fn(&str, String) -> Result<String>;
+
+fn word(name: &str, value: String) -> Result<String> {
+    match value.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(value),
+        false => Err(unusable(format!("{name} has spaces or other characters that it cannot have"))),
+    }
+}
+
+fn url(name: &str, value: String) -> Result<String> {
+    let url = word(name, value)?;
+    let is_plain =
+        matches!(url.split_once("://"), Some(("http" | "https", _))) && !url.contains(['@', '?', '#']);
+    match is_plain && reqwest::Url::parse(&url).is_ok() {
+        true => Ok(url),
+        false => Err(unusable(format!("{name} is not of the form https://HOST[:PORT][/PATH]"))),
+    }
+}
+
+fn read_issuers(path: &str) -> Result<Vec<reqwest::Certificate>> {
+    let refusal = |why: String| unusable(format!("{path}, which AWS_CA_BUNDLE or ca_bundle names, {why}"));
+    let pem = std::fs::read(path).map_err(|error| refusal(format!("cannot be read: {error}")))?;
+    let issuers = reqwest::Certificate::from_pem_bundle(&pem).ok().filter(|issuers| !issuers.is_empty());
+    issuers.ok_or_else(|| refusal("has no certificates in PEM".to_owned()))
+}

@@ -1,0 +1,240 @@
+//! What an object has beside its bytes: headers, metadata, tags and a checksum.
+//!
+//! `object_store` knows only some of them, and refuses an answer whose headers are not ASCII. So the transport takes them out of each
+//! answer before the library reads it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXUPPER_PERMISSIVE};
+use futures_util::TryStreamExt as _;
+use futures_util::future::BoxFuture;
+use http::HeaderValue;
+use http::header::EXPIRES;
+use object_store::client::{HttpRequest, HttpResponse};
+use object_store::{Attribute, GetOptions, GetResult, PutOptions};
+
+use crate::bucket::object;
+use crate::raw::Amend;
+use crate::{Bucket, ErrorKind, Metadata, Object, Provider, Result};
+
+/// The headers that the library can send.
+const HEADERS: [(&str, Attribute); 5] = [
+    ("cache-control", Attribute::CacheControl),
+    ("content-disposition", Attribute::ContentDisposition),
+    ("content-encoding", Attribute::ContentEncoding),
+    ("content-language", Attribute::ContentLanguage),
+    ("content-type", Attribute::ContentType),
+];
+const TAG_HEADERS: [&str; 2] = ["x-amz-tagging", "x-ms-tags"];
+const METADATA_PREFIXES: [&str; 2] = ["x-amz-meta-", "x-ms-meta-"];
+
+/// What is stored with a new object. Names of headers are in lower case.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct Description {
+    pub headers: BTreeMap<String, String>,
+    pub metadata: Metadata,
+    /// A server that refuses them gets the object without them. The same holds for headers that are not ASCII.
+    pub tags: BTreeMap<String, String>,
+}
+
+/// An extension of a request, for the header that the library cannot send.
+#[derive(Clone)]
+struct Expires(HeaderValue);
+
+/// An extension of an answer, with what [`set_aside`] has found.
+#[derive(Clone, Default)]
+pub(crate) struct Described {
+    pub headers: BTreeMap<String, String>,
+    pub metadata: Metadata,
+    pub has_tags: bool,
+}
+
+impl Description {
+    /// Whether an object can have that much metadata. Some servers count the prefixes of the names.
+    pub fn fits(&self, provider: Provider) -> bool {
+        let bytes =
+            |(name, value): (&String, &String)| METADATA_PREFIXES[0].len() + name.len() + encode(value).len();
+        self.metadata.iter().map(bytes).sum::<usize>()
+            <= if provider == Provider::S3 { 2 << 10 } else { 8 << 10 }
+    }
+
+    pub(crate) fn of_metadata(metadata: &Metadata) -> Description {
+        Description { metadata: metadata.clone(), ..Description::default() }
+    }
+
+    pub(crate) fn options(&self) -> PutOptions {
+        let headers =
+            HEADERS.into_iter().filter_map(|(name, header)| Some((header, self.headers.get(name)?.clone())));
+        let metadata = self
+            .metadata
+            .iter()
+            .map(|(name, value)| (Attribute::Metadata(name.clone().into()), encode(value)));
+        let mut options = PutOptions { attributes: headers.chain(metadata).collect(), ..Default::default() };
+        for (key, value) in &self.tags {
+            options.tags.push(key, value);
+        }
+        if let Some(expires) = self.headers.get(EXPIRES.as_str()).and_then(|text| text.parse().ok()) {
+            options.extensions.insert(Expires(expires));
+        }
+        options
+    }
+}
+
+/// The signature need not cover this header.
+pub(crate) fn add_expires(request: &mut HttpRequest) {
+    if let Some(Expires(value)) = request.extensions_mut().remove() {
+        request.headers_mut().insert(EXPIRES, value);
+    }
+}
+
+/// The headers of a request that some servers refuse: tags, and values that are not ASCII.
+pub(crate) fn optional_headers(request: &HttpRequest) -> Vec<http::HeaderName> {
+    let optional = request
+        .headers()
+        .iter()
+        .filter(|(name, value)| TAG_HEADERS.contains(&name.as_str()) || !value.as_bytes().is_ascii());
+    optional.map(|(name, _)| name.clone()).collect()
+}
+
+/// Moves the headers that describe an object into a [`Described`].
+pub(crate) fn set_aside(response: &mut HttpResponse) {
+    let mut described = Described::default();
+    for header in Vec::from_iter(response.headers().keys().cloned()) {
+        let name = header.as_str();
+        let mut take = || response.headers_mut().remove(&header).as_ref().map(text).unwrap_or_default();
+        if let Some(name) = METADATA_PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)) {
+            let value = take();
+            described.metadata.insert(name.to_owned(), decode(&value).unwrap_or(value));
+        } else if header == EXPIRES
+            || name.starts_with("x-amz-checksum-")
+            || HEADERS.iter().any(|(known, _)| *known == name)
+        {
+            described.headers.insert(name.to_owned(), take());
+        } else if matches!(name, "x-amz-tagging-count" | "x-ms-tag-count") {
+            described.has_tags = take() != "0";
+        }
+    }
+    response.extensions_mut().insert(described);
+}
+
+/// A header that is not UTF-8 is Latin-1.
+fn text(value: &HeaderValue) -> String {
+    let bytes = value.as_bytes();
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned)
+}
+
+/// A value that a header would change becomes an encoded word of RFC 2047, as in S3.
+fn encode(value: &str) -> String {
+    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic());
+    match value.is_empty() || value.split(' ').all(is_word) && !value.contains("=?") {
+        true => value.to_owned(),
+        false => format!("=?UTF-8?B?{}?=", BASE64.encode(value.as_bytes())),
+    }
+}
+
+/// `None`: the value does not consist of encoded words.
+fn decode(value: &str) -> Option<String> {
+    let mut bytes = Vec::new();
+    for word in value.split(' ') {
+        let (form, encoded) = word.strip_suffix("?=")?.split_at_checked("=?UTF-8?B?".len())?;
+        match &form.to_ascii_uppercase()[..] {
+            "=?UTF-8?B?" => bytes.extend(BASE64.decode(encoded.as_bytes()).ok()?),
+            "=?UTF-8?Q?" => {
+                for (number, piece) in encoded.replace('_', " ").split('=').enumerate() {
+                    let (digits, plain) = piece.split_at_checked(if number == 0 { 0 } else { 2 })?;
+                    bytes.extend(HEXUPPER_PERMISSIVE.decode(digits.as_bytes()).ok()?);
+                    bytes.extend(plain.bytes());
+                }
+            }
+            _ => return None,
+        }
+    }
+    String::from_utf8(bytes).ok()
+}
+
+fn tags_in(xml: &str) -> BTreeMap<String, String> {
+    let element = |tag: &str, start: &str| {
+        let (escaped, _) = tag.split_once(start)?.1.split_once('<')?;
+        Some(quick_xml::escape::unescape(escaped).ok()?.into_owned())
+    };
+    let tag = |tag| Some((element(tag, "<Key>")?, element(tag, "<Value>").unwrap_or_default()));
+    xml.split("</Tag>").filter_map(tag).collect()
+}
+
+impl Bucket {
+    #[doc(hidden)]
+    pub fn tags<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
+        Box::pin(async move {
+            let query = if self.address.provider == Provider::Azure { "comp=tags" } else { "tagging=" };
+            Ok(tags_in(&String::from_utf8_lossy(&self.ask(Some(path), query, &[]).await?)))
+        })
+    }
+
+    /// As [`Bucket::head`], with the checksum among the headers.
+    #[doc(hidden)]
+    pub fn describe<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Object>>> {
+        Box::pin(async move {
+            match self.get_with_checksum(path, GetOptions { head: true, ..Default::default() }).await? {
+                Some(found) => Ok(Some(object(&found))),
+                None => self.head(path).await,
+            }
+        })
+    }
+
+    /// As [`Bucket::read`] from the start, with the checksum among the headers. The answer to a range lacks that, so an object whose
+    /// `listed_size` is above `length` needs a second request.
+    #[doc(hidden)]
+    pub fn read_start<'a>(
+        &'a self,
+        path: &'a str,
+        listed_size: u64,
+        length: u64,
+    ) -> BoxFuture<'a, Result<(Object, Vec<Bytes>)>> {
+        Box::pin(async move {
+            let is_long = listed_size > length;
+            let found =
+                self.get_with_checksum(path, GetOptions { head: is_long, ..Default::default() }).await?;
+            let Some(found) = found.filter(|found| found.meta.size == listed_size) else {
+                return self.read(path, 0, length).await;
+            };
+            let described = object(&found);
+            if !is_long && let Ok(pieces) = found.into_stream().try_collect().await {
+                return Ok((described, pieces));
+            }
+            let (object, pieces) = self.read(path, 0, length).await?;
+            Ok((if object.etag == described.etag { described } else { object }, pieces))
+        })
+    }
+
+    /// `None`: the server has no checksums, or refuses. A plain request then finds out more.
+    async fn get_with_checksum(&self, path: &str, mut options: GetOptions) -> Result<Option<GetResult>> {
+        if self.address.provider != Provider::S3 {
+            return Ok(None);
+        }
+        options
+            .extensions
+            .insert(Amend { headers: vec![("x-amz-checksum-mode", "ENABLED")], ..Default::default() });
+        match self.retrying(|| self.get(path, options.clone())).await {
+            Err(error) if error.kind() == ErrorKind::Away => Err(error),
+            found => Ok(found.ok()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_value_passes_through_a_header() {
+        for value in ["", "a b", " a", "a  b", "é\r\n", "=?UTF-8?B?YQ==?="] {
+            let sent = encode(value);
+            assert_eq!(HeaderValue::from_str(&sent).unwrap().to_str().unwrap().trim(), sent);
+            assert_eq!(decode(&sent).unwrap_or(sent), value);
+        }
+        assert_eq!(decode("=?utf-8?q?r=C3=A9_?= =?UTF-8?B?YQ==?=").unwrap(), "ré a");
+        assert_eq!(decode("=?UTF-8?Q?=é?="), None);
+    }
+}

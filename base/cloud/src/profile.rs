@@ -1,0 +1,149 @@
+//! Reads a profile of `~/.aws/config` and `~/.aws/credentials`. It runs no program and assumes no role.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use crate::Result;
+use crate::settings::{Environment, unusable};
+
+/// Settings with which a profile gets its keys from elsewhere.
+const INDIRECT: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
+
+/// Names and values. One that is nested has both names, as in `s3.endpoint_url`.
+type Section = BTreeMap<String, String>;
+
+#[derive(Default)]
+pub(crate) struct Profile {
+    name: String,
+    settings: Section,
+}
+
+impl Profile {
+    /// A profile that neither file has is empty.
+    pub fn read(name: &str, environment: Environment<'_>) -> Result<Profile> {
+        let config = read_file("AWS_CONFIG_FILE", "~/.aws/config", environment)?;
+        let credentials = read_file("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", environment)?;
+        Ok(Profile::parse(name, &config, &credentials))
+    }
+
+    fn parse(name: &str, config: &str, credentials: &str) -> Profile {
+        let mut settings = if name == "default" { section(config, name) } else { Section::new() };
+        settings.extend(section(config, &format!("profile {name}")));
+        let credentials = section(credentials, name);
+        if credentials.contains_key("aws_access_key_id") {
+            settings.remove("aws_session_token");
+        }
+        settings.extend(credentials);
+        if let Some(services) = settings.get("services")
+            && let Some(url) = section(config, &format!("services {services}")).remove("s3.endpoint_url")
+        {
+            settings.insert("endpoint_url".to_owned(), url);
+        }
+        Profile { name: name.to_owned(), settings }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub fn get(&self, setting: &str) -> Option<String> {
+        self.settings.get(setting).cloned()
+    }
+
+    /// Keys beside a role only serve to assume it, so they would act as another user.
+    pub fn check_has_own_keys(&self) -> Result<()> {
+        let has = |setting: &str| self.settings.contains_key(setting);
+        match INDIRECT.into_iter().find(|setting| has(setting)) {
+            Some(setting) if setting == "role_arn" || !has("aws_access_key_id") => Err(unusable(format!(
+                "the profile '{}' gets its credentials by {setting}, which is not supported: \
+                 set the variables that `aws configure export-credentials --format env` prints",
+                self.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Expands a leading `~/`. `None`: there is no home directory.
+pub(crate) fn expand_home(path: &str, environment: Environment<'_>) -> Option<String> {
+    match path.strip_prefix("~/") {
+        Some(rest) => Some(format!("{}/{rest}", environment("HOME")?)),
+        None => Some(path.to_owned()),
+    }
+}
+
+fn read_file(variable: &str, default: &str, environment: Environment<'_>) -> Result<String> {
+    let given = environment(variable);
+    let Some(path) = expand_home(given.as_deref().unwrap_or(default), environment) else {
+        return Ok(String::new());
+    };
+    match std::fs::read(&path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(unusable(format!("{path} cannot be read: {error}"))),
+    }
+}
+
+fn section(text: &str, title: &str) -> Section {
+    let mut found = Section::new();
+    let mut is_inside = false;
+    // The setting without a value that deeper lines belong to, and its indentation.
+    let mut outer: Option<(String, usize)> = None;
+    for line in text.lines() {
+        let indentation = line.len() - line.trim_start().len();
+        let line = line.trim();
+        if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+            is_inside = header.replace(['"', '\''], "").split_whitespace().eq(title.split_whitespace());
+            outer = None;
+        } else if is_inside
+            && !line.starts_with(['#', ';'])
+            && let Some((name, value)) = line.split_once(['=', ':'])
+        {
+            let mut name = name.trim().to_ascii_lowercase();
+            outer.take_if(|(_, depth)| indentation <= *depth);
+            if let Some((outer, _)) = &outer {
+                name = format!("{outer}.{name}");
+            }
+            if value.is_empty() {
+                outer.get_or_insert((name, indentation));
+            } else {
+                found.insert(name, value.trim().to_owned());
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: &str = "[default]\nregion = one\n# region = no\ns3 =\n  region = nested\nendpoint_url = http://all\n\
+        [ profile \"my work\" ] ; a comment\r\n  Region=two\r\n  services = own\naws_access_key_id = old\naws_session_token = old\n\
+        [services own]\nsqs =\n  endpoint_url = http://sqs\ns3 =\n  endpoint_url = http://s3\n\
+        [bare]\nregion = no\n[profile role]\nrole_arn = arn:x\naws_access_key_id = id\n[profile sso]\nsso_session = s\n";
+
+    #[test]
+    fn a_profile_has_only_its_own_settings() {
+        for (name, setting, value) in [
+            ("default", "region", Some("one")),
+            ("default", "endpoint_url", Some("http://all")),
+            ("default", "aws_access_key_id", None),
+            ("my work", "region", Some("two")),
+            ("my work", "endpoint_url", Some("http://s3")),
+            ("my work", "aws_access_key_id", Some("a=#b")),
+            ("my work", "aws_session_token", None),
+            ("bare", "region", None),
+        ] {
+            let profile = Profile::parse(name, CONFIG, "[my work]\naws_access_key_id = a=#b");
+            assert_eq!(profile.get(setting).as_deref(), value, "{name} {setting}");
+        }
+    }
+
+    #[test]
+    fn keys_from_elsewhere_are_refused() {
+        for (name, is_usable) in [("my work", true), ("role", false), ("sso", false)] {
+            assert_eq!(Profile::parse(name, CONFIG, "").check_has_own_keys().is_ok(), is_usable, "{name}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Requests that `object_store` cannot make: for keys that are not its paths, such as `dir/` and `Icon\r`, and with a query of ours.
+//!
+//! The library makes a request that it knows, with its retries and errors. The transport then amends that and signs it again.
+
+use std::sync::Weak;
+
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use http::header::{AUTHORIZATION, CONTENT_LENGTH, ETAG, LAST_MODIFIED};
+use http::{HeaderValue, Method};
+use object_store::aws::{AwsAuthorizer, AwsCredential};
+use object_store::azure::{AzureAuthorizer, AzureCredential};
+use object_store::client::{HttpError, HttpRequest, HttpResponse};
+use object_store::path::Path;
+use object_store::{CredentialProvider, GetOptions};
+
+use crate::{Bucket, Result};
+
+/// Begins a path that is a whole key in hexadecimal. No bucket has such a name, and URLs do not encode it.
+const MARK: &str = "~hex~";
+
+/// An extension of a request that says how to change it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Amend {
+    pub method: Option<Method>,
+    pub query: Option<String>,
+    pub headers: Vec<(&'static str, &'static str)>,
+}
+
+impl Amend {
+    pub fn asks_for_object(&self) -> bool {
+        self.method.is_none() && self.query.is_none()
+    }
+}
+
+/// The library's path for any key. The empty key stands for the bucket itself.
+pub(crate) fn path_of(key: &str) -> Path {
+    let is_plain = |path: &Path| path.as_ref() == key && !key.is_empty() && !key.contains(MARK);
+    let in_hex = || Path::parse(format!("{MARK}{}", HEXLOWER.encode(key.as_bytes())));
+    Path::parse(key).ok().filter(is_plain).unwrap_or_else(|| in_hex().expect("digits are a valid path"))
+}
+
+pub(crate) fn is_in_hex(path: &Path) -> bool {
+    path.as_ref().starts_with(MARK)
+}
+
+/// Undoes [`path_of`] in the path of a URL. `None`: it has its key already.
+fn with_real_key(url_path: &str) -> Option<String> {
+    let (bucket, last) = url_path.rsplit_once('/')?;
+    let key = HEXLOWER.decode(last.strip_prefix(MARK)?.as_bytes()).ok()?;
+    let encoded = key.iter().map(|&byte| match byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    });
+    let separator = if key.is_empty() && !bucket.is_empty() { "" } else { "/" };
+    Some(format!("{bucket}{separator}{}", String::from_iter(encoded)))
+}
+
+/// Returns true if the request has changed, and must be signed again.
+pub(crate) fn amend(request: &mut HttpRequest) -> http::Result<bool> {
+    let path = with_real_key(request.uri().path());
+    let amend = request.extensions().get::<Amend>().cloned();
+    if path.is_none() && amend.is_none() {
+        return Ok(false);
+    }
+    let amend = amend.unwrap_or_default();
+    let mut target = path.unwrap_or_else(|| request.uri().path().to_owned());
+    let queries = amend.query.as_deref().into_iter().chain(request.uri().query());
+    for (separator, query) in ["?", "&"].into_iter().zip(queries.filter(|query| !query.is_empty())) {
+        target.extend([separator, query]);
+    }
+    *request.uri_mut() = http::uri::Builder::from(request.uri().clone()).path_and_query(target).build()?;
+    if let Some(method) = amend.method {
+        *request.method_mut() = method;
+    }
+    for (name, value) in amend.headers {
+        request.headers_mut().insert(name, value.parse()?);
+    }
+    Ok(true)
+}
+
+/// Gives any answer the headers that the library requires of an object.
+pub(crate) async fn as_object(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = response.into_parts();
+    let body = body.bytes().await?;
+    head.headers.insert(CONTENT_LENGTH, body.len().into());
+    head.headers.insert(ETAG, HeaderValue::from_static("none"));
+    head.headers.insert(LAST_MODIFIED, HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"));
+    Ok(HttpResponse::from_parts(head, body.into()))
+}
+
+/// It is weak because a provider that asks for its credentials has a transport itself.
+type Credentials<T> = Weak<dyn CredentialProvider<Credential = T>>;
+
+#[derive(Debug)]
+pub(crate) enum Signer {
+    S3 { credentials: Credentials<AwsCredential>, region: String },
+    Azure { credentials: Credentials<AzureCredential>, account: String },
+}
+
+impl Signer {
+    /// Replaces the signature of a request, if it has one.
+    pub async fn sign_again(&self, request: &mut HttpRequest) -> object_store::Result<()> {
+        if request.headers_mut().remove(AUTHORIZATION).is_none() {
+            return Ok(());
+        }
+        match self {
+            Signer::S3 { credentials, region } => {
+                let Some(credentials) = credentials.upgrade() else { return Ok(()) };
+                let credential = credentials.get_credential().await?;
+                let digest = request.headers().get("x-amz-content-sha256");
+                let digest = digest.and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok());
+                AwsAuthorizer::new(&credential, "s3", region)
+                    .with_sign_payload(digest.is_some())
+                    .try_authorize(request, digest.as_deref())
+            }
+            Signer::Azure { credentials, account } => {
+                let Some(credentials) = credentials.upgrade() else { return Ok(()) };
+                let credential = credentials.get_credential().await?;
+                AzureAuthorizer::new(&credential, account).try_authorize(request)
+            }
+        }
+    }
+}
+
+impl Bucket {
+    /// Sends a GET with an encoded query, and returns the body of the answer. Without a path it goes to the bucket itself.
+    pub(crate) async fn ask(
+        &self,
+        path: Option<&str>,
+        query: &str,
+        headers: &[(&'static str, &'static str)],
+    ) -> Result<Bytes> {
+        let path = path.map_or_else(|| Ok(path_of("")), |path| self.address.path(path))?;
+        let amend = Amend { method: None, query: Some(query.to_owned()), headers: headers.to_vec() };
+        self.send_amended(&path, amend).await
+    }
+
+    pub(crate) async fn send_amended(&self, path: &Path, amend: Amend) -> Result<Bytes> {
+        let mut options = GetOptions::default();
+        options.extensions.insert(amend);
+        self.retrying(|| async { Ok(self.store.get_opts(path, options.clone()).await?.bytes().await?) }).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_reaches_its_url() {
+        for (key, url) in [
+            ("a/b", None),
+            ("", Some("/bucket")),
+            ("a b/", Some("/bucket/a%20b/")),
+            ("é/Icon\r", Some("/bucket/%C3%A9/Icon%0D")),
+            ("a/~hex~61", Some("/bucket/a/~hex~61")),
+        ] {
+            assert_eq!(with_real_key(&format!("/bucket/{}", path_of(key))).as_deref(), url);
+        }
+    }
+}

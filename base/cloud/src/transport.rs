@@ -1,0 +1,331 @@
+//! Carries the requests of `object_store`. An attempt may take any time while its bytes flow, and ends after a silence.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, RANGE};
+use http::{HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use md5::{Digest as _, Md5};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
+    HttpResponseBody, HttpService,
+};
+use object_store::{ClientConfigKey, ClientOptions};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_rustls::rustls;
+
+use crate::error::{causes, root_cause};
+use crate::raw::{self, Amend, Signer};
+use crate::settings::PAUSE_MAX;
+use crate::{Error, ErrorKind, description, listing};
+
+/// A body is handed to its connection in pieces of this size. Each one that is taken shows progress.
+const PIECE_BYTES: usize = 64 << 10;
+/// After this many refusals, no more optional headers are sent. A single one may be about the characters of a tag.
+const HEADER_REFUSALS_MAX: u32 = 4;
+/// Leaves time for a handshake behind the uploads on a full line.
+const CONNECT_MAX: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Clone)]
+pub(crate) struct Connector {
+    /// As [`Settings::timeout`](crate::Settings::timeout).
+    pub timeout: Duration,
+    /// The only issuers that are trusted. `None`: those of the system.
+    pub issuers: Option<Vec<reqwest::Certificate>>,
+    /// It is set once the library has chosen its credentials.
+    pub signer: Arc<OnceLock<Signer>>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
+        let mut builder = reqwest::Client::builder()
+            .user_agent(concat!("eggsfs/", env!("CARGO_PKG_VERSION")))
+            .http1_only()
+            .no_gzip()
+            .https_only(!allows_http)
+            .connect_timeout(CONNECT_MAX)
+            .tcp_user_timeout(None);
+        if let Some(issuers) = &self.issuers {
+            builder = builder.tls_certs_only(issuers.clone());
+        }
+        let client = builder
+            .build()
+            .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })?;
+        Ok(HttpClient::new(Transport {
+            client,
+            timeout: self.timeout,
+            signer: Arc::clone(&self.signer),
+            needs_digests: AtomicBool::new(false),
+            header_refusals: AtomicU32::new(0),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct Transport {
+    client: reqwest::Client,
+    timeout: Duration,
+    signer: Arc<OnceLock<Signer>>,
+    /// The server has taken a PUT only with its MD5.
+    needs_digests: AtomicBool,
+    /// Objects in a row that the server has taken only without their optional headers.
+    header_refusals: AtomicU32,
+}
+
+/// When a request last sent bytes.
+type LastSent = Arc<Mutex<Instant>>;
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_listing = listing::is_listing(&request);
+        if raw::amend(&mut request).map_err(invalid)? {
+            self.sign_again(&mut request).await?;
+        }
+        description::add_expires(&mut request);
+        let mut response = self.exchange_with_optional(&mut request).await?;
+        if is_unpacked(&request, &response) {
+            request.headers_mut().insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
+            response = self.exchange(&mut request).await?;
+        }
+        if !response.status().is_success() {
+            return Ok(response);
+        }
+        if is_listing {
+            return listing::with_any_keys(response).await;
+        }
+        if matches!(*request.method(), Method::GET | Method::HEAD) {
+            description::set_aside(&mut response);
+        }
+        if request.extensions().get::<Amend>().is_some_and(|amend| !amend.asks_for_object()) {
+            return raw::as_object(response).await;
+        }
+        Ok(response)
+    }
+}
+
+impl Transport {
+    fn silence_max(&self) -> Duration {
+        self.timeout / 2
+    }
+
+    async fn sign_again(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+        let Some(signer) = self.signer.get() else { return Ok(()) };
+        signer.sign_again(request).await.map_err(invalid)
+    }
+
+    /// Repeats a refused request without its [optional headers](description::optional_headers).
+    async fn exchange_with_optional(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
+        let optional = description::optional_headers(request);
+        if optional.is_empty() {
+            return self.exchange_with_digest(request).await;
+        }
+        if self.header_refusals.load(Ordering::Relaxed) < HEADER_REFUSALS_MAX {
+            let response = self.exchange_with_digest(request).await?;
+            if !matches!(response.status().as_u16(), 400 | 403 | 501) {
+                self.header_refusals.store(0, Ordering::Relaxed);
+                return Ok(response);
+            }
+        }
+        for header in optional {
+            request.headers_mut().remove(header);
+        }
+        self.sign_again(request).await?;
+        let response = self.exchange_with_digest(request).await?;
+        self.header_refusals.fetch_add(response.status().is_success().into(), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    /// A bucket with a default retention refuses a PUT without a checksum, with the status 400. Every server knows MD5, but that is slow to
+    /// compute, so it is sent only after such a refusal.
+    async fn exchange_with_digest(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
+        let is_put = request.method() == Method::PUT;
+        if !is_put || !self.needs_digests.load(Ordering::Relaxed) {
+            let response = self.exchange(request).await?;
+            if !is_put || response.status() != StatusCode::BAD_REQUEST {
+                return Ok(response);
+            }
+        }
+        let digest = md5_of(request.body().clone()).await?;
+        request.headers_mut().insert("content-md5", digest);
+        self.sign_again(request).await?;
+        let response = self.exchange(request).await?;
+        self.needs_digests.fetch_or(response.status().is_success(), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    /// The library counts the time for retries from the first attempt, so a slow upload would get none. That is repeated here.
+    async fn exchange(&self, request: &mut HttpRequest) -> Result<HttpResponse, HttpError> {
+        let began = Instant::now();
+        let last_sent = Arc::new(Mutex::new(began));
+        let mut outcome = self.attempt(request, &last_sent).await;
+        let was_slow = *last_sent.lock() - began > self.silence_max() / 2;
+        let deadline = Instant::now() + self.timeout;
+        while was_slow && is_temporary_failure(&outcome) && Instant::now() < deadline {
+            sleep(PAUSE_MAX).await;
+            // Signatures expire.
+            self.sign_again(request).await?;
+            outcome = self.attempt(request, &last_sent).await;
+        }
+        outcome
+    }
+
+    async fn attempt(&self, request: &HttpRequest, last_sent: &LastSent) -> Result<HttpResponse, HttpError> {
+        *last_sent.lock() = Instant::now();
+        let request = request.clone().map(|body| watched(body, Arc::clone(last_sent)));
+        let mut answer = Box::pin(self.client.execute(request.try_into().map_err(broken)?));
+        let deadline = || *last_sent.lock() + self.silence_max();
+        loop {
+            match timeout_at(deadline(), &mut answer).await {
+                Ok(answer) => {
+                    let response = http::Response::from(answer.map_err(broken)?);
+                    return Ok(response.map(|body| until_silent(body, self.silence_max())));
+                }
+                Err(_) if deadline() > Instant::now() => {}
+                Err(_) => return Err(silent(self.silence_max())),
+            }
+        }
+    }
+}
+
+async fn md5_of(body: HttpRequestBody) -> Result<HeaderValue, HttpError> {
+    let pieces: Vec<Bytes> = body.into_data_stream().try_collect().await?;
+    let hash = move || pieces.iter().fold(Md5::new(), Md5::chain_update).finalize();
+    let digest = tokio::task::spawn_blocking(hash).await.map_err(invalid)?;
+    BASE64.encode(&digest).parse().map_err(invalid)
+}
+
+fn is_temporary_failure(outcome: &Result<HttpResponse, HttpError>) -> bool {
+    match outcome {
+        Ok(response) => crate::error::is_busy(response.status().as_u16()),
+        Err(error) => error.kind() == HttpErrorKind::Request,
+    }
+}
+
+/// Google unpacks an object that is stored with gzip, unless the request accepts gzip. The answer then has neither range nor length.
+/// Requests do not accept it from the start, because other servers would then compress what they have stored plain.
+fn is_unpacked(request: &HttpRequest, response: &HttpResponse) -> bool {
+    let lacks_length = request.method() == Method::HEAD && !response.headers().contains_key(CONTENT_LENGTH);
+    response.status() == StatusCode::OK && (lacks_length || request.headers().contains_key(RANGE))
+}
+
+fn watched(body: HttpRequestBody, last_sent: LastSent) -> reqwest::Body {
+    // Only the contents of objects come in another form, and the library states their length.
+    if let Some(short) = body.as_bytes() {
+        return short.clone().into();
+    }
+    let pieces = |mut bytes: Bytes| {
+        let next = move || (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(PIECE_BYTES)));
+        stream::iter(std::iter::from_fn(next).map(Ok::<_, HttpError>))
+    };
+    let pieces = body.into_data_stream().map_ok(pieces).try_flatten();
+    reqwest::Body::wrap_stream(pieces.inspect(move |_| *last_sent.lock() = Instant::now()))
+}
+
+fn until_silent(body: reqwest::Body, silence_max: Duration) -> HttpResponseBody {
+    HttpResponseBody::new(StreamBody::new(stream::try_unfold(body, move |mut body| async move {
+        let frame = timeout(silence_max, body.frame()).await.map_err(|_| silent(silence_max))?;
+        Ok(frame.transpose().map_err(broken)?.map(|frame| (frame, body)))
+    })))
+}
+
+/// The library repeats every request that fails with this kind.
+fn away(why: &str) -> HttpError {
+    let error = Error::new(ErrorKind::Away, format!("no answer from the server: {why}"));
+    HttpError::new(HttpErrorKind::Request, error)
+}
+
+fn silent(time: Duration) -> HttpError {
+    away(&format!("no bytes have moved for {}, half of --cloud-timeout", humantime::format_duration(time)))
+}
+
+fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::InvalidRequest, error)
+}
+
+fn broken(error: reqwest::Error) -> HttpError {
+    let error = error.without_url();
+    if error.is_builder() {
+        return invalid(error);
+    }
+    let Some(why) = causes(&error).find_map(certificate_error) else { return away(&root_cause(&error)) };
+    let message = match why {
+        rustls::CertificateError::UnknownIssuer => "its issuer is unknown".to_owned(),
+        other => other.to_string(),
+    };
+    let message = format!(
+        "the server's certificate is not trusted: {message}. SSL_CERT_FILE, or AWS_CA_BUNDLE for S3, names a file of trusted issuers"
+    );
+    invalid(Error::new(ErrorKind::Unusable, message))
+}
+
+/// An `io::Error` does not list the error that it wraps among its sources.
+fn certificate_error<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a rustls::CertificateError> {
+    match error.downcast_ref() {
+        Some(rustls::Error::InvalidCertificate(why)) => Some(why),
+        _ => certificate_error(error.downcast_ref::<io::Error>()?.get_ref()?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::PutPayload;
+    use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    /// Far more than the buffers of a connection hold.
+    const MIBS: usize = 48;
+
+    /// Reads a request, with a pause after each MiB, and sends an answer. The connection stays open.
+    async fn serve(listener: &TcpListener, pause: Duration, answer: &str) -> BufReader<TcpStream> {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        while stream.read_line(&mut String::new()).await.unwrap() > 2 {}
+        let mut piece = vec![0; MIB];
+        for _ in 0..MIBS {
+            stream.read_exact(&mut piece).await.unwrap();
+            sleep(pause).await;
+        }
+        stream.write_all(answer.as_bytes()).await.unwrap();
+        stream
+    }
+
+    #[tokio::test]
+    async fn only_silence_ends_an_attempt_and_a_slow_upload_is_repeated() {
+        crate::settings::install_tls();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(128 << 10).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(2).unwrap();
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+        let transport = Transport {
+            client,
+            timeout: Duration::from_secs(6),
+            signer: Arc::default(),
+            needs_digests: false.into(),
+            header_refusals: AtomicU32::new(0),
+        };
+        let request = http::Request::put(format!("http://{}/key", listener.local_addr().unwrap()))
+            .header(CONTENT_LENGTH, MIBS * MIB)
+            .body(PutPayload::from(vec![0; MIBS * MIB]).into());
+        let _server = tokio::spawn(async move {
+            let _unanswered = serve(&listener, Duration::from_millis(90), "").await;
+            serve(&listener, Duration::ZERO, "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n1").await
+        });
+        let response = transport.call(request.unwrap()).await.unwrap();
+        let unfinished = response.into_body().bytes().await.unwrap_err();
+        assert!(unfinished.to_string().contains("--cloud-timeout"), "{unfinished}");
+    }
+}
