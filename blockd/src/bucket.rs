@@ -1,9 +1,12 @@
 //! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so several hosts may serve it.
 //!
 //! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it answers.
+//! `bucket/owner` finds out whether this cluster may change it.
 
+mod owner;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -12,6 +15,7 @@ use eggs_blockd_core::admission::{Receiving, admit_erase};
 use eggs_blockd_core::{Identity, WriteAdmission};
 use eggs_cloud::{ErrorKind, Metadata, Upload};
 use eggs_daemon::meter::Meter;
+use eggs_daemon::registry::Registry;
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD, DATA_MESSAGE_BYTES};
 use eggs_proto::pb::write_block_request::Part;
 use eggs_proto::{BlockError, BlockServiceId, mac, pb};
@@ -37,7 +41,10 @@ type Answer<T> = Result<T, Refusal>;
 pub(crate) struct Bucket {
     objects: eggs_cloud::Bucket,
     identity: OnceLock<Identity>,
+    registry: OnceLock<Registry>,
     state: Mutex<State>,
+    /// When the last look at the owner began, and its outcome.
+    owner_look: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
     /// Bytes that streams of blocks hold until the bucket has them.
     uploads: Semaphore,
     requests: Semaphore,
@@ -53,6 +60,13 @@ struct State {
     blocks: u64,
     /// The cluster has not accepted it, so it is not served. Heartbeats leave it out until then.
     refused_until: Option<Instant>,
+    /// Those of this cluster's registry.
+    birthmarks: BTreeSet<u64>,
+    /// This cluster does not own it, and only reads.
+    is_foreign: bool,
+    /// A block that two clusters have written, until the bucket has a record of that.
+    conflict: Option<u64>,
+    erased_blocks: pb::ErasedBlocks,
 }
 
 fn path(block: u64) -> String {
@@ -70,7 +84,9 @@ impl Bucket {
         Arc::new(Bucket {
             objects,
             identity: OnceLock::new(),
+            registry: OnceLock::new(),
             state: Mutex::default(),
+            owner_look: tokio::sync::Mutex::default(),
             uploads,
             requests,
             meter,
@@ -92,6 +108,8 @@ impl Bucket {
             path: self.objects.address().to_string(),
             used_bytes: state.used_bytes,
             blocks: state.blocks,
+            read_only: state.is_foreign,
+            erased_blocks: state.erased_blocks.into(),
             problem: state.problem.clone().unwrap_or_default(),
             ..Default::default()
         })
@@ -146,6 +164,7 @@ impl Bucket {
     fn begin(&self, start: &pb::WriteStart) -> Answer<(WriteAdmission, Upload)> {
         let admission = WriteAdmission::decide(self.identity()?, start)
             .map_err(|error| self.refusal(error, "a block"))?;
+        self.check_owner()?;
         let upload = self.objects.upload(&path(start.block), start.size.into(), metadata(start.crc));
         Ok((admission, upload.map_err(|error| self.failure(&error))?))
     }
@@ -158,7 +177,13 @@ impl Bucket {
     ) -> Answer<mac::Mac> {
         receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
         let _place = self.take(&self.requests, 1).await?;
-        upload.finish().await.map_err(|error| self.failure(&error))?;
+        match upload.finish_new().await {
+            // BL-4.
+            Err(error) if error.kind() == ErrorKind::Exists => {
+                return Err(self.dispute(admission.block.0).await);
+            }
+            stored => stored.map_err(|error| self.failure(&error))?,
+        }
         telemetry::written(
             &self.meter.cloud_written_bytes,
             self.identity()?.service,
@@ -235,6 +260,9 @@ impl Bucket {
         let path = path(request.block);
         let proof = admit_erase(self.identity()?, &request).map_err(|error| self.refusal(error, &path))?;
         let _place = self.take(&self.requests, 1).await?;
+        // Another host may just have met a conflict about this block.
+        self.look_at_owner().await.map_err(|why| self.refusal(BlockError::Busy, why))?;
+        self.check_owner()?;
         self.objects.delete(&path).await.map_err(|error| self.failure(&error))?;
         let mut state = self.state.lock();
         // The size of the block is not known here. The next listing corrects this.

@@ -74,7 +74,7 @@ pub fn inspect(path: &Path, mut tell: impl FnMut(InspectedBlock) -> io::Result<(
     let identity = identity(path)?;
     let mut unseen = known(path, &identity);
     let folder = std::fs::File::open(path.join("segments")).map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot open its folder 'segments': {error}"))
+        io::Error::new(error.kind(), format!("cannot open its directory 'segments': {error}"))
     })?;
     for number in numbers(&folder.into())? {
         let file = match std::fs::File::open(segment_path(path, number)) {

@@ -15,7 +15,7 @@
 //!   again while a journal is rewritten.
 //!
 //! `tests/system/tests/root/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
-//! disks and 41 clients it has measured up to 1.6 of 1.7 GiB.
+//! disks and 41 clients it has measured 0.8 of 1.7 GiB. Transparent huge pages double that, so `eggs-blockd` turns them off.
 
 use std::time::Duration;
 

@@ -52,7 +52,8 @@ impl Service {
                 Op::RegisterBlockServices(registration)
             };
             let registered = || tracing::info!(address, "registered");
-            let answered = |refusal: Option<&pb::Error>| self.answered(&told.lock(), refusal);
+            let answered =
+                |answer: Result<&pb::Registered, &pb::Error>| self.answered(&told.lock(), answer.err());
             let mut heartbeat = pin!(registry.heartbeat_with_answers(report, registered, answered, stop));
             tokio::select! {
                 ended = &mut heartbeat => ended,
@@ -141,6 +142,7 @@ impl Service {
                 read_only: report.read_only,
                 dead_bytes: report.totals.dead_bytes,
                 opening: report.opening,
+                erased_blocks: pb::ErasedBlocks::Freed.into(),
             })
         });
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()

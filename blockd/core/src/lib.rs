@@ -29,6 +29,8 @@
 //!   remaining one is durable, and never because of a failed read.
 //! - **BL-12** If the process lacks file descriptors or memory, that does not count as a fault of the disk: the
 //!   caller must try again, and the state of the disk does not change.
+//! - **BL-13** Of the copies of a cluster, only the one that a bucket names as its owner writes and erases there. If a write
+//!   meets other bytes under the id of its block, the bucket has no owner until people decide.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -36,6 +38,7 @@ pub mod admission;
 pub mod identity;
 pub mod index;
 pub mod journal;
+pub mod owner;
 pub mod record;
 pub mod recovery;
 

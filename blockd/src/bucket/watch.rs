@@ -1,4 +1,4 @@
-//! Which block service a bucket is, whether it answers, and how much it has.
+//! Which block service a bucket is, whether it answers, how much it has, and whether it frees what is erased.
 //!
 //! The object `identity` names the cluster and the block service. Hosts that meet a new bucket at the same time write the same one. The key
 //! of the certificates is not in the bucket: it follows from the cluster secret, and stays in the registry.
@@ -7,10 +7,11 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::Identity;
-use eggs_cloud::ErrorKind;
+use eggs_blockd_core::owner::birthmarks;
+use eggs_cloud::{ErrorKind, OldVersions};
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
-use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_TIERS};
+use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_NEEDS, LEVEL_TIERS};
 use eggs_proto::{BlockServiceId, ClusterId, Time, flags, mac, pb};
 use tokio::time::sleep;
 
@@ -20,14 +21,19 @@ const IDENTITY: &str = "identity";
 const IDENTITY_BYTES_MAX: u64 = 256;
 const OF_ANOTHER: &str = "it belongs to another cluster, or to a newer version";
 const FAILURE_DOMAIN: &str = "cloud";
-/// How often the identity is read while the bucket answers, and while it does not. The first costs about a dollar a year.
+/// How often identity and owner are read while the bucket answers, and while it does not. The first costs a few dollars a year.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// A bucket that does not answer for this long is down.
-const LOOK_MAX: Duration = Duration::from_secs(10);
+pub(super) const LOOK_MAX: Duration = Duration::from_secs(10);
 /// The pause after the blocks were counted: at least this, and so much for each page of the listing.
 const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
 const COUNT_PAUSE_PER_PAGE: Duration = Duration::from_secs(10);
+/// The pause between looks for old versions doubles up to the second time while their result stays.
+const VERSIONS_PAUSE_MIN: Duration = Duration::from_secs(1);
+const VERSIONS_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A look may list all blocks, so the pause is longer by one second for each this many.
+const VERSIONS_PER_SECOND: u64 = 100;
 
 fn identity_text(cluster: ClusterId, service: BlockServiceId) -> String {
     format!("EggsFS bucket 1\ncluster {cluster}\nservice {service}\n")
@@ -42,7 +48,11 @@ impl Bucket {
         let address = self.objects.address();
         let map = loop {
             match registry.map(true).await {
-                Ok(map) if map.level >= LEVEL_TIERS => break map,
+                Ok(map)
+                    if (LEVEL_TIERS..LEVEL_NEEDS).contains(&map.level) || !birthmarks(&map).is_empty() =>
+                {
+                    break map;
+                }
                 _ => sleep(HEARTBEAT_INTERVAL).await,
             }
         };
@@ -50,11 +60,14 @@ impl Bucket {
             .identify(&map, registry.cluster(), secret)
             .await
             .map_err(|why| format!("{address}: {why}"))?;
-        self.note(self.look_for(&identity).await.err());
-        self.identity.get_or_init(|| identity);
+        self.registry.get_or_init(|| registry.clone());
+        self.learn_birthmarks(&map);
+        self.note(self.look_at_all(&identity).await.err());
+        let identity = self.identity.get_or_init(|| identity);
         tokio::select! {
-            never = self.keep_looking() => Ok(never),
+            never = self.keep_looking(identity) => Ok(never),
             never = self.keep_counting() => Ok(never),
+            never = self.keep_looking_for_versions() => Ok(never),
         }
     }
 
@@ -120,10 +133,14 @@ impl Bucket {
     }
 
     async fn read_identity(&self) -> Result<Option<String>, String> {
-        match self.objects.within(LOOK_MAX).read(IDENTITY, 0, IDENTITY_BYTES_MAX).await {
+        self.read_text(IDENTITY, IDENTITY_BYTES_MAX).await.map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn read_text(&self, path: &str, bytes_max: u64) -> eggs_cloud::Result<Option<String>> {
+        match self.objects.within(LOOK_MAX).read(path, 0, bytes_max).await {
             Ok((_, pieces)) => Ok(Some(String::from_utf8_lossy(&pieces.concat()).into_owned())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error),
         }
     }
 
@@ -140,11 +157,21 @@ impl Bucket {
         }
     }
 
-    async fn keep_looking(&self) -> Infallible {
+    async fn look_at_all(&self, identity: &Identity) -> Result<(), String> {
+        self.look_for(identity).await?;
+        self.look_at_owner().await
+    }
+
+    async fn keep_looking(&self, identity: &Identity) -> Infallible {
+        let mut probe = Some(identity_text(identity.cluster, identity.service));
         loop {
             let is_down = self.state.lock().problem.is_some();
+            if let Some(text) = probe.take_if(|_| !is_down && self.check_owner().is_ok()) {
+                self.objects.within(LOOK_MAX).try_conditions(IDENTITY, text.into()).await;
+            }
             sleep(if is_down { LOOK_AGAIN } else { LOOK_EVERY }).await;
-            self.note(self.look().await.err());
+            self.refresh_birthmarks().await;
+            self.note(self.look_at_all(identity).await.err());
         }
     }
 
@@ -154,6 +181,24 @@ impl Bucket {
             (before, Some(why)) if before != problem => tracing::error!(%bucket, why, "bucket is down"),
             (Some(_), None) => tracing::info!(%bucket, "bucket is back"),
             _ => {}
+        }
+    }
+
+    async fn keep_looking_for_versions(&self) -> Infallible {
+        let mut pause = VERSIONS_PAUSE_MIN;
+        loop {
+            let before = self.state.lock().erased_blocks;
+            let found = match self.objects.old_versions(BLOCKS, IDENTITY).await {
+                Ok(OldVersions::Freed) => pb::ErasedBlocks::Freed,
+                Ok(OldVersions::PerhapsKept) => pb::ErasedBlocks::PerhapsKept,
+                Ok(OldVersions::Kept) => pb::ErasedBlocks::Kept,
+                // `keep_looking` reports a bucket that is away.
+                Err(_) => before,
+            };
+            self.state.lock().erased_blocks = found;
+            pause = if found == before { VERSIONS_PAUSE_MAX.min(pause * 2) } else { VERSIONS_PAUSE_MIN };
+            let for_listing = Duration::from_secs(self.state.lock().blocks / VERSIONS_PER_SECOND);
+            sleep(pause + for_listing).await;
         }
     }
 

@@ -22,11 +22,11 @@ pub struct OpenError {
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenProblem {
-    #[error("there is no such folder")]
+    #[error("there is no such directory")]
     Missing,
     #[error("it is not formatted")]
     NotFormatted,
-    #[error("the folder is neither empty nor a disk of EggsFS (no file '{IDENTITY_FILE}' in it)")]
+    #[error("the directory is neither empty nor a disk of EggsFS (no file '{IDENTITY_FILE}' in it)")]
     NotEmpty,
     #[error("{0}")]
     Identity(#[from] IdentityError),
@@ -34,7 +34,7 @@ pub enum OpenProblem {
     AnotherCluster { theirs: ClusterId, ours: ClusterId },
     #[error("it is in use by another process")]
     InUse,
-    #[error("its folder '{0}' is gone")]
+    #[error("its directory '{0}' is gone")]
     Incomplete(&'static str),
     /// The settings and the disk, or two disks, contradict each other.
     #[error("{0}")]
@@ -91,7 +91,7 @@ pub fn inspect(path: &Path) -> Result<Contents, OpenError> {
     let root = match rfs::open(path, DIRECTORY, Mode::empty()) {
         Ok(root) => root,
         Err(Errno::NOENT) => return Ok(Contents::Absent),
-        Err(error) => return Err(problem(OpenProblem::io("open the folder")(error))),
+        Err(error) => return Err(problem(OpenProblem::io("open the directory")(error))),
     };
     match identity(&root) {
         Ok((identity, _)) => Ok(Contents::Disk(identity)),
@@ -108,14 +108,14 @@ pub fn format(path: &Path, identity: &Identity) -> Result<(), OpenError> {
     let problem = |problem| OpenError { path: path.to_owned(), problem };
     let encoded = identity.encode().map_err(|error| problem(error.into()))?;
     std::fs::create_dir_all(path)
-        .map_err(|source| problem(OpenProblem::Io { what: "make the folder", source }))?;
+        .map_err(|source| problem(OpenProblem::Io { what: "make the directory", source }))?;
     let root = rfs::open(path, DIRECTORY, Mode::empty())
-        .map_err(|error| problem(OpenProblem::io("open the folder")(error)))?;
+        .map_err(|error| problem(OpenProblem::io("open the directory")(error)))?;
     lock(&root).map_err(problem)?;
     check_blank(&root).map_err(problem)?;
     write_new(&root, &encoded)
         .and_then(|()| parents_durable(path))
-        .map_err(|source| problem(OpenProblem::Io { what: "format the folder", source }))
+        .map_err(|source| problem(OpenProblem::Io { what: "format the directory", source }))
 }
 
 /// Writes a new disk. The identity gets its name last, when everything else is there.
@@ -151,7 +151,7 @@ pub(super) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
     match rfs::flock(root, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(Errno::WOULDBLOCK) => Err(OpenProblem::InUse),
-        Err(error) => Err(OpenProblem::io("lock the folder")(error)),
+        Err(error) => Err(OpenProblem::io("lock the directory")(error)),
     }
 }
 
@@ -184,7 +184,7 @@ pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
 
 /// Checks that a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting.
 fn check_blank(root: &OwnedFd) -> Result<(), OpenProblem> {
-    let unreadable = |error| OpenProblem::io("read the folder")(error);
+    let unreadable = |error| OpenProblem::io("read the directory")(error);
     for entry in Dir::read_from(root).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
         let usual = match entry.file_name().to_bytes() {

@@ -255,12 +255,12 @@ impl Store {
         let lost = |what: &str| Err(CheckError::Lost(what.to_owned()));
         let root = match rfs::open(&self.path, format::DIRECTORY, Mode::empty()) {
             Ok(root) => root,
-            Err(Errno::NOENT | Errno::NOTDIR) => return lost("its folder is gone"),
-            Err(error) => return Err(unseen("its folder cannot be opened")(error)),
+            Err(Errno::NOENT | Errno::NOTDIR) => return lost("its directory is gone"),
+            Err(error) => return Err(unseen("its directory cannot be opened")(error)),
         };
-        let stat = rfs::fstat(&root).map_err(unseen("its folder cannot be read"))?;
+        let stat = rfs::fstat(&root).map_err(unseen("its directory cannot be read"))?;
         if (stat.st_dev, stat.st_ino) != self.place {
-            return lost("another folder is in its place");
+            return lost("another directory is in its place");
         }
         match format::read_identity(&root) {
             Ok(bytes) if bytes == self.identity_bytes => {}
@@ -272,7 +272,7 @@ impl Store {
         match (found, rfs::fstat(&self.segments)) {
             (Ok(found), Ok(open)) if (found.st_dev, found.st_ino) == (open.st_dev, open.st_ino) => {}
             (Err(error), _) | (_, Err(error)) if is_shortage(error) => return Err(CheckError::Blind(error)),
-            _ => return lost("the folder of its segments is gone"),
+            _ => return lost("the directory of its segments is gone"),
         }
         if self.read_only && !self.mounted_read_only() {
             return lost("it was read-only and is not any more: it is opened again");
@@ -439,7 +439,7 @@ impl Store {
     /// Makes the names in the disk's folder durable.
     fn sync_names(&self) -> io::Result<()> {
         if let Some(faults) = &self.options.faults {
-            faults.meet(Doing::Sync, "the folder")?;
+            faults.meet(Doing::Sync, "the directory")?;
         }
         Ok(rfs::fsync(&self.root)?)
     }

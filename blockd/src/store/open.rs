@@ -72,7 +72,7 @@ impl Store {
 fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>, OpenProblem> {
     let root = rfs::open(path, DIRECTORY, Mode::empty()).map_err(|error| match error {
         Errno::NOENT => OpenProblem::Missing,
-        error => OpenProblem::io("open the folder")(error),
+        error => OpenProblem::io("open the directory")(error),
     })?;
     let (identity, identity_bytes) = identity(&root)?;
     if identity.cluster != cluster {
@@ -83,9 +83,9 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     let segments = match rfs::openat(&root, SEGMENTS, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
         Ok(folder) => folder,
         Err(Errno::NOENT | Errno::NOTDIR) => return Err(OpenProblem::Incomplete(SEGMENTS)),
-        Err(error) => return Err(OpenProblem::io("open its folders")(error)),
+        Err(error) => return Err(OpenProblem::io("open its directories")(error)),
     };
-    let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the folder"))?;
+    let stat = rfs::fstat(&root).map_err(OpenProblem::io("look at the directory"))?;
     let space = rfs::fstatvfs(&root).map_err(OpenProblem::io("ask for free space"))?;
     let read_only = space.f_flag.contains(rfs::StatVfsMountFlags::RDONLY);
     let share = space.f_blocks.saturating_mul(space.f_frsize) / SEGMENT_SHARE;

@@ -161,7 +161,7 @@ fn a_journal_without_a_durable_name_is_written_again() {
     let (store, faults) = open_faulty(folder.path());
     let all = blocks(&[100, 5000]);
     write(&store, all[0].0, &all[0].1).unwrap();
-    faults.set(vec![fault(Doing::Sync, "the folder", Some(Errno::IO), 1)]);
+    faults.set(vec![fault(Doing::Sync, "the directory", Some(Errno::IO), 1)]);
     assert_eq!(code(store.rewrite_journal()), Some(BlockError::Io));
     // Nothing is proved by a file that has no name.
     assert_eq!(code(store.erase(all[0].0)), Some(BlockError::Io));

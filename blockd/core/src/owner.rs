@@ -1,0 +1,79 @@
+//! Decides which of the copies of a cluster may change a bucket (BL-13).
+//!
+//! Copies have the same id and keys, give out the same block ids, and disagree on what is garbage. They differ in the *birthmarks* of their
+//! data directories. The object `owner` lists those of one registry, and follows it while its hosts are replaced one by one.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::{pb, tiers};
+
+const HEADER: &str = "EggsFS owner 1";
+/// Birthmarks in the object. Those of the earliest hosts drop out.
+const MARKS_MAX: usize = 64;
+/// The object is never longer.
+pub const OWNER_BYTES_MAX: u64 = 4096;
+
+/// What a cluster may do with a bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ownership {
+    Ours,
+    /// The same, once the object `owner` has this text.
+    Claim(String),
+    /// It may only read.
+    Foreign,
+}
+
+/// As many of [`tiers::birthmarks`] as the object holds.
+pub fn birthmarks(map: &pb::ClusterMapReply) -> BTreeSet<u64> {
+    tiers::birthmarks(map).iter().map(|mark| mark.birthmark).take(MARKS_MAX).collect()
+}
+
+/// Compares the object `owner`, if there is one, with the birthmarks of this cluster.
+pub fn decide(owner: Option<&str>, ours: &BTreeSet<u64>) -> Ownership {
+    let mark = |line: &str| u64::from_str_radix(line.strip_prefix("registry ")?, 16).ok();
+    let listed = Vec::from_iter(owner.unwrap_or_default().lines().filter_map(mark));
+    if owner.is_some() && !listed.iter().any(|mark| ours.contains(mark)) {
+        return Ownership::Foreign;
+    }
+    if ours.iter().all(|mark| listed.contains(mark)) {
+        return Ownership::Ours;
+    }
+    let marks = ours.iter().chain(listed.iter().filter(|mark| !ours.contains(mark)));
+    let lines = Vec::from_iter(marks.take(MARKS_MAX).map(|mark| format!("registry {mark:016x}\n")));
+    Ownership::Claim(format!("{HEADER}\n{}", lines.concat()))
+}
+
+/// The object `conflict`, after two clusters have written one block. It stops both, because an image of a disk has the birthmarks too.
+pub fn disputed(block: u64) -> String {
+    format!("EggsFS conflict 1\nblock {block:016x}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(owner: Option<&str>, ours: &[u64]) -> String {
+        match decide(owner, &ours.iter().copied().collect()) {
+            Ownership::Claim(text) => text,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_owner_follows_replaced_hosts_and_excludes_copies() {
+        let mut owner = claim(None, &[1]);
+        assert_eq!(owner, "EggsFS owner 1\nregistry 0000000000000001\n");
+        for host in 1..500 {
+            owner = claim(Some(&owner), &[host, host + 1]);
+        }
+        assert!(owner.len() as u64 <= OWNER_BYTES_MAX);
+        assert_eq!(decide(Some(&owner), &[500].into()), Ownership::Ours);
+        assert_eq!(decide(Some(&owner), &[501, 502].into()), Ownership::Foreign);
+    }
+
+    #[test]
+    fn a_cluster_without_birthmarks_changes_only_a_bucket_without_an_owner() {
+        assert_eq!(decide(None, &BTreeSet::new()), Ownership::Ours);
+        assert_eq!(decide(Some(&claim(None, &[1])), &BTreeSet::new()), Ownership::Foreign);
+    }
+}
