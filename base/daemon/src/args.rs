@@ -162,7 +162,7 @@ pub fn folder(path: PathBuf) -> Result<PathBuf, String> {
     if path.try_exists().unwrap_or(true) {
         return Ok(path);
     }
-    Err(format!("there is no folder '{text}', and {advice}. If that is its name, create it first"))
+    Err(format!("there is no directory '{text}', and {advice}. If that is its name, create it first"))
 }
 
 fn log_filter(text: &str) -> Result<String, String> {

@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::builder::{OsStr, StyledStr};
+use clap::builder::{OsStr, Resettable, StyledStr, ValueParser};
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
@@ -64,18 +65,34 @@ pub fn try_parse<A: CommandFactory + FromArgMatches>(
     command.build();
     let mut layers: BTreeMap<String, Vec<OsString>> = BTreeMap::new();
     if let Some(path) = file_path(&command, &args, environment) {
-        from_file(&command, &path, &mut layers)?;
+        from_file(&command, &path, environment, &mut layers)?;
     }
     from_environment(&command, PREFIX, environment, &mut layers)?;
 
     let mut command = A::command();
     let settings: Vec<String> = settings(&command).map(|arg| arg.get_id().to_string()).collect();
     for id in settings {
-        let values = layers.remove(&id);
-        command = command.mut_arg(&id, |arg| with_layer(arg, values));
+        let values = layers.get(&id).cloned();
+        command = command.mut_arg(&id, |arg| with_layer(arg.requires(Resettable::Reset), values));
     }
-    let matches = command.clone().try_get_matches_from(args).map_err(|error| from_clap(&error))?;
+    let matches = command.clone().try_get_matches_from(&args).map_err(|error| from_clap(&error))?;
+    check_required(A::command(), args, &matches, layers)?;
     A::from_arg_matches(&matches).map_err(|error| from_clap(&error))
+}
+
+/// Refuses a setting without another one that it requires. Clap ignores default values for that, so it gets the layers as arguments.
+fn check_required(
+    mut command: Command,
+    mut args: Vec<OsString>,
+    given: &ArgMatches,
+    layers: BTreeMap<String, Vec<OsString>>,
+) -> Result<(), ConfigError> {
+    command.build();
+    args.extend(missing_arguments(&command, given, layers));
+    match command.try_get_matches_from(args) {
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => Err(from_clap(&error)),
+        _ => Ok(()),
+    }
 }
 
 /// For a subcommand, whose variables begin with `prefix`: the settings of environment and file that `given` lacks, as more arguments.
@@ -91,9 +108,18 @@ pub fn as_arguments(
     let mut layers = BTreeMap::new();
     let named = || environment(&format!("{prefix}CONFIG")).filter(|name| !name.is_empty()).map(PathBuf::from);
     if let Some(path) = given.try_get_one::<PathBuf>("config").ok().flatten().cloned().or_else(named) {
-        from_file(command, &path, &mut layers)?;
+        from_file(command, &path, environment, &mut layers)?;
     }
     from_environment(command, prefix, environment, &mut layers)?;
+    Ok(missing_arguments(command, given, layers))
+}
+
+/// The values of the layers that no flag overrides.
+fn missing_arguments(
+    command: &Command,
+    given: &ArgMatches,
+    mut layers: BTreeMap<String, Vec<OsString>>,
+) -> Vec<OsString> {
     let is_given = |arg: &Arg| {
         given.value_source(arg.get_id().as_str()).is_some_and(|source| source != ValueSource::DefaultValue)
     };
@@ -112,7 +138,7 @@ pub fn as_arguments(
             }
         }
     }
-    Ok(arguments)
+    arguments
 }
 
 /// The arguments that are settings: those with a long name.
@@ -205,6 +231,7 @@ fn switch(text: &str) -> Option<OsString> {
 fn from_file(
     command: &Command,
     path: &Path,
+    environment: &dyn Fn(&str) -> Option<OsString>,
     layers: &mut BTreeMap<String, Vec<OsString>>,
 ) -> Result<(), ConfigError> {
     let file = path.display();
@@ -220,12 +247,24 @@ fn from_file(
             .find(|arg| arg.get_long() == Some(&long) && arg.get_id() != "config")
             .ok_or_else(|| invalid(format!("'{key}' is not a setting (--help lists them)")))?;
         let values = file_values(arg, value).map_err(|what| invalid(format!("'{key}': {what}")))?;
+        let values =
+            Vec::from_iter(values.into_iter().map(|value| with_home(arg, value, environment("HOME"))));
         check(arg, &values, &format!("configuration file {file}: '{key}'"))?;
         if layers.insert(arg.get_id().to_string(), values).is_some() {
             return Err(invalid(format!("'{key}' is set twice")));
         }
     }
     Ok(())
+}
+
+/// Expands `~/` in a path, since no shell reads the file. If the path exists as it is written, it stays: it may have data.
+fn with_home(arg: &Arg, value: OsString, home: Option<OsString>) -> OsString {
+    let is_path = arg.get_value_parser().type_id() == ValueParser::path_buf().type_id();
+    let path = Path::new(&value);
+    match (path.strip_prefix("~"), home) {
+        (Ok(rest), Some(home)) if is_path && !path.exists() => Path::new(&home).join(rest).into(),
+        _ => value,
+    }
 }
 
 fn file_values(arg: &Arg, value: &toml::Value) -> Result<Vec<OsString>, String> {

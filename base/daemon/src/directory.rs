@@ -124,6 +124,17 @@ impl DataDirectory {
         self.format.store
     }
 
+    /// Tells this directory from copies of it, and stays when it is renamed: the time when its file system made it, or else its inode.
+    /// It is never 0, which stands for a store that has not reported.
+    pub fn birthmark(&self) -> u64 {
+        let Ok(found) = self.path.metadata() else { return 1 };
+        let born = found.created().ok().and_then(|born| born.duration_since(std::time::UNIX_EPOCH).ok());
+        match born.filter(|born| !born.is_zero()) {
+            Some(born) => born.as_nanos() as u64,
+            None => std::os::unix::fs::MetadataExt::ino(&found).max(1),
+        }
+    }
+
     /// Programs below this level refuse it; 0 if none does.
     pub fn closed_below(&self) -> u32 {
         FORMATS.iter().rfind(|(_, version)| *version <= self.format.version).map_or(0, |(level, _)| *level)
@@ -514,7 +525,8 @@ mod tests {
     fn what_is_not_ours_is_refused_untouched() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path();
-        let newer = encode(&format("shard")).replacen("eggsfs 2", "eggsfs 5", 1);
+        let newer =
+            encode(&format("shard")).replacen("eggsfs 2", &format!("eggsfs {}", FORMAT_VERSION + 1), 1);
         let older = encode(&format("shard")).replacen("eggsfs 2", "eggsfs 1", 1);
         let damaged = encode(&format("shard")).replacen("07", "17", 1);
         let other_kind = encode(&format("crossdir"));
@@ -534,7 +546,7 @@ mod tests {
             assert_eq!(files(path), before, "{problem:?}");
             let expected = match (name, contents) {
                 ("holiday.jpg", _) => matches!(problem, Problem::Foreign { .. }),
-                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 5 }),
+                (_, text) if text == newer => matches!(problem, Problem::NewerFormat { version: 6 }),
                 (_, text) if text == older => matches!(problem, Problem::OlderFormat { version: 1 }),
                 (_, text) if text == damaged => matches!(problem, Problem::Damaged),
                 (_, text) if text == other_kind => matches!(problem, Problem::AnotherKind { .. }),
@@ -589,6 +601,8 @@ mod tests {
         assert!(directory.closed_below() == 3 && first_line() == "eggsfs 4\n");
         assert_eq!((directory.cluster(), directory.store()), (Some(CLUSTER), store));
         assert!(!directory.close_below(2).unwrap() && !directory.close_below(3).unwrap());
+        assert!(directory.close_below(4).unwrap());
+        assert!(directory.closed_below() == 4 && first_line() == "eggsfs 5\n");
     }
 
     /// The folders of a store that was stopped while its state was replaced by a copy.

@@ -31,6 +31,8 @@ use crate::secret::Secret;
 /// How long one call is tried, and the pauses after all replicas were asked.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL: Strategy = Strategy::OneByOne(Duration::from_millis(150), Duration::from_millis(600));
+/// How long the check of a purge may take, for which the registry asks shards.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client of the cluster's shuckle. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -128,6 +130,23 @@ impl Registry {
     pub fn call<'a>(&'a self, op: Op) -> BoxFuture<'a, Result<Answer, RegistryCallError>> {
         let header = pb::RequestHeader { session: eggs_wire::entropy().max(1), sequence: 1, ..self.header() };
         Box::pin(async move { Ok(self.replicas.ask(&header, &op, CALL, CALL_TIMEOUT).await?.1) })
+    }
+
+    /// Asks which of these entries a user with `grants` must not purge (GC-13). Shards check hard links themselves.
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub async fn check_purge(
+        &self,
+        entries: Vec<pb::DeadEntry>,
+        grants: &[pb::Grant],
+    ) -> Result<pb::PurgeCheck, String> {
+        let op = Op::CheckPurge(pb::CheckPurge { entries, links: u32::MAX, grants: grants.to_vec() });
+        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
+            Ok((_, Answer::PurgeCheck(checked))) => Ok(checked),
+            Ok((address, _)) => Err(format!("unexpected reply from {address}")),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Sends at most one request to each replica.

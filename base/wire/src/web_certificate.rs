@@ -86,7 +86,10 @@ impl BrowserCertificate {
                 if read_at.elapsed() >= READ_INTERVAL {
                     *read_at = Instant::now();
                     // In the middle of a renewal the two files do not match, and the old certificate serves.
-                    *loaded = read(chain, key).unwrap_or_else(|_| Arc::clone(loaded));
+                    match read(chain, key) {
+                        Ok(renewed) => *loaded = renewed,
+                        Err(why) => tracing::warn!(%why, "the certificate is not renewed"),
+                    }
                 }
                 Ok(Arc::clone(loaded))
             }
@@ -113,7 +116,7 @@ fn read(chain: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
         |file: &Path| std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()));
     let files = || format!("{} and {}", chain.display(), key.display());
     parse(&bytes(chain)?, &bytes(key)?)
-        .map_err(|why| format!("{} are no certificate and its key: {why}", files()))
+        .map_err(|why| format!("{} are not a certificate and its key: {why}", files()))
 }
 
 fn parse(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, Box<dyn std::error::Error>> {
@@ -143,6 +146,7 @@ fn self_signed(host: &str) -> Result<String, rcgen::Error> {
 }
 
 /// Picks the certificate for a greeting. Browsers offer HTTP/1.1 beside HTTP/2. The programs of a cluster and gRPC libraries never do.
+/// wget and Node name no protocol, but a host, which the programs of a cluster never do.
 #[derive(Debug)]
 pub(crate) struct ByProtocol {
     pub cluster: Arc<dyn ResolvesServerCert>,
@@ -151,7 +155,10 @@ pub(crate) struct ByProtocol {
 
 impl ResolvesServerCert for ByProtocol {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let is_browser = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == b"http/1.1"));
+        let is_browser = match hello.alpn() {
+            Some(mut offered) => offered.any(|name| name == b"http/1.1"),
+            None => hello.server_name().is_some() && !self.browser.is_own(),
+        };
         if is_browser { self.browser.current().ok() } else { self.cluster.resolve(hello) }
     }
 }

@@ -94,6 +94,7 @@ pub struct Store {
     secret: Secret,
     shuckle: Vec<String>,
     directory: Mutex<DataDirectory>,
+    birthmark: u64,
     cluster: Arc<OnceLock<ClusterId>>,
     handle: Handle,
     runner: Runner,
@@ -170,6 +171,7 @@ impl Store {
             host,
             secret,
             shuckle,
+            birthmark: directory.birthmark(),
             directory: Mutex::new(directory),
             cluster: Arc::new(known),
             quorum: Arc::new(Quorum::new(handle.clone())),
@@ -361,6 +363,7 @@ impl Store {
             level: LEVEL,
             full,
             closed_below: self.directory.lock().closed_below(),
+            birthmark: self.birthmark,
             unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
             traffic: Some(self.meter.traffic()),
         })

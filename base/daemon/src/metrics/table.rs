@@ -309,6 +309,8 @@ sections! {
             "Reads for which less was fetched ahead, because the memory for read-ahead was used up";
         Gauge "eggs_mount_staged_bytes" ["medium"] "bytes":
             "Written bytes that wait on this host until they are published, in memory or on disk";
+        Counter "eggs_mount_staging_failures_total" [] "errors":
+            "Reads and writes of staged bytes that the disk of the cache directory has failed, or not answered in time";
         Histogram "eggs_mount_publication_seconds" ["outcome"] "seconds":
             "Time to store a version of a file; the outcome is published, conflict (the file was changed elsewhere first) or failed";
     }

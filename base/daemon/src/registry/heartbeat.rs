@@ -57,7 +57,7 @@ impl Registry {
         &self,
         report: impl FnMut() -> F,
         registered: impl FnOnce(),
-        answered: impl FnMut(Option<&pb::Error>) -> bool,
+        answered: impl FnMut(Result<&pb::Registered, &pb::Error>) -> bool,
         stop: CancellationToken,
     ) -> Result<(), RegistryCallError> {
         self.beat(report, registered, answered, &Notify::new(), stop).await
@@ -67,7 +67,7 @@ impl Registry {
         &self,
         mut report: impl FnMut() -> F,
         registered: impl FnOnce(),
-        mut answered: impl FnMut(Option<&pb::Error>) -> bool,
+        mut answered: impl FnMut(Result<&pb::Registered, &pb::Error>) -> bool,
         news: &Notify,
         stop: CancellationToken,
     ) -> Result<(), RegistryCallError> {
@@ -83,22 +83,22 @@ impl Registry {
                 () = stop.cancelled() => return Ok(()),
             };
             let result = match answer {
-                Ok(Answer::Registered(_)) => Ok(()),
+                Ok(Answer::Registered(answer)) => Ok(answer),
                 Ok(_) => Err(nonsense(&self.addresses(), "its reply is not a registration")),
                 Err(error) => Err(error),
             };
             let again = match &result {
-                Ok(()) => answered(None),
-                Err(RegistryCallError::Refused { error, .. }) => answered(Some(error)),
+                Ok(answer) => answered(Ok(answer)),
+                Err(RegistryCallError::Refused { error, .. }) => answered(Err(error)),
                 Err(_) => false,
             };
             if again && result.is_err() {
                 continue;
             }
             // A store that is refused as a copy of another one asks again, but less often.
-            let unhurried = result.as_ref().map_or_else(RegistryCallError::is_conflict, |()| true);
+            let unhurried = result.as_ref().map_or_else(RegistryCallError::is_conflict, |_| true);
             match result {
-                Ok(()) => {
+                Ok(_) => {
                     complaints = Complaints::default();
                     if let Some(registered) = registered.take() {
                         registered();

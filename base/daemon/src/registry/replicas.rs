@@ -259,10 +259,11 @@ async fn call(
     op: Op,
 ) -> Result<pb::RegistryReply, RegistryCallError> {
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
+    let timeout = if matches!(op, Op::CheckPurge(_)) { super::CHECK_TIMEOUT } else { ATTEMPT_TIMEOUT };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
-    let reply = tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request))
+    let reply = tokio::time::timeout(timeout, client.call(request))
         .await
-        .map_err(|_| unreachable(format!("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())))?
+        .map_err(|_| unreachable(format!("no answer within {} s", timeout.as_secs())))?
         .map_err(|status| match status.code() {
             tonic::Code::Unimplemented => nonsense(address, "it is not a shuckle"),
             // The first is how a closed cluster refuses a process that shows no pass.

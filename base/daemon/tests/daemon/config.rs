@@ -31,6 +31,12 @@ struct Settings {
     /// A number
     #[arg(long, default_value_t = 3)]
     copies: u8,
+    /// One of a pair
+    #[arg(long, requires = "key")]
+    certificate: Option<PathBuf>,
+    /// The other one
+    #[arg(long)]
+    key: Option<PathBuf>,
 }
 
 struct Case {
@@ -60,6 +66,27 @@ fn run(case: &Case) -> Result<Settings, String> {
 }
 
 const REQUIRED: &str = "data = '/file'\nsecret-file = '/s'\n";
+
+#[test]
+fn a_setting_requires_its_partner_wherever_both_come_from() {
+    let arguments: &[_] = &["--certificate=c"];
+    for lonely in [
+        Case { arguments, file: REQUIRED, ..EMPTY },
+        Case { environment: &[("EGGS_CERTIFICATE", "c")], file: REQUIRED, ..EMPTY },
+        Case { file: "data = '/d'\nsecret-file = '/s'\ncertificate = 'c'", ..EMPTY },
+    ] {
+        assert!(run(&lonely).unwrap_err().contains("--key"));
+    }
+    let pair = run(&Case { arguments, environment: &[("EGGS_KEY", "k")], file: REQUIRED }).unwrap();
+    assert_eq!(pair.certificate.zip(pair.key), Some(("c".into(), "k".into())));
+}
+
+#[test]
+fn paths_in_a_file_may_begin_with_a_tilde() {
+    let file = "data = '/d'\nsecret-file = '/s'\nkey = '~/k'\ncertificate = '~c'";
+    let settings = run(&Case { environment: &[("HOME", "/home/ann")], file, ..EMPTY }).unwrap();
+    assert_eq!(settings.certificate.zip(settings.key), Some(("~c".into(), "/home/ann/k".into())));
+}
 
 #[test]
 fn flags_win_over_environment_over_file_over_defaults() {
