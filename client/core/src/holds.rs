@@ -12,8 +12,9 @@
 //!
 //! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets
 //! as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one by one
-//! (`replay`).
+//! (`replay`), up to the first that fails.
 
+mod burial;
 mod holder;
 mod jobs;
 mod name_cache;
@@ -32,6 +33,7 @@ use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use self::holder::Holder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
+use self::name_cache::Name;
 use self::scope::Scope;
 pub use self::scope::changed_by;
 
@@ -81,6 +83,20 @@ pub struct Failure {
     pub error: pb::Error,
     /// The contents can be undeleted under this name.
     pub buried_as: Option<Bytes>,
+    /// The directory of `buried_as`.
+    pub buried_in: InodeId,
+}
+
+/// A queue has failed, and programs do not know yet. They may be about to remove the source of what was lost, so
+/// removals and renames are refused for a while (HO-7).
+#[derive(Debug)]
+struct Halt {
+    error: pb::Error,
+    /// What was asked for earlier is refused however long it has waited.
+    began: Sequence,
+    until: Duration,
+    /// When a program was told. What is asked for later is not refused.
+    acknowledged: Option<Sequence>,
 }
 
 /// What becomes of a read.
@@ -104,12 +120,14 @@ pub enum Change {
     Unforeseen,
 }
 
-/// A write that goes past the queue. Send it when the barrier has passed, and then call
-/// [`Holds::have_passed`].
+/// A write that goes past the queue. Send it when the barrier has passed, unless it has a
+/// [`Holds::refusal`]. Then call [`Holds::have_passed`].
 #[derive(Debug)]
 pub struct Bypass {
     pub after: Barrier,
     names: Vec<Place>,
+    asked: Sequence,
+    removes: bool,
 }
 
 /// When a change may be answered.
@@ -130,8 +148,6 @@ pub enum Urgency {
 /// The holds of one client.
 #[derive(Debug)]
 pub struct Holds {
-    /// Changes are answered before they are durable.
-    defers: bool,
     /// The name of the client, for people.
     name: String,
     holders: BTreeMap<ShardId, Holder>,
@@ -143,6 +159,8 @@ pub struct Holds {
 /// What all holders of a client share.
 #[derive(Debug, Default)]
 struct SharedState {
+    /// Changes are answered before they are durable.
+    defers: bool,
     token: u64,
     last: Sequence,
     /// Names that writes on their way may change. The empty name stands for the attributes of its inode.
@@ -153,6 +171,10 @@ struct SharedState {
     paused_until: Duration,
     outcomes: BTreeMap<Sequence, pb::WriteResult>,
     failures: Vec<Failure>,
+    failure_count: u64,
+    halt: Option<Halt>,
+    /// [`Holds::set_top`]
+    top: Option<InodeId>,
     /// The ids of inodes that were made late, by the ids that programs have seen.
     renumbered: BTreeMap<u64, u64>,
 }
@@ -175,7 +197,14 @@ impl SharedState {
         self.contended.insert(directory, now + HOLD_PAUSE);
     }
 
+    /// The refusal of a removal that was `asked` for then.
+    fn halted(&self, asked: Sequence, now: Duration) -> Option<pb::Error> {
+        let halt = self.halt.as_ref().filter(|halt| asked < halt.began || now < halt.until)?;
+        halt.acknowledged.is_none_or(|at| asked < at).then(|| halt.error.clone())
+    }
+
     fn fail(&mut self, failure: Failure) {
+        self.failure_count += 1;
         if self.failures.len() < FAILURES_MAX {
             self.failures.push(failure);
         }
@@ -185,12 +214,17 @@ impl SharedState {
 impl Holds {
     /// `token`: a random number. `defers`: changes are answered before they are durable.
     pub fn new(name: String, token: u64, defers: bool) -> Holds {
-        let shared = SharedState { token: token.max(1), ..SharedState::default() };
-        Holds { defers, name, holders: BTreeMap::new(), busy: BTreeMap::new(), shared }
+        let shared = SharedState { defers, token: token.max(1), ..SharedState::default() };
+        Holds { name, holders: BTreeMap::new(), busy: BTreeMap::new(), shared }
+    }
+
+    /// The client works below this directory, so it takes contents whose own directories are gone.
+    pub fn set_top(&mut self, top: InodeId) {
+        self.shared.top = Some(top);
     }
 
     pub fn defers(&self) -> bool {
-        self.defers
+        self.shared.defers
     }
 
     /// What walks, listings and writes show, to pass the holds of this client.
@@ -259,8 +293,13 @@ impl Holds {
 
     /// Queues a change if its result can be predicted. A directory that changes often is taken.
     pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
+        let is_halted = scope::removes(op) && self.shared.halted(self.shared.last, now.steady).is_some();
+        if is_halted || self.follows_other_queues(shard, op) {
+            return Change::Unforeseen;
+        }
         let mut is_taking = false;
-        for directory in scope::worth_holding(op, self.defers).filter(|directory| directory.shard() == shard)
+        for directory in
+            scope::worth_holding(op, self.shared.defers).filter(|directory| directory.shard() == shard)
         {
             // A change that is not predicted with its own urgency comes again with the usual one.
             if urgency == Urgency::Usual {
@@ -269,12 +308,29 @@ impl Holds {
             is_taking |= self.holders.get(&shard).is_some_and(|holder| holder.is_taking(directory));
         }
         match self.holders.get_mut(&shard) {
-            Some(_) if is_taking && self.defers => Change::Later,
+            Some(_) if is_taking && self.shared.defers => Change::Later,
             Some(holder) => {
-                let defers = self.defers || urgency == Urgency::Deferred;
+                let defers = self.shared.defers || urgency == Urgency::Deferred;
                 holder.change(op, urgency, defers, now, &mut self.shared)
             }
             None => Change::Unforeseen,
+        }
+    }
+
+    /// Queues have no order among each other. So a change that deletes a file waits for contents in the others,
+    /// which may be a copy of it (HO-7).
+    fn follows_other_queues(&mut self, shard: ShardId, op: &Op) -> bool {
+        if !self.shared.defers || !self.holders.iter().any(|(&of, holder)| of != shard && holder.bytes > 0) {
+            return false;
+        }
+        match op {
+            Op::Unlink(_) => true,
+            Op::Rename(pb::Rename { directory, new_name, .. })
+            | Op::LocalMove(pb::LocalMove { new_directory: directory, new_name, .. }) => {
+                let holder = self.holders.get_mut(&shard);
+                holder.is_none_or(|holder| holder.known.name(*directory, new_name) != Name::Absent)
+            }
+            _ => false,
         }
     }
 
@@ -299,7 +355,7 @@ impl Holds {
         }
         *changes += 1;
         // With a lease at hand, to take a directory costs no more than to send the change.
-        let is_worth_it = *changes >= CHANGES_BEFORE || (self.defers && holder.is_some());
+        let is_worth_it = *changes >= CHANGES_BEFORE || (self.shared.defers && holder.is_some());
         if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
             let shard = directory.shard();
             let shared = &mut self.shared;
@@ -339,7 +395,8 @@ impl Holds {
         let mut waits_for_all = false;
         for op in ops {
             let scope = scope::of(op);
-            waits_for_all |= matches!(scope, Scope::Handover | Scope::Unknown);
+            waits_for_all |=
+                matches!(scope, Scope::Handover | Scope::Unknown) || self.follows_other_queues(shard, op);
             if let Some(holder) = self.holders.get_mut(&shard) {
                 after = after.max(holder.make_way(&scope, now, &mut self.shared));
             }
@@ -349,7 +406,33 @@ impl Holds {
             *self.shared.passing.entry(place.clone()).or_default() += 1;
         }
         self.forget(&names);
-        Bypass { after: if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) }, names }
+        let after = if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) };
+        // A writer keeps unfinished contents with a link and an unlink, which is no removal.
+        Bypass { after, names, asked: self.shared.last, removes: ops.iter().all(scope::removes) }
+    }
+
+    /// Why a write whose barrier has passed must not be sent.
+    pub fn refusal(&self, bypass: &Bypass, now: Duration) -> Option<pb::Error> {
+        self.shared.halted(bypass.asked, now).filter(|_| bypass.removes)
+    }
+
+    /// The same for a transaction, with the barrier of [`Holds::transact`].
+    pub fn refusal_of_transaction(
+        &self,
+        op: &crossdir_request::Op,
+        barrier: Barrier,
+        now: Duration,
+    ) -> Option<pb::Error> {
+        use crossdir_request::Op::{Exchange, Move, Rmdir};
+        self.shared.halted(barrier.sequence, now).filter(|_| matches!(op, Rmdir(_) | Move(_) | Exchange(_)))
+    }
+
+    /// A program was told of the failures so far, so it may remove and rename again.
+    pub fn acknowledge_failures(&mut self) {
+        let sequence = self.shared.next_sequence();
+        if let Some(halt) = &mut self.shared.halt {
+            halt.acknowledged.get_or_insert(sequence);
+        }
     }
 
     /// `is_answered`: if not, the write may still happen. Then all holds are given up, and later ones do not
@@ -419,6 +502,11 @@ impl Holds {
         std::mem::take(&mut self.shared.failures)
     }
 
+    /// The number of all failures so far, also of those that were taken.
+    pub fn failure_count(&self) -> u64 {
+        self.shared.failure_count
+    }
+
     /// The names whose changes were answered, and are still queued.
     pub fn unsent(&self) -> Vec<(InodeId, Bytes)> {
         self.holders.values().flat_map(Holder::unsent).collect()
@@ -427,7 +515,7 @@ impl Holds {
     /// The jobs to begin now. Call this after every other call that may have made some, and at
     /// [`Holds::due_at`].
     pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
-        self.holders.values_mut().for_each(|holder| holder.skip_late(&mut self.shared));
+        self.holders.values_mut().for_each(|holder| holder.skip_late(now, &mut self.shared));
         self.holders.values_mut().flat_map(|holder| holder.jobs(&self.name, now, &self.shared)).collect()
     }
 
@@ -436,7 +524,7 @@ impl Holds {
     }
 
     pub fn done(&mut self, id: JobId, done: Done, now: Duration) {
-        let shard = id.shard;
+        let shard = id.holder_shard;
         let Some(holder) = self.holders.get_mut(&shard) else { return };
         holder.done(id, done, now, &mut self.shared);
         if holder.is_over() {

@@ -132,6 +132,16 @@ pub enum Storage {
 }
 
 impl Storage {
+    /// The bytes of all blocks, with the parity.
+    pub fn block_bytes(&self) -> u64 {
+        match self {
+            Storage::Inline => 0,
+            Storage::Blocks { layout, .. } => {
+                u64::from(layout.block_size()) * u64::from(layout.data + layout.parity)
+            }
+        }
+    }
+
     /// How a span that was cut for disks is stored in a bucket.
     pub fn object(size: u32) -> Result<Storage, LayoutError> {
         Ok(Storage::Blocks {

@@ -72,6 +72,7 @@ pub mod keepalive;
 pub mod latency;
 pub mod layout;
 pub mod lease;
+pub mod needs;
 pub mod offline;
 pub mod peers;
 pub mod pieces;

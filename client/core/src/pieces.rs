@@ -9,6 +9,7 @@
 
 mod catalog;
 mod extents;
+mod holes;
 mod lending;
 mod plan;
 mod sums;

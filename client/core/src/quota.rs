@@ -114,12 +114,23 @@ impl Budgets {
 
     /// Takes `more` from all of these quotas, or from none. `asked`: when the caller first asked for it.
     pub fn take(&mut self, quotas: &[InodeId], more: Amount, asked: Duration) -> Admission {
+        self.take_without(quotas, more, Amount::default(), asked)
+    }
+
+    /// As [`Budgets::take`], as if `leaving` were not in use.
+    pub fn take_without(
+        &mut self,
+        quotas: &[InodeId],
+        more: Amount,
+        leaving: Amount,
+        asked: Duration,
+    ) -> Admission {
         if more == Amount::default() {
             return Admission::Taken;
         }
         for &directory in quotas {
             let account = self.account(directory);
-            let used = account.used.plus(account.pending);
+            let used = account.used.plus(account.pending).minus(leaving);
             let Some(counted_at) = account.counted_at else { return Admission::Count(directory) };
             match Limit::exceeded(&account.quota, used, more) {
                 Some(_) if counted_at < asked => return Admission::Count(directory),

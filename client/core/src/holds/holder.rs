@@ -10,6 +10,7 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
+use super::burial::Destinations;
 use super::jobs::Task;
 use super::name_cache::{Directory, Known, Listed};
 use super::predict::{Kind, Prediction, Predictor};
@@ -60,8 +61,14 @@ pub(super) struct Queued {
     pub caller: Caller,
     /// Its contents still need blocks.
     pub unstored: Option<pb::Policies>,
-    /// What it was before it got them under the lease.
+    /// What it was before it got them.
     pub stored_from: Option<(pb::PutSmall, pb::Policies)>,
+    /// It got them under the lease, which may be long ago.
+    pub may_have_expired: bool,
+    /// [`Prediction::unchanged`]
+    pub unchanged: Option<pb::Unchanged>,
+    /// The directory whose dead map has its contents.
+    pub buried_in: Option<InodeId>,
     /// The empty version that its contents replace.
     pub placeholder: Option<InodeId>,
     pub bytes: usize,
@@ -79,6 +86,21 @@ pub(super) enum Caller {
 impl Item {
     pub fn change(&self) -> Option<&Queued> {
         if let What::Change(change) = &self.what { Some(change) } else { None }
+    }
+
+    pub fn change_mut(&mut self) -> Option<&mut Queued> {
+        if let What::Change(change) = &mut self.what { Some(change) } else { None }
+    }
+
+    /// Drops the blocks that its contents have got, if any, so that they are stored again.
+    pub fn store_again(&mut self) {
+        if let What::Change(change) = &mut self.what
+            && let Some((put, policies)) = change.stored_from.take()
+        {
+            self.op = Op::PutSmall(put);
+            change.unstored = Some(policies);
+            change.may_have_expired = false;
+        }
     }
 
     /// Whether a program relies on it. A placeholder has nothing to lose.
@@ -114,6 +136,7 @@ pub(super) struct Holder {
     pub seen: u64,
     pub running: BTreeSet<Task>,
     pub known: Known,
+    pub burials: Destinations,
     pub queue: VecDeque<Item>,
     pub bytes: usize,
     pub ids: BTreeMap<usize, Ids>,
@@ -140,6 +163,7 @@ impl Holder {
             seen: 0,
             running: BTreeSet::new(),
             known: Known::default(),
+            burials: Destinations::default(),
             queue: VecDeque::new(),
             bytes: 0,
             ids: BTreeMap::new(),
@@ -237,7 +261,9 @@ impl Holder {
                 ranges.front_mut()?.next().map(InodeId)
             },
         };
-        let Some(Prediction { result, inode }) = predictor.of(&mut op) else { return Change::Unforeseen };
+        let Some(Prediction { result, inode, unchanged }) = predictor.of(&mut op) else {
+            return Change::Unforeseen;
+        };
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
         let waits = !defers || is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
@@ -245,9 +271,22 @@ impl Holder {
         let caller = if waits { Caller::Waits } else { Caller::Answered };
         let step = if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply };
         let placeholder = placeholder.filter(|_| bytes > 0);
-        let stored_from = None;
-        let change =
-            Queued { result: result.clone(), inode, caller, unstored, stored_from, placeholder, bytes, step };
+        let change = Queued {
+            result: result.clone(),
+            inode,
+            caller,
+            unstored,
+            stored_from: None,
+            may_have_expired: false,
+            unchanged,
+            buried_in: None,
+            placeholder,
+            bytes,
+            step,
+        };
+        if let Op::LocalMkdir(op) = &op {
+            self.burials.learn_parent(inode, InodeId(op.parent));
+        }
         self.queue.push_back(Item {
             sequence,
             op,
@@ -338,8 +377,8 @@ impl Holder {
     }
 
     pub fn abandon(&mut self, sequence: Sequence) {
-        if let Some(What::Change(change)) =
-            self.queue.iter_mut().find(|item| item.sequence == sequence).map(|item| &mut item.what)
+        if let Some(change) =
+            self.queue.iter_mut().find(|item| item.sequence == sequence).and_then(Item::change_mut)
         {
             change.caller = Caller::Gone;
             self.go_late();

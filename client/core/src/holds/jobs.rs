@@ -55,6 +55,8 @@ pub(super) enum Purpose {
     Batch(usize),
     /// The first item of the queue.
     Late,
+    /// The contents of the first item go to a dead map on this shard.
+    Burial(ShardId),
 }
 
 impl Purpose {
@@ -64,7 +66,7 @@ impl Purpose {
             Purpose::Recalls => Task::Recalls,
             Purpose::Page(..) => Task::Page,
             Purpose::Store { .. } => Task::Store,
-            Purpose::Batch(_) | Purpose::Late => Task::Queue,
+            Purpose::Batch(_) | Purpose::Late | Purpose::Burial(_) => Task::Queue,
         }
     }
 }
@@ -72,7 +74,9 @@ impl Purpose {
 /// Goes back with the end of its job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobId {
+    /// Where its request goes.
     pub shard: ShardId,
+    pub(super) holder_shard: ShardId,
     holder: Sequence,
     purpose: Purpose,
 }
@@ -111,6 +115,8 @@ pub struct Unstored {
     /// For the write that begins them.
     pub token: u64,
     pub queue: Option<pb::Queue>,
+    /// A lack of space is tried again for some seconds, since disks may be restarting.
+    pub waits_for_space: bool,
 }
 
 #[derive(Debug)]
@@ -149,7 +155,7 @@ pub(super) fn refusal(result: &pb::WriteResult) -> Option<&pb::Error> {
 impl Holder {
     pub(super) fn write(&self, ops: Vec<Op>, queue: Option<pb::Queue>, patience: Patience) -> Work {
         let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-        Work::Write(pb::Write { ops, token: self.token, queue }, patience)
+        Work::Write(pb::Write { ops, token: self.token, queue, unchanged: None }, patience)
     }
 
     pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {
@@ -159,7 +165,8 @@ impl Holder {
             let job = match (task, self.lease) {
                 _ if self.running.contains(&task) => None,
                 (Task::Lease, _) => self.keep_lease(name, now),
-                (Task::Store, Some((lease, _))) => self.store(lease, now, shared),
+                (Task::Store, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.store_late(shared),
+                (Task::Store, Some((lease, _))) => self.store(lease, now),
                 (Task::Queue, Some(_)) if matches!(self.phase, Phase::Late(_)) => self.next_late(shared),
                 (Task::Queue, Some((lease, _))) => self.batch(lease, now),
                 (Task::Recalls, Some((lease, _))) if matches!(self.phase, Phase::Holding) => {
@@ -172,7 +179,9 @@ impl Holder {
             };
             if let Some((purpose, work)) = job {
                 self.running.insert(task);
-                jobs.push(Job { id: JobId { shard: self.shard, holder: self.began, purpose }, work });
+                let shard = if let Purpose::Burial(shard) = purpose { shard } else { self.shard };
+                let id = JobId { shard, holder_shard: self.shard, holder: self.began, purpose };
+                jobs.push(Job { id, work });
             }
         }
         jobs
@@ -209,7 +218,8 @@ impl Holder {
         if now >= self.pruned_at + FILES_KNOWN_FOR / 2 {
             self.pruned_at = now;
             self.known.prune(self.queue.front().map(|item| item.sequence), now);
-            if (self.queue.is_empty() && now >= self.used_at + IDLE_FOR) || self.known.count() > NAMES_MAX {
+            let names = self.known.count() + self.burials.count();
+            if (self.queue.is_empty() && now >= self.used_at + IDLE_FOR) || names > NAMES_MAX {
                 self.retire();
             }
         }
@@ -255,7 +265,7 @@ impl Holder {
     }
 
     /// The next contents that need blocks, as far as they have the same policies.
-    fn store(&self, lease: u64, now: Duration, shared: &SharedState) -> Option<(Purpose, Work)> {
+    fn store(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
         let mut unstored = self.to_store().peekable();
         let policies = unstored.peek().filter(|first| self.is_due(first, now))?.change()?.unstored.clone()?;
         let mut sequences = Vec::new();
@@ -273,15 +283,9 @@ impl Holder {
             files.push(file.clone());
             ops.push(pb::Queued { lease, shown_at: change.result.time, inode: change.inode.0 });
         }
-        let mut queue = Some(pb::Queue { ops });
-        if matches!(self.phase, Phase::Late(_)) {
-            files.iter_mut().for_each(|file| file.directory = shared.real(file.directory));
-            queue = None;
-        }
-        Some((
-            Purpose::Store { sequences, is_late: queue.is_none() },
-            Work::Store(Unstored { files, policies, token: self.token, queue }),
-        ))
+        let queue = Some(pb::Queue { ops });
+        let unstored = Unstored { files, policies, token: self.token, queue, waits_for_space: false };
+        Some((Purpose::Store { sequences, is_late: false }, Work::Store(unstored)))
     }
 
     fn batch(&self, lease: u64, now: Duration) -> Option<(Purpose, Work)> {
@@ -340,12 +344,12 @@ impl Holder {
             (Purpose::Batch(count), Done::Written(results)) if results.len() == count => {
                 self.on_queue_reply(results, now, shared);
             }
-            (Purpose::Late, done) => self.on_replay_reply(done, shared),
+            (Purpose::Late | Purpose::Burial(_), done) => self.on_replay_reply(done, shared),
             // Without recalls, others would wait for ever.
             (Purpose::Recalls, _) => self.retire(),
             (Purpose::Store { .. } | Purpose::Batch(_), _) => self.go_late(),
         }
-        self.skip_late(shared);
+        self.skip_late(now, shared);
     }
 
     fn on_lease_reply(&mut self, sent: Duration, done: &Done, now: Duration, shared: &mut SharedState) {
@@ -357,6 +361,8 @@ impl Holder {
             }
             // Nothing was predicted yet.
             (_, None) => (self.phase, shared.paused_until) = (Phase::Over, now + HOLD_PAUSE),
+            // A release is overdue. The lease goes on if that is sent in time (HO-6).
+            _ if result.is_some_and(is_busy) => {}
             (Some(_), Some(_)) => self.go_late(),
             (None, Some(_)) => {}
         }
@@ -388,11 +394,12 @@ impl Holder {
                     let directory = put.directory;
                     let expected = put.expected;
                     let appends = put.appends;
-                    let policies = change.unstored.take().filter(|_| !is_late);
+                    let policies = change.unstored.take();
+                    change.may_have_expired = !is_late;
                     change.stored_from = policies.map(|policies| (std::mem::take(put), policies));
                     *op = Op::LinkEden(pb::LinkEden { directory, expected, appends, ..link });
                 }
-                (Err(Some(error)), _) if is_late => self.give_up(error, shared),
+                (Err(Some(error)), _) if is_late => self.on_late_refusal(error, shared),
                 _ => {
                     shared.paused_until = now + HOLD_PAUSE;
                     self.go_late();
@@ -452,6 +459,9 @@ impl Holder {
             shared.leave_alone(inode, now);
             return self.drop_directory(inode);
         };
+        if let Some(parent) = reply.attributes.as_ref().and_then(|it| it.parent) {
+            self.burials.learn_parent(inode, InodeId(parent));
+        }
         directory.listed = Listed::Until(Bytes::new());
         directory.add_page(&reply.entries, reply.more);
         directory.areas = reply.attributes.as_ref().map(|it| it.areas.clone()).unwrap_or_default();

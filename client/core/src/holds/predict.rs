@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{InodeId, acl, pb};
 
 use super::Sequence;
 use super::name_cache::{Directory, Inode, Known, Listed, Name};
@@ -43,6 +43,8 @@ pub(super) struct Prediction {
     pub result: Written,
     /// The inode that the change makes, or else the one that it changes.
     pub inode: InodeId,
+    /// The condition for applying it late, if the operation has no field for that.
+    pub unchanged: Option<pb::Unchanged>,
 }
 
 /// A name that leads to something other than a hard link.
@@ -78,11 +80,11 @@ impl Predictor<'_> {
         }
     }
 
-    fn put(&mut self, op: &pb::PutSmall) -> Option<Prediction> {
+    fn put(&mut self, op: &mut pb::PutSmall) -> Option<Prediction> {
         let given = op.attributes.unwrap_or_default();
         let more = op.more.clone().unwrap_or_default();
         let is_plain =
-            op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && more.xattrs.is_empty();
+            op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && has_only_short_acls(&more);
         let (kind, fits) = match op.symlink {
             true => (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0)),
             false if self.has_blocks => (Kind::WithBlocks, true),
@@ -101,6 +103,8 @@ impl Predictor<'_> {
             _ => return None,
         };
         let inode = (self.new_inode)(kind)?;
+        // A file that is made late keeps the mtime that was shown.
+        op.attributes = Some(pb::NewAttributes { mtime: given.mtime.or(Some(self.at)), ..given });
         self.make(pb::Attributes {
             size: op.bytes.len() as u64,
             crc: Some(crc32fast::hash(&op.bytes)),
@@ -126,7 +130,7 @@ impl Predictor<'_> {
     fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Prediction> {
         let [name] = &op.names[..] else { return None };
         let more = op.more.clone().unwrap_or_default();
-        if !more.xattrs.is_empty() || more.scratch || self.known.name(op.parent, name) != Name::Absent {
+        if !has_only_short_acls(&more) || more.scratch || self.known.name(op.parent, name) != Name::Absent {
             return None;
         }
         let inode = (self.new_inode)(Kind::Directory)?;
@@ -143,7 +147,7 @@ impl Predictor<'_> {
         self.give(op.parent, name, Some(inode));
         self.touch(op.parent);
         let reply = pb::LocalMkdirReply { inode: inode.0, placing: self.placing.into(), weight: 0 };
-        Some(Prediction { result: Written::LocalMkdir(reply), inode })
+        Some(Prediction { result: Written::LocalMkdir(reply), inode, unchanged: None })
     }
 
     fn unlink(&mut self, op: &mut pb::Unlink) -> Option<Prediction> {
@@ -157,7 +161,9 @@ impl Predictor<'_> {
         let inode = plain(self.known.name(op.parent, &op.name)).filter(|target| target.0 == op.target)?;
         // Its owner differs while it is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
-        self.known.directories.get(&inode).filter(|directory| directory.is_empty())?;
+        // Not every caller may remove a directory that has policies.
+        let is_plain = |directory: &&Directory| directory.policies == pb::Policies::default();
+        self.known.directories.get(&inode).filter(is_plain).filter(|directory| directory.is_empty())?;
         self.known.directories.remove(&inode);
         Some(self.remove(op.parent, &op.name, inode))
     }
@@ -166,7 +172,7 @@ impl Predictor<'_> {
         self.give(directory, name, None);
         self.touch(directory);
         self.change(inode).attributes = None;
-        Prediction { result: Written::Done(pb::Done {}), inode }
+        Prediction { result: Written::Done(pb::Done {}), inode, unchanged: None }
     }
 
     /// `target`: what the old name must lead to, or 0.
@@ -194,7 +200,9 @@ impl Predictor<'_> {
         self.touch(to.0);
         let at = self.at;
         self.change(inode).attributes.iter_mut().for_each(|attributes| attributes.changed_at = at);
-        Some(self.linked(inode, replaced))
+        let seen =
+            pb::Unchanged { moved: inode.0, replaced: replaced.map_or(0, |old| old.0), ..Default::default() };
+        Some(Prediction { unchanged: Some(seen), ..self.linked(inode, replaced) })
     }
 
     fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Prediction> {
@@ -204,13 +212,15 @@ impl Predictor<'_> {
         let at = self.at;
         self.known.attributes(inode).filter(|_| is_plain)?;
         let attributes = self.change(inode).attributes.as_mut()?;
+        let pb::Attributes { mode, uid, gid, mtime, .. } = *attributes;
+        let unchanged = Some(pb::Unchanged { mode, uid, gid, mtime, ..Default::default() });
         attributes.mode = op.mode.map_or(attributes.mode, |mode| mode & PERMISSIONS);
         attributes.uid = op.uid.unwrap_or(attributes.uid);
         attributes.gid = op.gid.unwrap_or(attributes.gid);
         attributes.mtime = op.mtime.unwrap_or(attributes.mtime);
         attributes.atime = op.atime.unwrap_or(attributes.atime);
         attributes.changed_at = at;
-        Some(Prediction { result: Written::Done(pb::Done {}), inode })
+        Some(Prediction { result: Written::Done(pb::Done {}), inode, unchanged })
     }
 
     fn new_attributes(
@@ -226,6 +236,7 @@ impl Predictor<'_> {
             mode: given.mode & PERMISSIONS,
             uid: given.uid,
             gid: given.gid,
+            xattrs: more.xattrs.clone(),
             created_at: self.at,
             changed_at: self.at,
             ..Default::default()
@@ -235,7 +246,7 @@ impl Predictor<'_> {
     fn linked(&self, inode: InodeId, replaced: Option<InodeId>) -> Prediction {
         let reply =
             pb::LinkReply { inode: inode.0, replaced: replaced.map_or(0, |old| old.0), created_at: self.at };
-        Prediction { result: Written::Link(reply), inode }
+        Prediction { result: Written::Link(reply), inode, unchanged: None }
     }
 
     fn give(&mut self, directory: u64, name: &Bytes, target: Option<InodeId>) {
@@ -266,4 +277,12 @@ impl Predictor<'_> {
         known.changed_at = self.now;
         known
     }
+}
+
+/// A default ACL must not slow down every creation below it. Other extended attributes may be long, or have a meaning for the shard.
+fn has_only_short_acls(more: &pb::MoreAttributes) -> bool {
+    /// Some 60 entries. A queue counts contents but not attributes.
+    const ACL_BYTES_MAX: usize = 512;
+    more.xattrs.is_sorted_by(|one, next| one.name < next.name)
+        && more.xattrs.iter().all(|xattr| acl::is_acl(&xattr.name) && xattr.value.len() <= ACL_BYTES_MAX)
 }

@@ -73,6 +73,19 @@ pub fn changed_by(op: &Op) -> Option<Vec<(InodeId, Bytes)>> {
     Some(of(op)).filter(|scope| !matches!(scope, Scope::Unknown)).map(Scope::into_names)
 }
 
+/// Whether a write takes a name from a file or directory.
+pub(super) fn removes(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::Unlink(_)
+            | Op::LocalRmdir(_)
+            | Op::Rename(_)
+            | Op::LocalMove(_)
+            | Op::Exchange(_)
+            | Op::LocalExchange(_)
+    )
+}
+
 /// The directories in which a hold would make such changes faster. Unless changes are deferred, it only saves
 /// the look-up of a new name.
 pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = InodeId> {

@@ -99,6 +99,7 @@ pub struct Catalog {
 #[derive(Debug, Default)]
 pub(super) struct KnownFile {
     pub sum: Crc,
+    pub hole_bytes: u64,
     /// `None`: its spans are its contents.
     pub composition: Option<pb::Composition>,
     /// From the first on.
@@ -177,6 +178,7 @@ impl Catalog {
             pb::Composed { spans: opened.spans, all_spans: opened.all_spans, ..pb::Composed::default() };
         let pb::Composed { composition, pieces, spans, all_spans } = opened.composed.unwrap_or(plain);
         let mut known = KnownFile { sum, composition, is_used: true, ..KnownFile::default() };
+        known.hole_bytes = attributes.hole_bytes.min(attributes.size);
         let spans = check_page(spans, 0, false, known.own().length, all_spans)?;
         self.added += FILE_BYTES + known.add_spans(spans) + known.add_pieces(file, &pieces)?;
         // Another read may have added it, and more of its pieces.

@@ -78,6 +78,7 @@ impl Lending {
             receipts: self.foreign_lenders(page).iter().map(|lender| self.receipts[lender]).collect(),
             keeps: self.plan.keeps,
             restripe: self.plan.restripe,
+            hole_bytes: if page.len() < rest.len() { 0 } else { self.plan.hole_bytes },
         };
         if page.len() < rest.len() { LendingStep::Add(pieces) } else { LendingStep::Link(pieces) }
     }

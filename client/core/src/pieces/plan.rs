@@ -95,6 +95,8 @@ pub struct Plan {
     own: Crc,
     pub(super) keeps: u64,
     pub(super) restripe: bool,
+    /// Without those in the own spans, which the shard counts.
+    pub(super) hole_bytes: u64,
 }
 
 impl Recipe {
@@ -164,13 +166,15 @@ impl Recipe {
         let is_deep = [depth(&self.pieces), depth(&merged)] == [limits.depth_max / 2; 2];
         let is_due = is_deep
             || keeps > size.saturating_mul(limits.keeps_factor).saturating_add(limits.keeps_slack_bytes);
-        if borrowed <= limits.small_bytes
+        let plan = if borrowed <= limits.small_bytes
             || (is_due && borrowed <= limits.copy_bytes_max)
             || depth(&merged) > limits.depth_max
         {
-            return Ok(self.copying(&self.pieces, &self.sources, own.length + borrowed, false));
-        }
-        Ok(self.copying(&merged, &self.gathered(&merged), keeps, is_due))
+            self.copying(&self.pieces, &self.sources, own.length + borrowed, false)
+        } else {
+            self.copying(&merged, &self.gathered(&merged), keeps, is_due)
+        };
+        Ok(Plan { hole_bytes: catalog.hole_bytes(&self.pieces, &plan.copies)?, ..plan })
     }
 
     fn find_sums(&mut self, catalog: &mut Catalog) -> Result<(), Lack> {
@@ -259,7 +263,8 @@ impl Recipe {
 
     fn copying(&self, pieces: &[Piece], copied: &BTreeSet<InodeId>, keeps: u64, restripe: bool) -> Plan {
         let (direct, own) = (self.pieces.clone(), self.own);
-        let mut plan = Plan { pieces: Vec::new(), direct, copies: Vec::new(), own, keeps, restripe };
+        let mut plan =
+            Plan { pieces: Vec::new(), direct, copies: Vec::new(), own, keeps, restripe, hole_bytes: 0 };
         for &(mut piece) in pieces {
             if let Some(lender) = piece.lender().filter(|lender| copied.contains(lender)) {
                 plan.copies.push((lender, piece.in_source()));

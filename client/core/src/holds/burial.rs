@@ -1,0 +1,94 @@
+//! Where the contents of a queued file go if it cannot get its name: to the dead map of its directory, or else of
+//! a known one above it, the top of the client's tree, or the root (HO-7).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_proto::limits::NAME_BYTES_MAX;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::policy::DEFAULT_SPAN_BYTES;
+use eggs_proto::{InodeId, pb};
+
+/// Chooses the directory of a burial. Ids are those that programs have seen.
+#[derive(Debug, Default)]
+pub(super) struct Destinations {
+    parents: BTreeMap<InodeId, InodeId>,
+    /// Directories that were removed or never made, each with the one to try instead. It has no cycle.
+    substitutes: BTreeMap<InodeId, InodeId>,
+}
+
+impl Destinations {
+    pub fn learn_parent(&mut self, directory: InodeId, parent: InodeId) {
+        self.parents.insert(directory, parent);
+    }
+
+    pub fn count(&self) -> usize {
+        self.parents.len()
+    }
+
+    pub fn directory_for(&self, mut directory: InodeId) -> InodeId {
+        while let Some(&substitute) = self.substitutes.get(&directory) {
+            directory = substitute;
+        }
+        directory
+    }
+
+    /// The result of [`Destinations::directory_for`] does not exist. Returns whether there is another to try.
+    pub fn go_up(&mut self, directory: InodeId, top: Option<InodeId>) -> bool {
+        let missing = self.directory_for(directory);
+        if missing == InodeId::ROOT {
+            return false;
+        }
+        let parent = self.parents.get(&missing).copied();
+        // Directories may have been moved since their parents were learned.
+        let above = parent.into_iter().chain(top).map(|it| self.directory_for(it)).find(|&it| it != missing);
+        self.substitutes.insert(missing, above.unwrap_or(InodeId::ROOT));
+        true
+    }
+}
+
+/// No other file has this name, so the burial unlinks nothing else.
+pub(super) fn name(name: &[u8], inode: InodeId) -> Bytes {
+    let suffix = format!(".{:x}.unfinished", inode.0);
+    [&name[..name.len().min(NAME_BYTES_MAX - suffix.len())], suffix.as_bytes()].concat().into()
+}
+
+/// The operations that put the contents of a file into the dead map of `destination`.
+pub(super) fn operations(mut op: Op, inode: InodeId, destination: InodeId) -> Option<Vec<Op>> {
+    let (Op::PutSmall(pb::PutSmall { directory, name, replace, expected, appends, .. })
+    | Op::LinkEden(pb::LinkEden { directory, name, replace, expected, appends, .. })) = &mut op
+    else {
+        return None;
+    };
+    *directory = destination.0;
+    *name = self::name(name, inode);
+    *replace = pb::Replace::Refuse.into();
+    *expected = 0;
+    *appends = false;
+    let unlink =
+        Op::Unlink(pb::Unlink { directory: destination.0, name: name.clone(), ..Default::default() });
+    Some(vec![op, unlink])
+}
+
+/// The layout for contents whose own is refused: it needs the fewest disks, and survives the loss of one.
+pub(super) fn last_layout() -> pb::SpanPolicy {
+    pb::SpanPolicy { rules: vec![pb::SpanRule { max_size: DEFAULT_SPAN_BYTES, data: 1, parity: 1 }] }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parents_are_tried_then_the_top_and_then_the_root() {
+        let [own, parent, top] = [11, 12, 13].map(InodeId);
+        let mut burials = Destinations::default();
+        burials.learn_parent(own, parent);
+        burials.learn_parent(parent, own);
+        for next in [parent, top, InodeId::ROOT] {
+            assert!(burials.go_up(own, Some(top)));
+            assert_eq!(burials.directory_for(own), next);
+        }
+        assert!(!burials.go_up(own, Some(top)));
+    }
+}

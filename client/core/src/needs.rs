@@ -1,0 +1,259 @@
+//! Who still needs a version of a file (ADR 0057).
+//!
+//! [`Need`] lists what can need a version, [`Destroyer`] what can take something from it, and [`Destroyer::owes`] what each must do about
+//! each. The caller gathers the facts about a dead entry in a [`Version`], and [`Version::spared_from`] decides.
+//!
+//! Shards check again what they can see themselves, because facts change between the question and the command.
+
+pub mod older;
+pub mod open_files;
+pub mod redundancy;
+
+use eggs_proto::pb::{Attributes, DeadEntry, Entry, Pin};
+use eggs_proto::{InodeId, Time};
+
+use crate::retention::{Rule, Verdict};
+
+/// What can need a version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// A living name leads to it.
+    Name,
+    /// The retention of the directory in which it was deleted or replaced.
+    Retention,
+    /// A name that it had before it was moved, under the retention of that name's directory. An admin of that directory overrides it.
+    OldName,
+    /// Another hard link, living or deleted, has it in its history.
+    HardLink,
+    /// Another file has pieces of it.
+    Borrower,
+    /// A snapshot has it under any of its names, or is reached through it.
+    Snapshot,
+    /// A program writes, reads or follows it.
+    InUse,
+}
+
+impl Need {
+    /// If a version has several needs, the first is reported.
+    pub const ALL: [Need; 7] = [
+        Need::Name,
+        Need::Retention,
+        Need::HardLink,
+        Need::Snapshot,
+        Need::InUse,
+        Need::OldName,
+        Need::Borrower,
+    ];
+
+    /// Its name in messages between programs, and in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Need::Name => "name",
+            Need::Retention => "retention",
+            Need::OldName => "old_name",
+            Need::HardLink => "hard_link",
+            Need::Borrower => "borrower",
+            Need::Snapshot => "snapshot",
+            Need::InUse => "in_use",
+        }
+    }
+
+    /// Completes "kept by".
+    pub fn keeper(self) -> &'static str {
+        match self {
+            Need::Name => "a living name",
+            Need::Retention => "retention",
+            Need::OldName => "the retention of a former name",
+            Need::HardLink => "another hard link",
+            Need::Borrower => "a file with shared contents",
+            Need::Snapshot => "a snapshot",
+            Need::InUse => "a running program",
+        }
+    }
+}
+
+/// What removes versions, or changes how they are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Destroyer {
+    Purge,
+    Collection,
+    Restripe,
+    Tiering,
+}
+
+/// What a destroyer must do about a need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// It leaves the version and its entry.
+    Spare,
+    /// It may go ahead, but the contents stay readable for what needs them.
+    KeepContents,
+    /// It may store the version differently, with no less redundancy than the need asks for.
+    KeepRedundancy,
+    Nothing,
+}
+
+impl Destroyer {
+    pub const ALL: [Destroyer; 4] =
+        [Destroyer::Purge, Destroyer::Collection, Destroyer::Restripe, Destroyer::Tiering];
+
+    pub fn owes(self, need: Need) -> Duty {
+        match self {
+            Destroyer::Purge | Destroyer::Collection => match need {
+                // Ending that early is what a purge is for.
+                Need::Retention if self == Destroyer::Purge => Duty::Nothing,
+                // No dead entry owns what has a name (SH-16), and a lender stays without one (LN-1).
+                Need::Name | Need::Borrower => Duty::KeepContents,
+                Need::Retention | Need::OldName | Need::HardLink | Need::Snapshot | Need::InUse => {
+                    Duty::Spare
+                }
+            },
+            Destroyer::Restripe | Destroyer::Tiering => match need {
+                Need::InUse => Duty::KeepContents,
+                // People archive files by moving them, and history alone must not keep the disks full.
+                Need::OldName if self == Destroyer::Tiering => Duty::KeepContents,
+                Need::Name
+                | Need::Retention
+                | Need::OldName
+                | Need::HardLink
+                | Need::Borrower
+                | Need::Snapshot => Duty::KeepRedundancy,
+            },
+        }
+    }
+}
+
+/// Why a version is spared. A time says how long that lasts at least.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Reason {
+    Retention(Time),
+    OldName(DeadEntry, Time),
+    HardLink,
+    Snapshot(Pin),
+    InUse(Time),
+}
+
+impl Reason {
+    pub fn need(&self) -> Need {
+        match self {
+            Reason::Retention(_) => Need::Retention,
+            Reason::OldName(..) => Need::OldName,
+            Reason::HardLink => Need::HardLink,
+            Reason::Snapshot(_) => Need::Snapshot,
+            Reason::InUse(_) => Need::InUse,
+        }
+    }
+}
+
+/// A dead entry, and what keeps it in its directory.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DeadName {
+    pub directory: InodeId,
+    pub entry: DeadEntry,
+    pub owned: bool,
+    /// Until when policies keep it, if they still do.
+    pub kept_until: Option<Time>,
+    /// A snapshot that has it, or is reached through it.
+    pub pin: Option<Pin>,
+    /// The user who purges may remove the history of its directory, too.
+    pub is_covered: bool,
+}
+
+impl DeadName {
+    /// `way` is the snapshot that is reached through the entry (GC-9). `newer` is as in [`Rule::judge`].
+    pub fn new(
+        directory: InodeId,
+        entry: &Entry,
+        rule: &Rule,
+        way: Option<&Pin>,
+        newer: u32,
+        now: Time,
+    ) -> DeadName {
+        let created_at = Time(entry.created_at);
+        let died_at = Time(entry.died_at);
+        let kept_until = match rule.judge(created_at, died_at, newer, now) {
+            Verdict::Stays(until) => Some(until),
+            Verdict::Goes | Verdict::Pinned(_) => None,
+        };
+        DeadName { kept_until, ..DeadName::expired(directory, entry, rule.pin(created_at, died_at).or(way)) }
+    }
+
+    /// An entry that no policy keeps.
+    pub fn expired(directory: InodeId, entry: &Entry, pin: Option<&Pin>) -> DeadName {
+        let Entry { died_at, target, owned, .. } = *entry;
+        let entry = DeadEntry { directory: directory.0, name: entry.name.clone(), died_at, target };
+        DeadName { directory, entry, owned, kept_until: None, pin: pin.cloned(), is_covered: false }
+    }
+
+    pub fn is_kept(&self) -> bool {
+        self.kept_until.is_some() || self.pin.is_some()
+    }
+}
+
+/// The entry that an inode had before it was moved or undeleted to this one. It may be gone.
+pub fn older_name(entry: &Entry) -> Option<DeadEntry> {
+    let older = entry.came_from.as_ref()?;
+    let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
+    Some(DeadEntry { directory: older.directory, name: older.name.clone(), died_at, target: entry.target })
+}
+
+/// The facts about a dead entry that decide whether it may go.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Version {
+    pub name: DeadName,
+    /// The names that its inode had before, newest first. Only the last name owns the inode, but the others lead back from there, so
+    /// each is needed while an older one is.
+    pub older: Vec<DeadName>,
+    /// The file that the entry owns.
+    pub file: Option<Attributes>,
+    /// Of an old version of a file with hard links: how many of these, living or deleted, a purge does not cover. For the collector,
+    /// their retention is in the rule of the anchor.
+    pub other_links: u32,
+}
+
+impl Version {
+    /// Why a destroyer must leave the entry. `None` if it may go.
+    pub fn spared_from(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
+        let mut needs = Need::ALL.into_iter().filter(|&need| destroyer.owes(need) == Duty::Spare);
+        needs.find_map(|need| match need {
+            Need::Name | Need::Borrower => None,
+            Need::Retention => self.name.kept_until.map(Reason::Retention),
+            Need::OldName => self.old_name(destroyer, now),
+            Need::HardLink => (self.other_links > 0).then_some(Reason::HardLink),
+            Need::Snapshot => {
+                let mut names = [&self.name].into_iter().chain(&self.older);
+                names.find_map(|name| name.pin.clone()).map(Reason::Snapshot)
+            }
+            Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
+        })
+    }
+
+    fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
+        let counts = |older: &&DeadName| {
+            // The collector removes names in the order in which the inode had them, kept or not (GC-2).
+            destroyer != Destroyer::Purge || self.is_kept_elsewhere(older)
+        };
+        let older = self.older.iter().filter(counts).max_by_key(|older| older.kept_until)?;
+        Some(Reason::OldName(older.entry.clone(), older.kept_until.unwrap_or(now)))
+    }
+
+    fn is_kept_elsewhere(&self, older: &DeadName) -> bool {
+        // A directory takes its history along when it is moved. An entry of an anchor was never a name.
+        let is_of_file = !InodeId(older.entry.target).is_directory() && !older.directory.is_anchor();
+        is_of_file
+            && older.kept_until.is_some()
+            && !older.is_covered
+            && older.directory != self.name.directory
+    }
+
+    fn in_use_until(&self, destroyer: Destroyer) -> Option<Time> {
+        let file = self.file.as_ref().filter(|_| self.name.owned)?;
+        // A link has the attributes of the present version, which stays while it has another name.
+        if InodeId(self.name.entry.target).is_link() && file.linked.is_some_and(|linked| linked.names > 0) {
+            return None;
+        }
+        // Nothing releases a hold without a holder, and full disks cannot wait for its hour.
+        let held_until = if destroyer == Destroyer::Purge { 0 } else { file.held_until };
+        Some(Time(file.in_use_until.max(held_until)))
+    }
+}

@@ -1,0 +1,124 @@
+//! The files that a client has open, and what it must tell their shards (GC-12).
+//!
+//! Most files are closed within [`REPORT_AFTER`], and cost no request. A purge makes up for that by waiting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_proto::InodeId;
+use eggs_proto::limits::IN_USE;
+
+/// A file is reported once it has been open for this long.
+pub const REPORT_AFTER: Duration = Duration::from_secs(1);
+/// How often a client with open files calls [`OpenFiles::take_due`].
+pub const TICK: Duration = Duration::from_millis(250);
+/// By this time after a file was opened, its shard should know.
+pub const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// What a shard is told about a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Report {
+    Open,
+    Closed,
+}
+
+/// Times are those of the client's monotonic clock.
+#[derive(Debug, Default)]
+pub struct OpenFiles {
+    files: BTreeMap<InodeId, OpenFile>,
+    /// Each file, by its `report_at`.
+    schedule: BTreeSet<(Duration, InodeId)>,
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    users: usize,
+    report_at: Duration,
+    is_reported: bool,
+    is_withdrawn: bool,
+}
+
+impl OpenFiles {
+    pub fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+
+    pub fn open(&mut self, file: InodeId, now: Duration) {
+        let new =
+            OpenFile { users: 0, report_at: now + REPORT_AFTER, is_reported: false, is_withdrawn: false };
+        let open = self.files.entry(file).or_insert(new);
+        open.users += 1;
+        self.schedule.insert((open.report_at, file));
+    }
+
+    /// Returns whether that makes a report due.
+    pub fn close(&mut self, file: InodeId) -> bool {
+        let Some(open) = self.files.get_mut(&file) else { return false };
+        open.users = open.users.saturating_sub(1);
+        if open.users > 0 {
+            return false;
+        }
+        if open.is_reported {
+            self.hurry(file);
+            return true;
+        }
+        self.schedule.remove(&(open.report_at, file));
+        self.files.remove(&file);
+        false
+    }
+
+    /// Makes the next report of a file due at once, if it is open.
+    pub fn hurry(&mut self, file: InodeId) {
+        let Some(open) = self.files.get_mut(&file) else { return };
+        self.schedule.remove(&(open.report_at, file));
+        open.report_at = Duration::ZERO;
+        self.schedule.insert((open.report_at, file));
+    }
+
+    /// While a file is withdrawn, it is reported as closed.
+    pub fn set_withdrawn(&mut self, file: InodeId, is_withdrawn: bool) {
+        self.files.entry(file).and_modify(|open| open.is_withdrawn = is_withdrawn);
+        self.hurry(file);
+    }
+
+    /// The reports to send now. The caller waits for their answers before it asks again, so that they arrive in order.
+    pub fn take_due(&mut self, now: Duration) -> Vec<(InodeId, Report)> {
+        let mut due = Vec::new();
+        while let Some(&(_, file)) = self.schedule.first().filter(|(at, _)| *at <= now) {
+            self.schedule.pop_first();
+            if let Some(open) = self.files.get_mut(&file).filter(|open| open.users > 0) {
+                open.report_at = now + IN_USE / 4;
+                open.is_reported = true;
+                self.schedule.insert((open.report_at, file));
+                due.push((file, if open.is_withdrawn { Report::Closed } else { Report::Open }));
+            } else {
+                self.files.remove(&file);
+                due.push((file, Report::Closed));
+            }
+        }
+        due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_that_stays_open_is_reported_renewed_and_released() {
+        let [brief, long] = [InodeId(1), InodeId(2)];
+        let mut files = OpenFiles::default();
+        for file in [brief, long, long] {
+            files.open(file, Duration::ZERO);
+        }
+        assert_eq!(files.take_due(TICK), []);
+        assert!(!files.close(brief));
+        assert_eq!(files.take_due(REPORT_AFTER), [(long, Report::Open)]);
+        assert!(!files.close(long));
+        assert_eq!(files.take_due(REPORTED_WITHIN), []);
+        assert_eq!(files.take_due(IN_USE / 2), [(long, Report::Open)]);
+        assert!(files.close(long));
+        assert_eq!(files.take_due(IN_USE / 2), [(long, Report::Closed)]);
+        assert!(files.is_empty());
+    }
+}

@@ -1,0 +1,73 @@
+//! Counts the holes of a new file with pieces, for `du` in a mount.
+//!
+//! Each file records its count. A new version subtracts the holes that it overwrites, so the work grows with the change and not with
+//! the file. A source without holes costs nothing.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use eggs_proto::InodeId;
+
+use super::{Catalog, Extent, Lack, Piece, Source};
+
+/// Extents that one search visits. What lies beyond them counts as data of the new file.
+const SEARCHED_MAX: usize = 1 << 16;
+
+type FileRange = (InodeId, Range<u64>);
+
+impl Catalog {
+    /// The holes in `pieces`, outside the file's own spans and the `copies` that go there.
+    pub(super) fn hole_bytes(&mut self, pieces: &[Piece], copies: &[FileRange]) -> Result<u64, Lack> {
+        let mut zeros = 0;
+        let mut borrowed: BTreeMap<InodeId, Vec<FileRange>> = BTreeMap::new();
+        for piece in pieces {
+            match piece.source {
+                Source::Zeros => zeros += piece.sum.length,
+                Source::Lender(file) => borrowed.entry(file).or_default().push((file, piece.in_source())),
+                Source::Own => {}
+            }
+        }
+        let mut holes = 0;
+        for (file, ranges) in borrowed {
+            holes += self.borrowed_holes(file, &ranges)?;
+        }
+        Ok(zeros + self.holes_without(holes, copies)?)
+    }
+
+    /// Searches the ranges or the gaps between them, whichever are shorter.
+    fn borrowed_holes(&mut self, file: InodeId, ranges: &[FileRange]) -> Result<u64, Lack> {
+        let known = self.file(file, 0)?;
+        let holes = known.hole_bytes;
+        if holes == 0 {
+            return Ok(0);
+        }
+        match gaps(file, known.sum.length, ranges).filter(|gaps| length(gaps) < length(ranges)) {
+            Some(gaps) => Ok(self.holes_without(holes, &gaps)?.min(length(ranges))),
+            None => self.length_of(ranges, |extent| extent.stored().is_none()),
+        }
+    }
+
+    /// What is left of `holes` without those in `ranges`.
+    fn holes_without(&mut self, holes: u64, ranges: &[FileRange]) -> Result<u64, Lack> {
+        if holes == 0 {
+            return Ok(0);
+        }
+        let data = self.length_of(ranges, |extent| extent.stored().is_some())?;
+        Ok(holes.saturating_sub(length(ranges) - data))
+    }
+
+    fn length_of(&mut self, ranges: &[FileRange], counts: fn(&&Extent) -> bool) -> Result<u64, Lack> {
+        Ok(self.extents(ranges, SEARCHED_MAX)?.iter().filter(counts).map(Extent::length).sum())
+    }
+}
+
+fn length(ranges: &[FileRange]) -> u64 {
+    ranges.iter().map(|(_, range)| range.end - range.start).sum()
+}
+
+/// The rest of a file. `None` if the ranges overlap or are out of order.
+fn gaps(file: InodeId, size: u64, ranges: &[FileRange]) -> Option<Vec<FileRange>> {
+    let starts = [0].into_iter().chain(ranges.iter().map(|(_, range)| range.end));
+    let ends = ranges.iter().map(|(_, range)| range.start).chain([size]);
+    starts.zip(ends).map(|(start, end)| (start <= end).then_some((file, start..end))).collect()
+}
