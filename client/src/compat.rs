@@ -5,11 +5,13 @@ use std::path::Path as LocalPath;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_proto::settings::Setting;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
-use crate::error::Result;
+use crate::error::{ClientError, Refusal, Result};
+use crate::names::by_path::Missing;
 use crate::types::{
     CreateOptions, Death, Made, MoreAttributes, NewAttributes, Options, Published, Replace, Resolved, Span,
 };
@@ -20,6 +22,13 @@ use crate::{Client, ClientBuilder, Directory, FileReader, FileWriter, Login, Mou
 impl Client {
     pub fn connect(options: Options) -> BoxFuture<'static, Result<Client>> {
         ClientBuilder::from(options).connect()
+    }
+
+    pub async fn check_not_granted(&self, inode: InodeId, path: &str) -> Result<()> {
+        match inode.is_directory() && self.settings_of(inode).await?.contains(&Setting::Grants) {
+            true => Err(ClientError::refused(Refusal::Other, "it has grants", path)),
+            false => Ok(()),
+        }
     }
 
     pub fn connect_as(options: Options, login: Login) -> BoxFuture<'static, Result<Client>> {
@@ -88,7 +97,7 @@ impl Client {
         path: impl AsRef<[u8]>,
         attributes: Option<NewAttributes>,
     ) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), attributes).await
+        self.mkdir_missing(path.as_ref(), Missing::Given(attributes)).await
     }
 
     pub async fn resolve_at(&self, path: impl AsRef<[u8]>, at: Time) -> Result<Resolved> {

@@ -232,8 +232,7 @@ impl KeyWatch {
     pub fn changes(&mut self) -> BoxFuture<'_, Result<Vec<KeyChange>>> {
         Box::pin(async move {
             loop {
-                self.wait().await?;
-                let (keys, version) = self.directory.read_keys(self.name.clone()).await?;
+                let (keys, version) = self.next_keys().await?;
                 let numbers = keys.iter().map(|key| (key.name.clone(), key.number)).collect();
                 let mut before = std::mem::replace(&mut self.numbers, numbers);
                 let put = keys.into_iter().filter(|key| before.remove(&key.name) != Some(key.number));
@@ -244,6 +243,26 @@ impl KeyWatch {
                 }
             }
         })
+    }
+
+    /// Keys that are gone may have moved to the directory that has taken the place of this one. Then the watch follows them.
+    async fn next_keys(&mut self) -> Result<(Vec<KeyValue>, u64)> {
+        let mut read = match self.wait().await {
+            Ok(()) => self.directory.read_keys(self.name.clone()).await,
+            Err(error) => Err(error),
+        };
+        let has_lost_keys = match &read {
+            Ok((keys, _)) => {
+                keys.iter().filter(|key| self.numbers.contains_key(&key.name)).count() < self.numbers.len()
+            }
+            Err(error) => error.is_not_found(),
+        };
+        if has_lost_keys && let Some(inode) = self.directory.client.successor_of(self.directory.inode).await?
+        {
+            self.directory.inode = inode;
+            read = self.directory.read_keys(self.name.clone()).await;
+        }
+        read
     }
 
     async fn wait(&self) -> Result<()> {

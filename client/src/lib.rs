@@ -17,6 +17,9 @@ mod past;
 mod keys;
 mod locks;
 
+mod publish;
+mod settings;
+
 mod admin;
 mod compat;
 // The janitor and `eggsctl` are other crates, so they need it to be public. It is hidden because other programs need nothing of it, and it
@@ -39,14 +42,14 @@ pub use admin::access_keys::OpenAccessKey;
 pub use admin::access_keys::{AccessKey, NewAccessKey};
 pub use admin::activity::{Activity, Load, Program};
 pub use admin::events::{AuditEntry, ClusterEvent, HistoryPage, Problem};
-pub use admin::exports::Export;
+pub use admin::exports::{Export, LeftOut};
 pub use admin::fsck::loans::FsckLoans;
 pub use admin::grants::Grant;
 pub use admin::history::{
     BusyClient, CacheUse, ClusterHistory, DiskUsage, Forecast, HistoryRange, HistorySample,
 };
 pub use admin::invitation::{Invitation, Membership};
-pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountWarnings};
+pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountRoot, MountWarnings};
 pub use admin::space::Space;
 pub use admin::users::{Account, ClusterRole, Identity};
 pub use builder::ClientBuilder;
@@ -54,11 +57,14 @@ pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
 pub use connection::caches::PeerSettings;
 pub use connection::holding::{Durable, LateFailure};
 pub use connection::hops::Hop;
+pub use connection::in_use::InUse;
 pub use connection::lease::Fence;
 #[doc(hidden)]
 pub use connection::lease::Lease;
 pub use connection::login::Login;
 pub use contents::cached::Cached;
+#[doc(hidden)]
+pub use contents::eden::parked::Parked;
 pub use contents::explain::Explanation;
 pub use contents::from_peers::{AtPeer, Peer};
 #[doc(hidden)]
@@ -82,14 +88,15 @@ pub use locks::{Guard, NewLock};
 pub use metrics::{CacheMetrics, Metrics, RequestMetrics};
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
-pub use names::publish::{DroppedPolicy, Publication, PublishError};
-pub use names::removals::PUBLISH_PAUSE;
+pub use names::removals::{PUBLISH_PAUSE, RemovalState};
 pub use names::view::{DirectoryView, View};
 #[doc(hidden)]
 pub use names::walk_nofollow::Reached;
 pub use past::deleted::{Deaths, LastDeaths};
 pub use past::snapshots::Snapshot;
 pub use past::versions::{Came, OtherName, Version, Versions, Went};
+pub use publish::{Publication, PublishError};
+pub use settings::handover::DroppedPolicy;
 pub use totals::census::{Census, Changes, ChildChanges};
 #[doc(hidden)]
 pub use totals::quota::Claim;

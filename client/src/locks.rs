@@ -204,7 +204,7 @@ impl<'a> NewLock<'a> {
                 Some(found) => return Ok(([parent.inode, found.inode], found.metadata.identity)),
                 None => {}
             }
-            match parent.make(name).attributes(self.attributes).file(Bytes::new()).await {
+            match parent.make(name).attributes(self.attributes).inherit().file(Bytes::new()).await {
                 Err(error) if error.is_exists() && !deadline.left().is_zero() => {}
                 made => return made.map(|made| ([parent.inode, made.inode], made.inode.0)),
             }

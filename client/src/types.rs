@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time, pb};
+use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time, pb, xattr_alias};
 use eggs_wire::Trust;
 
 pub use pb::{NewAttributes, Policies, PolicyKind, Span};
@@ -117,6 +117,8 @@ impl std::fmt::Debug for ClusterSecret {
 
 /// The extended attribute by which [`Metadata`] has the number of names. It is not stored.
 const LINKS: &[u8] = b"eggs.links";
+/// As [`LINKS`], for [`Metadata::hole_bytes`].
+const HOLES: &[u8] = b"eggs.holes";
 
 /// Attributes of an inode.
 #[derive(Debug, Clone, PartialEq)]
@@ -153,7 +155,7 @@ pub struct Metadata {
     /// The number of a device; 0 for everything else.
     pub device: Device,
     /// For an instant in the past: whether mode, owner, times and extended attributes may be those of a later instant. The cluster
-    /// records only the latest changes of each inode.
+    /// keeps those of snapshots, those of the last hour, and the latest changes of each inode.
     pub is_later: bool,
 }
 
@@ -165,9 +167,14 @@ impl Metadata {
         let directory = kind == InodeType::Directory;
         let inode = wire.linked.map_or(inode, |linked| InodeId(linked.version));
         let mut xattrs: Vec<_> = wire.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
-        if let Some(linked) = wire.linked {
-            let place = xattrs.partition_point(|(name, _)| &name[..] < LINKS);
-            xattrs.insert(place, (Bytes::from_static(LINKS), linked.names.to_string().into()));
+        // A program may have copied it from another file.
+        xattrs.retain(|(name, _)| name != HOLES);
+        xattr_alias::settle(&mut xattrs, (!directory).then_some(Time(wire.mtime)));
+        let links = wire.linked.map(|linked| (LINKS, u64::from(linked.names)));
+        let holes = (wire.hole_bytes > 0).then_some((HOLES, wire.hole_bytes));
+        for (added, number) in links.into_iter().chain(holes) {
+            let place = xattrs.partition_point(|(name, _)| &name[..] < added);
+            xattrs.insert(place, (Bytes::from_static(added), number.to_string().into()));
         }
         Ok(Metadata {
             inode,
@@ -203,13 +210,22 @@ impl Metadata {
     /// How many names a file with hard links has; 1 for everything else. For an instant in the past, names that were made or deleted at
     /// other times count too. `xattrs` has this number as `eggs.links`.
     pub fn links(&self) -> u32 {
-        let found = self.anchor().and_then(|_| self.xattrs.iter().find(|(name, _)| name == LINKS));
-        found.and_then(|(_, links)| std::str::from_utf8(links).ok()?.parse().ok()).unwrap_or(1)
+        self.anchor().and_then(|_| self.number(LINKS)).unwrap_or(1)
+    }
+
+    /// How much of a file is holes; 0 if 0.3.0 or an earlier version stored it. `xattrs` has other numbers than 0 as `eggs.holes`.
+    pub fn hole_bytes(&self) -> u64 {
+        self.number(HOLES).unwrap_or(0).min(self.size)
+    }
+
+    fn number<N: std::str::FromStr>(&self, xattr: &[u8]) -> Option<N> {
+        let (_, value) = self.xattrs.iter().find(|(name, _)| name == xattr)?;
+        std::str::from_utf8(value).ok()?.parse().ok()
     }
 
     /// The extended attributes that are stored.
     pub fn stored_xattrs(&self) -> Vec<(Bytes, Bytes)> {
-        self.xattrs.iter().filter(|(name, _)| name != LINKS).cloned().collect()
+        self.xattrs.iter().filter(|(name, _)| name != LINKS && name != HOLES).cloned().collect()
     }
 
     pub fn is_directory(&self) -> bool {

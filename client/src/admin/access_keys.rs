@@ -3,7 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use eggs_proto::names::{ACCESS_KEY_BYTES, ACCESS_KEY_PREFIX, access_key_id};
+use eggs_proto::names::{ACCESS_KEY_BYTES, ACCESS_KEY_PREFIX, ANONYMOUS_HISTORY, access_key_id};
+use eggs_proto::properties::USUAL_UMASK;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_wire::Trust;
 use futures_util::future::BoxFuture;
@@ -13,7 +14,7 @@ use crate::admin::grants::{self, Grant, stored_path};
 use crate::admin::users::random;
 use crate::connection::passes::Source;
 use crate::connection::shared::Shared;
-use crate::error::{ClientError, Result, if_found};
+use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::{Options, UserRole};
 
 /// With it, programs act as a user through S3.
@@ -29,6 +30,8 @@ pub struct AccessKey {
     /// The owner and the group of new files.
     pub uid: u32,
     pub gid: u32,
+    /// The permission bits that new files and directories do not get.
+    pub umask: u32,
     pub read_only: bool,
     pub added_at: Time,
 }
@@ -39,6 +42,7 @@ pub struct AccessKey {
 pub struct NewAccessKey {
     root: Option<Vec<u8>>,
     owner: (u32, u32),
+    umask: Option<u32>,
     read_only: bool,
 }
 
@@ -51,6 +55,11 @@ impl NewAccessKey {
     /// The owner and the group of new files. Default: 0 and 0.
     pub fn owner(self, uid: u32, gid: u32) -> Self {
         NewAccessKey { owner: (uid, gid), ..self }
+    }
+
+    /// The permission bits that new files and directories do not get, unless their directory has a default ACL. Default: 0o022.
+    pub fn umask(self, umask: u32) -> Self {
+        NewAccessKey { umask: Some(umask & 0o777).filter(|umask| *umask != USUAL_UMASK), ..self }
     }
 
     /// Whether the key only reads, whatever its user may do. Default: false.
@@ -107,9 +116,20 @@ impl Client {
             gid: new.owner.1,
             read_only: new.read_only,
             added_at: 0,
+            umask: new.umask,
         };
         let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
-        Ok((from_wire(added.key.unwrap_or_default()), added.secret))
+        let key = added.key.unwrap_or_default();
+        // A registry of 0.3.0 ignores the field.
+        if key.umask != new.umask {
+            self.remove_access_key(&key.id).await?;
+            return Err(ClientError::refused(
+                Refusal::Other,
+                "a key can have a umask once all hosts are upgraded",
+                user,
+            ));
+        }
+        Ok((from_wire(key), added.secret))
     }
 
     /// Removes a key. Gateways refuse it within ten seconds.
@@ -129,7 +149,7 @@ impl Client {
     /// such key.
     #[doc(hidden)]
     pub async fn open_access_key(&self, id: &str) -> Result<Option<OpenAccessKey>> {
-        if !id.is_empty() && !access_key_id(id) {
+        if !id.is_empty() && id != ANONYMOUS_HISTORY && !access_key_id(id) {
             return Ok(None);
         }
         let open = if_found(self.shared.get_access_key(id, self.options().timeout).await)?;
@@ -165,7 +185,8 @@ impl Client {
 }
 
 fn from_wire(key: pb::AccessKey) -> AccessKey {
-    let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at } = key;
+    let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at, umask } = key;
+    let umask = umask.unwrap_or(USUAL_UMASK) & 0o777;
     let (root, root_path, added_at) = (InodeId(root), root_path.to_vec(), Time(added_at));
-    AccessKey { id, user, root, root_path, uid, gid, read_only, added_at }
+    AccessKey { id, user, root, root_path, uid, gid, umask, read_only, added_at }
 }

@@ -12,22 +12,55 @@ use crate::error::{ClientError, Result};
 pub struct Export {
     pub id: u64,
     pub directory: InodeId,
-    /// Its path when the export was added.
+    /// Where the janitor last saw the directory.
     pub path: String,
     /// As in `s3://bucket/prefix`.
     pub bucket: String,
     /// The bucket has the directory as it was at this time, and perhaps some later changes. `None`: the first copy has not ended.
     pub complete_at: Option<Time>,
-    /// Why the janitor's last attempt has failed.
+    /// Why the janitor's last attempt has failed, or which files the bucket lacks.
     pub problem: Option<String>,
+    /// Files and directories whose paths cannot be keys, as of `complete_at`.
+    pub names_left_out: LeftOut,
+    /// Symlinks and special files, as of `complete_at`.
+    pub links_left_out: LeftOut,
+    /// Files and directories whose objects lack some of their attributes, as of `complete_at`.
+    pub attributes_left_out: LeftOut,
+}
+
+/// Entries of an exported tree that the bucket lacks, or has only in part.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeftOut {
+    pub count: u64,
+    /// Up to ten of them, from the top of the export, as text for people.
+    pub paths: Vec<String>,
+}
+
+impl LeftOut {
+    fn from_wire(counted: Option<pb::CountedPaths>) -> LeftOut {
+        let pb::CountedPaths { count, paths } = counted.unwrap_or_default();
+        LeftOut { count, paths }
+    }
 }
 
 impl From<pb::Export> for Export {
     fn from(export: pb::Export) -> Export {
         let problem = export.problem_text().map(str::to_owned);
-        let pb::Export { id, directory, path, bucket, complete_at, .. } = export;
+        let pb::Export { id, directory, path, bucket, complete_at, left_out, .. } = export;
+        let pb::LeftOut { names, links, attributes } = left_out.unwrap_or_default();
         let complete_at = (complete_at != 0).then_some(Time(complete_at));
-        Export { id, directory: InodeId(directory), path, bucket, complete_at, problem }
+        Export {
+            id,
+            directory: InodeId(directory),
+            path,
+            bucket,
+            complete_at,
+            problem,
+            names_left_out: LeftOut::from_wire(names),
+            links_left_out: LeftOut::from_wire(links),
+            attributes_left_out: LeftOut::from_wire(attributes),
+        }
     }
 }
 

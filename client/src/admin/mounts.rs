@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use eggs_proto::pb::registry_request;
-use eggs_proto::{Time, pb};
+use eggs_proto::{InodeId, Time, pb};
 
 use crate::Client;
 use crate::error::Result;
@@ -42,6 +42,20 @@ pub struct MountWarnings {
     pub unfinished: Vec<String>,
     /// The number of all such files.
     pub unfinished_count: u64,
+    #[doc(hidden)]
+    pub root: MountRoot,
+}
+
+/// The directory that a mount shows.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MountRoot {
+    /// The last one that it had. `None` for a mount of the past.
+    pub directory: Option<InodeId>,
+    /// It has left the mounted path, and the mount has gone along.
+    pub has_moved: bool,
+    /// It was removed, and no other directory has the mounted path.
+    pub is_lost: bool,
 }
 
 /// A mount that has reported to the registry.
@@ -101,7 +115,9 @@ impl KnownMount {
 
 impl MountReport {
     fn from_wire(mount: pb::Mount) -> (MountReport, MountWarnings) {
-        let pb::Mount { closers_unknown, unfinished, unfinished_count, .. } = mount;
+        let pb::Mount { closers_unknown, unfinished, unfinished_count, has_moved, is_lost, .. } = mount;
+        let directory = (mount.directory != 0).then_some(InodeId(mount.directory));
+        let root = MountRoot { directory, has_moved, is_lost };
         let report = MountReport {
             started_at: Time(mount.started_at),
             host: mount.host,
@@ -114,7 +130,7 @@ impl MountReport {
             errors: mount.errors,
             last_error: mount.last_error,
         };
-        (report, MountWarnings { closers_unknown, unfinished, unfinished_count })
+        (report, MountWarnings { closers_unknown, unfinished, unfinished_count, root })
     }
 
     fn into_wire(self, warnings: MountWarnings) -> pb::Mount {
@@ -132,6 +148,9 @@ impl MountReport {
             closers_unknown: warnings.closers_unknown,
             unfinished: warnings.unfinished,
             unfinished_count: warnings.unfinished_count,
+            directory: warnings.root.directory.map_or(0, |directory| directory.0),
+            has_moved: warnings.root.has_moved,
+            is_lost: warnings.root.is_lost,
         }
     }
 }

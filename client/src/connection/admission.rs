@@ -80,7 +80,7 @@ impl Shared {
         self.passes.as_ref().is_some_and(|passes| passes.asked.lock().rights.as_ref().is_some_and(only_reads))
     }
 
-    fn rights(&self) -> Option<(pb::UserRole, Vec<pb::Grant>)> {
+    pub fn rights(&self) -> Option<(pb::UserRole, Vec<pb::Grant>)> {
         self.passes.as_ref()?.asked.lock().rights.clone()
     }
 
@@ -141,7 +141,8 @@ impl Shared {
             return Ok(self.shown() != shown);
         };
         let _one = passes.asking.lock().await;
-        let (timeout, name) = (deadline.left().max(GET_TIMEOUT_MIN), passes.source.user());
+        let timeout = deadline.left().max(GET_TIMEOUT_MIN);
+        let name = passes.source.user();
         if self.shown() != shown {
             return Ok(true);
         }

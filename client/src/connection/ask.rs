@@ -162,7 +162,8 @@ impl Shared {
             }
         };
         let another_after = self.options.another_after.saturating_add(deadline.kept);
-        let (strategy, left) = (Strategy::Hedged(another_after), deadline.left());
+        let strategy = Strategy::Hedged(another_after);
+        let left = deadline.left();
         let question = Question { target, manner: strategy, until: self.asker.now().saturating_add(left) };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,

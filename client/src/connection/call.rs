@@ -60,6 +60,10 @@ fn worth_again(op: &write_op::Op, result: &pb::WriteResult, deadline: &Deadline)
     }
 }
 
+fn is_held(result: &pb::WriteResult) -> bool {
+    matches!(&result.result, Some(write_result::Result::Error(error)) if error.held != 0)
+}
+
 /// Whether a shard or the coordinator has refused because of who asks. All services have the same code for that.
 fn is_denied<T>(answer: &Result<Result<T, pb::Error>>) -> bool {
     matches!(answer, Ok(Err(error)) if error.code == ShardError::Unauthorized.code())
@@ -133,20 +137,36 @@ impl Shared {
         shard: ShardId,
         ops: Vec<write_op::Op>,
     ) -> BoxFuture<'a, Result<Vec<pb::WriteResult>>> {
+        self.write_and_repeat(shard, ops, self.deadline(), worth_again)
+    }
+
+    /// Every write of a caller goes through here. An operation is repeated while another client holds its
+    /// directory (HO-6), or `repeats` says so.
+    fn write_and_repeat(
+        self: &Arc<Self>,
+        shard: ShardId,
+        ops: Vec<write_op::Op>,
+        deadline: Deadline,
+        repeats: fn(&write_op::Op, &pb::WriteResult, &Deadline) -> bool,
+    ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
         Box::pin(async move {
-            let (deadline, mut backoff) = (self.deadline(), Backoff::default());
-            let mut results = self.shard_write_once(shard, ops.clone(), deadline).await?;
+            let mut backoff = Backoff::default();
+            let mut results = self.try_write(shard, ops.clone(), deadline).await?;
             let answered = Deadline::new(deadline.left());
             loop {
-                let again: Vec<usize> =
-                    (0..ops.len()).filter(|&n| worth_again(&ops[n], &results[n], &answered)).collect();
+                let again: Vec<usize> = (0..ops.len())
+                    .filter(|&n| is_held(&results[n]) || repeats(&ops[n], &results[n], &answered))
+                    .collect();
                 if again.is_empty() || !deadline.sleep(backoff.pause(entropy())).await {
                     return Ok(results);
                 }
                 let ops = again.iter().map(|&n| ops[n].clone()).collect();
-                let Ok(answers) = self.shard_write_once(shard, ops, deadline).await else {
+                let answers = match self.try_write(shard, ops, deadline).await {
+                    Ok(answers) => answers,
+                    // The write may still happen, which a fence must know.
+                    Err(error) if results.iter().all(is_held) => return Err(error),
                     // What was refused was answered: that says more than "no answer".
-                    return Ok(results);
+                    Err(_) => return Ok(results),
                 };
                 for (n, answer) in again.into_iter().zip(answers) {
                     results[n] = answer;
@@ -178,8 +198,17 @@ impl Shared {
         answers
     }
 
-    /// As [`Shared::shard_write`], but a refusal is the answer.
+    /// As [`Shared::shard_write`], but it waits only for holds. Any other refusal is the answer.
     pub async fn shard_write_once(
+        self: &Arc<Self>,
+        shard: ShardId,
+        ops: Vec<write_op::Op>,
+        deadline: Deadline,
+    ) -> Result<Vec<pb::WriteResult>> {
+        self.write_and_repeat(shard, ops, deadline, |_, _, _| false).await
+    }
+
+    async fn try_write(
         self: &Arc<Self>,
         shard: ShardId,
         ops: Vec<write_op::Op>,
@@ -410,7 +439,9 @@ impl Shared {
         let feature = request.op.as_ref().and_then(newer_feature);
         let client = RegistryServiceClient::new(peer.meta);
         let mut client = client.max_decoding_message_size(8 * MESSAGE_BYTES_MAX);
-        let reply = match within(REGISTRY_TRY_MAX, client.call(request)).await {
+        let asks_shards = matches!(request.op, Some(registry_request::Op::CheckPurge(_)));
+        let try_max = if asks_shards { TRY_MAX } else { REGISTRY_TRY_MAX };
+        let reply = match within(try_max, client.call(request)).await {
             Ok(reply) => reply,
             Err(outcome) => return outcome,
         };

@@ -38,7 +38,7 @@ pub enum Durable {
     AtSync,
 }
 
-/// A change that was answered before it was durable, and that the cluster has refused.
+/// A change that was answered before it was durable, and was not made: the cluster has refused it, or one before it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct LateFailure {
@@ -46,8 +46,10 @@ pub struct LateFailure {
     /// Empty for a change of attributes. Then `directory` is their inode.
     pub name: Bytes,
     pub error: ClientError,
-    /// The contents can be undeleted under this name in the same directory.
+    /// The contents can be undeleted under this name.
     pub buried_as: Option<Bytes>,
+    /// The directory of `buried_as`: the same one, or one above it if it does not exist.
+    pub buried_in: InodeId,
 }
 
 #[derive(Debug)]
@@ -69,8 +71,9 @@ struct State {
 /// # Holding directories
 impl Client {
     /// From now on, this client holds directories that it changes often, and answers look-ups in them from
-    /// memory. Other clients that need such a directory wait until it is released: for milliseconds, or for 5
-    /// s if this process dies. `holder` names the client, for people. Later calls have no effect.
+    /// memory. Other clients that need such a directory wait until it is released: for milliseconds, or for up
+    /// to 6 s if this process dies or is stuck. `holder` names the client, for people.
+    /// Later calls have no effect.
     pub fn hold_directories(&self, holder: &str, durable: Durable) {
         self.shared.holding.get_or_init(|| {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
@@ -81,6 +84,15 @@ impl Client {
                 self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
             (holding, AbortOnDropHandle::new(runtime.spawn(running)))
         });
+    }
+
+    /// Names the directory that takes queued contents whose own directories were removed. Call it after
+    /// [`Client::hold_directories`].
+    #[doc(hidden)]
+    pub fn set_top_of_holds(&self, top: InodeId) {
+        if let Some(holding) = self.shared.holding() {
+            holding.state.lock().holds.set_top(top);
+        }
     }
 
     /// Waits until all changes that were answered so far are durable, or are among [`Client::late_failures`].
@@ -101,11 +113,38 @@ impl Client {
     }
 
     /// Returns each failure once.
+    ///
+    /// After a failure this client refuses to remove and rename, since that may destroy the source of what was
+    /// lost. That ends with this call, or after 10 s.
     pub fn late_failures(&self) -> Vec<LateFailure> {
+        let failures = self.late_failures_unacknowledged();
+        if !failures.is_empty() {
+            self.acknowledge_late_failures();
+        }
+        failures
+    }
+
+    /// The number of all late failures so far, also of those that were returned.
+    #[doc(hidden)]
+    pub fn late_failure_count(&self) -> u64 {
+        self.shared.holding().map_or(0, |holding| holding.state.lock().holds.failure_count())
+    }
+
+    /// Allows removals and renames again.
+    #[doc(hidden)]
+    pub fn acknowledge_late_failures(&self) {
+        if let Some(holding) = self.shared.holding() {
+            holding.state.lock().holds.acknowledge_failures();
+        }
+    }
+
+    /// For a caller that tells its programs later, and then calls [`Client::acknowledge_late_failures`].
+    #[doc(hidden)]
+    pub fn late_failures_unacknowledged(&self) -> Vec<LateFailure> {
         let failures = self.shared.holding().map(|holding| holding.state.lock().holds.take_failures());
-        let late = |holds::Failure { directory, name, error, buried_as }| {
+        let late = |holds::Failure { directory, name, error, buried_as, buried_in }| {
             let error = ClientError::from_shard(&error, name.escape_ascii());
-            LateFailure { directory, name, error, buried_as }
+            LateFailure { directory, name, error, buried_as, buried_in }
         };
         failures.into_iter().flatten().map(late).collect()
     }
@@ -246,7 +285,7 @@ impl Shared {
         let write = |ops: Vec<write_op::Op>, token| pb::Write {
             ops: ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect(),
             token,
-            queue: None,
+            ..Default::default()
         };
         let Some(holding) = self.holding() else {
             return self.send_as_is(shard, write(ops, 0), Some(deadline));
@@ -262,6 +301,11 @@ impl Shared {
             let after = pass.after;
             let mut passing = Passing { holding, pass: Some(pass), is_in_flight: false };
             holding.passed(after, deadline).await?;
+            let refusal =
+                passing.pass.as_ref().and_then(|pass| holding.state.lock().holds.refusal(pass, boot_time()));
+            if let Some(error) = refusal {
+                return Ok(vec![refused(error); ops.len()]);
+            }
             holding.state.lock().holds.renumber(&mut ops);
             passing.is_in_flight = true;
             let results = self.send_as_is(shard, write(ops, token), Some(deadline)).await?;
@@ -273,7 +317,10 @@ impl Shared {
     /// Waits until the coordinator can run a transaction.
     pub(super) async fn make_way_for(&self, op: &crossdir_request::Op) -> Result<()> {
         let Some(holding) = self.holding() else { return Ok(()) };
-        holding.passed(holding.with(|holds| holds.transact(op, boot_time())), self.deadline()).await
+        let barrier = holding.with(|holds| holds.transact(op, boot_time()));
+        holding.passed(barrier, self.deadline()).await?;
+        let refusal = holding.state.lock().holds.refusal_of_transaction(op, barrier, boot_time());
+        refusal.map_or(Ok(()), |error| Err(ClientError::from_shard(&error, "queued changes")))
     }
 }
 
@@ -314,8 +361,6 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
                 holds::Patience::Endless => None,
             };
             let written = shared.send_as_is(id.shard, write, deadline).await;
-            let refused =
-                |error| pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 };
             match written.map_err(|error| as_refusal(&error)) {
                 Ok(results) => Done::Written(results),
                 Err(Some(error)) => Done::Written(vec![refused(error); count]),
@@ -340,6 +385,10 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
         sleep(PAUSE).await;
     }
     (id, done)
+}
+
+fn refused(error: pb::Error) -> pb::WriteResult {
+    pb::WriteResult { result: Some(write_result::Result::Error(error)), time: 0 }
 }
 
 /// An error as a shard would say it. `None`: the same may work later.

@@ -7,6 +7,7 @@ pub(crate) mod caches;
 pub(crate) mod call;
 pub(crate) mod holding;
 pub(crate) mod hops;
+pub(crate) mod in_use;
 pub(crate) mod lease;
 pub(crate) mod link_count;
 pub(crate) mod login;

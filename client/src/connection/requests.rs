@@ -94,6 +94,9 @@ requests! {
     ListGrants(ListGrants) => Grants(Grants), "grants";
     ListAreas(ListAreas) => Areas(AreaList), "areas";
     FinishArea(FinishArea) => Registered(Registered), "an area";
+    FindSettings(FindSettings) => Settings(FoundSettings), "settings";
+    ChangeHandover(ChangeHandover) => Handovers(Handovers), "a handover";
+    ListHandovers(ListHandovers) => Handovers(Handovers), "handovers";
     AddAccessKey(AddAccessKey) => AccessKey(OpenAccessKey), "an access key";
     RemoveAccessKey(RemoveAccessKey) => Registered(Registered), "an access key";
     ListAccessKeys(ListAccessKeys) => AccessKeys(AccessKeys), "access keys";
@@ -102,6 +105,7 @@ requests! {
     Join(Join) => Join(JoinReply), "the cluster secret";
     Close(Close) => Registered(Registered), "close";
     ListPins(ListPins) => ListPins(ListPinsReply), "snapshots";
+    CheckPurge(CheckPurge) => PurgeCheck(PurgeCheck), "a check of a purge";
     PutPin(PutPin) => Pin(Pin), "a snapshot";
     DeletePin(DeletePin) => Pin(Pin), "a snapshot";
 }

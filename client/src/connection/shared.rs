@@ -84,6 +84,7 @@ pub(crate) struct Shared {
     /// Files that are being written, and the task that keeps them from expiring.
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
+    pub uses: super::in_use::Uses,
     pub tasks: TaskTracker,
     pub counters: Counters,
     pub placings: Mutex<PlacementCache>,
@@ -131,6 +132,7 @@ impl Shared {
             silences: Mutex::default(),
             keeper: Mutex::default(),
             keeping: Mutex::default(),
+            uses: super::in_use::Uses::default(),
             tasks: TaskTracker::new(),
             counters: Counters::default(),
             placings: Mutex::default(),

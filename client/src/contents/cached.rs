@@ -59,7 +59,9 @@ impl Client {
 
     /// The bytes of a small file, if the cache has all of them and is not late.
     pub(crate) async fn small_from_cache(&self, file: &FileReader) -> Option<Bytes> {
-        let (partition, is_late, mut pieces) = (self.shared.partition.get()?, Notify::new(), Vec::new());
+        let partition = self.shared.partition.get()?;
+        let is_late = Notify::new();
+        let mut pieces = Vec::new();
         for SpanRange { span, range, .. } in file.known_spans()? {
             let cells = Cells::of(&span, range.clone()).filter(|_| partition.may_have(span.storage_class))?;
             let within = cells.within(&range);
@@ -168,7 +170,8 @@ impl FileReader {
     /// Removes this file from the cache, also where other versions share its contents. Returns the bytes that this has freed.
     pub fn drop_from_cache(&self) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let (partition, mut freed) = (self.resolver().reading.client.partition()?, 0);
+            let partition = self.resolver().reading.client.partition()?;
+            let mut freed = 0;
             for (_, span) in self.resolver().spans(0..self.size()).await? {
                 if let Some(cells) = Cells::of(&span, 0..1) {
                     freed += partition.remove(cells.block).await.map_err(of_cache)?;

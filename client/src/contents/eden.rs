@@ -1,6 +1,7 @@
 //! A file that is being written: its spans are placed, written and certified, and at last it gets its name
 //! (CL-4, CL-9).
 
+pub(crate) mod parked;
 mod pieces;
 
 use std::collections::BTreeSet;
@@ -285,7 +286,7 @@ impl EdenFile {
     }
 
     /// Begins the file on the cluster if no span has done so, because nothing was written.
-    async fn begin_if_empty(&mut self) -> Result<()> {
+    pub async fn begin_if_empty(&mut self) -> Result<()> {
         if self.begun.is_none() {
             self.begin(None, Vec::new()).await?;
         }
@@ -367,11 +368,11 @@ impl EdenFile {
     }
 
     /// The operation that certifies the last span and gives the file its name.
-    async fn linking(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<write_op::Op> {
+    async fn linking(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<pb::LinkEden> {
         self.begin_if_empty().await?;
         self.settle_last().await?;
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
-        Ok(write_op::Op::LinkEden(pb::LinkEden {
+        Ok(pb::LinkEden {
             file: file.0,
             cookie,
             certify: self.certify.clone(),
@@ -385,13 +386,13 @@ impl EdenFile {
             appends: self.appends && expected != 0,
             xattrs: self.late_xattrs.clone(),
             ..Default::default()
-        }))
+        })
     }
 
     /// Certifies the last span and gives the file its name, in one request. `expected`: what the name must lead to; 0: whatever.
     /// After an error it can be asked again.
     pub async fn link(&mut self, name: &Bytes, replace: Replace, expected: u64) -> Result<Published> {
-        let op = self.linking(name, replace, expected).await?;
+        let op = write_op::Op::LinkEden(self.linking(name, replace, expected).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
         let may_be_linked = std::mem::replace(&mut self.may_be_linked, true);
         let result = self.client.shared.write_fenced(self.directory, op, self.fence.as_ref()).await?;
@@ -424,10 +425,15 @@ impl EdenFile {
 
     /// Gives the file a name that is deleted in the same request, so no reader sees it. It can be read by its inode, and undeleted.
     pub async fn bury(&mut self, name: &Bytes) -> Result<Death> {
-        let link = self.linking(name, Replace::Refuse, 0).await?;
+        let link = write_op::Op::LinkEden(self.linking(name, Replace::Refuse, 0).await?);
         let &(file, ..) = self.begun.as_ref().ok_or_else(without_spans)?;
         let (directory, expected) = (self.directory.0, file.0);
-        let unlink = write_op::Op::Unlink(pb::Unlink { directory, name: name.clone(), expected });
+        let unlink = write_op::Op::Unlink(pb::Unlink {
+            directory,
+            name: name.clone(),
+            expected,
+            ..Default::default()
+        });
         let ops = vec![link, unlink.clone()];
         let results = self.client.shared.shard_write(self.directory.shard(), ops).await?;
         let [linked, unlinked] =
@@ -470,11 +476,16 @@ impl EdenFile {
         Ok(self.sum.length)
     }
 
-    /// Certifies the only span, which is in a bucket, and makes it the copy of a published file's span at `offset`.
-    pub async fn add_as_copy(mut self, published: InodeId, offset: u64) -> Result<()> {
+    /// Certifies the only span, and gives its blocks to a published file's span at `offset`.
+    pub async fn give_blocks(
+        mut self,
+        published: InodeId,
+        offset: u64,
+        change: fn(pb::AddCopy) -> swap_span::Change,
+    ) -> Result<()> {
         let certify = self.settle(&mut Spare::default()).await?;
         let (eden, cookie, mut begun) = self.begun.take().ok_or_else(without_spans)?;
-        let change = Some(swap_span::Change::Add(pb::AddCopy { eden: eden.0, cookie, certify }));
+        let change = Some(change(pb::AddCopy { eden: eden.0, cookie, certify }));
         let swap = write_op::Op::SwapSpan(pb::SwapSpan { file: published.0, offset, change });
         by_path::done(
             self.client.shared.write_one(self.directory, swap).await?,

@@ -6,7 +6,9 @@ use std::path::Path as LocalPath;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use eggs_proto::{Device, ShardError, SpecialFile};
+use eggs_proto::acl::Creation;
+use eggs_proto::properties::USUAL_UMASK;
+use eggs_proto::{Device, InodeType, ShardError, SpecialFile};
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
 
@@ -19,7 +21,7 @@ use crate::names::by_path::{DIRECTORY_MODE, FILE_MODE, check_name};
 use crate::names::directory::LINK_MODE;
 use crate::names::file_time::file_time;
 use crate::names::path::Path;
-use crate::types::{CreateOptions, Made, MoreAttributes, NewAttributes, Published, Replace};
+use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Published, Replace};
 use crate::{Client, Directory};
 
 /// A file, directory or link that is about to be created ([`Client::make`], [`Directory::make`]).
@@ -37,6 +39,10 @@ pub struct NewEntry<'a> {
     size_hint: Option<u64>,
     fence: Option<Fence>,
     is_scratch: bool,
+    inherits: bool,
+    /// The file or directory that it inherits from, if the caller has looked that up.
+    inherits_from: Option<Box<Metadata>>,
+    umask: u32,
     progress: Box<dyn FnMut(u64) + Send + 'a>,
 }
 
@@ -85,6 +91,9 @@ impl<'a> NewEntry<'a> {
             size_hint: None,
             fence: None,
             is_scratch: false,
+            inherits: false,
+            inherits_from: None,
+            umask: USUAL_UMASK,
             progress: Box::new(drop),
         }
     }
@@ -103,6 +112,21 @@ impl<'a> NewEntry<'a> {
     pub fn owner(mut self, uid: u32, gid: u32) -> Self {
         (self.attributes.uid, self.attributes.gid) = (uid, gid);
         self
+    }
+
+    /// Takes permissions from what is there, as a program in a mount would. This costs one look-up.
+    ///
+    /// A file that replaces a regular file keeps its owner, ACL and mode, without setuid and setgid. Any other entry gets the group of
+    /// a setgid directory and the directory's default ACL, which [`mode`](Self::mode) limits.
+    pub fn inherit(self) -> Self {
+        NewEntry { inherits: true, ..self }
+    }
+
+    /// As [`inherit`](Self::inherit), for a caller that may have found the file that is replaced, or else the directory. `umask` counts
+    /// if there is neither a mode nor a default ACL.
+    #[doc(hidden)]
+    pub fn inherit_from(self, found: Option<Metadata>, umask: u32) -> Self {
+        NewEntry { inherits_from: found.map(Box::new), umask, ..self.inherit() }
     }
 
     /// The modification time. Default: when it gets its name.
@@ -134,7 +158,8 @@ impl<'a> NewEntry<'a> {
         NewEntry { fence: Some(fence), ..self }
     }
 
-    /// A new directory keeps nothing that is deleted in it, whatever policies say.
+    /// A new directory keeps nothing that is deleted in it, whatever policies say. The file of a [`NewEntry::writer`] is in no history,
+    /// like a placeholder, once no host runs 0.3.0 or earlier.
     #[doc(hidden)]
     pub fn scratch(self) -> Self {
         NewEntry { is_scratch: true, ..self }
@@ -156,6 +181,29 @@ impl<'a> NewEntry<'a> {
             .attributes(options.attributes)
     }
 
+    /// Finds the directory and the name, and takes over what the entry inherits there.
+    async fn place(&mut self, kind: InodeType) -> Result<(Directory, Bytes)> {
+        let (parent, name) = self.target.find().await?;
+        if !self.inherits {
+            return Ok((parent, name));
+        }
+        let replace = if kind == InodeType::File { self.replace } else { Replace::Refuse };
+        let found = match self.inherits_from.take() {
+            Some(found) => *found,
+            None => parent.inherited_from(&name, replace).await?,
+        };
+        let NewAttributes { uid, gid, .. } = self.attributes;
+        let permissions = if found.is_directory() {
+            found.permissions().of_new(uid, Creation::asked(kind, self.mode, self.umask, gid))
+        } else {
+            found.permissions().of_replacement()
+        };
+        self.mode = Some(permissions.mode);
+        self.attributes = NewAttributes { uid: permissions.uid, gid: permissions.gid, ..self.attributes };
+        permissions.give_to(&mut self.more.xattrs);
+        Ok((parent, name))
+    }
+
     fn create_options(&self, usual_mode: u32) -> CreateOptions {
         let attributes = NewAttributes { mode: self.mode.unwrap_or(usual_mode), ..self.attributes };
         CreateOptions { attributes: Some(attributes), replace: self.replace, size_hint: self.size_hint }
@@ -164,7 +212,11 @@ impl<'a> NewEntry<'a> {
     fn writer_in(&mut self, parent: &Directory, name: &[u8]) -> Result<FileWriter> {
         let mut writer = FileWriter::new(parent, name, &self.create_options(FILE_MODE))?;
         writer.set_fence(self.fence.take());
-        Ok(writer.with(std::mem::take(&mut self.more)))
+        let mut writer = writer.with(std::mem::take(&mut self.more)).scratch_if(self.is_scratch);
+        if self.inherits {
+            writer.inherit_permissions();
+        }
+        Ok(writer)
     }
 }
 
@@ -177,10 +229,14 @@ impl<'a> NewEntry<'a> {
 
     fn file_of(mut self, contents: Bytes) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::File).await?;
             if contents.len() <= parent.rules.inline_bytes_max() as usize {
                 check_name(&name, &parent.what(&name))?;
-                let (options, more) = (self.create_options(FILE_MODE), parent.client.more(self.more, false));
+                let options = self.create_options(FILE_MODE);
+                let mut more = parent.client.more(self.more, false);
+                if self.inherits {
+                    more.inherit_permissions();
+                }
                 return parent.put_inline(name, contents, &options, more, self.fence.as_ref()).await;
             }
             self.size_hint = Some(contents.len() as u64);
@@ -193,7 +249,7 @@ impl<'a> NewEntry<'a> {
     /// A file that you write piece by piece. It has no name until [`FileWriter::finish`].
     pub fn writer(mut self) -> BoxFuture<'a, Result<FileWriter>> {
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::File).await?;
             self.writer_in(&parent, &name)
         })
     }
@@ -204,7 +260,7 @@ impl<'a> NewEntry<'a> {
         input: &'a mut (dyn AsyncRead + Unpin + Send),
     ) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::File).await?;
             self.writer_in(&parent, &name)?.write_all_from(input, &mut self.progress).await
         })
     }
@@ -212,7 +268,7 @@ impl<'a> NewEntry<'a> {
     /// A copy of a file of this host. This is the fastest way, because the bytes are read directly to where they are coded.
     pub fn file_from_local(mut self, local: &'a LocalPath) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
-            let ((parent, name), path) = (self.target.find().await?, local.to_owned());
+            let ((parent, name), path) = (self.place(InodeType::File).await?, local.to_owned());
             let opened =
                 blocking(move || File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))));
             let (size, file) = opened.await?.map_err(|error| ClientError::local(local.display(), error))?;
@@ -226,7 +282,7 @@ impl<'a> NewEntry<'a> {
     /// A copy of the contents of a file of the cluster. It is instant at any size if it [shares them](Directory::would_share).
     pub fn copy_of(mut self, source: &'a FileReader) -> BoxFuture<'a, Result<Published>> {
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::File).await?;
             self.size_hint = Some(source.size());
             let mut writer = self.writer_in(&parent, &name)?;
             match parent.would_share(source).await? {
@@ -237,15 +293,31 @@ impl<'a> NewEntry<'a> {
         })
     }
 
+    /// As [`Directory::put_placeholder`].
+    #[doc(hidden)]
+    pub async fn placeholder(mut self) -> Result<Published> {
+        let (parent, name) = self.place(InodeType::File).await?;
+        let options = self.create_options(FILE_MODE);
+        parent.make_placeholder(&name, &options, self.more, false).await
+    }
+
+    /// As [`Directory::queue_placeholder`].
+    #[doc(hidden)]
+    pub async fn queued_placeholder(mut self) -> Result<Published> {
+        let (parent, name) = self.place(InodeType::File).await?;
+        let options = self.create_options(FILE_MODE);
+        parent.make_placeholder(&name, &options, self.more, true).await
+    }
+
     /// An empty directory. [`Client::mkdir_all`] also creates missing parents.
-    pub fn directory(self) -> BoxFuture<'a, Result<Directory>> {
+    pub fn directory(mut self) -> BoxFuture<'a, Result<Directory>> {
         Box::pin(async move {
             if let Target::Path(_, path) = &self.target
                 && Path::parse(path)?.names.is_empty()
             {
                 return Err(ClientError::of(ShardError::Exists, "/"));
             }
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::Directory).await?;
             let attributes = self.create_options(DIRECTORY_MODE).attributes;
             let made = parent.new_directory(&name, attributes, self.more, self.is_scratch).await?;
             Ok(Directory { inode: made.inode, text: parent.what(&name).into(), ..parent })
@@ -253,10 +325,11 @@ impl<'a> NewEntry<'a> {
     }
 
     /// A symbolic link that leads to `target`.
-    pub fn symlink(self, target: impl AsRef<[u8]>) -> BoxFuture<'a, Result<Made>> {
-        let (target, options) = (target.as_ref().to_vec(), self.create_options(LINK_MODE));
+    pub fn symlink(mut self, target: impl AsRef<[u8]>) -> BoxFuture<'a, Result<Made>> {
+        let target = target.as_ref().to_vec();
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
+            let (parent, name) = self.place(InodeType::Symlink).await?;
+            let options = self.create_options(LINK_MODE);
             parent.make_link(name, target, &options).await
         })
     }
@@ -275,11 +348,11 @@ impl<'a> NewEntry<'a> {
     ///
     /// # Errors
     /// `Other`: a host runs an earlier version, which would create an empty file.
-    pub fn special_file(self, special: SpecialFile, device: Device) -> BoxFuture<'a, Result<Made>> {
-        let options = self.create_options(FILE_MODE);
+    pub fn special_file(mut self, special: SpecialFile, device: Device) -> BoxFuture<'a, Result<Made>> {
         Box::pin(async move {
-            let (parent, name) = self.target.find().await?;
-            parent.mknod(name, special, device, &options).await
+            let (parent, name) = self.place(InodeType::File).await?;
+            let options = self.create_options(FILE_MODE);
+            parent.make_special(&name, (special, device), &options, self.more).await
         })
     }
 }

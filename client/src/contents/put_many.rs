@@ -270,8 +270,8 @@ impl Directory {
                     ops: asked.iter().map(|(n, ..)| queue.ops[*n]).collect(),
                 };
                 let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-                let (write, sender) =
-                    (pb::Write { ops, token, queue: queue.map(queued) }, Arc::clone(shared));
+                let write = pb::Write { ops, token, queue: queue.map(queued), unchanged: None };
+                let sender = Arc::clone(shared);
                 let sending = async move { sender.send_as_is(shard, write, Some(sender.deadline())).await };
                 Unpublished::begun_by(shared, shard, Box::pin(sending)).await
             }
@@ -379,7 +379,7 @@ impl Client {
     /// Writes the blocks of files that wait in the queue of a holder. Returns for each the operation that publishes it.
     pub(crate) async fn store_unnamed(
         self,
-        Unstored { files, policies, token, queue }: Unstored,
+        Unstored { files, policies, token, queue, waits_for_space }: Unstored,
     ) -> Vec<Result<pb::LinkEden>> {
         let first = InodeId(files.first().map_or(0, |file| file.directory));
         let directory = match self.directory_with(first, policies, "") {
@@ -402,11 +402,10 @@ impl Client {
             let (numbered, mut errors) = (files.iter().map(small).enumerate().collect(), Answers::new());
             let given = (&more[..], Some((token, queue.as_ref())));
             let stored = directory.store_batch(numbered, given, &Mutex::default(), &mut errors).await;
-            // Disks may be restarting. With the lease, the holder tries again by itself.
             let is_full =
                 matches!(&errors[..], [(_, Err(error))] if error.refusal() == Some(Refusal::NoSpace));
             let deadline = refused.get_or_insert_with(|| Deadline::new(NO_SPACE_TIMEOUT));
-            if is_full && queue.is_none() && deadline.sleep(PAUSE).await {
+            if is_full && waits_for_space && deadline.sleep(PAUSE).await {
                 continue;
             }
             let mut links = vec![Err(ClientError::protocol("no answer")); files.len()];

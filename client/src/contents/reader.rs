@@ -8,7 +8,7 @@ pub(crate) mod stream;
 use futures_util::future::BoxFuture;
 use std::fs::File;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +19,7 @@ use eggs_proto::{InodeId, ShardError, Time, pb};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
+use crate::connection::in_use::InUse;
 use crate::contents::reader::ahead::Ahead;
 use crate::contents::reader::stream::FileStream;
 use crate::contents::resolver::{Chunk, EXTENTS_MAX, Resolver};
@@ -35,7 +36,8 @@ use crate::{Client, Directory};
 pub use pieces::Piece;
 pub use resume::Beginning;
 
-/// An open file. Files never change, so it always reads the same version, whatever happens to the name.
+/// An open file. Files never change, so it always reads the same version, whatever happens to the name. That version is
+/// [in use](Client::use_file) until the reader, its clones and its streams are dropped.
 #[derive(Debug, Clone)]
 pub struct FileReader {
     open: Arc<Open>,
@@ -50,6 +52,8 @@ pub(crate) struct Open {
     ahead: Ahead,
     /// When the file was held for the last time, or opened. `None` if it must be held at once.
     held: Mutex<Option<Instant>>,
+    /// Set when it is opened or first read. `None` inside if all contents came with the metadata.
+    in_use: OnceLock<Option<InUse>>,
 }
 
 /// # Reading files
@@ -73,8 +77,8 @@ impl Client {
             if !at.is_unset() {
                 // What was there then may have been deleted long ago, and be collected at any moment.
                 *reader.open.held.lock() = None;
-                reader.hold();
             }
+            reader.hold();
             Ok(reader)
         })
     }
@@ -186,6 +190,9 @@ impl FileReader {
         let attributes = opened.attributes.clone().ok_or_else(|| ClientError::not_found(what))?;
         let grows_from = optional(attributes.grows_from).unwrap_or(inode);
         let areas = attributes.areas.clone();
+        let inline =
+            opened.spans.iter().filter(|span| span.blocks.is_none()).map(|span| u64::from(span.size));
+        let has_contents = attributes.own_size.is_none() && inline.sum::<u64>() == attributes.size;
         let metadata = Metadata::from_wire(inode, attributes)?;
         if metadata.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, what));
@@ -205,6 +212,7 @@ impl FileReader {
             areas,
             ahead: Ahead::default(),
             held,
+            in_use: if has_contents { OnceLock::from(None) } else { OnceLock::new() },
         };
         Ok(FileReader { open: Arc::new(open) })
     }
@@ -349,11 +357,13 @@ impl Open {
             grows_from: self.grows_from,
             ahead: Ahead::default(),
             held: Mutex::new(*self.held.lock()),
+            in_use: self.in_use.clone(),
         }
     }
 
     /// Holds the file if that was long ago. The file may have lost its name, and the collector leaves held files.
     fn hold(&self) {
+        self.in_use.get_or_init(|| Some(self.resolver.reading.client.use_file(self.metadata.inode)));
         let mut held = self.held.lock();
         // Nothing is collected before all hosts are upgraded.
         if held.is_some_and(|held| held.elapsed() < HOLD / 2)

@@ -105,6 +105,11 @@ impl FileWriter {
         self
     }
 
+    /// See [`NewEntry::inherit`](crate::NewEntry::inherit).
+    pub(crate) fn inherit_permissions(&mut self) {
+        self.eden.more.inherit_permissions();
+    }
+
     /// As [`NewEntry::fence`](crate::NewEntry::fence), at any time before the file gets its name.
     pub fn set_fence(&mut self, fence: Option<Fence>) {
         self.eden.fence = fence;
@@ -216,6 +221,21 @@ impl FileWriter {
             true => Err(ClientError::Invalid(format!("{}: an earlier write failed", self.what))),
             false => Ok(()),
         }
+    }
+
+    /// Claims room for the whole file now, as if `leaving_bytes` were not in use. After a refusal you can call this again.
+    #[doc(hidden)]
+    pub fn claim_room(&mut self, size: u64, leaving_bytes: u64) -> BoxFuture<'_, Result<()>> {
+        self.claim.leaving.bytes = leaving_bytes;
+        Box::pin(self.admit(size))
+    }
+
+    /// See [`NewEntry::scratch`](crate::NewEntry::scratch).
+    pub(crate) fn scratch_if(mut self, is_scratch: bool) -> FileWriter {
+        if is_scratch {
+            self.eden.more.with_name.get_or_insert_default().scratch = true;
+        }
+        self
     }
 
     /// Claims room under the quotas for a file of this size.

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use eggs_client_core::span::{Body, check_page};
+use eggs_proto::acl::Creation;
 use eggs_proto::balance::SPREAD;
 use eggs_proto::limits::{LEVEL_PAST, MKDIR_NAMES_MAX, PATH_BYTES_MAX};
 use eggs_proto::pb::{write_op, write_result};
-use eggs_proto::{InodeId, ShardError, Time, level, names, pb, policy};
+use eggs_proto::properties::{Permissions, USUAL_UMASK};
+use eggs_proto::{InodeId, InodeType, ShardError, Time, level, names, pb, policy};
 use futures_util::future::BoxFuture;
 
 use crate::connection::call::UPGRADE_TIMEOUT;
@@ -14,13 +16,46 @@ use crate::names::listing::Listing;
 use crate::names::path::Path;
 use crate::names::walk::{Start, Walked, Want};
 use crate::types::{
-    AttributeChanges, CreateOptions, DirectoryPolicies, ListOptions, Metadata, NewAttributes, Policies,
-    PolicyKind,
+    AttributeChanges, CreateOptions, DirectoryPolicies, ListOptions, Metadata, MoreAttributes, NewAttributes,
+    Policies, PolicyKind,
 };
 use crate::{Client, Directory};
 
 pub(crate) const FILE_MODE: u32 = 0o644;
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
+
+/// The permissions of missing directories.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Missing {
+    Given(Option<NewAttributes>),
+    /// `mode` is that of the last one.
+    Inherited {
+        uid: u32,
+        gid: u32,
+        mode: Option<u32>,
+    },
+}
+
+impl Missing {
+    /// What a directory below `above` is made with.
+    fn attributes(self, above: &Permissions, is_last: bool) -> (NewAttributes, MoreAttributes) {
+        match self {
+            Missing::Given(given) => {
+                let last = attributes_or(given.as_ref(), DIRECTORY_MODE);
+                let on_the_way = NewAttributes { mode: DIRECTORY_MODE, mtime: None, ..last };
+                (if is_last { last } else { on_the_way }, MoreAttributes::default())
+            }
+            Missing::Inherited { uid, gid, mode } => {
+                let asked = Creation::asked(InodeType::Directory, mode.filter(|_| is_last), USUAL_UMASK, gid);
+                let Permissions { mode, uid, gid, xattrs } = above.of_new(uid, asked);
+                (
+                    NewAttributes { mode, uid, gid, mtime: None },
+                    MoreAttributes { xattrs, ..Default::default() },
+                )
+            }
+        }
+    }
+}
 
 /// What the caller says of a new inode, or what is usual.
 pub(crate) fn attributes_or(given: Option<&NewAttributes>, mode: u32) -> NewAttributes {
@@ -116,8 +151,8 @@ impl Client {
         self.directory_with(walked.inode, walked.policies, text)
     }
 
-    /// The directory with this inode. Its policies are gathered from its parents.
-    pub fn directory_inode(&self, inode: InodeId) -> BoxFuture<'_, Result<Directory>> {
+    /// The policies of the directory with this inode, gathered from its parents.
+    pub(crate) fn gather_policies(&self, inode: InodeId) -> BoxFuture<'_, Result<Policies>> {
         Box::pin(async move {
             let mut inherited = policy::Inherited::by(inode);
             while let Some(here) = inherited.missing() {
@@ -135,7 +170,7 @@ impl Client {
                 };
                 inherited.add(&metadata.policies.unwrap_or_default(), parent);
             }
-            self.directory_with(inode, inherited.policies, format!("inode {inode}"))
+            Ok(inherited.policies)
         })
     }
 
@@ -167,24 +202,35 @@ impl Client {
     /// # Errors
     /// `TooDeep`: more than [`MKDIR_NAMES_MAX`] are missing.
     pub async fn mkdir_all(&self, path: impl AsRef<[u8]>) -> Result<InodeId> {
-        self.mkdir_missing(path.as_ref(), None).await
+        self.mkdir_missing(path.as_ref(), Missing::Given(None)).await
+    }
+
+    /// As [`Client::mkdir_all`], for directories of this owner that [inherit](crate::NewEntry::inherit). `mode` is that of the last
+    /// one. Below a default ACL, they appear one after another.
+    pub async fn mkdir_all_inheriting(
+        &self,
+        path: impl AsRef<[u8]>,
+        uid: u32,
+        gid: u32,
+        mode: Option<u32>,
+    ) -> Result<InodeId> {
+        self.mkdir_missing(path.as_ref(), Missing::Inherited { uid, gid, mode }).await
     }
 
     /// All missing directories are created in one request. The parents have the default mode.
     pub(crate) fn mkdir_missing<'a>(
         &'a self,
         path: &'a [u8],
-        attributes: Option<NewAttributes>,
+        new: Missing,
     ) -> BoxFuture<'a, Result<InodeId>> {
         Box::pin(async move {
             let path = Path::parse(path)?;
             let what = path.to_string();
-            let attributes = attributes_or(attributes.as_ref(), DIRECTORY_MODE);
-            let on_the_way = NewAttributes { mode: DIRECTORY_MODE, mtime: None, ..attributes };
+            let inherits = matches!(new, Missing::Inherited { .. });
             // Try again if another client has made or removed some of them meanwhile.
             let mut again = 2 * path.names.len();
             loop {
-                let want = Want { follow: true, as_far: true, ..Want::default() };
+                let want = Want { follow: true, as_far: true, attributes: inherits, ..Want::default() };
                 let walked = self.walk(&Start::root(), path.clone(), want, &what).await?;
                 if walked.rest.is_empty() {
                     return match walked.inode.is_directory() {
@@ -199,19 +245,37 @@ impl Client {
                     );
                     return Err(ClientError::refused(Refusal::TooDeep, why, what));
                 }
-                let _claim = self.admit_directories(&walked.policies, missing, &what).await?;
-                let op = pb::MkdirPath {
-                    parent: walked.inode.0,
-                    names: walked.rest,
-                    on_the_way: Some(on_the_way),
-                    attributes: Some(attributes),
-                };
-                match self.mkdir_path(op, &what).await {
+                match self.mkdir_rest(walked, new, &what).await {
                     Err(error) if again > 0 && (error.is_exists() || error.is_not_found()) => again -= 1,
                     made => return made,
                 }
             }
         })
+    }
+
+    /// Makes the directories that a walk has missed. Returns the last.
+    async fn mkdir_rest(&self, walked: Walked, new: Missing, what: &str) -> Result<InodeId> {
+        let Walked { inode, rest: names, policies, attributes, .. } = walked;
+        let above = match (new, attributes) {
+            (Missing::Given(_), _) => Permissions::default(),
+            (_, Some(found)) => Metadata::from_wire(inode, found)?.permissions(),
+            (_, None) => self.stat_inode(inode).await?.permissions(),
+        };
+        let (last, more) = new.attributes(&above, true);
+        if more.xattrs.is_empty() {
+            let _claim = self.admit_directories(&policies, names.len(), what).await?;
+            let on_the_way = Some(new.attributes(&above, false).0);
+            let op = pb::MkdirPath { parent: inode.0, names, on_the_way, attributes: Some(last) };
+            return self.mkdir_path(op, what).await;
+        }
+        // That request cannot give ACLs.
+        let mut parent = self.directory_with(inode, policies, what)?;
+        for (index, name) in names.iter().enumerate() {
+            let (attributes, more) = new.attributes(&above, index + 1 == names.len());
+            let made = parent.new_directory(name, Some(attributes), more, false).await;
+            parent.inode = made.map_err(|error| error.on(what))?.inode;
+        }
+        Ok(parent.inode)
     }
 
     /// Makes directories, each in the one before. Returns the last.
@@ -294,7 +358,7 @@ impl Client {
         let want = Want { follow: true, ..Want::default() };
         let walked = self.walk(&Start::root(), parent, want, &what).await?;
         check_directory(walked.inode, &what)?;
-        let op = pb::Unlink { directory: walked.inode.0, name, expected: 0 };
+        let op = pb::Unlink { directory: walked.inode.0, name, expected: 0, ..Default::default() };
         done(self.shared.write_one(walked.inode, write_op::Op::Unlink(op)).await?, &what)
     }
 

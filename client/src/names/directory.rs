@@ -202,13 +202,24 @@ impl Directory {
         device: Device,
         options: &CreateOptions,
     ) -> Result<Made> {
-        let (name, what) = self.checked(name.as_ref())?;
+        self.make_special(name.as_ref(), (special, device), options, MoreAttributes::default()).await
+    }
+
+    pub(crate) async fn make_special(
+        &self,
+        name: &[u8],
+        (special, device): (SpecialFile, Device),
+        options: &CreateOptions,
+        more: MoreAttributes,
+    ) -> Result<Made> {
+        let (name, what) = self.checked(name)?;
         let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::new(), options);
-        let op = pb::PutSmall { special_file: special as u32, device: device.0, ..file };
         if !self.client.shared.map().has_level_past {
             self.client.wait_for_upgrade("make an empty file instead", &what).await?;
         }
+        let more = self.client.more(more, false).with_name;
+        let op = pb::PutSmall { special_file: special as u32, device: device.0, more, ..file };
         let result = self.client.shared.write_one(self.inode, write_op::Op::PutSmall(op)).await?;
         made(result, &what)
     }
@@ -286,6 +297,11 @@ impl Directory {
 
     /// The operation that removes a name if it leads to `expected`, or whatever it leads to if that is null.
     pub(crate) fn unlinking(&self, name: Bytes, expected: InodeId) -> write_op::Op {
-        write_op::Op::Unlink(pb::Unlink { directory: self.inode.0, name, expected: expected.0 })
+        write_op::Op::Unlink(pb::Unlink {
+            directory: self.inode.0,
+            name,
+            expected: expected.0,
+            ..Default::default()
+        })
     }
 }

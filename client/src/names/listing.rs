@@ -1,7 +1,7 @@
 //! Directory listings, page by page.
 
 use futures_util::future::BoxFuture;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -41,6 +41,8 @@ pub struct Listing {
     /// What the next request asks for beside its page, and what the last one has brought.
     ahead: Option<pb::ListAhead>,
     listed_ahead: Vec<pb::ListedAhead>,
+    /// Those of the last page.
+    placeholders: BTreeSet<InodeId>,
 }
 
 /// An entry with the other names of its inode, when it was moved.
@@ -80,6 +82,7 @@ impl Listing {
             removals: None,
             ahead: None,
             listed_ahead: Vec::new(),
+            placeholders: BTreeSet::new(),
         }
     }
 
@@ -143,6 +146,12 @@ impl Listing {
 
     pub fn directory(&self) -> InodeId {
         self.directory
+    }
+
+    /// Whether a file of the last page only holds its name, because its writer has not published it yet.
+    #[doc(hidden)]
+    pub fn is_placeholder(&self, file: InodeId) -> bool {
+        self.placeholders.contains(&file)
     }
 
     /// Whether the page that was returned last was the last one.
@@ -280,6 +289,8 @@ impl Listing {
                 }
                 *count += reply.unknown.len() as u64;
             }
+            let placeholders = reply.entries.iter().filter(|entry| entry.placeholder);
+            self.placeholders = placeholders.map(|entry| InodeId(entry.target)).collect();
             let mut moves = Moves::new(&self.client, self.options.at);
             let mut page = Vec::with_capacity(reply.entries.len());
             for entry in reply.entries {

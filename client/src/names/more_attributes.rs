@@ -19,6 +19,13 @@ pub(crate) struct More {
     pub afterwards: Option<pb::MoreAttributes>,
 }
 
+impl More {
+    /// Has the shard take mode, owner and ACL from the file that is replaced, as they are at that instant.
+    pub fn inherit_permissions(&mut self) {
+        self.with_name.get_or_insert_default().set_inheritance(pb::Inheritance::Permissions);
+    }
+}
+
 impl Client {
     /// Numbers that nobody else gets, for [`MoreAttributes::identity`] of files that a program handles before they are published.
     #[doc(hidden)]
@@ -72,5 +79,7 @@ fn to_wire(MoreAttributes { atime, born_at, mut xattrs, identity }: MoreAttribut
         xattrs: xattrs.into_iter().map(xattr).collect(),
         identity,
         scratch: false,
+        inheritance: if identity == 0 { pb::Inheritance::Unspecified } else { pb::Inheritance::Nothing }
+            .into(),
     }
 }

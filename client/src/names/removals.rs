@@ -31,6 +31,17 @@ const LEVELS_MAX: usize = 64;
 /// The mark of any other removal counts for this long. It stays for ever if the removal is interrupted.
 const OTHERS_COUNT_FOR: Duration = Duration::from_secs(60);
 
+/// How far the removal of a directory has come.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemovalState {
+    NotBegun,
+    /// The removal of its tree began recently. It may have been refused or interrupted since, so the directory may stay.
+    Begun,
+    /// It was removed, or is in a tree that [`Client::publish`] has replaced.
+    Gone,
+}
+
 /// Looks for removals of trees that have begun since an instant.
 #[derive(Debug)]
 pub(crate) struct Removals {
@@ -116,25 +127,36 @@ impl Client {
     /// Whether a directory was removed, or is in a tree that [`Client::publish`] is removing, or in one whose removal has just begun
     /// ([`Client::begin_removal`]). If not, `publish` removes nothing in it until [`PUBLISH_PAUSE`] after this call began.
     #[doc(hidden)]
-    pub async fn is_being_removed(&self, mut directory: InodeId) -> Result<bool> {
+    pub async fn is_being_removed(&self, directory: InodeId) -> Result<bool> {
+        Ok(self.removal_state(directory).await? != RemovalState::NotBegun)
+    }
+
+    /// Tells the cases of [`Client::is_being_removed`] apart.
+    #[doc(hidden)]
+    pub async fn removal_state(&self, mut directory: InodeId) -> Result<RemovalState> {
         for _ in 0..LEVELS_MAX {
             if directory == InodeId::ROOT {
                 break;
             }
-            let Some(metadata) = if_found(self.stat_inode(directory).await)? else { return Ok(true) };
-            let Some(parent) = metadata.parent.filter(|parent| !parent.is_null()) else { return Ok(true) };
+            let Some(metadata) = if_found(self.stat_inode(directory).await)? else {
+                return Ok(RemovalState::Gone);
+            };
+            let Some(parent) = metadata.parent.filter(|parent| !parent.is_null()) else {
+                return Ok(RemovalState::Gone);
+            };
             if let Some(began) = said_to_begin(&metadata, Time::ZERO..=Time::MAX) {
                 let is_recent = self.now().since(began) < OTHERS_COUNT_FOR;
-                // A directory that got its name after the mark was undeleted, or rescued.
-                let goes_on =
-                    |entry: Entry| entry.created_at <= began && (is_recent || entry.name.ends_with(REPLACED));
-                if self.entry_of(parent, directory).await?.is_none_or(goes_on) {
-                    return Ok(true);
+                match self.entry_of(parent, directory).await? {
+                    // A directory that got its name after the mark was undeleted, or rescued.
+                    Some(entry) if entry.created_at > began => {}
+                    Some(entry) if entry.name.ends_with(REPLACED) => return Ok(RemovalState::Gone),
+                    Some(_) if !is_recent => {}
+                    _ => return Ok(RemovalState::Begun),
                 }
             }
             directory = parent;
         }
-        Ok(false)
+        Ok(RemovalState::NotBegun)
     }
 
     /// The entry of `parent` that leads to `inode`. This reads all entries before it. `None`: no entry leads to it, or `parent` was
@@ -145,7 +167,7 @@ impl Client {
     }
 
     /// The directory that a removed one was in. Null if that is not known.
-    async fn last_parent(&self, removed: InodeId) -> Result<InodeId> {
+    pub(crate) async fn last_parent(&self, removed: InodeId) -> Result<InodeId> {
         if !self.shared.map().has_level_past {
             return Ok(InodeId::NULL);
         }

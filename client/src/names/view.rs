@@ -20,7 +20,8 @@ use crate::{Client, Directory};
 /// The tree as it was at one instant ([`Client::at`]).
 ///
 /// Names, contents, sizes and checksums are exactly those of that instant. So are other attributes, unless they have changed
-/// very often since ([`Metadata::is_later`]). Policies, access times and the parents of directories are the present ones.
+/// very often since, and no snapshot has the instant
+/// ([`Metadata::is_later`]). Policies, access times and the parents of directories are the present ones.
 #[derive(Debug, Clone)]
 pub struct View {
     pub(crate) client: Client,

@@ -63,6 +63,8 @@ pub(crate) struct Walked {
     /// The directory of the last edge; null if there was none.
     pub directory: InodeId,
     pub created_at: Time,
+    /// The latest `created_at` of all edges on the way.
+    pub named_at: Time,
     pub attributes: Option<pb::Attributes>,
     pub spans: Vec<pb::Span>,
     pub all_spans: bool,
@@ -258,6 +260,7 @@ impl Client {
             walked.inode = InodeId(reply.inode);
             if step > 0 {
                 (walked.directory, walked.created_at) = (InodeId(reply.directory), Time(reply.created_at));
+                walked.named_at = walked.named_at.max(Time(reply.created_at.max(reply.moved_at)));
             }
             walked.policies = policy::inherit(reply.policies.unwrap_or_default(), &walked.policies);
             (walked.attributes, walked.spans) = (reply.attributes, reply.spans);

@@ -1,7 +1,7 @@
 //! A walk that follows no links, and says where it has stopped. The S3 gateway finds keys with it.
 
 use bytes::Bytes;
-use eggs_proto::InodeId;
+use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
 use crate::Directory;
@@ -21,6 +21,8 @@ pub struct Reached {
     pub directory: Directory,
     /// That directory, or what the next name leads to.
     pub inode: InodeId,
+    /// Since when the names lead there.
+    pub named_at: Time,
     /// Of `inode`. It may be missing for a symbolic link.
     pub metadata: Option<Metadata>,
     pub areas: Vec<u64>,
@@ -46,7 +48,7 @@ impl DirectoryView {
             let (mut walked, consumed) = client
                 .walk_to_link(&self.directory.start(), &Path { names: names.clone() }, want, &what, None)
                 .await?;
-            let Walked { inode, directory, .. } = walked;
+            let Walked { inode, directory, named_at, .. } = walked;
             let (depth, last) = match inode.is_directory() {
                 true => (consumed, inode),
                 false => {
@@ -67,7 +69,7 @@ impl DirectoryView {
                 .map(|attributes| Metadata::from_wire(inode, attributes))
                 .transpose()?;
             let opened = (opens && inode.is_file() && metadata.is_some()).then(|| (walked.opened(), what));
-            Ok(Reached { depth, directory, inode, metadata, areas, opened })
+            Ok(Reached { depth, directory, inode, named_at, metadata, areas, opened })
         })
     }
 }

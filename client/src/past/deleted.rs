@@ -1,4 +1,4 @@
-//! Deleted names: the deaths of a name, bringing back what died, and purging it for good.
+//! Deleted names: the deaths of a name, and bringing back what died.
 
 use std::time::Duration;
 
@@ -18,12 +18,9 @@ use crate::names::removals::{REMOVAL_BEGAN, said_to_begin};
 use crate::names::walk::{Start, Want};
 use crate::totals::quota::CLAIMS_AT_ONCE;
 use crate::types::{AttributeChanges, Death, Entry, ListOptions, Resolved};
-use crate::upkeep::{Keepers, Upkeep};
 
 /// A removal that was interrupted and begun again within this time counts as one removal.
 const BROKEN_OFF: Duration = Duration::from_secs(3600);
-/// Entries for which snapshots are looked up at the same time.
-const CHECKED_AT_ONCE: usize = 16;
 /// Deaths no further apart than this are of one removal ([`Client::removal_began`]).
 const ONE_REMOVAL: Duration = Duration::from_secs(60);
 
@@ -43,23 +40,6 @@ impl Death {
     /// Whether the name was there at that instant.
     pub fn was_there(&self, at: Time) -> bool {
         self.created_at <= at && at < self.died_at
-    }
-
-    /// Whether the directory's shard can purge it without the coordinator.
-    fn is_local(&self) -> bool {
-        !self.owned || (!self.target.is_directory() && self.target.shard() == self.directory.shard())
-    }
-
-    /// `removal` has the instants that must stay readable.
-    fn purge(&self, removal: Option<&pb::Removal>) -> write_op::Op {
-        write_op::Op::Purge(pb::Purge {
-            directory: self.directory.0,
-            name: self.name.clone(),
-            died_at: self.died_at.0,
-            target: self.target.0,
-            owned: self.owned,
-            removal: removal.cloned(),
-        })
     }
 
     fn undelete(&self, new_name: &Bytes) -> write_op::Op {
@@ -130,6 +110,33 @@ impl Client {
             return Err(ClientError::of(ShardError::NotOwned, &what));
         }
         Ok(death)
+    }
+
+    /// The last death of a directory, whatever path it had. This reads all dead entries of its last parent.
+    ///
+    /// # Errors
+    /// `NotFound`: it was purged, or has never lost a name.
+    #[doc(hidden)]
+    pub async fn last_death(&self, directory: InodeId) -> Result<Death> {
+        let what = format!("inode {directory}");
+        check_directory(directory, &what)?;
+        let missing = || ClientError::refused(Refusal::NotFound, "history has no deletion of it", &what);
+        let mut parent = self.last_parent(directory).await?;
+        if parent.is_null() {
+            // A directory that was undeleted forgets its former parents after a while.
+            parent = self.stat_inode(directory).await?.parent.unwrap_or(InodeId::NULL);
+        }
+        if parent.is_null() {
+            return Err(missing());
+        }
+        let mut listing = self.list_inode(parent, ListOptions { dead: true, ..ListOptions::default() });
+        let mut last = None;
+        while let Some(page) = listing.next_page().await? {
+            let entries = page.iter().filter(|entry| entry.target == directory);
+            let deaths = entries.filter_map(|entry| Death::of(parent, entry));
+            last = deaths.chain(last).max_by_key(|death| death.died_at);
+        }
+        last.ok_or_else(missing)
     }
 
     /// The refusal for a name of which there is no death. Its deaths may have been purged or collected. Then the refusal also says
@@ -204,91 +211,7 @@ impl Client {
         })
     }
 
-    /// Removes a dead entry for good. If it owns what died, that is removed too: a file, whose blocks may be
-    /// erased then, or a directory, but only if it has no dead entries left. The past does not show the name
-    /// any more.
-    ///
-    /// # Errors
-    /// `NotFound`: it is gone already. `NotEmpty`: dead entries are left in the directory. `NotOwned`: the
-    /// directory lives again. `Other`: a snapshot keeps it; the reason names the snapshot.
-    pub fn purge<'a>(&'a self, death: &'a Death) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let keepers = self.pinned().await?;
-            self.check_pin(&keepers, death).await?;
-            self.purge_checked(death, keepers.removal()).await
-        })
-    }
-
-    /// Purges many deaths of one directory, many in one request if its shard can do it alone. The results are
-    /// in the order of the deaths.
-    pub fn purge_many<'a>(
-        &'a self,
-        directory: InodeId,
-        deaths: &'a [Death],
-    ) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move {
-            let (removal, checked) = match self.pinned().await {
-                Ok(keepers) => (keepers.removal(), self.check_pins(&keepers, deaths).await),
-                Err(error) => return deaths.iter().map(|_| Err(error.clone())).collect(),
-            };
-            let is_local = |(death, checked): &(&Death, &Result<()>)| checked.is_ok() && death.is_local();
-            let local = deaths.iter().zip(&checked).filter(is_local).map(|(death, _)| death.clone());
-            let local: Vec<Death> = local.collect();
-            let purge = |death: &Death| death.purge(removal.as_ref());
-            let mut purged = self.batch(directory, &local, purge).await.into_iter();
-            let mut answers = Vec::with_capacity(deaths.len());
-            for (death, checked) in deaths.iter().zip(checked) {
-                answers.push(match checked {
-                    Err(error) => Err(error),
-                    Ok(()) if death.is_local() => {
-                        purged.next().unwrap_or_else(|| Err(ClientError::other_reply("write")))
-                    }
-                    Ok(()) => self.purge_checked(death, removal.clone()).await,
-                });
-            }
-            answers
-        })
-    }
-
-    /// Removes nothing, and returns the refusals of [`Client::purge_many`] for entries that snapshots keep.
-    pub fn check_purge<'a>(&'a self, deaths: &'a [Death]) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move {
-            match self.pinned().await {
-                Ok(keepers) => self.check_pins(&keepers, deaths).await,
-                Err(error) => deaths.iter().map(|_| Err(error.clone())).collect(),
-            }
-        })
-    }
-
-    async fn check_pins(&self, keepers: &Keepers, deaths: &[Death]) -> Vec<Result<()>> {
-        let checks: Vec<_> = deaths.iter().map(|death| self.check_pin(keepers, death)).collect();
-        stream::iter(checks).buffered(CHECKED_AT_ONCE).collect().await
-    }
-
-    /// Refuses an entry that a snapshot keeps.
-    async fn check_pin(&self, keepers: &Keepers, death: &Death) -> Result<()> {
-        let Some(pin) = keepers.pin(&Upkeep::new(self), death).await? else { return Ok(()) };
-        let reason = format!("the snapshot {} keeps it; `{}` removes the snapshot", pin.name, command(&pin));
-        Err(ClientError::refused(Refusal::Other, reason, String::from_utf8_lossy(&death.name)))
-    }
-
-    /// Purges an entry that no snapshot keeps.
-    async fn purge_checked(&self, death: &Death, removal: Option<pb::Removal>) -> Result<()> {
-        let what = String::from_utf8_lossy(&death.name).into_owned();
-        if death.is_local() {
-            return done(self.shared.write_one(death.directory, death.purge(removal.as_ref())).await?, &what);
-        }
-        let op = pb::PurgeInode {
-            directory: death.directory.0,
-            name: death.name.clone(),
-            died_at: death.died_at.0,
-            target: death.target.0,
-            removal,
-        };
-        self.shared.transact(op, &what).await.map(drop)
-    }
-
-    async fn batch(
+    pub(super) async fn batch(
         &self,
         directory: InodeId,
         deaths: &[Death],
@@ -401,16 +324,6 @@ impl Client {
     }
 }
 
-/// Removes a snapshot. The inode finds its directory also after that was moved or deleted.
-fn command(pin: &pb::Pin) -> String {
-    let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-+,:@%".contains(letter);
-    let name = match pin.name.chars().all(plain) {
-        true => pin.name.clone(),
-        false => format!("'{}'", pin.name.replace('\'', r"'\''")),
-    };
-    format!("eggsctl snapshot rm {name} {}", InodeId(pin.directory))
-}
-
 /// A directory whose removal is followed back.
 #[derive(Debug)]
 struct Removal {
@@ -499,15 +412,6 @@ fn not_there(error: ClientError, what: &str) -> ClientError {
 mod tests {
     use super::*;
     use eggs_proto::{InodeType, ShardId};
-
-    #[test]
-    fn the_command_that_removes_a_snapshot_can_be_pasted() {
-        let directory = 0x1ee0_0000_0000_0002;
-        for (name, shown) in [("daily-2026-12-22", "daily-2026-12-22"), ("it's old", r"'it'\''s old'")] {
-            let pin = pb::Pin { name: name.to_owned(), directory, ..pb::Pin::default() };
-            assert_eq!(command(&pin), format!("eggsctl snapshot rm {shown} 0x1ee0000000000002"));
-        }
-    }
 
     #[test]
     fn a_removal_ends_where_a_minute_passed_without_a_death() {

@@ -15,7 +15,7 @@ use crate::error::{ClientError, Refusal, Result};
 use crate::types::KeptPast;
 use crate::upkeep::{Keepers, Upkeep};
 
-/// Purges that follow within this time use the same list of snapshots.
+/// The batches of one purge use the same list of snapshots for this long.
 const PINS_FRESH: Duration = Duration::from_secs(1);
 /// The most snapshots that a refusal names.
 const NAMED_MAX: usize = 8;
@@ -40,6 +40,13 @@ impl Client {
     /// All snapshots, by directory and name.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
+    }
+
+    /// All snapshots, each with the directory at which it is listed: its own, or the one that has taken the place of that.
+    #[doc(hidden)]
+    pub async fn listed_snapshots(&self) -> Result<Vec<(InodeId, Snapshot)>> {
+        let listed = |pin: pb::Pin| (InodeId(pin.listed_at()), Snapshot::from_wire(pin));
+        Ok(self.pins().await?.pins.into_iter().map(listed).collect())
     }
 
     /// The snapshot with a name, for reading `path`. Pass its instant to [`Client::at`].
@@ -137,31 +144,38 @@ impl Client {
     }
 
     /// Keeps a directory, with everything below it, readable as it is at `snapshot.instant`, which may be at most 45
-    /// minutes ago.
+    /// minutes ago. With [`Time::ZERO`] it is of an instant during this call, and no concurrent purge takes anything from it.
     pub async fn create_snapshot(&self, snapshot: Snapshot) -> Result<Snapshot> {
-        self.put_pin(snapshot.into_wire()).await.map(Snapshot::from_wire)
+        let is_of_now = snapshot.instant.is_unset();
+        let instant = if is_of_now { self.now() } else { snapshot.instant };
+        let pin = Some(Snapshot { instant, ..snapshot }.into_wire());
+        self.put_pin(pb::PutPin { pin, is_of_now }).await.map(Snapshot::from_wire)
     }
 
     /// All snapshots, and the instant at which they were read.
     pub(crate) fn pins(&self) -> BoxFuture<'_, Result<pb::ListPinsReply>> {
+        self.list_pins(pb::ListPins::default())
+    }
+
+    fn list_pins(&self, op: pb::ListPins) -> BoxFuture<'_, Result<pb::ListPinsReply>> {
         Box::pin(async move {
             // A snapshot that is made while this request is under way may be missing from the reply.
             let before = self.now();
-            let reply = self.shared.ask_registry(pb::ListPins {}).await?;
+            let reply = self.shared.ask_registry(op).await?;
             Ok(pb::ListPinsReply { read_at: reply.read_at.min(before.0), ..reply })
         })
     }
 
-    pub(crate) async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
-        let what = format!("snapshot {}", pin.name);
-        let created = self.shared.ask_registry(pb::PutPin { pin: Some(pin) }).await;
+    pub(crate) async fn put_pin(&self, op: pb::PutPin) -> Result<pb::Pin> {
+        let what = format!("snapshot {}", op.pin.as_ref().map_or("", |pin| &pin.name));
+        let created = self.shared.ask_registry(op).await;
         *self.pinned.lock() = None;
         created.map_err(|error| error.on(what))
     }
 
     /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on.
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
-        let op = pb::DeletePin { name: name.to_owned(), directory: directory.0 };
+        let op = pb::DeletePin { name: name.to_owned(), directory: directory.0, is_by_grant: false };
         let removed = self.shared.ask_registry(op).await;
         *self.pinned.lock() = None;
         removed.map(Snapshot::from_wire).map_err(|error| error.on(format_args!("snapshot {name}")))
@@ -232,27 +246,41 @@ impl Client {
     }
 
     /// Keeps files from being collected for the next hour, also if they have lost their names. Readers of this library
-    /// do this by themselves.
+    /// do this by themselves. Only [`Client::use_file`] keeps a file from a purge, too.
     pub async fn hold_files(&self, files: &[InodeId]) -> Result<()> {
         for &file in files {
-            self.change(file, write_op::Op::HoldFiles(pb::HoldFiles { files: vec![file.0] })).await?;
+            self.change(
+                file,
+                write_op::Op::HoldFiles(pb::HoldFiles { files: vec![file.0], ..Default::default() }),
+            )
+            .await?;
         }
         Ok(())
     }
 
-    /// All snapshots, which must stay readable after a purge.
-    pub(crate) async fn pinned(&self) -> Result<Arc<Keepers>> {
+    /// All snapshots, which must stay readable after a purge of what died `until` then. They are read after the purge `began`.
+    pub(crate) async fn pinned(&self, began: Instant, until: Time) -> Result<Arc<Keepers>> {
         if !self.shared.map().has_level_past {
             // There are no snapshots before all hosts are upgraded.
             return Ok(Arc::default());
         }
         let known = self.pinned.lock().clone();
-        if let Some((_, keepers)) = known.as_ref().filter(|(since, _)| since.elapsed() < PINS_FRESH) {
-            return Ok(keepers.clone());
+        let has_fence = self.shared.map().has_level_needs;
+        let covers =
+            |keepers: &Keepers| until <= if has_fence { keepers.purge_fence() } else { keepers.read_at() };
+        match known.filter(|(asked, _)| *asked >= began && asked.elapsed() < PINS_FRESH) {
+            Some((_, keepers)) if covers(&keepers) => Ok(keepers),
+            _ => self.read_keepers(until).await,
         }
+    }
+
+    /// As [`Client::pinned`], but it always asks the registry.
+    pub(crate) async fn read_keepers(&self, until: Time) -> Result<Arc<Keepers>> {
+        let known = self.pinned.lock().clone();
         let asked = Instant::now();
         let before = known.map(|(_, keepers)| keepers).unwrap_or_default();
-        let keepers = Arc::new(before.renewed(self.pins().await?));
+        let pins = self.list_pins(pb::ListPins { purges_until: until.0 }).await?;
+        let keepers = Arc::new(before.renewed(pins));
         *self.pinned.lock() = Some((asked, keepers.clone()));
         Ok(keepers)
     }
@@ -287,14 +315,16 @@ impl Snapshot {
             until: self.until.unwrap_or_default().0,
             made_by: self.made_by,
             path: self.path,
-            // The registry says it.
+            // The registry sets these.
             made_at: 0,
+            successor: 0,
+            is_protected: false,
         }
     }
 }
 
 impl KeptPast {
-    fn to_wire(self) -> pb::Kept {
+    pub(crate) fn to_wire(self) -> pb::Kept {
         pb::Kept {
             keep_ns: self.time.map(|time| u64::try_from(time.as_nanos()).unwrap_or(retention::ALL_TIME)),
             versions: self.versions,

@@ -32,7 +32,7 @@ pub struct Census {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Changes {
-    /// One of its own names has changed, or the attributes of one of its files.
+    /// One of its own names has changed, or its attributes, or those of one of its files.
     pub is_changed: bool,
     /// The directories in it now, also deleted ones, in the order of their names.
     pub directories: Vec<ChildChanges>,
@@ -56,6 +56,16 @@ impl Client {
     /// Prepares questions about totals. This asks each host once, however large the tree is.
     pub fn census(&self) -> BoxFuture<'_, Result<Census>> {
         self.census_after(Time::ZERO)
+    }
+
+    /// Those of these directories whose stored totals have no living file. What is below their subdirectories may be seconds old.
+    #[doc(hidden)]
+    pub fn counted_without_files(&self, directories: Vec<InodeId>) -> BoxFuture<'_, Result<Vec<InodeId>>> {
+        Box::pin(async move {
+            let mut reports = stale::reports(self, directories).await?;
+            reports.retain(|report| report.totals.unwrap_or_default().files == 0);
+            Ok(reports.iter().map(|report| InodeId(report.inode)).collect())
+        })
     }
 
     /// As [`Client::census`], and also includes every change up to an instant of the past, acknowledged or not.

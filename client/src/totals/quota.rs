@@ -41,6 +41,8 @@ pub struct Claim {
     name: Option<(InodeId, Bytes)>,
     /// What had the name when it was last looked up.
     replaced: Option<Amount>,
+    /// What is in use, but is about to be deleted, and does not count against this change.
+    pub(crate) leaving: Amount,
     held: Amount,
 }
 
@@ -70,7 +72,14 @@ fn refusal(path: &str, limit: Limit, used: Amount, more: Amount, what: &str) -> 
 
 impl Claim {
     fn new(client: &Client, quotas: Vec<InodeId>) -> Claim {
-        Claim { client: client.clone(), quotas, name: None, replaced: None, held: Amount::default() }
+        Claim {
+            client: client.clone(),
+            quotas,
+            name: None,
+            replaced: None,
+            leaving: Amount::default(),
+            held: Amount::default(),
+        }
     }
 
     /// Of a change to which no quota applies.
@@ -125,7 +134,8 @@ impl Claim {
             }
             loop {
                 let more = all.minus(self.replaced.unwrap_or_default()).minus(self.held);
-                let admission = self.client.shared.budgets.lock().take(&self.quotas, more, asked);
+                let admission =
+                    self.client.shared.budgets.lock().take_without(&self.quotas, more, self.leaving, asked);
                 match admission {
                     Admission::Taken => {
                         self.held = self.held.plus(more);
@@ -193,6 +203,31 @@ impl Directory {
                 self.client.count_usage(directory, since).await;
             }
             self.client.shared.budgets.lock().headroom(&quotas)
+        })
+    }
+
+    /// Checks that `more_bytes` fit the quotas here, if the tree `parts` does not count. That tree must have these bytes already, and
+    /// be under the same quotas.
+    #[doc(hidden)]
+    pub fn check_room_without(&self, parts: InodeId, more_bytes: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let bytes = |bytes| Amount { bytes, entries: 0 };
+            // Mostly there is room even with the parts, which needs no count.
+            if more_bytes == 0 || self.claim().grow(bytes(1), &self.text).await.is_ok() {
+                return Ok(());
+            }
+            for directory in self.quotas() {
+                // Parts come and go during the count.
+                let (_, before) = self.client.exact_usage(parts).await?;
+                let (quota, all) = self.client.exact_usage(directory).await?;
+                let (_, after) = self.client.exact_usage(parts).await?;
+                let used = all.minus(bytes(before.bytes.max(after.bytes)));
+                if let Some(limit) = Limit::exceeded(&quota, used, bytes(more_bytes)) {
+                    let path = self.client.quota_path(directory).await;
+                    return Err(refusal(&path, limit, used, bytes(more_bytes), &self.text));
+                }
+            }
+            Ok(())
         })
     }
 

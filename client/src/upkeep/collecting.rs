@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use eggs_client_core::needs::older::OlderSearch;
 use eggs_client_core::retention::Longest;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
 use eggs_proto::pb::{write_op, write_result};
@@ -42,7 +43,7 @@ impl Upkeep {
 
     /// As [`Client::create_snapshot`].
     pub async fn put_pin(&self, pin: pb::Pin) -> Result<pb::Pin> {
-        self.client.put_pin(pin).await
+        self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: false }).await
     }
 
     /// Where directories are and were, and their own policies on how long the past is kept. Purged directories are left
@@ -189,12 +190,12 @@ impl Upkeep {
     /// The entry that the inode of a dead entry had before it was moved there or undeleted, with its directory. `None` if that entry
     /// does not exist any more.
     pub async fn older_entry(&self, entry: &pb::Entry) -> Result<Option<(InodeId, pb::Entry)>> {
-        let Some(older) = &entry.came_from else { return Ok(None) };
-        let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
-        let directory = InodeId(older.directory);
-        let found = self.dead_entry(directory, &older.name, Time(died_at), InodeId(entry.target)).await?;
-        // Names that an inode had before are older, or going back would never end.
-        Ok(found.filter(|older| older.created_at < entry.created_at).map(|older| (directory, older)))
+        let Some(mut search) = OlderSearch::new(entry) else { return Ok(None) };
+        while let Some(op) = search.request() {
+            let reply = self.client.shared.ask_about(InodeId(op.directory), op).await;
+            search.answer(if_found(reply)?.unwrap_or_default());
+        }
+        Ok(search.finish())
     }
 
     /// How many entries of the same name died after a dead entry. Counts at most `most` of them.
@@ -242,6 +243,19 @@ impl Upkeep {
         }
     }
 
+    /// Removes some former attributes of a shard's inodes that no snapshot has. Returns whether more are due.
+    pub async fn collect_attributes(&self, shard: ShardId, removal: pb::Removal) -> Result<bool> {
+        let op = write_op::Op::CollectAttributes(pb::CollectAttributes { removal: Some(removal) });
+        let results = self.client.shared.shard_write(shard, vec![op]).await?;
+        match results.into_iter().next().and_then(|result| result.result) {
+            Some(write_result::Result::CollectAttributes(reply)) => Ok(reply.more),
+            Some(write_result::Result::Error(error)) => {
+                Err(ClientError::from_shard(&error, format_args!("shard {shard}")))
+            }
+            _ => Err(ClientError::other_reply("collect")),
+        }
+    }
+
     /// Has the coordinator remove one entry that owns a directory, or a file of another shard.
     pub async fn collect_inode(&self, op: pb::PurgeInode) -> Result<()> {
         let what = format!("inode {}", InodeId(op.target));
@@ -281,6 +295,11 @@ pub struct DeadEntries {
 }
 
 impl DeadEntries {
+    /// Leaves out the entries before this one.
+    pub(super) fn starting_at(self, name: &Bytes, died_at: u64) -> DeadEntries {
+        DeadEntries { after: name.clone(), after_died_at: died_at.saturating_sub(1), ..self }
+    }
+
     /// The pages that follow leave out entries that died at this time or later.
     pub fn skip_deaths_since(&mut self, time: Time) {
         self.until = time;

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::error::{ClientError, Result};
-use crate::types::Death;
 use crate::upkeep::Upkeep;
 
 /// All snapshots as of one reading, and the directories that were asked for since.
@@ -20,6 +19,8 @@ use crate::upkeep::Upkeep;
 pub struct Keepers {
     snapshots: Arc<Snapshots>,
     read_at: Time,
+    is_partial: bool,
+    purge_fence: Time,
     places: Mutex<Places>,
     /// Why a way is unknown. The shards are not asked again for this reading, since each try may take the whole timeout.
     failed: OnceLock<ClientError>,
@@ -50,12 +51,21 @@ impl Keepers {
     }
 
     /// For a later reading. If it has the same snapshots, their ways are not asked for again.
-    pub(crate) fn renewed(&self, pb::ListPinsReply { pins, read_at }: pb::ListPinsReply) -> Keepers {
+    pub(crate) fn renewed(
+        &self,
+        pb::ListPinsReply { pins, read_at, is_partial, purge_fence }: pb::ListPinsReply,
+    ) -> Keepers {
         let snapshots = match self.pins() == pins {
             true => self.snapshots.clone(),
             false => Arc::new(Snapshots { pins, ..Snapshots::default() }),
         };
-        Keepers { snapshots, read_at: Time(read_at), ..Keepers::default() }
+        Keepers {
+            snapshots,
+            read_at: Time(read_at),
+            is_partial,
+            purge_fence: Time(purge_fence),
+            ..Keepers::default()
+        }
     }
 
     /// All snapshots, by directory and name.
@@ -66,6 +76,16 @@ impl Keepers {
     /// When the snapshots were read.
     pub fn read_at(&self) -> Time {
         self.read_at
+    }
+
+    /// No snapshot of "now" that is missing here has what died until then (GC-14).
+    pub(crate) fn purge_fence(&self) -> Time {
+        self.purge_fence
+    }
+
+    /// Whether there may be snapshots that this user cannot see.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     /// What a removal says of the snapshots, so that their instants stay readable.
@@ -165,42 +185,16 @@ impl Keepers {
         })
     }
 
-    /// The snapshot that needs a dead entry, or one that the inode had before it was moved. The last name owns the inode, and the names
-    /// between lead from there to the one that the snapshot has.
-    pub(crate) async fn pin(&self, upkeep: &Upkeep, death: &Death) -> Result<Option<pb::Pin>> {
-        if self.pins().is_empty() {
-            return Ok(None);
-        }
-        let entry = pb::Entry {
-            name: death.name.clone(),
-            target: death.target.0,
-            created_at: death.created_at.0,
-            died_at: death.died_at.0,
-            owned: death.owned,
-            ..pb::Entry::default()
-        };
-        let pin = self.pin_of_name(upkeep, death.directory, &entry).await?;
-        if pin.is_some() || self.pins().iter().all(|pin| pin.instant >= entry.created_at) {
-            return Ok(pin);
-        }
-        let mut newer = upkeep.dead_entry(death.directory, &death.name, death.died_at, death.target).await?;
-        while let Some(entry) = newer {
-            let Some((directory, older)) = upkeep.older_entry(&entry).await? else { break };
-            if let Some(pin) = self.pin_of_name(upkeep, directory, &older).await? {
-                return Ok(Some(pin));
-            }
-            newer = Some(older);
-        }
-        Ok(None)
-    }
-
     /// The snapshot that has a dead entry, or is reached through it.
-    async fn pin_of_name(
+    pub(super) async fn pin_of(
         &self,
         upkeep: &Upkeep,
         directory: InodeId,
         entry: &pb::Entry,
     ) -> Result<Option<pb::Pin>> {
+        if self.pins().is_empty() {
+            return Ok(None);
+        }
         match self.rule(upkeep, directory, 0).await?.pin(Time(entry.created_at), Time(entry.died_at)) {
             Some(pin) => Ok(Some(pin.clone())),
             None => Ok(self.pin_behind(upkeep, entry).await?.cloned()),
@@ -225,7 +219,11 @@ mod tests {
     use super::*;
 
     fn reading(path: &str) -> pb::ListPinsReply {
-        pb::ListPinsReply { pins: vec![pb::Pin { path: path.to_owned(), ..pb::Pin::default() }], read_at: 1 }
+        pb::ListPinsReply {
+            pins: vec![pb::Pin { path: path.to_owned(), ..pb::Pin::default() }],
+            read_at: 1,
+            ..pb::ListPinsReply::default()
+        }
     }
 
     #[tokio::test]

@@ -2,9 +2,12 @@
 //! blocks, trial files, and the dead entries that nothing keeps any more. Other programs need nothing of it.
 
 mod areas;
+mod claims;
 mod collecting;
 mod keepers;
 mod loans;
+mod needs;
+mod purge_check;
 mod repair;
 mod rewrite;
 mod shards;
@@ -15,9 +18,14 @@ mod trial;
 use crate::Client;
 
 pub use crate::names::breadth_first::walk_levels;
+pub use crate::settings::handover::Handover;
 pub use crate::totals::unpropagated::Unpropagated;
+pub use claims::Claims;
 pub use collecting::DeadEntries;
+pub use eggs_client_core::needs::Need;
+pub use eggs_client_core::needs::redundancy::{Claim, Redundancy, Restripe, kept_on_disks_for, strongest};
 pub use keepers::Keepers;
+pub(crate) use purge_check::PurgeCheck;
 pub use repair::BlockVerdict;
 pub use rewrite::{Change, Rewrite};
 pub use shards::Placement;

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use eggs_client_core::layout::{LayoutError, Rules, Storage};
+use eggs_client_core::needs::redundancy::Redundancy;
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_EMPTY, PAGE_ENTRIES_MAX};
 use eggs_proto::{InodeId, pb};
 
@@ -55,22 +56,39 @@ impl Upkeep {
 
     /// The same for a file with pieces, judged by all files that it reads from. Their spans may have any sizes.
     pub async fn change_of_pieces(&self, file: InodeId, directory: &Directory) -> Result<Change> {
-        let (mut waiting, mut seen, mut change) = (vec![(file, true)], BTreeSet::new(), Change::Nothing);
+        // Writers put small changes into blocks, too.
+        let of_span = |span: &Span| match span.blocks {
+            Some(_) => directory.change_of_span(span, Rules::never_inline),
+            None => directory.change_of_span(span, Rules::storage),
+        };
+        self.fold_spans(file, true, Change::Nothing, |change, span| change.max(of_span(span))).await
+    }
+
+    /// The best redundancy among the spans of a file, and of all files that it reads from.
+    pub async fn redundancy_of(&self, file: InodeId) -> Result<Redundancy> {
+        let has_pieces = self.attributes_of(file).await?.is_some_and(|file| file.own_size.is_some());
+        self.fold_spans(file, has_pieces, Redundancy::default(), Redundancy::with).await
+    }
+
+    async fn fold_spans<T>(
+        &self,
+        file: InodeId,
+        has_pieces: bool,
+        mut sum: T,
+        add: impl Fn(T, &Span) -> T,
+    ) -> Result<T> {
+        let mut waiting = vec![(file, has_pieces)];
+        let mut seen = BTreeSet::new();
         while let Some((file, is_passed)) = waiting.pop() {
             // A lender goes when its borrower is restriped.
             let spans = if_found(self.client.spans(file).await)?.unwrap_or_default();
-            // Writers put small changes into blocks, too.
-            let changes = spans.iter().map(|span| match span.blocks {
-                Some(_) => directory.change_of_span(span, Rules::never_inline),
-                None => directory.change_of_span(span, Rules::storage),
-            });
-            change = changes.fold(change, Change::max);
+            sum = spans.iter().fold(sum, &add);
             if is_passed {
                 let lenders = if_found(self.lenders(file).await)?.unwrap_or_default();
                 waiting.extend(lenders.into_iter().filter(|&lender| seen.insert(lender)));
             }
         }
-        Ok(change)
+        Ok(sum)
     }
 
     /// The files that the pieces of a file name, and whether reads pass through them to others.

@@ -54,17 +54,40 @@ impl Client {
 impl Upkeep {
     /// Gives a span on disks a copy in a bucket. `beside` is any directory.
     pub async fn copy_to_bucket(&self, file: InodeId, span: &Span, beside: &Directory) -> Result<()> {
-        let bytes = self.read_span(file, span).await?;
         let storage = Storage::object(span.size).map_err(ClientError::protocol)?;
+        let eden = self.store_again(file, span, storage, beside).await?;
+        eden.give_blocks(file, span.offset, Change::Add).await
+    }
+
+    /// Replaces the object of a span by blocks on disks.
+    pub async fn return_to_disks(&self, file: InodeId, span: &Span, storage: Storage) -> Result<()> {
+        // The default policies do not spill.
+        let beside = self.client.directory_with(InodeId::ROOT, pb::Policies::default(), "/")?;
+        let eden = self.store_again(file, span, storage, &beside).await?;
+        eden.give_blocks(file, span.offset, Change::ToDisks).await
+    }
+
+    /// Reads a span, and begins to write it into an eden file.
+    async fn store_again(
+        &self,
+        file: InodeId,
+        span: &Span,
+        storage: Storage,
+        beside: &Directory,
+    ) -> Result<EdenFile> {
+        let bytes = self.read_span(file, span).await?;
         let coding =
             tokio::task::spawn_blocking(move || Prepared::blocks(bytes, storage, &mut Spare::default()));
         let prepared = coding.await.map_err(ClientError::protocol)??;
         // The eden file must be on the shard of the file.
         let beside = Directory { inode: file, ..beside.clone() };
-        let mut eden =
-            EdenFile::new(&beside, format!("inode {file}, copied to a bucket").into(), Default::default());
+        let mut eden = EdenFile::new(
+            &beside,
+            format!("inode {file}, copied to another tier").into(),
+            Default::default(),
+        );
         eden.push(prepared, &mut Spare::default()).await?;
-        eden.add_as_copy(file, span.offset).await
+        Ok(eden)
     }
 
     /// Drops a span from the disks if its copy is there, and else drops the copy. Returns whether the span has left the disks.
@@ -156,7 +179,7 @@ impl Upkeep {
         self.client.list_exports().await
     }
 
-    /// Records `complete_at` and `problem` of an export.
+    /// Records the state of an export after a round.
     pub async fn report_export(&self, export: pb::Export) -> Result<()> {
         self.client.change_export(change_export::Change::Report(export)).await.map(drop)
     }

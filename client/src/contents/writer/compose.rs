@@ -19,7 +19,7 @@ use crate::contents::eden::Prepared;
 use crate::contents::reader::FileReader;
 use crate::contents::resolver::{BATCH_BYTES, Chunk, Ranges, Resolver};
 use crate::contents::span_reader::SpanReader;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
 
 /// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored instead.
@@ -118,7 +118,8 @@ impl Directory {
         Ok(self.shares_contents()
             && source.metadata().is_file()
             && self.is_in_cluster_of(source)
-            && source.is_in(&self.client.recent_areas_of(self.inode).await?)
+            && if_found(self.client.recent_areas_of(self.inode).await)?
+                .is_some_and(|areas| source.is_in(&areas))
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
     }
 }

@@ -11,9 +11,10 @@ use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published};
+use crate::contents::eden::parked::Parked;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::names::by_path::{check_name, done, is_changed};
-use crate::types::{CreateOptions, Death, Published, Replace};
+use crate::types::{CreateOptions, Death, MoreAttributes, Published, Replace};
 use crate::{Client, Directory, SMALL_FILE_BYTES_MAX};
 use eggs_client_core::holds::Urgency;
 
@@ -150,6 +151,35 @@ impl FileWriter {
         })
     }
 
+    /// Begins the file on the cluster now. From then on it can be written and [parked](FileWriter::park) without its directory.
+    #[doc(hidden)]
+    pub fn outlive_directory(&mut self) -> BoxFuture<'_, Result<()>> {
+        self.may_move();
+        Box::pin(self.eden.begin_if_empty())
+    }
+
+    /// Makes everything durable without a name, where no purge finds it. The file must not be empty. `None`: a host runs 0.3.0 or earlier.
+    ///
+    /// # Errors
+    /// You can call this again unless [`FileWriter::has_failed`].
+    #[doc(hidden)]
+    pub fn park(&mut self) -> BoxFuture<'_, Result<Option<Parked>>> {
+        Box::pin(async move {
+            self.check()?;
+            if !self.directory.client.shared.map().has_level_needs {
+                return Ok(None);
+            }
+            loop {
+                self.send_pieces(&mut || ()).await?;
+                self.send_all().await?;
+                match self.eden.park().await {
+                    Err(error) => self.fall_back(error)?,
+                    parked => return parked.map(Some),
+                }
+            }
+        })
+    }
+
     /// Whether something that was written is lost, so that the file cannot be finished.
     pub fn has_failed(&self) -> bool {
         self.failed
@@ -239,7 +269,7 @@ impl Directory {
         name: impl AsRef<[u8]>,
         options: &CreateOptions,
     ) -> Result<Published> {
-        self.make_placeholder(name.as_ref(), options, false).await
+        self.make_placeholder(name.as_ref(), options, MoreAttributes::default(), false).await
     }
 
     /// As [`Directory::put_placeholder`]. In a held directory, this does not wait until it is durable.
@@ -249,19 +279,21 @@ impl Directory {
         name: impl AsRef<[u8]>,
         options: &CreateOptions,
     ) -> Result<Published> {
-        self.make_placeholder(name.as_ref(), options, true).await
+        self.make_placeholder(name.as_ref(), options, MoreAttributes::default(), true).await
     }
 
-    async fn make_placeholder(
+    pub(crate) async fn make_placeholder(
         &self,
         name: &[u8],
         options: &CreateOptions,
+        more: MoreAttributes,
         is_deferred: bool,
     ) -> Result<Published> {
         let ((name, what), shared) = (self.checked(name)?, &self.client.shared);
         let _claim = self.admit(&name, 0).await?;
         let file = self.put_small(name, Bytes::new(), options);
-        let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, ..file });
+        let more = self.client.more(more, false).with_name;
+        let op = write_op::Op::PutSmall(pb::PutSmall { placeholder: true, more, ..file });
         let queued = match is_deferred {
             true => shared.queue(self.inode.shard(), &op, Urgency::Deferred, shared.deadline()).await?,
             false => None,
@@ -271,6 +303,18 @@ impl Directory {
             None => shared.write_one(self.inode, op).await?,
         };
         published(result, Crc::of(&[]), &what)
+    }
+
+    /// As [`Directory::unlink_many`], but all except published regular files count as missing, once no host runs 0.3.0 or earlier.
+    #[doc(hidden)]
+    pub fn unlink_published(&self, names: Vec<Bytes>) -> BoxFuture<'_, Vec<Result<()>>> {
+        Box::pin(async move {
+            let unlink =
+                pb::Unlink { directory: self.inode.0, spares_placeholder: true, ..Default::default() };
+            let op = |name: &Bytes| write_op::Op::Unlink(pb::Unlink { name: name.clone(), ..unlink });
+            let answer = |name: &Bytes, result| done(result, &self.what(name));
+            self.client.shared.write_each(self.inode.shard(), &names, op, answer).await
+        })
     }
 
     /// As [`Directory::unlink`], if the name leads to `expected`.

@@ -1,0 +1,194 @@
+//! Tells the shards which files this client has open, so that nothing purges or collects them (GC-12).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use eggs_client_core::needs::open_files::{OpenFiles, Report, TICK};
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+use eggs_wire::entropy;
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::ask::Deadline;
+use super::shared::Shared;
+use crate::Client;
+
+/// How long one try of a report may take.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(crate) struct Uses {
+    holder: u64,
+    shards: Mutex<BTreeMap<ShardId, Arc<OfShard>>>,
+    /// Guards may be made and dropped outside a runtime.
+    runtime: Option<Handle>,
+}
+
+/// Each shard has its own reports and task, so one that is down delays no other.
+#[derive(Debug, Default)]
+struct OfShard {
+    state: Mutex<State>,
+    /// Held while reports are under way, so that a release does not overtake the report before it.
+    sending: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    files: OpenFiles,
+    has_task: bool,
+    /// A task waits to send releases, and will take further ones along.
+    is_releasing: bool,
+}
+
+impl Default for Uses {
+    fn default() -> Uses {
+        Uses { holder: entropy().max(1), shards: Mutex::default(), runtime: Handle::try_current().ok() }
+    }
+}
+
+impl Uses {
+    fn of(&self, file: InodeId) -> Arc<OfShard> {
+        self.shards.lock().entry(file.shard()).or_default().clone()
+    }
+}
+
+/// The uses of these files count again when this is dropped.
+pub(crate) struct Withdrawn<'a> {
+    uses: &'a Uses,
+    files: Vec<InodeId>,
+}
+
+impl Drop for Withdrawn<'_> {
+    fn drop(&mut self) {
+        for &file in &self.files {
+            self.uses.of(file).state.lock().files.set_withdrawn(file, false);
+        }
+    }
+}
+
+/// Keeps a file from being purged or collected until its last clone is dropped ([`Client::use_file`]).
+#[derive(Debug, Clone)]
+pub struct InUse(Arc<Guard>);
+
+#[derive(Debug)]
+struct Guard {
+    shared: Arc<Shared>,
+    file: InodeId,
+}
+
+/// # Reading files
+impl Client {
+    /// Marks a version of a file as in use, as a [`FileReader`](crate::FileReader) does. The cluster learns of it after a second, so
+    /// brief uses cost no request. If this program is killed, the use ends within two minutes. It does not stop a purge by this same client.
+    pub fn use_file(&self, file: InodeId) -> InUse {
+        let shared = self.shared.clone();
+        let shard = shared.uses.of(file);
+        let mut state = shard.state.lock();
+        state.files.open(file, shared.elapsed());
+        if let Some(runtime) = shared.uses.runtime.as_ref().filter(|_| !state.has_task) {
+            state.has_task = true;
+            runtime.spawn(report_while_open(Arc::downgrade(&shared), shard.clone()));
+        }
+        InUse(Arc::new(Guard { shared, file }))
+    }
+}
+
+impl InUse {
+    /// Tells the cluster at once. If that fails, it is repeated in the background.
+    pub async fn report(&self) {
+        let Guard { shared, file } = &*self.0;
+        let shard = shared.uses.of(*file);
+        shard.state.lock().files.hurry(*file);
+        shared.report_uses(&shard).await;
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let shard = self.shared.uses.of(self.file);
+        let needs_task = {
+            let mut state = shard.state.lock();
+            state.files.close(self.file) && !std::mem::replace(&mut state.is_releasing, true)
+        };
+        if let Some(runtime) = self.shared.uses.runtime.as_ref().filter(|_| needs_task) {
+            let shared = self.shared.clone();
+            self.shared.tasks.spawn_on(async move { shared.report_uses(&shard).await }, runtime);
+        }
+    }
+}
+
+/// Ends when no file of the shard is open.
+async fn report_while_open(shared: Weak<Shared>, shard: Arc<OfShard>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(shared) = shared.upgrade() else { return };
+        shared.report_uses(&shard).await;
+        let mut state = shard.state.lock();
+        if state.files.is_empty() {
+            state.has_task = false;
+            return;
+        }
+    }
+}
+
+impl Shared {
+    /// Releases files that this client wants to purge. A program may do that while it still has their readers.
+    pub async fn withdraw_uses(self: &Arc<Self>, files: Vec<InodeId>) -> Withdrawn<'_> {
+        let withdrawn = Withdrawn { uses: &self.uses, files };
+        let mut shards = BTreeMap::new();
+        for &file in &withdrawn.files {
+            let shard = shards.entry(file.shard()).or_insert_with(|| self.uses.of(file));
+            shard.state.lock().files.set_withdrawn(file, true);
+        }
+        let sent: Vec<_> = shards.values().map(|shard| self.report_uses(shard)).collect();
+        join_all(sent).await;
+        withdrawn
+    }
+
+    /// Sends the reports that are due. The next tick repeats those that fail, except for releases: a use expires.
+    fn report_uses<'a>(self: &'a Arc<Self>, shard: &'a OfShard) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let _sending = shard.sending.lock().await;
+            shard.state.lock().is_releasing = false;
+            if shard.state.lock().files.is_empty() || !self.map().has_level_needs {
+                return;
+            }
+            let due = shard.state.lock().files.take_due(self.elapsed());
+            for reports in due.chunks(BATCH_OPS_MAX) {
+                if !self.try_send_uses(reports).await {
+                    let files = &mut shard.state.lock().files;
+                    for &(file, _) in reports {
+                        files.hurry(file);
+                    }
+                }
+            }
+        })
+    }
+
+    /// Returns false if another try may do better.
+    async fn try_send_uses(self: &Arc<Self>, reports: &[(InodeId, Report)]) -> bool {
+        let Some((first, _)) = reports.first() else { return true };
+        // Each file has its own operation, because a revoked grant refuses a whole one.
+        let op = |&(file, report): &(InodeId, Report)| {
+            let release = report == Report::Closed;
+            Op::HoldFiles(pb::HoldFiles { files: vec![file.0], holder: self.uses.holder, release })
+        };
+        let ops = reports.iter().map(op).collect();
+        // A shard refuses them until it has the cluster's level.
+        let is_settled = |result: &pb::WriteResult| match &result.result {
+            Some(pb::write_result::Result::Error(error)) => error.code == ShardError::Unauthorized.code(),
+            _ => true,
+        };
+        match self.shard_write_once(first.shard(), ops, Deadline::new(REPORT_TIMEOUT)).await {
+            Ok(results) => results.iter().all(is_settled),
+            Err(error) => {
+                tracing::debug!(%error, "cannot report open files");
+                !error.is_unreachable()
+            }
+        }
+    }
+}

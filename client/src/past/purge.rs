@@ -1,0 +1,170 @@
+//! Purges dead entries, unless something still needs them (ADR 0057).
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::write_op;
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::BoxFuture;
+
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result};
+use crate::types::Death;
+use crate::upkeep::{Keepers, PurgeCheck, Upkeep};
+
+/// For each entry of a purge, why it was spared, if it was.
+type Outcomes = Vec<Result<Option<pb::Spared>>>;
+
+impl Death {
+    /// Whether the directory's shard can purge it without the coordinator.
+    fn is_local(&self) -> bool {
+        !self.owned || (!self.target.is_directory() && self.target.shard() == self.directory.shard())
+    }
+
+    fn to_wire(&self) -> pb::DeadEntry {
+        pb::DeadEntry {
+            directory: self.directory.0,
+            name: self.name.clone(),
+            died_at: self.died_at.0,
+            target: self.target.0,
+        }
+    }
+
+    /// `removal` has the instants that must stay readable.
+    fn purge(&self, removal: Option<pb::Removal>) -> write_op::Op {
+        let pb::DeadEntry { directory, name, died_at, target } = self.to_wire();
+        write_op::Op::Purge(pb::Purge { directory, name, died_at, target, owned: self.owned, removal })
+    }
+}
+
+/// # Deleted names
+impl Client {
+    /// Removes a dead entry for good. If it owns what died, that is removed too: a file, whose blocks may be
+    /// erased then, or a directory, but only if it has no dead entries left. The past does not show the name
+    /// any more.
+    ///
+    /// # Errors
+    /// `NotFound`: it is gone already. `NotEmpty`: dead entries are left in the directory. `NotOwned`: the
+    /// directory lives again. `Other`: it is still needed, and the reason says by what: a snapshot, another client that has it open,
+    /// another hard link, or the retention of a former name outside the grants of this user.
+    pub fn purge<'a>(&'a self, death: &'a Death) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.purge_many(death.directory, std::slice::from_ref(death)).await.into_iter().collect()
+        })
+    }
+
+    /// Purges many deaths of one directory, many in one request if its shard can do it alone. The results are
+    /// in the order of the deaths.
+    pub fn purge_many<'a>(
+        &'a self,
+        directory: InodeId,
+        deaths: &'a [Death],
+    ) -> BoxFuture<'a, Vec<Result<()>>> {
+        Box::pin(async move { refusals(self.purge_within(directory, deaths, 1, Instant::now()).await) })
+    }
+
+    /// Removes nothing, and returns the refusals of [`Client::purge_many`] for entries that are still needed.
+    pub fn check_purge<'a>(&'a self, deaths: &'a [Death]) -> BoxFuture<'a, Vec<Result<()>>> {
+        Box::pin(async move { refusals(self.check_purge_within(deaths, 1, Instant::now()).await) })
+    }
+
+    /// As [`Client::purge_many`], as a part of a purge that `began` then, and covers this many `links` of the file whose versions these are.
+    #[doc(hidden)]
+    pub fn purge_within<'a>(
+        &'a self,
+        directory: InodeId,
+        deaths: &'a [Death],
+        links: u32,
+        began: Instant,
+    ) -> BoxFuture<'a, Outcomes> {
+        Box::pin(async move {
+            let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
+            let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
+            let (mut outcomes, removal) = self.check_needs(deaths, links, began, until).await;
+            let unneeded =
+                deaths.iter().zip(&mut outcomes).filter(|(_, outcome)| matches!(outcome, Ok(None)));
+            let (local, others): (Vec<_>, Vec<_>) = unneeded.partition(|(death, _)| death.is_local());
+            let batch: Vec<Death> = local.iter().map(|&(death, _)| death.clone()).collect();
+            let purged = self.batch(directory, &batch, |death| death.purge(removal.clone())).await;
+            for ((_, outcome), purged) in local.into_iter().zip(purged) {
+                *outcome = purged.map(|()| None);
+            }
+            for (death, outcome) in others {
+                let pb::DeadEntry { directory, name, died_at, target } = death.to_wire();
+                let op = pb::PurgeInode { directory, name, died_at, target, removal: removal.clone() };
+                *outcome =
+                    self.shared.transact(op, &String::from_utf8_lossy(&death.name)).await.map(|_| None);
+            }
+            outcomes
+        })
+    }
+
+    /// The dry run of [`Client::purge_within`].
+    #[doc(hidden)]
+    pub fn check_purge_within<'a>(
+        &'a self,
+        deaths: &'a [Death],
+        links: u32,
+        began: Instant,
+    ) -> BoxFuture<'a, Outcomes> {
+        Box::pin(async move {
+            let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
+            self.check_needs(deaths, links, began, Time::ZERO).await.0
+        })
+    }
+
+    /// Also returns what a removal of the other entries must say. `began` and `until` are as in [`Client::pinned`].
+    async fn check_needs(
+        &self,
+        deaths: &[Death],
+        links: u32,
+        began: Instant,
+        until: Time,
+    ) -> (Outcomes, Option<pb::Removal>) {
+        let keepers = match self.pinned(began, until).await {
+            Ok(keepers) => keepers,
+            Err(error) => return (vec![Err(error); deaths.len()], None),
+        };
+        let mut outcomes = Vec::with_capacity(deaths.len());
+        for deaths in deaths.chunks(BATCH_OPS_MAX) {
+            match self.spared(&keepers, deaths, links).await {
+                Ok(spared) => {
+                    outcomes.extend(deaths.iter().map(|death| Ok(spared.get(&death.to_wire()).cloned())));
+                }
+                Err(error) => outcomes.extend(vec![Err(error); deaths.len()]),
+            }
+        }
+        (outcomes, keepers.removal())
+    }
+
+    async fn spared(
+        &self,
+        keepers: &Keepers,
+        deaths: &[Death],
+        links: u32,
+    ) -> Result<HashMap<pb::DeadEntry, pb::Spared>> {
+        let entries: Vec<pb::DeadEntry> = deaths.iter().map(Death::to_wire).collect();
+        let spared = if keepers.is_partial() && self.shared.map().has_level_needs {
+            self.shared.ask_registry(pb::CheckPurge { entries, links, grants: Vec::new() }).await?.spared
+        } else {
+            let upkeep = &Upkeep::new(self);
+            PurgeCheck { upkeep, keepers, links, grants: None, visible: keepers.pins() }.run(&entries).await?
+        };
+        // The shard says what is wrong with an entry that was not found.
+        let needed = spared.into_iter().filter(|spared| !spared.need.is_empty());
+        Ok(needed.filter_map(|spared| Some((spared.entry.clone()?, spared))).collect())
+    }
+}
+
+fn targets(deaths: &[Death]) -> Vec<InodeId> {
+    deaths.iter().filter(|death| death.owned).map(|death| death.target).collect()
+}
+
+fn refusals(outcomes: Outcomes) -> Vec<Result<()>> {
+    let refuse = |spared: pb::Spared| {
+        let name = spared.entry.unwrap_or_default().name;
+        Err(ClientError::refused(Refusal::Other, spared.message, String::from_utf8_lossy(&name)))
+    };
+    outcomes.into_iter().map(|outcome| outcome?.map_or(Ok(()), refuse)).collect()
+}

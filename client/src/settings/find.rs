@@ -1,0 +1,194 @@
+//! Finds what is set on a directory, or anywhere in a tree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_proto::limits::{LEVEL_NEEDS, PATH_BYTES_MAX};
+use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
+use eggs_proto::{InodeId, pb};
+use futures_util::future::{BoxFuture, try_join};
+
+use super::policies::Policy;
+use crate::Client;
+use crate::error::{ClientError, Result, if_found};
+use crate::names::breadth_first::walk_levels;
+use crate::types::{ListOptions, Policies};
+
+/// The longest chain of successors that is followed.
+const SUCCESSORS_MAX: usize = 1024;
+
+/// What is set on one directory.
+#[derive(Debug)]
+pub(super) struct Settings {
+    pub directory: InodeId,
+    /// From the top of the tree, with a slash before each name. It ends where it gets too long for a path.
+    pub path: Vec<u8>,
+    pub parent: InodeId,
+    pub areas: Vec<u64>,
+    pub policies: Policies,
+    pub has_keys: bool,
+    pub registered: pb::RegisteredSettings,
+}
+
+impl Settings {
+    pub fn has(&self, setting: Setting) -> bool {
+        let policies = || Policy::all_of(&self.policies).into_iter().map(|(_, policy)| policy);
+        match setting {
+            Setting::Quota => policies().any(|policy| policy.is_quota()),
+            Setting::Policies => policies().any(|policy| !policy.is_quota()),
+            Setting::Grants => self.registered.area != 0,
+            Setting::Snapshots => self.registered.has_snapshots,
+            Setting::Export => self.registered.has_export,
+            Setting::AccessKeyRoot => self.registered.has_access_key,
+            Setting::Keys => self.has_keys,
+            Setting::Mount => self.registered.has_mount,
+        }
+    }
+
+    pub fn kinds(&self) -> impl Iterator<Item = Setting> {
+        Setting::ALL.into_iter().filter(|&setting| self.has(setting))
+    }
+}
+
+/// The directories of a tree that have settings.
+#[derive(Debug, Default)]
+pub(super) struct TreeSettings {
+    pub directories: Vec<Settings>,
+    /// A handover into the tree, or out of it, is not finished.
+    pub is_changing: bool,
+}
+
+impl Client {
+    /// The kinds of settings that a directory has itself.
+    #[doc(hidden)]
+    pub fn settings_of(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<Setting>>> {
+        Box::pin(async move {
+            let mut found = [self.shard_settings(directory, Vec::new()).await?];
+            self.add_registered(&mut found).await?;
+            Ok(found[0].kinds().collect())
+        })
+    }
+
+    /// The kinds of settings on a directory and on all below it. This lists the whole tree.
+    #[doc(hidden)]
+    pub fn settings_in_tree(&self, top: InodeId) -> BoxFuture<'_, Result<BTreeSet<Setting>>> {
+        Box::pin(async move {
+            let tree = self.tree_settings(top).await?;
+            Ok(tree.directories.iter().flat_map(Settings::kinds).collect())
+        })
+    }
+
+    /// The directory that has got the settings of this one, after one handover or several.
+    #[doc(hidden)]
+    pub fn successor_of(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<InodeId>>> {
+        Box::pin(async move {
+            let mut last = None;
+            for _ in 0..SUCCESSORS_MAX {
+                match if_found(self.wire_attributes(last.unwrap_or(directory)).await)? {
+                    Some(found) if found.successor != 0 => last = Some(InodeId(found.successor)),
+                    _ => break,
+                }
+            }
+            Ok(last)
+        })
+    }
+
+    pub(super) async fn wire_attributes(&self, inode: InodeId) -> Result<pb::Attributes> {
+        let reply = self.shared.ask_about(inode, pb::Stat { inode: inode.0, at: 0 }).await?;
+        reply.attributes.ok_or_else(|| ClientError::other_reply("stat"))
+    }
+
+    /// Whether the cluster has the level with handovers.
+    pub(super) async fn has_handovers(&self) -> Result<bool> {
+        Ok(self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS)
+    }
+
+    pub(super) fn tree_settings(&self, top: InodeId) -> BoxFuture<'_, Result<TreeSettings>> {
+        Box::pin(async move {
+            let mut directories = Vec::new();
+            let enter = |(directory, path)| async move {
+                let entered = try_join(
+                    self.shard_settings(directory, Vec::clone(&path)),
+                    self.directories_in(directory, &path),
+                );
+                let (settings, below) = if_found(entered.await)?.unzip();
+                Ok((settings, below.unwrap_or_default()))
+            };
+            walk_levels(vec![(top, Vec::new())], usize::MAX, enter, |_, found| directories.extend(found))
+                .await?;
+            let is_changing = self.add_registered(&mut directories).await?;
+            directories.retain(|directory| directory.kinds().next().is_some());
+            Ok(TreeSettings { directories, is_changing })
+        })
+    }
+
+    async fn directories_in(&self, directory: InodeId, path: &[u8]) -> Result<Vec<(InodeId, Vec<u8>)>> {
+        let mut listing = self.list_inode(directory, ListOptions::default());
+        let mut below = Vec::new();
+        while let Some(page) = listing.next_page().await? {
+            for entry in page.iter().filter(|entry| entry.target.is_directory()) {
+                let mut path = [path, b"/", &entry.name].concat();
+                path.truncate(PATH_BYTES_MAX);
+                below.push((entry.target, path));
+            }
+        }
+        Ok(below)
+    }
+
+    /// What the directory's shard has. [`Client::add_registered`] adds the rest.
+    pub(super) async fn shard_settings(&self, directory: InodeId, path: Vec<u8>) -> Result<Settings> {
+        let has_keys = async {
+            if !self.shared.map().has_level_placeholders {
+                return Ok(false);
+            }
+            let op = pb::ListKeys { directory: directory.0, ..Default::default() };
+            Ok(!self.shared.ask_about(directory, op).await?.keys.is_empty())
+        };
+        let (attributes, has_keys) = try_join(self.wire_attributes(directory), has_keys).await?;
+        Ok(Settings {
+            directory,
+            path,
+            parent: InodeId(attributes.parent.unwrap_or_default()),
+            areas: attributes.areas,
+            policies: attributes.policies.unwrap_or_default(),
+            has_keys,
+            registered: pb::RegisteredSettings::default(),
+        })
+    }
+
+    /// Adds what the registry has. Returns whether an unfinished handover names one of the directories.
+    pub(super) async fn add_registered(&self, directories: &mut [Settings]) -> Result<bool> {
+        if !self.has_handovers().await? {
+            return self.add_registered_as_before(directories).await.map(|()| false);
+        }
+        let mut is_changing = false;
+        for some in directories.chunks_mut(DIRECTORIES_MAX) {
+            let directories = some.iter().map(|settings| settings.directory.0).collect();
+            let found = self.shared.ask_registry(pb::FindSettings { directories }).await?;
+            is_changing |= found.is_changing;
+            let found =
+                BTreeMap::from_iter(found.directories.into_iter().map(|found| (found.directory, found)));
+            for settings in some {
+                settings.registered = found.get(&settings.directory.0).copied().unwrap_or_default();
+            }
+        }
+        Ok(is_changing)
+    }
+
+    /// Until all hosts are upgraded, only grants and the exports that the caller may list are found.
+    async fn add_registered_as_before(&self, directories: &mut [Settings]) -> Result<()> {
+        if !self.shared.map().has_level_placeholders {
+            return Ok(());
+        }
+        let exports = self.shared.ask_registry(pb::ListExports {}).await?.exports;
+        for settings in directories {
+            settings.registered.has_export =
+                exports.iter().any(|export| export.directory == settings.directory.0);
+            if !settings.areas.is_empty() && !settings.parent.is_null() {
+                let above = self.wire_attributes(settings.parent).await?.areas;
+                settings.registered.area =
+                    settings.areas.iter().copied().find(|area| !above.contains(area)).unwrap_or(0);
+            }
+        }
+        Ok(())
+    }
+}

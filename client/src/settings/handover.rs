@@ -1,0 +1,346 @@
+//! A handover gives the settings of each directory in a tree to its *successor*: the directory at the same path in another tree (SE-1).
+//!
+//! | step | undo |
+//! |---|---|
+//! | 1. [`Handover::plan`] pairs the directories, and [`Handover::check`] refuses what the user may not do | |
+//! | 2. [`Handover::copy`] sets quotas, policies and keys on the successors; the janitor marks their areas | [`Handover::undo`], [`Handover::undo_earlier_tries`] |
+//! | 3. [`Handover::switch`] gives the new tree its name; this decides | |
+//! | 4. [`Handover::finish`] notes the successors, and moves the registry's settings and the keys | |
+//!
+//! Every step can be repeated with a new plan. The old directories keep their policies, because their history goes by them.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::pb::change_handover::Change;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
+use eggs_proto::{InodeId, ShardError, Time, pb};
+use futures_util::future::BoxFuture;
+
+use super::find::Settings;
+use super::keys::KeyMove;
+use super::policies::Policy;
+use crate::Client;
+use crate::error::{ClientError, Result, if_found};
+use crate::names::path::Path;
+use crate::types::Replace;
+
+/// A policy or another setting of a directory that does not hold at its path any more.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DroppedPolicy {
+    pub path: Vec<u8>,
+    /// `span`, `keep` and so on; or `quota`, `grants`, `export`, `access keys` or `keys`.
+    pub policy: &'static str,
+    /// For people.
+    pub reason: String,
+}
+
+/// The plan of a handover, and what was done of it.
+#[derive(Debug)]
+pub struct Handover {
+    pub(super) client: Client,
+    pub(super) request: pb::Handover,
+    pub(super) old: pb::NamedDirectory,
+    pub(super) new: pb::NamedDirectory,
+    pub(super) pairs: Vec<Pair>,
+    /// Directories with settings, and without a successor. They end as by `rm -r`.
+    pub(super) unpaired: Vec<Settings>,
+    /// Another handover of the old tree is not finished, so the plan may lack settings.
+    pub(super) is_changing: bool,
+    /// Policies that were taken out of the plan.
+    pub(super) denied: Vec<DroppedPolicy>,
+    keys: Vec<KeyMove>,
+}
+
+/// A directory with settings, and its successor as it was before the handover.
+#[derive(Debug)]
+pub(super) struct Pair {
+    pub old: Settings,
+    pub new: Settings,
+}
+
+impl Pair {
+    /// The policies that the successor gets.
+    pub fn missing(&self) -> Vec<Policy> {
+        let own = Policy::all_of(&self.new.policies);
+        let old = Policy::all_of(&self.old.policies).into_iter();
+        old.filter(|(name, _)| own.iter().all(|own| own.0 != *name)).map(|(_, policy)| policy).collect()
+    }
+
+    /// The same, as the registry records them.
+    pub fn missing_bits(&self) -> pb::CopiedPolicies {
+        let bits = |of: &Settings| Policy::with_bits(&of.policies).iter().map(|(bit, _)| bit).sum::<u32>();
+        pb::CopiedPolicies { directory: self.new.directory.0, policies: bits(&self.old) & !bits(&self.new) }
+    }
+
+    /// The policies for which the successor has another value of its own.
+    pub fn overridden(&self) -> Vec<(&'static str, Policy)> {
+        let own = Policy::all_of(&self.new.policies);
+        let mut old = Policy::all_of(&self.old.policies);
+        old.retain(|(name, policy)| own.iter().any(|own| own.0 == *name && own.1 != *policy));
+        old
+    }
+}
+
+impl Handover {
+    /// Reads both trees, and changes nothing.
+    pub fn plan(client: &Client, request: pb::Handover) -> BoxFuture<'_, Result<Handover>> {
+        Box::pin(async move {
+            let old = request.old.clone().unwrap_or_default();
+            let new = request.new.clone().unwrap_or_default();
+            let tree = client.tree_settings(InodeId(old.inode)).await?;
+            let mut paired = Vec::new();
+            let mut successors = Vec::new();
+            let mut unpaired = Vec::new();
+            for settings in tree.directories {
+                match if_found(successor(client, InodeId(new.inode), &settings.path).await)? {
+                    Some(successor) => {
+                        paired.push(settings);
+                        successors.push(successor);
+                    }
+                    None => unpaired.push(settings),
+                }
+            }
+            client.add_registered(&mut successors).await?;
+            let pairs = paired.into_iter().zip(successors).map(|(old, new)| Pair { old, new }).collect();
+            let is_changing = tree.is_changing;
+            Ok(Handover {
+                client: client.clone(),
+                request,
+                old,
+                new,
+                pairs,
+                unpaired,
+                is_changing,
+                denied: Vec::new(),
+                keys: Vec::new(),
+            })
+        })
+    }
+
+    pub(super) fn is_move(&self) -> bool {
+        !self.request.renamed_to.is_empty()
+    }
+
+    /// The path of a directory of the old tree, for messages.
+    pub(super) fn what(&self, below: &[u8]) -> String {
+        String::from_utf8_lossy(&[&self.request.path[..], below].concat()).into_owned()
+    }
+
+    /// The kinds of settings that go to successors.
+    pub(crate) fn kinds(&self) -> BTreeSet<Setting> {
+        self.pairs.iter().flat_map(|pair| pair.old.kinds()).collect()
+    }
+
+    /// The settings that do not stay at their paths.
+    pub(crate) fn dropped(&self) -> Vec<DroppedPolicy> {
+        let mut dropped = self.denied.clone();
+        let mut add = |old: &Settings, policy, reason: &str| {
+            let path = [&self.request.path[..], &old.path].concat();
+            dropped.push(DroppedPolicy { path, policy, reason: reason.to_owned() });
+        };
+        for pair in &self.pairs {
+            for (name, _) in pair.overridden() {
+                add(&pair.old, name, "the new directory has its own");
+            }
+        }
+        for old in &self.unpaired {
+            let is_too_long = old.path.len() >= PATH_BYTES_MAX;
+            let reason =
+                if is_too_long { "its path is too long" } else { "the new tree has no such directory" };
+            for (name, _) in Policy::all_of(&old.policies) {
+                add(old, name, reason);
+            }
+            for setting in old.kinds() {
+                match setting {
+                    Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => {
+                        add(old, setting.name(), reason);
+                    }
+                    // The first two were named above. Snapshots outlive their directory, and a mount waits for its path.
+                    Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Mount => {}
+                }
+            }
+        }
+        dropped
+    }
+
+    /// The areas that parts of the new tree must be marked with, and whether the top of each had the mark before.
+    pub fn areas(&self) -> Vec<(pb::Area, bool)> {
+        let area = |Pair { old, new }: &Pair| {
+            let number = old.registered.area;
+            (
+                pb::Area { number, directory: new.directory.0, ..Default::default() },
+                new.areas.contains(&number),
+            )
+        };
+        self.pairs.iter().filter(|pair| pair.old.has(Setting::Grants)).map(area).collect()
+    }
+
+    /// Copies the settings that shards have.
+    pub fn copy(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for pair in &self.pairs {
+                let what = self.what(&pair.old.path);
+                for policy in pair.missing() {
+                    policy.set(&self.client, pair.new.directory).await.map_err(|error| error.on(&what))?;
+                }
+                if pair.old.has(Setting::Keys) {
+                    let old = self.client.names_in(pair.old.directory, &what)?;
+                    let new = self.client.names_in(pair.new.directory, &what)?;
+                    self.keys.push(KeyMove::new(old, new));
+                }
+            }
+            for keys in &mut self.keys {
+                keys.copy().await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Protects the successors from removal, and their history from a shorter retention that was copied. Needs the cluster secret.
+    pub fn protect(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for pair in &self.pairs {
+                let directory = pair.new.directory.0;
+                let former_retention_until = self.former_retention_until(pair).await?;
+                self.set_successor(pb::SetSuccessor { directory, successor: 0, former_retention_until })
+                    .await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Takes back what [`Handover::copy`] has done, so that a writer can remove the new tree.
+    pub fn undo(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // Another call may have published the same tree.
+            if self.is_switched().await? {
+                return Ok(());
+            }
+            for pair in &self.pairs {
+                for policy in pair.missing() {
+                    if_found(policy.unset(&self.client, pair.new.directory).await)?;
+                }
+            }
+            for keys in &mut self.keys {
+                keys.remove_copies().await?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Takes back what was copied before this plan was made. The switch must not have been made.
+    pub fn undo_earlier_tries(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let client = &self.client;
+            for copied in &self.request.copied {
+                let directory = InodeId(copied.directory);
+                let Some(found) = if_found(client.wire_attributes(directory).await)? else { continue };
+                for (bit, policy) in Policy::with_bits(&found.policies.unwrap_or_default()) {
+                    if copied.policies & bit != 0 {
+                        if_found(policy.unset(client, directory).await)?;
+                    }
+                }
+            }
+            for Pair { old, new } in &self.pairs {
+                if old.has_keys && new.has_keys {
+                    let keys = KeyMove::new(
+                        client.names_in(old.directory, "")?,
+                        client.names_in(new.directory, "")?,
+                    );
+                    if_found(keys.remove_copies_since(Time(self.request.id)).await)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Exchanges the names of the trees, or gives the copy its name.
+    pub fn switch(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Handover { client, old, new, .. } = self;
+            let what = self.what(b"");
+            let above_new = client.directory_inode(InodeId(new.parent)).await?;
+            if self.is_move() {
+                let renamed =
+                    above_new.rename_to(&new.name, &above_new, &self.request.renamed_to, Replace::Refuse);
+                return renamed.await.map(drop).map_err(|error| error.on(&what));
+            }
+            let new_start = above_new.start();
+            let old_start = client.directory_inode(InodeId(old.parent)).await?.start();
+            let one = (&new_start, Path::default().join(&new.name), &what[..]);
+            let other = (&old_start, Path::default().join(&old.name), &what[..]);
+            let exchanged = client.exchange_from(one, other, Some((InodeId(new.inode), InodeId(old.inode))));
+            exchanged.await.map_err(|error| error.on(&what))
+        })
+    }
+
+    /// Whether the names show that the switch was made.
+    pub fn is_switched(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let Handover { client, old, new, .. } = self;
+            if self.is_move() {
+                return leads_to(client, new.parent, &self.request.renamed_to, new.inode).await;
+            }
+            Ok(leads_to(client, old.parent, &old.name, new.inode).await?
+                || leads_to(client, new.parent, &new.name, old.inode).await?)
+        })
+    }
+
+    /// Ends the handover after the switch. Needs the cluster secret.
+    pub fn finish(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // These come first: after the rest, a new plan would not find their directories.
+            let mut successors = Vec::new();
+            for pair in &self.pairs {
+                let old = pair.old.directory.0;
+                let new = pair.new.directory.0;
+                self.set_successor(pb::SetSuccessor {
+                    directory: old,
+                    successor: new,
+                    former_retention_until: 0,
+                })
+                .await?;
+                successors.push(pb::Successor { old, new });
+            }
+            for some in successors.chunks(DIRECTORIES_MAX) {
+                self.client
+                    .change_handover(Change::Rebind(pb::Successors { successors: some.to_vec() }))
+                    .await?;
+            }
+            self.finish_keys().await
+        })
+    }
+
+    pub(super) async fn finish_keys(&mut self) -> Result<()> {
+        for keys in &mut self.keys {
+            keys.finish().await?;
+        }
+        Ok(())
+    }
+
+    async fn set_successor(&self, op: pb::SetSuccessor) -> Result<()> {
+        if_found(self.client.change(InodeId(op.directory), Op::SetSuccessor(op)).await).map(drop)
+    }
+}
+
+pub(super) async fn leads_to(client: &Client, directory: u64, name: &[u8], inode: u64) -> Result<bool> {
+    let found = if_found(client.names_in(InodeId(directory), "")?.lookup(name).await)?;
+    Ok(found.is_some_and(|found| found.inode.0 == inode))
+}
+
+/// The directory at `path` below `top`. This follows no link, because a link may lead out of the tree.
+async fn successor(client: &Client, top: InodeId, path: &[u8]) -> Result<Settings> {
+    let mut here = top;
+    for name in path.split(|&byte| byte == b'/').skip(1) {
+        if path.len() < PATH_BYTES_MAX {
+            here = client.names_in(here, "")?.lookup(name).await?.inode;
+        }
+        if path.len() >= PATH_BYTES_MAX || !here.is_directory() {
+            return Err(ClientError::of(ShardError::NotFound, ""));
+        }
+    }
+    client.shard_settings(here, Vec::new()).await
+}

@@ -1,0 +1,115 @@
+//! The quota and the policies of a directory, one by one.
+
+use std::time::Duration;
+
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::retention::{self, Word};
+use eggs_proto::{InodeId, pb, policy, totals};
+
+use crate::Client;
+use crate::error::Result;
+use crate::totals::usage::Quota;
+use crate::types::{KeptPast, Policies, PolicyKind};
+
+/// One policy, as it is set.
+#[derive(Debug, PartialEq)]
+pub(super) enum Policy {
+    Layout(PolicyKind, Box<Policies>),
+    Kept(Word, KeptPast),
+    Share(bool),
+    Tiers(pb::Tiers),
+    Quota(Quota),
+}
+
+impl Policy {
+    /// Those that are set on a directory, by their names.
+    pub fn all_of(own: &Policies) -> Vec<(&'static str, Policy)> {
+        Policy::table(own).into_iter().filter_map(|(name, policy)| Some((name, policy?))).collect()
+    }
+
+    /// The same, by their bits in [`pb::CopiedPolicies`].
+    pub fn with_bits(own: &Policies) -> Vec<(u32, Policy)> {
+        let numbered = Policy::table(own).into_iter().enumerate();
+        numbered.filter_map(|(index, (_, policy))| Some((1 << index, policy?))).collect()
+    }
+
+    /// No pattern here has a wildcard, so a new policy cannot be forgotten. It goes last, because the positions are stored.
+    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 12] {
+        let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
+        let pb::Retention { kept, share, tiers, quotas, before: _ } = retention::own(own).unwrap_or_default();
+        let pb::Kept { keep_ns, versions, daily, weekly } = kept.unwrap_or_default();
+        let pb::Tiers { cloud_ns, local_ns, spill } = tiers.unwrap_or_default();
+        let time = keep_ns.map(Duration::from_nanos);
+
+        let layout =
+            |kind, value| (value != Policies::default()).then(|| Policy::Layout(kind, Box::new(value)));
+        let kept = |word, value| (value != KeptPast::default()).then_some(Policy::Kept(word, value));
+        let tiers = |value: pb::Tiers| value.if_set().map(Policy::Tiers);
+        let quota = |quota: &pb::Quota| Policy::Quota(Quota { bytes: quota.bytes, files: quota.files });
+        [
+            ("span", layout(PolicyKind::PolicySpan, Policies { span, ..Default::default() })),
+            ("block", layout(PolicyKind::PolicyBlock, Policies { block, ..Default::default() })),
+            ("stripe", layout(PolicyKind::PolicyStripe, Policies { stripe, ..Default::default() })),
+            ("keep", kept(Word::Keep, KeptPast { time, ..Default::default() })),
+            ("versions", kept(Word::Versions, KeptPast { versions, ..Default::default() })),
+            ("daily", kept(Word::Daily, KeptPast { daily, ..Default::default() })),
+            ("weekly", kept(Word::Weekly, KeptPast { weekly, ..Default::default() })),
+            ("share", share.map(Policy::Share)),
+            ("cloud", tiers(pb::Tiers { cloud_ns, ..Default::default() })),
+            ("local", tiers(pb::Tiers { local_ns, ..Default::default() })),
+            ("spill", tiers(pb::Tiers { spill, ..Default::default() })),
+            ("quota", quotas.first().map(quota)),
+        ]
+    }
+
+    pub fn is_quota(&self) -> bool {
+        matches!(self, Policy::Quota(_))
+    }
+
+    /// Whether the admin of its directory may set it, and a writer may not.
+    pub fn is_of_admin(&self) -> bool {
+        matches!(self, Policy::Kept(..) | Policy::Share(_))
+    }
+
+    /// Adds to `policies` what decides who may end this one.
+    pub fn add_to(&self, policies: &mut Policies) {
+        match *self {
+            Policy::Kept(_, kept) => policies.retention.get_or_insert_default().kept = Some(kept.to_wire()),
+            Policy::Share(share) => policy::set_share(policies, Some(share)),
+            Policy::Quota(Quota { bytes, files }) => {
+                totals::set_quota(policies, pb::Quota { directory: 0, bytes, files });
+            }
+            Policy::Layout(..) | Policy::Tiers(_) => {}
+        }
+    }
+
+    pub async fn set(&self, client: &Client, directory: InodeId) -> Result<()> {
+        match self {
+            Policy::Layout(kind, value) => {
+                client.set_policy_inode(directory, *kind, Some((**value).clone())).await
+            }
+            Policy::Kept(_, kept) => client.set_retention_inode(directory, *kept, &[], false).await,
+            Policy::Share(share) => client.set_sharing_inode(directory, Some(*share)).await,
+            Policy::Tiers(tiers) => {
+                let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
+                client.change(directory, Op::SetTiers(op)).await
+            }
+            Policy::Quota(quota) => client.set_quota(directory, *quota).await,
+        }
+    }
+
+    pub async fn unset(&self, client: &Client, directory: InodeId) -> Result<()> {
+        match self {
+            Policy::Layout(kind, _) => client.set_policy_inode(directory, *kind, None).await,
+            Policy::Kept(word, _) => {
+                client.set_retention_inode(directory, KeptPast::default(), &[*word], true).await
+            }
+            Policy::Share(_) => client.set_sharing_inode(directory, None).await,
+            Policy::Tiers(tiers) => {
+                let op = pb::SetTiers { directory: directory.0, set: None, unset: Some(*tiers) };
+                client.change(directory, Op::SetTiers(op)).await
+            }
+            Policy::Quota(_) => client.set_quota(directory, Quota { bytes: None, files: None }).await,
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Who makes a handover.
+//!
+//! A client makes it itself if all is done with the switch, and if it may set what it copies. Otherwise it files a request with the
+//! registry, and the janitor makes it. Then the user needs no right to the settings, and may be killed at any time.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_proto::access::Role;
+use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::pb::HandoverState::{HandoverDone, HandoverRunning, HandoverWaiting};
+use eggs_proto::pb::change_handover::Change;
+use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
+use eggs_proto::{ServiceError, ShardError, Time, pb};
+use futures_util::future::BoxFuture;
+
+use super::handover::{Handover, Pair};
+use super::policies::Policy;
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result};
+use crate::names::path::Path;
+use crate::types::{Replace, Resolved};
+
+/// The pause between two looks at a request.
+const POLL: Duration = Duration::from_millis(100);
+/// A janitor that starts, or a new leader of the registry, is known within this time.
+const JANITOR_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a client that does not need the janitor waits for a missing one, and for a busy one.
+const PREFERRED_ABSENT: Duration = Duration::from_secs(2);
+const PREFERRED_BUSY: Duration = Duration::from_secs(60);
+/// Marking a large tree as an area takes long.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1800);
+
+const UNTIL_UPGRADED: &str = "until all hosts have the new version";
+
+/// The refusals that keep their kind on the way from the janitor to the user.
+const REFUSALS: [(Refusal, ShardError); 7] = [
+    (Refusal::NotFound, ShardError::NotFound),
+    (Refusal::Exists, ShardError::Exists),
+    (Refusal::NotDirectory, ShardError::NotDirectory),
+    (Refusal::Changed, ShardError::Changed),
+    (Refusal::TooLarge, ShardError::TooLarge),
+    (Refusal::NoSpace, ShardError::NoSpace),
+    (Refusal::PermissionDenied, ShardError::Unauthorized),
+];
+
+/// How much a handover depends on the janitor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Janitor {
+    Unneeded,
+    /// Without it, nothing is lost.
+    Preferred,
+    Needed,
+}
+
+impl Handover {
+    fn janitor(&self) -> Janitor {
+        let of_pair = |pair: &Pair| pair.old.kinds().map(|setting| self.janitor_for(setting, pair)).max();
+        let most = self.pairs.iter().filter_map(of_pair).max().unwrap_or(Janitor::Unneeded);
+        if self.is_changing { Janitor::Needed } else { most }
+    }
+
+    fn janitor_for(&self, setting: Setting, Pair { old, new }: &Pair) -> Janitor {
+        let policies = Policy::all_of(&old.policies);
+        let is_of_admin = policies.iter().any(|(_, policy)| policy.is_of_admin());
+        let is_admin_of_both = self.role_in(&old.areas).min(self.role_in(&new.areas)) >= Role::Admin;
+        match setting {
+            Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => Janitor::Unneeded,
+            Setting::Policies if !is_of_admin => Janitor::Unneeded,
+            // The admin of an area may set all but `daily` and `weekly`.
+            Setting::Policies if is_admin_of_both => Janitor::Preferred,
+            // Snapshots and mounts are found by their paths, too.
+            Setting::Snapshots | Setting::Mount | Setting::Keys => Janitor::Preferred,
+            Setting::Quota
+            | Setting::Policies
+            | Setting::Grants
+            | Setting::Export
+            | Setting::AccessKeyRoot => Janitor::Needed,
+        }
+    }
+
+    fn impossible(&self, why: &str) -> ClientError {
+        let reason = format!("what is set on it, or below it, cannot go to another directory {why}");
+        ClientError::refused(Refusal::Other, reason, self.what(b""))
+    }
+
+    /// Makes the handover, or has it made. `switch` does what [`Handover::switch`] does, with the caller's paths in its errors.
+    pub(crate) async fn run(&mut self, switch: BoxFuture<'_, Result<()>>) -> Result<()> {
+        let has_handovers = self.client.has_handovers().await?;
+        if !has_handovers && !self.is_move() {
+            self.drop_denied();
+        }
+        let janitor = self.janitor();
+        if janitor > Janitor::Unneeded {
+            let why = if !has_handovers {
+                UNTIL_UPGRADED
+            } else if self.client.ask_janitor(self.request.clone(), janitor).await? {
+                return Ok(());
+            } else {
+                "while no janitor works"
+            };
+            if janitor == Janitor::Needed {
+                return Err(self.impossible(why));
+            }
+        }
+        self.check().await?;
+        let switched = async {
+            self.copy().await?;
+            switch.await
+        };
+        match switched.await {
+            Ok(()) => self.finish_keys().await,
+            Err(error) => {
+                if error.refusal().is_some_and(|refusal| refusal != Refusal::Busy) {
+                    // The first failure says more.
+                    let _ = self.undo().await;
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// The requests that are not done, the oldest first. Needs the cluster secret, as the reports do.
+    pub async fn unfinished(client: &Client) -> Result<Vec<pb::Handover>> {
+        Ok(client.shared.ask_registry(pb::ListHandovers::default()).await?.handovers)
+    }
+
+    /// Records that the request has passed its checks, and which policies will be copied. `NotFound`: it was withdrawn.
+    pub async fn report_running(&self) -> Result<()> {
+        let mut copied = Vec::from_iter(self.pairs.iter().map(Pair::missing_bits));
+        copied.retain(|copied| copied.policies != 0);
+        copied.truncate(DIRECTORIES_MAX);
+        let report =
+            pb::Handover { id: self.request.id, state: HandoverRunning.into(), copied, ..Default::default() };
+        self.client.change_handover(Change::Report(report)).await.map(drop)
+    }
+
+    /// Records the result of a request for its user.
+    pub async fn report_done(client: &Client, id: u64, result: Result<()>) -> Result<()> {
+        let refusal = result.err().map(to_wire);
+        let report = pb::Handover { id, state: HandoverDone.into(), refusal, ..Default::default() };
+        client.change_handover(Change::Report(report)).await.map(drop)
+    }
+}
+
+impl Client {
+    /// Refuses if the cluster's level lets no copy of this directory get its settings.
+    #[doc(hidden)]
+    pub fn check_level_for_handover<'a>(&'a self, original: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if self.has_handovers().await? {
+                return Ok(());
+            }
+            let path = Path::parse(original)?;
+            let found = self.at(Time::ZERO).lookup(original).await?;
+            // No successor needs fewer rights than the tree itself.
+            let request = self.handover_request((&path, &found), (&path, &found));
+            let handover = Handover::plan(self, request).await?;
+            match handover.janitor() {
+                Janitor::Needed => Err(handover.impossible(UNTIL_UPGRADED)),
+                Janitor::Preferred | Janitor::Unneeded => Ok(()),
+            }
+        })
+    }
+
+    /// Renames `copy`, which is a copy of the directory `original`, to `to` in the same directory, and hands the settings in the original
+    /// over to it. Returns their kinds.
+    #[doc(hidden)]
+    pub fn hand_over_to_copy<'a>(
+        &'a self,
+        original: &'a [u8],
+        copy: &'a [u8],
+        to: &'a [u8],
+    ) -> BoxFuture<'a, Result<BTreeSet<Setting>>> {
+        Box::pin(async move {
+            let old = self.at(Time::ZERO).lookup(original).await?;
+            let new = self.at(Time::ZERO).lookup(copy).await?;
+            let mut request =
+                self.handover_request((&Path::parse(original)?, &old), (&Path::parse(copy)?, &new));
+            request.renamed_to =
+                Path::parse(to)?.names.pop().ok_or_else(|| ClientError::of(ShardError::IsRoot, "/"))?;
+            let mut handover = Handover::plan(self, request).await?;
+            handover.run(Box::pin(async { self.rename(copy, to, Replace::Refuse).await.map(drop) })).await?;
+            Ok(handover.kinds())
+        })
+    }
+
+    /// The request to exchange two directories, with this client's rights as it knows them.
+    pub(crate) fn handover_request(&self, old: (&Path, &Resolved), new: (&Path, &Resolved)) -> pb::Handover {
+        let named = |(path, found): (&Path, &Resolved)| pb::NamedDirectory {
+            parent: found.directory.0,
+            name: path.names.last().cloned().unwrap_or_default(),
+            inode: found.inode.0,
+        };
+        let path = old.0.names.iter().flat_map(|name| [b"/", &name[..]].concat());
+        let path = Bytes::from_iter(path.take(PATH_BYTES_MAX));
+        let rights = self.shared.rights().filter(|_| self.is_closed());
+        let (role, mut grants) = rights.unwrap_or((pb::UserRole::Admin, Vec::new()));
+        grants.push(pb::Grant { area: 0, role: role.into() });
+        pb::Handover { old: Some(named(old)), new: Some(named(new)), path, grants, ..Default::default() }
+    }
+
+    /// Refuses while a handover of this tree is not finished. The janitor still needs the old tree then.
+    pub(crate) async fn check_handed_over(&self, top: &Resolved, what: &str) -> Result<()> {
+        let find = pb::FindSettings { directories: vec![top.inode.0] };
+        if self.has_handovers().await? && self.shared.ask_registry(find).await?.is_changing {
+            let reason = "the janitor has not finished an earlier publish; leave both trees as they are, and try again";
+            return Err(ClientError::refused(Refusal::Busy, reason, what));
+        }
+        Ok(())
+    }
+
+    /// Returns the handover that the change is about, if there is one.
+    pub(super) async fn change_handover(&self, change: Change) -> Result<pb::Handover> {
+        let mut reply = self.shared.ask_registry(pb::ChangeHandover { change: Some(change) }).await?;
+        Ok(reply.handovers.pop().unwrap_or_default())
+    }
+
+    /// Files a request, and waits for its result. Returns false if no janitor has taken it up.
+    async fn ask_janitor(&self, request: pb::Handover, janitor: Janitor) -> Result<bool> {
+        let id = self.change_handover(Change::Add(request)).await?.id;
+        let began = Instant::now();
+        let mut janitor_seen = began;
+        while janitor_seen.elapsed() < JANITOR_TIMEOUT && began.elapsed() < HANDOVER_TIMEOUT {
+            tokio::time::sleep(POLL).await;
+            let list = self.shared.ask_registry(pb::ListHandovers { id, ..Default::default() }).await?;
+            if list.handovers.iter().any(|handover| handover.state() == HandoverDone) {
+                break;
+            }
+            if list.has_janitor {
+                janitor_seen = Instant::now();
+            }
+            let is_waiting = list.handovers.iter().all(|handover| handover.state() == HandoverWaiting);
+            let is_late = janitor_seen.elapsed() > PREFERRED_ABSENT || began.elapsed() > PREFERRED_BUSY;
+            if janitor == Janitor::Preferred && is_waiting && is_late {
+                break;
+            }
+        }
+        let last = self.change_handover(Change::Remove(pb::Handover { id, ..Default::default() })).await?;
+        match last.state() {
+            HandoverWaiting => Ok(false),
+            HandoverRunning => {
+                let tried = "the janitor, which has begun the change and will finish it".to_owned();
+                Err(ClientError::Unreachable { tried, after: began.elapsed() })
+            }
+            HandoverDone => last.refusal.map_or(Ok(true), |refusal| Err(from_wire(refusal))),
+        }
+    }
+}
+
+fn to_wire(error: ClientError) -> pb::HandoverRefusal {
+    let known = REFUSALS.iter().find(|(kind, _)| error.refusal() == Some(*kind));
+    let code = known.map_or(0, |(_, code)| code.code());
+    let cut = |text: &str| text[..text.floor_char_boundary(PATH_BYTES_MAX)].to_owned();
+    match error {
+        ClientError::Refused { reason, path, .. } => {
+            pb::HandoverRefusal { code, reason: cut(&reason), path: cut(&path) }
+        }
+        error => pb::HandoverRefusal { code, reason: cut(&error.to_string()), path: String::new() },
+    }
+}
+
+fn from_wire(pb::HandoverRefusal { code, reason, path }: pb::HandoverRefusal) -> ClientError {
+    let known = REFUSALS.iter().find(|(_, known)| known.code() == code);
+    ClientError::Refused { kind: known.map_or(Refusal::Other, |(kind, _)| *kind), reason, path }
+}

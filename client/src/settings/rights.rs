@@ -1,0 +1,179 @@
+//! What a user may have done by a handover. The janitor has the cluster secret, so these checks stand in for those of the servers (SE-2).
+
+use eggs_proto::access::{Caller, Role, granted};
+use eggs_proto::retention::{self, Word};
+use eggs_proto::settings::{Setting, check_may_end};
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use futures_util::future::BoxFuture;
+
+use super::find::Settings;
+use super::handover::{DroppedPolicy, Handover, Pair, leads_to};
+use super::policies::Policy;
+use crate::Client;
+use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::types::Policies;
+
+/// The most directories above a tree that are looked at.
+const LEVELS_MAX: usize = 4096;
+
+impl Handover {
+    /// Refuses a request whose names are not the user's to change, or do not lead to two separate trees. Nothing else of it can be believed
+    /// before.
+    pub fn check_request<'a>(client: &'a Client, request: &'a pb::Handover) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let what = String::from_utf8_lossy(&request.path);
+            let refused = |error| Err(ClientError::of(error, &what));
+            let (Some(old), Some(new)) = (&request.old, &request.new) else {
+                return refused(ShardError::Malformed);
+            };
+            let mut lists = Vec::new();
+            for (top, other) in [(old, new), (new, old)] {
+                if !InodeId(top.parent).is_directory() || !InodeId(top.inode).is_directory() {
+                    return refused(ShardError::NotDirectory);
+                }
+                let areas = client.wire_attributes(InodeId(top.parent)).await?.areas;
+                if granted(&request.grants, &areas) < Role::Writer {
+                    let error =
+                        Caller::refusal_in_area(&request.user, ShardError::Unauthorized.bare(), Role::Writer);
+                    return Err(ClientError::from_shard(&error, &what));
+                }
+                if !leads_to(client, top.parent, &top.name, top.inode).await? {
+                    return refused(ShardError::Changed);
+                }
+                if may_be_below(client, InodeId(top.inode), InodeId(other.inode)).await? {
+                    return Err(ClientError::refused(Refusal::Loop, "one directory is in the other", &what));
+                }
+                lists.push(areas);
+            }
+            if request.renamed_to.is_empty() && lists[0] != lists[1] {
+                return refused(ShardError::OtherArea);
+            }
+            Ok(())
+        })
+    }
+
+    /// Refuses a plan that would end what the user may not end, exceed a quota, or give the user more rights.
+    pub fn check(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for old in &self.unpaired {
+                if self.is_move() {
+                    let reason = "its settings cannot go along, because the copy has no such path";
+                    return Err(ClientError::refused(Refusal::Other, reason, self.what(&old.path)));
+                }
+                self.check_may_end(old, &old.policies, "the new tree has no such directory")?;
+            }
+            for pair in &self.pairs {
+                let mut ended = Policies::default();
+                pair.overridden().iter().for_each(|(_, policy)| policy.add_to(&mut ended));
+                self.check_may_end(&pair.old, &ended, "the new directory has its own")?;
+                self.check_grants(pair)?;
+                self.check_stays_protected(pair)?;
+                if pair.missing().iter().any(Policy::is_quota) {
+                    let what = self.what(&pair.old.path);
+                    self.client.check_successor(pair.new.directory, pair.old.directory, &what).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn role_in(&self, areas: &[u64]) -> Role {
+        granted(&self.request.grants, areas)
+    }
+
+    fn check_may_end(&self, old: &Settings, ended: &Policies, why: &str) -> Result<()> {
+        check_may_end(ended, &old.areas, |areas| self.role_in(areas)).map_err(|reason| {
+            ClientError::refused(
+                Refusal::PermissionDenied,
+                format_args!("{reason}; {why}"),
+                self.what(&old.path),
+            )
+        })
+    }
+
+    /// Refuses to bring what only admins end from where the user is no admin to where it is one.
+    fn check_stays_protected(&self, Pair { old, new }: &Pair) -> Result<()> {
+        if self.role_in(&old.areas) >= Role::Admin || self.role_in(&new.areas) < Role::Admin {
+            return Ok(());
+        }
+        let is_of_admin = |(_, policy): &(_, Policy)| policy.is_of_admin();
+        if old.has(Setting::Snapshots) || Policy::all_of(&old.policies).iter().any(is_of_admin) {
+            let reason = "permission denied: this would make you an admin of its snapshots or policies";
+            return Err(ClientError::refused(Refusal::PermissionDenied, reason, self.what(&old.path)));
+        }
+        Ok(())
+    }
+
+    /// Until all hosts are upgraded, no janitor sets retention and `share` for a user who may not. They are dropped, as by 0.3.0.
+    pub(super) fn drop_denied(&mut self) {
+        let pb::Handover { grants, path, .. } = &self.request;
+        for old in self.pairs.iter_mut().map(|pair| &mut pair.old).chain(&mut self.unpaired) {
+            let Some(mut allowed) = retention::own(&old.policies) else { continue };
+            if granted(grants, &old.areas) < Role::Admin {
+                allowed = pb::Retention { kept: None, share: None, ..allowed };
+            } else if granted(grants, &[]) < Role::Admin {
+                allowed.kept = allowed.kept.map(|kept| pb::Kept { daily: None, weekly: None, ..kept });
+            }
+            let before = Policy::all_of(&old.policies);
+            old.policies.retention = Some(allowed);
+            let after = Policy::all_of(&old.policies);
+            for (policy, _) in before.into_iter().filter(|policy| !after.contains(policy)) {
+                let reason =
+                    "permission denied: only an admin carries it over, until all hosts have the new version"
+                        .to_owned();
+                self.denied.push(DroppedPolicy { path: [&path[..], &old.path].concat(), policy, reason });
+            }
+        }
+    }
+
+    fn check_grants(&self, Pair { old, new }: &Pair) -> Result<()> {
+        let refused = |kind, reason| Err(ClientError::refused(kind, reason, self.what(&old.path)));
+        if !old.has(Setting::Grants) {
+            Ok(())
+        } else if new.has(Setting::Grants) {
+            refused(Refusal::Other, "it has grants, and so has the new directory; revoke those of one first")
+        } else if self.role_in(&[old.registered.area]) > self.role_in(&new.areas) {
+            // The user could then purge any tree that it may only write.
+            refused(
+                Refusal::PermissionDenied,
+                "permission denied: its grants would make you an admin of the new tree",
+            )
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Until when a successor keeps the retention of the place that it came from, as a moved directory does. Otherwise a writer could end
+    /// the history of any tree, by publishing it over a directory that keeps none. 0: no longer than after any change of a policy.
+    pub(super) async fn former_retention_until(&self, Pair { old, new }: &Pair) -> Result<u64> {
+        let kept =
+            |policies: &Policies| retention::own(policies).and_then(|own| own.kept).unwrap_or_default();
+        let handed = kept(&old.policies);
+        if handed == pb::Kept::default() || self.role_in(&new.areas) >= Role::Admin {
+            return Ok(0);
+        }
+        let mut until = 0;
+        for above in [InodeId(self.new.parent), new.parent] {
+            let Some(above) = if_found(self.client.directory_inode(above).await)? else { continue };
+            let former = kept(above.policies());
+            let former = |word: Word| word.of(&former).unwrap_or(word.unsaid());
+            let keeps_less = |word: Word| word.of(&handed).is_some_and(|value| value < former(word));
+            if keeps_less(Word::Keep) || keeps_less(Word::Versions) {
+                let keep_ns = kept(&new.policies).keep_ns.unwrap_or(0).max(former(Word::Keep));
+                until = until.max(self.client.now().0.saturating_add(keep_ns));
+            }
+        }
+        Ok(until)
+    }
+}
+
+/// Whether `directory` is `top`, or below it, or too deep to tell.
+async fn may_be_below(client: &Client, mut directory: InodeId, top: InodeId) -> Result<bool> {
+    for _ in 0..LEVELS_MAX {
+        if directory == top || directory == InodeId::ROOT || directory.is_null() {
+            return Ok(directory == top);
+        }
+        directory = InodeId(client.wire_attributes(directory).await?.parent.unwrap_or_default());
+    }
+    Ok(true)
+}

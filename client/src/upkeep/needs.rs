@@ -1,0 +1,64 @@
+//! Gathers the facts by which [`eggs_client_core::needs`] decides whether a dead entry may go.
+
+use eggs_client_core::needs::{DeadName, Version};
+use eggs_proto::retention::ALL_VERSIONS;
+use eggs_proto::{InodeId, pb};
+use futures_util::future::BoxFuture;
+
+use crate::error::{Result, if_found};
+use crate::upkeep::{Keepers, Upkeep};
+
+impl Keepers {
+    /// The facts about a dead entry of `directory`, with its `older` names. The caller has judged or overrides its own retention.
+    pub fn version<'a>(
+        &'a self,
+        upkeep: &'a Upkeep,
+        directory: InodeId,
+        entry: &'a pb::Entry,
+        older: Vec<DeadName>,
+    ) -> BoxFuture<'a, Result<Version>> {
+        Box::pin(async move {
+            let pin = self.pin_of(upkeep, directory, entry).await?;
+            Ok(Version {
+                name: DeadName::expired(directory, entry, pin.as_ref()),
+                older,
+                file: upkeep.owned_file(entry).await?,
+                other_links: 0,
+            })
+        })
+    }
+
+    /// The dead entries that the inode of a living or dead entry had before, newest first.
+    pub fn older_names<'a>(
+        &'a self,
+        upkeep: &'a Upkeep,
+        entry: &'a pb::Entry,
+    ) -> BoxFuture<'a, Result<Vec<DeadName>>> {
+        Box::pin(async move {
+            let mut names = Vec::new();
+            let mut older = upkeep.older_entry(entry).await?;
+            while let Some((directory, entry)) = older {
+                let rule = self.rule(upkeep, directory, 0).await?;
+                let counted = rule.versions.iter().filter_map(|said| u32::try_from(said.value).ok());
+                let most = counted.filter(|&versions| versions < ALL_VERSIONS).max().unwrap_or(0);
+                let newer = if_found(upkeep.newer_deaths(directory, &entry, most).await)?.unwrap_or(0);
+                let way = self.pin_behind(upkeep, &entry).await?;
+                names.push(DeadName::new(directory, &entry, &rule, way, newer, upkeep.client.now()));
+                older = upkeep.older_entry(&entry).await?;
+            }
+            Ok(names)
+        })
+    }
+}
+
+impl Upkeep {
+    /// The attributes of the file that a listed entry owns. Only a file of another shard costs a request.
+    pub async fn owned_file(&self, entry: &pb::Entry) -> Result<Option<pb::Attributes>> {
+        let target = InodeId(entry.target);
+        match &entry.attributes {
+            _ if !entry.owned || target.is_directory() => Ok(None),
+            None => self.attributes_of(target).await,
+            listed => Ok(listed.clone()),
+        }
+    }
+}

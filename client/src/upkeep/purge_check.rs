@@ -1,0 +1,240 @@
+//! Finds what a purge must spare. A client that sees everything does so itself, and the registry does it for users with grants (GC-13).
+
+use std::collections::btree_map::Entry as Slot;
+use std::collections::{BTreeMap, BTreeSet};
+
+use eggs_client_core::needs::{DeadName, Destroyer, Reason};
+use eggs_proto::access::{Role, granted};
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::sync::Mutex;
+
+use crate::error::{Result, if_found};
+use crate::upkeep::{Keepers, Upkeep};
+
+/// Entries whose facts are gathered at the same time.
+const CHECKED_AT_ONCE: usize = 16;
+
+/// The commands that remove snapshots, by directory and name. Each costs a lookup, and one snapshot keeps many entries.
+type Commands = Mutex<BTreeMap<(u64, String), String>>;
+
+/// One check of some entries.
+pub(crate) struct PurgeCheck<'a> {
+    pub upkeep: &'a Upkeep,
+    pub keepers: &'a Keepers,
+    /// As in [`pb::CheckPurge`].
+    pub links: u32,
+    /// Those of the user who purges, if the check is made for another one.
+    pub grants: Option<&'a [pb::Grant]>,
+    /// The snapshots that the answer may name.
+    pub visible: &'a [pb::Pin],
+}
+
+impl Upkeep {
+    /// Answers for a user with grants, by the snapshots as they are now. The answer names only those that are `visible`.
+    pub fn check_purge<'a>(
+        &'a self,
+        op: &'a pb::CheckPurge,
+        visible: &'a [pb::Pin],
+    ) -> BoxFuture<'a, Result<pb::PurgeCheck>> {
+        Box::pin(async move {
+            let until = op.entries.iter().map(|entry| Time(entry.died_at)).max().unwrap_or_default();
+            let keepers = self.client.read_keepers(until).await?;
+            let links = op.links;
+            let check =
+                PurgeCheck { upkeep: self, keepers: &keepers, links, grants: Some(&op.grants), visible };
+            let spared = check.run(&op.entries).await?;
+            Ok(pb::PurgeCheck { spared, pinned: keepers.removal().unwrap_or_default().pinned })
+        })
+    }
+}
+
+impl PurgeCheck<'_> {
+    /// Returns the entries that must stay, and those that do not exist.
+    pub async fn run(&self, entries: &[pb::DeadEntry]) -> Result<Vec<pb::Spared>> {
+        let mut directories = BTreeMap::<InodeId, Vec<&pb::DeadEntry>>::new();
+        for entry in entries {
+            directories.entry(InodeId(entry.directory)).or_default().push(entry);
+        }
+        let mut spared = Vec::new();
+        let commands = Commands::default();
+        for (directory, asked) in directories {
+            // To a user, foreign directories have no entries.
+            let listed = match directory.is_directory() && self.role_in(directory).await? >= Role::Reader {
+                true => self.list(directory, &asked).await?,
+                false => Vec::new(),
+            };
+            let other_links = self.other_links(directory, &listed).await?;
+            let mut inodes = BTreeMap::<u64, Vec<&pb::Entry>>::new();
+            for asked in asked {
+                match listed.iter().find(|entry| is_same(entry, asked)) {
+                    Some(entry) => inodes.entry(entry.target).or_default().push(entry),
+                    None => spared.push(pb::Spared { entry: Some(asked.clone()), ..pb::Spared::default() }),
+                }
+            }
+            let checks: Vec<_> = inodes
+                .into_values()
+                .map(|names| self.check(directory, names, other_links, &commands))
+                .collect();
+            let checked: Vec<_> = stream::iter(checks).buffered(CHECKED_AT_ONCE).try_collect().await?;
+            spared.extend(checked.into_iter().flatten());
+        }
+        Ok(spared)
+    }
+
+    /// Reads entries of one directory. Those that follow each other share a request.
+    async fn list(&self, directory: InodeId, asked: &[&pb::DeadEntry]) -> Result<Vec<pb::Entry>> {
+        let mut left: BTreeSet<_> = asked.iter().map(|entry| (entry.name.clone(), entry.died_at)).collect();
+        let mut found = Vec::new();
+        while let Some(first) = left.first().cloned() {
+            let mut entries = self.upkeep.dead_entries(directory).starting_at(&first.0, first.1);
+            let page = entries.next_page(u32::try_from(left.len()).unwrap_or(u32::MAX)).await;
+            let page = if_found(page)?.flatten().unwrap_or_default();
+            found.extend(page.into_iter().filter(|entry| left.remove(&(entry.name.clone(), entry.died_at))));
+            left.remove(&first);
+        }
+        Ok(found)
+    }
+
+    /// How many hard links outside the purge lead to the versions in `directory`.
+    async fn other_links(&self, directory: InodeId, listed: &[pb::Entry]) -> Result<u32> {
+        let client = &self.upkeep.client;
+        let versions = if directory.is_anchor() { listed } else { &[] };
+        for version in versions {
+            // At an instant, the number of a file's links includes the deleted ones.
+            let stat = pb::Stat { inode: version.target, at: client.now().0 };
+            let reply = if_found(client.shared.ask_about(InodeId(version.target), stat).await)?;
+            if let Some(linked) = reply.and_then(|reply| reply.attributes?.linked) {
+                return Ok(linked.names.saturating_sub(self.links));
+            }
+        }
+        Ok(0)
+    }
+
+    /// Checks entries of one inode. The newest comes first, so that the names before it are read once for all.
+    async fn check(
+        &self,
+        directory: InodeId,
+        mut entries: Vec<&pb::Entry>,
+        other_links: u32,
+        commands: &Commands,
+    ) -> Result<Vec<pb::Spared>> {
+        entries.sort_by_key(|entry| entry.died_at);
+        let mut spared = Vec::new();
+        let mut older: Vec<DeadName> = Vec::new();
+        while let Some(entry) = entries.pop() {
+            older = match older
+                .iter()
+                .position(|name| name.directory == directory && is_same(entry, &name.entry))
+            {
+                Some(index) => older.split_off(index + 1),
+                None => self.older_names(directory, entry).await?,
+            };
+            let mut version = self.keepers.version(self.upkeep, directory, entry, older).await?;
+            version.other_links = other_links;
+            if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.now()) {
+                let need = reason.need().name().to_owned();
+                let message = self.message(&reason, commands).await;
+                spared.push(pb::Spared { entry: Some(version.name.entry), need, message });
+            }
+            older = version.older;
+        }
+        Ok(spared)
+    }
+
+    /// The names before an entry, if any of them can keep it from this user.
+    async fn older_names(&self, directory: InodeId, entry: &pb::Entry) -> Result<Vec<DeadName>> {
+        if self.grants.is_none() && self.keepers.pins().iter().all(|pin| pin.instant >= entry.created_at) {
+            return Ok(Vec::new());
+        }
+        let mut names = self.keepers.older_names(self.upkeep, entry).await?;
+        let mut covered = BTreeMap::from([(directory, true)]);
+        for older in &mut names {
+            older.is_covered = match covered.entry(older.directory) {
+                Slot::Occupied(known) => *known.get(),
+                Slot::Vacant(unknown) => *unknown.insert(self.covers(older.directory).await?),
+            };
+        }
+        Ok(names)
+    }
+
+    /// Whether the user may purge in a directory. The same purge may have removed it just now.
+    async fn covers(&self, directory: InodeId) -> Result<bool> {
+        Ok(self.role_in(directory).await? >= Role::Admin
+            || self.upkeep.attributes_of(directory).await?.is_none())
+    }
+
+    async fn role_in(&self, directory: InodeId) -> Result<Role> {
+        let Some(grants) = self.grants else { return Ok(Role::Admin) };
+        let found = self.upkeep.attributes_of(directory).await?;
+        Ok(granted(grants, &found.unwrap_or_default().areas))
+    }
+
+    /// What `snapshot rm` takes for the directory of a snapshot: its path, or its inode if the path could mean another directory.
+    async fn directory_of(&self, pin: &pb::Pin) -> String {
+        let inode = InodeId(pin.directory);
+        let is_namesake = |other: &pb::Pin| {
+            other.name == pin.name && other.path == pin.path && other.directory != pin.directory
+        };
+        // A policy's snapshot has no path, and one with escapes cannot be typed as it is stored.
+        if pin.path.is_empty() || pin.path.contains('\\') || self.visible.iter().any(is_namesake) {
+            return inode.to_string();
+        }
+        match if_found(self.upkeep.client.resolve(&pin.path).await) {
+            Ok(there) if there.is_none_or(|there| there == inode) => pin.path.clone(),
+            _ => inode.to_string(),
+        }
+    }
+
+    async fn message(&self, reason: &Reason, commands: &Commands) -> String {
+        let message = match reason {
+            Reason::Snapshot(pin) if self.visible.contains(pin) => {
+                let mut commands = commands.lock().await;
+                let command = match commands.entry((pin.directory, pin.name.clone())) {
+                    Slot::Occupied(known) => known.into_mut(),
+                    Slot::Vacant(unknown) => {
+                        unknown.insert(command(&pin.name, &self.directory_of(pin).await))
+                    }
+                };
+                return format!("the snapshot {} keeps it; `{command}` removes the snapshot", pin.name);
+            }
+            Reason::Snapshot(_) => "a snapshot keeps it; an admin of the cluster can remove the snapshot",
+            Reason::Retention(_) => "retention keeps it",
+            Reason::OldName(..) => {
+                "the retention of a former name keeps it; an admin of both directories can purge it"
+            }
+            Reason::HardLink => {
+                "another hard link keeps this version; purge a directory that has all its names"
+            }
+            Reason::InUse(_) => "a program has it open",
+        };
+        message.to_owned()
+    }
+}
+
+fn is_same(entry: &pb::Entry, asked: &pb::DeadEntry) -> bool {
+    entry.died_at == asked.died_at && entry.target == asked.target && entry.name == asked.name
+}
+
+/// Removes a snapshot.
+fn command(name: &str, directory: &str) -> String {
+    let plain = |letter: char| letter.is_ascii_alphanumeric() || "._-+,:@%/".contains(letter);
+    let quoted = |word: &str| match word.chars().all(plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    };
+    format!("eggsctl snapshot rm {} {}", quoted(name), quoted(directory))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_that_removes_a_snapshot_can_be_pasted() {
+        for (name, shown) in [("daily-2026-12-22", "daily-2026-12-22"), ("it's old", r"'it'\''s old'")] {
+            assert_eq!(command(name, "/a b"), format!("eggsctl snapshot rm {shown} '/a b'"));
+        }
+    }
+}
