@@ -1,35 +1,48 @@
 //! Copies between the cluster and buckets, with every file under its own path.
 //!
 //! Both ends of a directory are listed in the order of their names and merged (`merge`), so memory grows only with the keys to remove.
-//! `fetch` copies into the cluster, `send` out of it, and `attributes` decides whether a file and an object are the same.
+//! `fetch` copies into the cluster, `send` out of it, and `compare` decides whether a file and an object are the same.
 
 mod attributes;
+mod compare;
 mod fetch;
+mod folder_blobs;
+mod from_object;
+mod left_out;
+mod links;
 mod merge;
 mod send;
+mod to_object;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use eggs_client::View;
 use eggs_cloud::Bucket;
 use eggs_proto::tiers::overlap;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
+use self::left_out::Tally;
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::{
-    About as _, ClusterPath, Error, Event, Hint, Operation, Progress, Result, SyncChange, SyncOptions,
-    Synced, TreePath, Trees,
+    About as _, ClusterPath, Error, Event, Hint, NotKept, Operation, Progress, Result, SyncChange,
+    SyncOptions, Synced, TreePath, Trees,
 };
 
 /// Bytes of all files that are being copied, in units of the least that a file counts for. So at most 64 are copied at a time.
 const MEMORY_UNIT: u64 = 8 << 20;
 const MEMORY_UNITS: u64 = 64;
+/// Objects on which the server may keep failing, with no copy between them, before an import takes that for an outage.
+const SERVER_FAILURES_MAX: u32 = 8;
 
 impl Trees {
     /// Makes the directory `destination` like the objects of a bucket, as [`Trees::sync`] does.
     ///
-    /// Mode, owner and time come from the metadata that [`Trees::sync_to_bucket`] and rclone write. Keys that are not valid paths are
+    /// Mode, owner and time come from the metadata that [`Trees::sync_to_bucket`], rclone and s3fs write. Headers, metadata, tags
+    /// and checksums are kept for the S3 gateway. Keys that are not valid paths are
     /// reported and left out. A file is removed only after the bucket has said of its key that there is no such object.
     pub fn sync_from_bucket<'a>(
         &'a self,
@@ -38,12 +51,13 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = Job::new(self, source, options);
+            let job = Job::new(self, source, Direction::Fetch, options);
             job.finish(fetch::run(&job, destination).await)
         })
     }
 
-    /// Makes a bucket like the directory `source`. Links, special files and empty directories are left out.
+    /// Makes a bucket like the directory `source`. Links and special files are left out. The empty object `dir/` has the
+    /// attributes of a directory, unless they are the usual ones.
     pub fn sync_to_bucket<'a>(
         &'a self,
         source: &'a ClusterPath,
@@ -51,8 +65,10 @@ impl Trees {
         options: &'a SyncOptions,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let (job, view) =
-                (Job::new(self, destination, options), self.client.at(options.at).with_whole_trees());
+            let (job, view) = (
+                Job::new(self, destination, Direction::Send, options),
+                self.client.at(options.at).with_whole_trees(),
+            );
             let sent = async {
                 let found = stat_behind_links(&view, source).await?;
                 if !found.is_directory() {
@@ -72,7 +88,7 @@ impl Trees {
                         format_args!("the cluster itself writes to {taken}"),
                     ));
                 }
-                send::run(&job, (view.clone(), found.inode, source.into()), None, None).await
+                send::run(&job, (view.clone(), found.inode, source.into()), None, None, Arc::default()).await
             };
             job.finish(sent.await)
         })
@@ -88,36 +104,71 @@ impl Trees {
         bucket: &'a Bucket,
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
-            let job = Job::new(self, bucket, &SyncOptions::new().delete(true));
-            let view = |time| -> View { self.client.at(time).with_whole_trees() };
-            let source = (view(at), directory, TreePath::from(&ClusterPath::root()));
-            job.finish(send::run(&job, source, since.map(view), Some(id)).await)
+            let left_out = Some(pb::LeftOut::default());
+            let mut export = pb::Export { id, directory: directory.0, left_out, ..Default::default() };
+            self.export_round(&mut export, (since, at), bucket).await
         })
     }
+
+    /// As [`Trees::export`]. On success, it also brings `complete_at` and `left_out` of the export from `since` to `at`.
+    #[doc(hidden)]
+    pub fn export_round<'a>(
+        &'a self,
+        export: &'a mut pb::Export,
+        (since, at): (Option<Time>, Time),
+        bucket: &'a Bucket,
+    ) -> Operation<'a, Synced> {
+        Box::pin(async move {
+            let job = Job::new(self, bucket, Direction::Send, &SyncOptions::new().delete(true));
+            let view = |time| -> View { self.client.at(time).with_whole_trees() };
+            let source = (view(at), InodeId(export.directory), TreePath::from(&ClusterPath::root()));
+            // An export of 0.3.0 has no count, and its objects lack attributes. So it is compared with its bucket once.
+            let since = since.filter(|_| export.left_out.is_some());
+            let tally = Arc::new(Tally::after(since.and(export.left_out.clone())));
+            let sent = send::run(&job, source, since.map(view), Some(export.id), Arc::clone(&tally)).await;
+            let sent = job.finish(sent)?;
+            export.complete_at = at.0;
+            export.left_out = Some(tally.counted());
+            Ok(sent)
+        })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Fetch,
+    Send,
 }
 
 /// What the tasks of one copy share.
 struct Job {
     run: Run,
     bucket: Bucket,
+    direction: Direction,
+    /// Since the last copy.
+    server_failures: AtomicU32,
     options: SyncOptions,
     progress: Progress,
     memory: Semaphore,
     summary: Mutex<Synced>,
+    objects_hide_directories: OnceCell<bool>,
 }
 
 impl Job {
-    fn new(trees: &Trees, bucket: &Bucket, options: &SyncOptions) -> std::sync::Arc<Job> {
+    fn new(trees: &Trees, bucket: &Bucket, direction: Direction, options: &SyncOptions) -> Arc<Job> {
         let rate = options.bytes_per_second.map(|rate| rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
         let progress = rate.map_or_else(|| trees.progress.clone(), |rate| trees.progress.limited(rate));
         let (memory, summary) = (Semaphore::new(MEMORY_UNITS as usize), Mutex::default());
         Job {
             run: Run::new(trees),
-            bucket: bucket.clone(),
+            bucket: bucket.paced(),
+            direction,
+            server_failures: AtomicU32::new(0),
             options: options.clone(),
             progress,
             memory,
             summary,
+            objects_hide_directories: OnceCell::new(),
         }
         .into()
     }
@@ -131,12 +182,19 @@ impl Job {
         format!("{}/{}", self.bucket.address(), key.escape_debug()).replace("\\'", "'").replace("\\\"", "\"")
     }
 
+    /// Decides whether an error ends the copy, or only that of this key.
     fn failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
-        match error.kind() {
-            eggs_cloud::ErrorKind::Unusable | eggs_cloud::ErrorKind::Away => {
-                Error::of_bucket(self.bucket.address(), error)
-            }
-            _ => Error::refused(self.name(key), error),
+        if error.kind() == eggs_cloud::ErrorKind::Unusable && !error.may_concern_one_key() {
+            return Error::of_bucket(self.bucket.address(), error);
+        }
+        // A server fails or breaks off on reading a damaged object. If it fails on a write, it has an outage.
+        let is_outage = error.kind() == eggs_cloud::ErrorKind::Away
+            && (self.direction == Direction::Send
+                || self.server_failures.fetch_add(1, Relaxed) >= SERVER_FAILURES_MAX);
+        if is_outage {
+            Error::of_bucket(self.name(key), error)
+        } else {
+            Error::refused(self.name(key), error)
         }
     }
 
@@ -148,12 +206,31 @@ impl Job {
     /// Reports a change in a dry run. Returns true if it is one.
     fn is_planned(&self, change: SyncChange, key: &str) -> Result<bool> {
         if self.options.dry_run {
-            self.run.report(Event::WouldSync { change, path: key.as_bytes(), is_directory: false })?;
+            let directory = if key.is_empty() { Some(".") } else { key.strip_suffix('/') };
+            let path = directory.unwrap_or(key).as_bytes();
+            self.run.report(Event::WouldSync { change, path, is_directory: directory.is_some() })?;
         }
         Ok(self.options.dry_run)
     }
 
+    /// Whether the file `a` beside the directory `a` is copied. In MinIO its object would hide that whole tree from a restore.
+    async fn copies_second_names(&self) -> Result<bool> {
+        if self.direction == Direction::Fetch {
+            return Ok(true);
+        }
+        let ask = || async { self.bucket.list("", None).await.map(|page| page.objects_hide_directories) };
+        let hides = self.objects_hide_directories.get_or_try_init(ask).await;
+        hides.map(|hides| !hides).map_err(|error| self.failure("", &error))
+    }
+
+    /// Counts and reports attributes that a copy does not have.
+    fn lacks(&self, path: &TreePath, not_kept: NotKept) {
+        self.run.report_not_kept(path, not_kept);
+        self.summary.lock().copied.not_kept += not_kept;
+    }
+
     fn copied(&self, bytes: u64) {
+        self.server_failures.store(0, Relaxed);
         self.progress.files(1);
         let copied = &mut self.summary.lock().copied;
         (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);

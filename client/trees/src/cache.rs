@@ -6,11 +6,12 @@ use eggs_client::{Cached, Entry, Metadata, View};
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
+use crate::error::unless_refused;
 use crate::pages::{self, Node, PageVisitor};
 use crate::path::stat_behind_links;
 use crate::run::Run;
 use crate::transfer::Budget;
-use crate::{About as _, ClusterPath, Event, Operation, Result, TreePath, Trees};
+use crate::{About as _, ClusterPath, Error, Event, Operation, Result, TreePath, Trees};
 
 /// The most memory for one file.
 const FILE_BYTES_MAX: u64 = 32 << 20;
@@ -38,7 +39,8 @@ pub struct CacheTotals {
 
 impl Trees {
     /// Does `action` with a file, or with all files below a directory, in the [cache of the client](eggs_client::Client::use_cache). Reports
-    /// [`Event::Cached`] for each file that it has looked at or warmed. Links at the end of `paths` are followed.
+    /// [`Event::Cached`] for each file that it has looked at or warmed. Links at the end of `paths` are followed, and below them
+    /// links to files, each of which counts as a file. Other links are reported as [`Event::Skipped`].
     pub fn cache<'a>(
         &'a self,
         view: &'a View,
@@ -75,6 +77,21 @@ impl CacheTree {
         }
         self.run.each(files, |(path, inode)| self.file(path, inode)).await?;
         pages::visit(self.clone(), &self.view, trees, &self.run).await
+    }
+
+    /// A link to a directory is not followed, since it may lead in a circle.
+    async fn entry(&self, path: TreePath, inode: InodeId) -> Result {
+        if !inode.is_symlink() {
+            return self.file(path, inode).await;
+        }
+        let behind = async { self.view.resolve(self.view.real_path(path.to_bytes()).await?).await };
+        match unless_refused(behind.await).about(&path)?.filter(|target| target.is_file()) {
+            Some(target) => self.file(path, target).await,
+            None => self.run.report(Event::Skipped(&Error::refused(
+                path,
+                "it is left out: the link leads to no file in the cluster",
+            ))),
+        }
     }
 
     async fn file(&self, path: TreePath, inode: InodeId) -> Result {
@@ -119,8 +136,8 @@ impl PageVisitor for CacheTree {
     }
 
     async fn page(&self, node: &Node, mut entries: Vec<Entry>) -> Result<bool> {
-        let is_regular = |found: &Metadata| found.is_file() && found.special_file().is_none();
-        entries.retain(|entry| entry.metadata.as_ref().is_some_and(is_regular));
-        self.run.each(entries, |entry| self.file(node.path.join(&entry.name), entry.target)).await
+        let is_read = |found: &Metadata| found.is_file() || found.is_symlink();
+        entries.retain(|entry| entry.metadata.as_ref().is_some_and(is_read));
+        self.run.each(entries, |entry| self.entry(node.path.join(&entry.name), entry.target)).await
     }
 }

@@ -4,25 +4,30 @@ use std::sync::Arc;
 
 use eggs_client::{
     AttributeChanges, Client, CreateOptions, Directory, Entry, FileReader, Metadata, MoreAttributes,
-    NewAttributes, Replace, View,
+    NewAttributes, Policies, Replace, View,
 };
-use eggs_proto::{InodeId, Time};
+use eggs_proto::{InodeId, InodeType, Time, policy};
 
 use crate::error::unless_refused;
 use crate::pages::{self, Node, PageVisitor};
 use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
-use crate::transfer::destination::{INTO_ITSELF, is_below, make_or_find, named_file, own_attributes};
+use crate::transfer::destination::{
+    INTO_ITSELF, give_more, is_below, make_or_find, make_or_update, named_file, own_attributes, update,
+};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
+use crate::transfer::inherit::{Carried, Filling};
 use crate::transfer::sending::{Original, Sending};
 use crate::walk;
+use crate::xattrs::Mirrored;
 use crate::{
-    About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Result, TreePath, Trees, xattrs,
+    About, ClusterPath, Copied, CopyOptions, Error, Hint, NotKept, Operation, Result, TreePath, Trees, xattrs,
 };
 
 impl Trees {
-    /// Copies a file, link or directory within the cluster, with its permissions and the extended attributes of users.
+    /// Copies a file, link or directory within the cluster, with its permissions, the extended attributes of users, and what S3 knows
+    /// of it.
     ///
     /// The copy gets exactly the path `to`. If both are directories, the contents of `from` are added to `to`. With
     /// [`CopyOptions::at`], an old version can be copied to its own path.
@@ -43,6 +48,8 @@ impl Trees {
                 exactly,
                 keeps_access_times: exactly,
                 shares: !options.no_share,
+                keeps_layouts: options.keeps_layouts,
+                filling: Filling::default(),
             });
             let result = copy(&copier, from, to, options.recursive).await;
             copier.transfer.finish(result)
@@ -61,6 +68,9 @@ pub(crate) struct CopyTree {
     keeps_access_times: bool,
     /// Copies may borrow the bytes of their originals.
     shares: bool,
+    /// Files are stored by the policies of the original directories, which the copies get afterwards.
+    keeps_layouts: bool,
+    filling: Filling,
 }
 
 pub(crate) struct Destination {
@@ -80,6 +90,7 @@ async fn copy(copier: &Arc<CopyTree>, source: &ClusterPath, to: &ClusterPath, re
     // Writing now does not change the past.
     let is_now = view.time().is_unset();
     let found = view.stat(source).await.about(source)?;
+    copier.report_if_later(&found, || source.into());
     if !found.is_directory() {
         let is_read = !recursive || !is_link_or_special(found.inode);
         if is_now && (source == to || is_read && is_same_file(client, source, to).await?) {
@@ -131,6 +142,8 @@ impl CopyTree {
             exactly: true,
             keeps_access_times: false,
             shares: true,
+            keeps_layouts: false,
+            filling: Filling::default(),
         }
     }
 
@@ -153,6 +166,40 @@ impl CopyTree {
         }
     }
 
+    /// Makes or finds the copy of a directory.
+    async fn arrive(&self, to: &Destination) -> eggs_client::Result<Directory> {
+        let client = self.view.client();
+        let more = to.more.clone();
+        match to.path.name() {
+            Some(name) if self.exactly => {
+                make_or_update(client, &to.directory, name, to.attributes, more, Mirrored::Objects).await
+            }
+            Some(name) => {
+                let own = Carried { attributes: to.attributes, more };
+                let new = self
+                    .filling
+                    .inherit(own, InodeType::Directory, &to.directory, name, Replace::Refuse)
+                    .await?;
+                let directory = make_or_find(&to.directory, name, new.attributes, new.more).await?;
+                self.filling.enter(client, directory.inode()).await?;
+                Ok(directory)
+            }
+            None if self.exactly => {
+                let root = client.stat_inode(to.directory.inode()).await?;
+                update(client, &root, to.attributes, &more.xattrs, Mirrored::Objects).await?;
+                Ok(to.directory.clone())
+            }
+            None => Ok(to.directory.clone()),
+        }
+    }
+
+    /// Reports an original in history that has the attributes of a later instant.
+    fn report_if_later(&self, found: &Metadata, path: impl FnOnce() -> TreePath) {
+        if self.exactly && found.is_later {
+            self.transfer.lacks(path(), NotKept { former_attributes: 1, ..NotKept::default() });
+        }
+    }
+
     /// The attributes of a copy.
     fn attributes(&self, of: Option<&Metadata>, usual_mode: u32) -> NewAttributes {
         match of {
@@ -168,7 +215,7 @@ impl CopyTree {
     /// Access lists and attributes of the system go only with exact copies.
     fn more(&self, of: Option<&Metadata>) -> MoreAttributes {
         let mut xattrs = of.map(xattrs::of).unwrap_or_default();
-        xattrs.retain(|(name, _)| self.exactly || xattrs::is_of_user(name));
+        xattrs.retain(|(name, _)| self.exactly || xattrs::is_of_plain_copy(name));
         MoreAttributes { atime: self.access_time(of), ..xattrs::more(&xattrs) }
     }
 
@@ -176,8 +223,24 @@ impl CopyTree {
         of.map(|of| of.atime).filter(|atime| self.keeps_access_times && !atime.is_unset())
     }
 
-    fn options(&self, of: Option<&Metadata>, size_hint: Option<u64>) -> CreateOptions {
-        CreateOptions { attributes: Some(self.attributes(of, 0o644)), replace: self.replace, size_hint }
+    /// Adds what the copy of `original` inherits at `to`, which is in the directory `into`.
+    async fn placed(
+        &self,
+        own: Carried,
+        original: InodeId,
+        to: &TreePath,
+        into: &Directory,
+    ) -> Result<Carried> {
+        if self.exactly {
+            return Ok(own);
+        }
+        let kind = original.kind().unwrap_or(InodeType::File);
+        let replace = if original.is_file() { self.replace } else { Replace::Refuse };
+        self.filling.inherit(own, kind, into, to.name().unwrap_or_default(), replace).await.about(to)
+    }
+
+    fn options(&self, attributes: NewAttributes, size_hint: Option<u64>) -> CreateOptions {
+        CreateOptions { attributes: Some(attributes), replace: self.replace, size_hint }
     }
 
     /// Copies an open file, with the attributes in `found`. `to` is in the directory `into`.
@@ -189,14 +252,17 @@ impl CopyTree {
         to: &TreePath,
         into: &Directory,
     ) -> Result {
+        let own =
+            Carried { attributes: self.attributes(found, 0o644), more: self.more(Some(file.metadata())) };
+        let Carried { attributes, more } = self.placed(own, file.inode(), to, into).await?;
         let sending = Sending {
             transfer: &self.transfer,
             source: Original::Cluster(file, from),
             directory: into,
             name: to.name().unwrap_or_default(),
             to,
-            options: self.options(found, Some(file.size())),
-            more: self.more(Some(file.metadata())),
+            options: self.options(attributes, Some(file.size())),
+            more,
             share: 1.0,
         };
         match self.shares && into.would_share(file).await.about(from)? {
@@ -226,8 +292,11 @@ impl CopyTree {
         to: &TreePath,
         into: &Directory,
     ) -> Result {
-        let (client, name, options) =
-            (self.view.client(), to.name().unwrap_or_default(), self.options(found, None));
+        let client = self.view.client();
+        let name = to.name().unwrap_or_default();
+        let own = Carried { attributes: self.attributes(found, 0o644), more: self.more(found) };
+        let Carried { attributes, more } = self.placed(own, inode, to, into).await?;
+        let options = self.options(attributes, None);
         let made = match inode.special_file() {
             Some(special) => {
                 let device = match found {
@@ -241,11 +310,7 @@ impl CopyTree {
                 into.symlink(name, &target, &options).await.about(to)?
             }
         };
-        // These do not get their access times when they are made.
-        if let Some(atime) = self.access_time(found) {
-            let changes = AttributeChanges { atime: Some(atime), ..AttributeChanges::default() };
-            client.set_attributes_inode(made, changes).await.about(to)?;
-        }
+        give_more(client, made, more).await.about(to)?;
         self.transfer.copied(0);
         Ok(())
     }
@@ -295,12 +360,19 @@ impl CopyTree {
 impl PageVisitor for CopyTree {
     type State = Destination;
     const NEEDS_EVERY_DIRECTORY: bool = true;
+    const LEAVES_OUT_PLACEHOLDERS: bool = true;
 
     async fn enter(&self, node: &mut Node<Destination>) -> Result {
         let to = &mut node.state;
-        if let Some(name) = to.path.name() {
-            let made = make_or_find(&to.directory, name, to.attributes, to.more.clone()).await;
-            to.directory = made.about(&to.path)?;
+        to.directory = self.arrive(to).await.about(&to.path)?;
+        if self.keeps_layouts
+            && let Some(own) = self.view.stat_inode(node.inode).await.about(&node.path)?.policies
+        {
+            let layout = Policies { snapshot: None, retention: None, ..own };
+            let policies = policy::inherit(layout, to.directory.policies());
+            let directory =
+                self.view.client().directory_with(to.directory.inode(), policies, to.path.to_string());
+            to.directory = directory.about(&to.path)?;
         }
         Ok(())
     }
@@ -311,22 +383,24 @@ impl PageVisitor for CopyTree {
     }
 
     async fn page(&self, node: &Node<Destination>, mut entries: Vec<Entry>) -> Result<bool> {
+        for entry in &entries {
+            if let Some(found) = &entry.metadata {
+                self.report_if_later(found, || node.path.join(&entry.name));
+            }
+        }
         entries.retain(|entry| !entry.target.is_directory());
         self.copy_files(node.inode, &node.path, &node.state.path, &node.state.directory, entries).await
     }
 
-    /// Sets the times last, because adding files changes them. A directory that existed before also gets the permissions and the owner.
+    /// Sets the times last, because adding files changes them.
     async fn leave(&self, node: &Node<Destination>) -> Result {
         if !self.exactly {
+            self.filling.leave(node.state.directory.inode());
             return Ok(());
         }
         let to = &node.state;
-        let NewAttributes { mode, uid, gid, mtime } = to.attributes;
         let changes = AttributeChanges {
-            mode: Some(mode),
-            uid: Some(uid),
-            gid: Some(gid),
-            mtime: mtime.map(Time),
+            mtime: to.attributes.mtime.map(Time),
             atime: to.more.atime,
             ..AttributeChanges::default()
         };
@@ -336,7 +410,7 @@ impl PageVisitor for CopyTree {
 
 /// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another user.
 fn own_copy(of: &Metadata) -> NewAttributes {
-    let mut copy = own_attributes(of.mode);
+    let mut copy = own_attributes(xattrs::mode_without_acl(&of.xattrs, of.mode));
     if copy.uid != of.uid {
         copy.mode &= !0o4000;
     }

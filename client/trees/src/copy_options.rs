@@ -22,6 +22,9 @@ options! {
         /// Reads sources in the cluster as they were at this time. An unset time is the present.
         at: Time,
     }
+    without setters {
+        keeps_layouts: bool,
+    }
 }
 
 impl CopyOptions {
@@ -49,12 +52,14 @@ pub struct Copied {
 pub struct NotKept {
     /// Files with several names, each of which becomes a file of its own.
     pub hard_links: u64,
-    /// Files and directories with extended attributes that this user may not read or set.
+    /// Files and directories with extended attributes that this user may not read or set, or that the destination has no room for.
     pub xattrs: u64,
-    /// Files and directories whose owners or permissions the disk refuses.
+    /// Files and directories whose owners or permissions the destination refuses.
     pub access: u64,
     /// Files with times before 1678 or after 2261, which the cluster cannot store.
     pub times: u64,
+    /// Files and directories that a copy of a past instant has read with later attributes ([`eggs_client::Metadata::is_later`]).
+    pub former_attributes: u64,
 }
 
 impl AddAssign for NotKept {
@@ -63,5 +68,6 @@ impl AddAssign for NotKept {
         self.xattrs += other.xattrs;
         self.access += other.access;
         self.times += other.times;
+        self.former_attributes += other.former_attributes;
     }
 }

@@ -100,8 +100,9 @@ impl DirectoryPaths {
         }
     }
 
-    /// The present path of a directory, which is mostly the stored one.
-    async fn check(&self, directory: InodeId, stored: Vec<u8>) -> Result<Option<Vec<u8>>> {
+    /// The present path of a directory, which is mostly the stored one. `None`: it was not found.
+    #[doc(hidden)]
+    pub async fn check(&self, directory: InodeId, stored: Vec<u8>) -> Result<Option<Vec<u8>>> {
         let now = self.client.directory(&stored).await.map(|found| found.inode());
         match now {
             Ok(now) if now == directory => Ok(Some(stored)),

@@ -92,7 +92,7 @@ impl Error {
         Error::refused(subject, posix_words(error))
     }
 
-    pub(crate) fn of_bucket(bucket: &eggs_cloud::Address, error: &eggs_cloud::Error) -> Error {
+    pub(crate) fn of_bucket(bucket: impl fmt::Display, error: &eggs_cloud::Error) -> Error {
         Error::new(ErrorKind::Bucket, bucket, error)
     }
 

@@ -183,6 +183,7 @@ fn report_overwriting(
 impl PageVisitor for Downloader {
     type State = Download;
     const NEEDS_EVERY_DIRECTORY: bool = true;
+    const LEAVES_OUT_PLACEHOLDERS: bool = true;
 
     async fn enter(&self, node: &mut Node<Download>) -> Result {
         let Download { local, attributes, may_overwrite, .. } = &mut node.state;
@@ -235,7 +236,7 @@ impl PageVisitor for Downloader {
     async fn leave(&self, node: &Node<Download>) -> Result {
         let Some(attributes) = &node.state.attributes else { return Ok(()) };
         let given = attributes.give_to_path(&node.state.local);
-        self.transfer.lacks(given.about(node.state.local.display())?);
+        self.transfer.lacks(&node.path, given.about(node.state.local.display())?);
         Ok(())
     }
 }

@@ -1,43 +1,148 @@
 //! Moves to a directory in other areas, where an inode cannot get a name.
 
-use eggs_client::Replace;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use eggs_client::{PUBLISH_PAUSE, Replace};
 use eggs_proto::Time;
+use eggs_proto::settings::Setting;
 
 use crate::error::unless_missing;
-use crate::{About, ClusterPath, CopyOptions, Differences, Error, RemoveOptions, Result, Trees};
+use crate::{
+    About, ClusterPath, CopyOptions, Differences, Error, RemoveOptions, Result, Trees, UndeleteOptions,
+    placeholders,
+};
+
+const UNFINISHED: &str = "a mount has not finished writing it, so nothing is moved; wait until it is closed, or remove it if that mount has died (below .eggs-uploads, an S3 upload is not completed)";
+
+/// After other errors, the copy may still get its name.
+fn is_refused<T>(placed: &Result<T>) -> bool {
+    placed.as_ref().is_err_and(|error| error.refusal().is_some())
+}
 
 impl Trees {
     /// Does what [`Client::rename`](eggs_client::Client::rename) refuses with [`is_other_area`](eggs_client::ClientError::is_other_area),
-    /// as `mv` does between filesystems: it copies, and then deletes the original. The copy appears whole. If the original has changed
-    /// meanwhile, this fails and nothing is moved.
+    /// as `mv` does between filesystems: it copies, and then deletes the original. The copy appears whole, with all that is set on the
+    /// directories of the original. If a setting cannot go along, a mount is writing a new file in the original, or the original has
+    /// changed while it was copied, this fails and nothing is moved. If a directory changes after that, this fails and both stay.
     pub async fn move_across(&self, from: &ClusterPath, to: &ClusterPath, replace: Replace) -> Result {
-        // These stop at the first failure, whatever the observer would go on after.
-        let (client, trees) = (self.client(), Trees::new(self.client()));
-        let (found, there) =
-            (client.stat(from).await.about(from)?, unless_missing(client.stat(to).await).about(to)?);
-        client.check_not_granted(found.inode, &from.to_string()).await.about(from)?;
+        let client = self.client();
+        // This stops at the first failure, whatever the observer would go on after.
+        let trees = Trees::new(client);
+        let found = client.stat(from).await.about(from)?;
+        let there = unless_missing(client.stat(to).await).about(to)?;
         if there
             .is_some_and(|there| replace == Replace::Refuse || found.is_directory() || there.is_directory())
         {
             return Err(Error::refused(to, "file exists"));
         }
-        let began = client.now();
-        let (copy, all) = (
-            to.parent().join(format!(".eggs-moving-{}", began.0).as_bytes()),
-            RemoveOptions::new().recursive(true),
-        );
-        let place = async {
-            trees.copy(from, &copy, &CopyOptions::new().recursive(true).preserve(true)).await?;
-            if trees.diff(from, began, Time::ZERO).await? != Differences::default() {
-                return Err(Error::refused(from, "it was changed while it was copied"));
-            }
-            client.rename(copy.as_bytes(), to.as_bytes(), replace).await.about(to)
+        if found.is_directory() {
+            return self.rename_across(from, to, false, &|| true).await;
+        }
+        let (copy, _) = trees.copy_beside(from, to).await?;
+        let placed = client.rename(&copy, to, replace).await.about(to);
+        if is_refused(&placed) {
+            let _ = trees.remove_all(&copy).await;
+        }
+        placed?;
+        trees.remove_all(from).await
+    }
+
+    /// [`Trees::move_across`] of a directory, as rename(2) needs it. `replaces`: an empty directory at `to` gives way, unless the move is
+    /// refused. `is_wanted` is asked after the copying, when the move can still be given up.
+    #[doc(hidden)]
+    pub async fn rename_across(
+        &self,
+        from: &ClusterPath,
+        to: &ClusterPath,
+        replaces: bool,
+        is_wanted: &(dyn Fn() -> bool + Sync),
+    ) -> Result {
+        let client = self.client();
+        let trees = Trees::new(client);
+        client.check_level_for_handover(from.as_bytes()).await.about(from)?;
+        let (copy, began) = trees.copy_beside(from, to).await?;
+        let removed = match is_wanted() {
+            true if replaces => unless_missing(client.rmdir(to).await).about(to),
+            true => Ok(None),
+            false => Err(Error::refused(from, "nobody waits for the move any more")),
         };
-        if let Err(error) = place.await {
+        if removed.is_err() {
             // The first failure says more.
-            let _ = trees.remove(&copy, &all).await;
+            let _ = trees.remove_all(&copy).await;
+        }
+        let has_removed = removed?.is_some();
+        let placed =
+            client.hand_over_to_copy(from.as_bytes(), copy.as_bytes(), to.as_bytes()).await.about(to);
+        if is_refused(&placed) {
+            if has_removed {
+                let _ = trees.undelete(to, &UndeleteOptions::new()).await;
+            }
+            let _ = trees.remove_all(&copy).await;
+        }
+        trees.remove_original(from, began, &placed?).await
+    }
+
+    /// Makes a whole copy under a hidden name, or none. Returns its path, and when it was begun.
+    async fn copy_beside(&self, from: &ClusterPath, to: &ClusterPath) -> Result<(ClusterPath, Time)> {
+        let client = self.client();
+        if let Some(file) = placeholders::find(self, from).await? {
+            return Err(Error::refused(file, UNFINISHED));
+        }
+        let began = client.now();
+        let copy = to.parent().join(format!(".eggs-moving-{}", began.0).as_bytes());
+        let copied = async {
+            let options =
+                CopyOptions { keeps_layouts: true, ..CopyOptions::new().recursive(true).preserve(true) };
+            let failures = client.late_failure_count();
+            self.copy(from, &copy, &options).await?;
+            // A client that holds directories may only have queued parts of the copy.
+            client.sync().await.about(to)?;
+            if client.late_failure_count() != failures {
+                return Err(Error::refused(from, "a queued change was refused while it was copied"));
+            }
+            self.check_unchanged(from, began..Time::ZERO, "it was changed while it was copied").await
+        };
+        if let Err(error) = copied.await {
+            // The first failure says more.
+            let _ = self.remove_all(&copy).await;
             return Err(error);
         }
-        Ok(trees.remove(from, &all).await.map(drop)?)
+        Ok((copy, began))
+    }
+
+    /// Removes what was copied since `began`, and has handed over these settings.
+    async fn remove_original(&self, from: &ClusterPath, began: Time, settings: &BTreeSet<Setting>) -> Result {
+        const CHANGED: &str =
+            "the copy has its name and the settings, but this original was changed meanwhile, so it stays";
+        if !settings.contains(&Setting::Mount) && !settings.contains(&Setting::AccessKeyRoot) {
+            self.check_unchanged(from, began..Time::ZERO, CHANGED).await?;
+            return self.remove_all(from).await;
+        }
+        // Mounts and gateways use the original until they have noticed that it has left its path.
+        let away = from.parent().join(format!(".eggs-moved-{}", began.0).as_bytes());
+        self.client().rename(from, &away, Replace::Refuse).await.about(from)?;
+        let renamed = self.client().at(Time::ZERO).lookup(&away).await.about(&away)?.created_at;
+        tokio::time::sleep(PUBLISH_PAUSE).await;
+        self.check_unchanged(from, began..Time(renamed.0.saturating_sub(1)), &format!("{CHANGED} as {away}"))
+            .await?;
+        self.check_unchanged(&away, renamed..Time::ZERO, CHANGED).await?;
+        self.remove_all(&away).await
+    }
+
+    /// An unset end is now.
+    async fn check_unchanged(&self, path: &ClusterPath, during: Range<Time>, otherwise: &str) -> Result {
+        // History lacks placeholders. They are looked for first, so that the diff has one that is published in between.
+        if during.end.is_unset() && placeholders::find(self, path).await?.is_some() {
+            return Err(Error::refused(path, otherwise));
+        }
+        match self.diff(path, during.start, during.end).await? == Differences::default() {
+            true => Ok(()),
+            false => Err(Error::refused(path, otherwise)),
+        }
+    }
+
+    async fn remove_all(&self, path: &ClusterPath) -> Result {
+        Ok(self.remove(path, &RemoveOptions::new().recursive(true)).await.map(drop)?)
     }
 }

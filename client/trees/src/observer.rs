@@ -41,8 +41,10 @@ pub enum Event<'a> {
     StaysElsewhere { path: &'a TreePath, inode: InodeId, now: &'a TreePath },
     /// The collector would remove this deleted name. `size` is that of the file, if the file goes with the name.
     Collectable { path: &'a TreePath, inode: InodeId, died_at: Time, size: u64 },
-    /// Something was left out that the destination cannot have, such as a link in a bucket. That is no failure.
+    /// Something was left out, such as a link that a bucket cannot have, or a new file that a mount is still writing. That is no failure.
     Skipped(&'a Error),
+    /// The copy of this path lacks an attribute. Only the first ten such paths are reported; the summary counts all.
+    NotKept { path: &'a str, lacks: crate::NotKept },
     /// A recursive `get` is about to overwrite this local file, which differs from its original in size or time.
     Overwriting(&'a Path),
     /// A large file continues after the `bytes` that an interrupted run has copied. Here and below, `path` is in the cluster.

@@ -11,7 +11,7 @@ use eggs_proto::InodeId;
 
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
-use crate::{Error, Result, TreePath};
+use crate::{Error, Result, TreePath, placeholders};
 
 /// A directory, with the visitor's state for it.
 pub(crate) struct Node<S = ()> {
@@ -35,6 +35,9 @@ pub(crate) trait PageVisitor: Send + Sync + 'static {
 
     /// Whether it copies or deletes by what is listed, so that a vanished directory must never pass for an empty one.
     const NEEDS_EVERY_DIRECTORY: bool;
+
+    /// Whether [`placeholders`] are reported as left out, and are not in its pages. Nor are unfinished uploads of S3.
+    const LEAVES_OUT_PLACEHOLDERS: bool = false;
 
     /// Runs before the first page.
     fn enter(&self, _node: &mut Node<Self::State>) -> impl Future<Output = Result> + Send {
@@ -105,7 +108,7 @@ impl<V: PageVisitor> Visitor for Pager<V> {
         let may_vanish = skips_vanished::<V>(&self.view, node);
         let mut listing = self.view.list_inode(node.inode, with_attributes());
         loop {
-            let page = match listing.next_page().await {
+            let mut page = match listing.next_page().await {
                 Ok(Some(page)) => page,
                 Ok(None) => return Ok(()),
                 Err(error) if may_vanish && error.is_not_found() => return Ok(()),
@@ -114,6 +117,12 @@ impl<V: PageVisitor> Visitor for Pager<V> {
                     return self.run.listing_failed(&listing, error, &mut entered.broken);
                 }
             };
+            if V::LEAVES_OUT_PLACEHOLDERS {
+                page.retain(|entry| !placeholders::is_uploads(&entry.name, entry.target.is_directory()));
+                for entry in page.extract_if(.., |entry| listing.is_placeholder(entry.target)) {
+                    placeholders::report_left_out(&self.run, node.path.join(&entry.name))?;
+                }
+            }
             entered.children.extend(page.iter().filter_map(|entry| self.child(node, entry)));
             entered.broken |= self.visitor.page(node, page).await?;
         }

@@ -3,19 +3,22 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Death, Deaths, ListOptions, Metadata, Refusal};
+use eggs_janitor_core::needs::Need;
+use eggs_janitor_core::needs::open_files::REPORTED_WITHIN;
 use eggs_proto::names::ANCHORED;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::policy::DEFAULT_INLINE_BYTES;
+use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
 use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Hint, Operation, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, ErrorKind, Hint, Operation, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -61,15 +64,38 @@ pub struct Purged {
     /// Purged files that stay stored while others share their contents, and their bytes. A dry run does not count them.
     pub shared_files: u64,
     pub shared_bytes: u64,
+    /// In the order of [`Need::ALL`].
+    spared: [u64; Need::ALL.len()],
+}
+
+/// The entries that a purge has left for one reason.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Spared {
+    /// For programs: `snapshot`, `in_use`, `old_name` or `hard_link`. Later versions may have more.
+    pub need: &'static str,
+    /// For people: it completes "kept by".
+    pub keeper: &'static str,
+    pub entries: u64,
+}
+
+impl Purged {
+    /// What is still needed, and was left.
+    pub fn spared(&self) -> Vec<Spared> {
+        let counted = Need::ALL.into_iter().zip(self.spared).filter(|&(_, entries)| entries > 0);
+        counted.map(|(need, entries)| Spared { need: need.name(), keeper: need.keeper(), entries }).collect()
+    }
 }
 
 impl Trees {
     /// Removes deleted entries permanently: they disappear from history, and their space becomes free.
     ///
     /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
-    /// that exists, this purges all that was deleted in it and below. What exists now and what a snapshot keeps is not touched.
+    /// that exists, this purges all that was deleted in it and below.
     ///
-    /// A file with several names loses its old versions only if `path` is one of them, since the others may be anywhere.
+    /// It spares what a snapshot has, what another client has open, a file that retention keeps under a former name outside the user's
+    /// grants, and the old versions of a file with a hard link outside `path`. Each is refused, but in a directory that exists the last two
+    /// kinds are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let (run, mut purged) = (Run::new(self), Purged::default());
@@ -97,17 +123,17 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
     };
     let visitor = Arc::new(PurgeTree {
         run: run.clone(),
+        began: Instant::now(),
         until: options.older_than.map(ago).into_iter().chain(options.before).min(),
         dry_run: options.dry_run,
         purged: Mutex::default(),
         unasked: Mutex::default(),
         shared: Mutex::default(),
         links_left: Mutex::default(),
+        linked: Mutex::default(),
         is_denied: AtomicBool::new(false),
     });
-    let result =
-        async { walk::visit(visitor.clone(), visitor.roots(path, living, options.only).await?, run).await };
-    let result = result.await;
+    let result = visitor.all(path, living, options.only).await;
     *purged = *visitor.purged.lock();
     result?;
     // The borrowers of a file may have been purged after it.
@@ -121,6 +147,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
 
 struct PurgeTree {
     run: Run,
+    began: Instant,
     /// Only what was deleted before this is purged.
     until: Option<Time>,
     dry_run: bool,
@@ -130,6 +157,8 @@ struct PurgeTree {
     shared: Mutex<Vec<InodeId>>,
     /// How many links of each anchor have not been met.
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
+    /// The files with hard links that were met, by their anchors.
+    linked: Mutex<HashMap<InodeId, Linked>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
 }
@@ -141,13 +170,37 @@ struct Node {
     death: Option<Death>,
     lives: bool,
     path: TreePath,
+    scope: Scope,
+}
+
+/// What the purge has been asked for.
+#[derive(Clone, Copy)]
+struct Scope {
+    /// Its path is a directory that exists.
+    is_tree: bool,
+    /// In an anchor: how many names of the file it covers.
+    links: u32,
+}
+
+impl Scope {
+    const NAME: Scope = Scope { is_tree: false, links: 0 };
+    const TREE: Scope = Scope { is_tree: true, links: 0 };
 }
 
 impl Node {
-    /// The anchor of a file that has or had hard links.
-    fn of_versions(file: &Metadata, path: TreePath) -> Option<Node> {
-        Some(Node { inode: file.anchor()?, death: None, lives: false, path })
+    /// A directory that is not purged itself, and whose living entries are not visited.
+    fn new(inode: InodeId, path: TreePath, scope: Scope) -> Node {
+        Node { inode, death: None, lives: false, path, scope }
     }
+}
+
+/// A file that has or had hard links.
+#[derive(Default)]
+struct Linked {
+    /// Its anchor, if a living name was met.
+    versions: Option<Node>,
+    /// The living names that were met, and the deleted ones that a dry run would have purged.
+    links: u32,
 }
 
 impl Visitor for PurgeTree {
@@ -164,7 +217,7 @@ impl Visitor for PurgeTree {
             // A link in an anchor is on its way to a name.
             let entries = page.iter().filter(|entry| !(node.inode.is_anchor() && entry.target.is_link()));
             let deaths = entries.filter_map(|entry| Death::of(node.inode, entry)).collect();
-            self.purge(node.inode, &node.path, deaths, entered).await?;
+            self.purge(node, deaths, entered).await?;
         }
         Ok(())
     }
@@ -172,15 +225,52 @@ impl Visitor for PurgeTree {
     /// The contents are purged, so a deleted directory is purged itself.
     async fn leave(&self, node: &Node, broken: bool) -> Result {
         let Some(death) = node.death.as_ref().filter(|_| !broken) else { return Ok(()) };
-        let purged = match self.dry_run {
-            false => self.run.client().purge(death).await,
-            true => self.run.client().check_purge(std::slice::from_ref(death)).await.into_iter().collect(),
-        };
-        self.note(death, || node.path.clone(), purged)
+        for outcome in self.remove(death.directory, std::slice::from_ref(death), node.scope).await {
+            self.note(node, death, || node.path.clone(), outcome).await?;
+        }
+        Ok(())
     }
 }
 
 impl PurgeTree {
+    /// Old versions of files with hard links come last, when it is known how many of their names the purge covers.
+    async fn all(
+        self: &Arc<Self>,
+        path: &ClusterPath,
+        found: Option<Metadata>,
+        only: Option<PurgeOnly>,
+    ) -> Result {
+        let names = walk::visit(self.clone(), self.roots(path, found, only).await?, &self.run).await;
+        if names.as_ref().is_err_and(|error| error.kind() != ErrorKind::Incomplete) {
+            return names;
+        }
+        let anchor = |Linked { versions, links }| {
+            versions.map(|node| Node { scope: Scope { links, ..node.scope }, ..node })
+        };
+        let anchors = std::mem::take(&mut *self.linked.lock()).into_values().filter_map(anchor).collect();
+        walk::visit(self.clone(), anchors, &self.run).await.and(names)
+    }
+
+    /// Counts a name of a file with hard links. A living one brings the node of the `versions`.
+    fn meet_link(&self, anchor: InodeId, versions: Option<Node>) {
+        let mut all = self.linked.lock();
+        let linked = all.entry(anchor).or_default();
+        linked.links = linked.links.saturating_add(1);
+        linked.versions = linked.versions.take().or(versions);
+    }
+
+    async fn remove(
+        &self,
+        directory: InodeId,
+        deaths: &[Death],
+        scope: Scope,
+    ) -> Vec<eggs_client::Result<Option<pb::Spared>>> {
+        match self.dry_run {
+            false => self.run.client().purge_within(directory, deaths, scope.links, self.began).await,
+            true => self.run.client().check_purge_within(deaths, scope.links, self.began).await,
+        }
+    }
+
     /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and that of `found`, which has the
     /// name now.
     async fn roots(
@@ -189,16 +279,14 @@ impl PurgeTree {
         found: Option<Metadata>,
         only: Option<PurgeOnly>,
     ) -> Result<Vec<Node>> {
-        let versions = found
-            .as_ref()
-            .filter(|_| only != Some(PurgeOnly::Below))
-            .and_then(|file| Node::of_versions(file, path.into()));
+        let anchor = found.as_ref().filter(|_| only != Some(PurgeOnly::Below)).and_then(Metadata::anchor);
         let mut living = found.map(|found| found.inode).filter(|inode| inode.is_directory());
         let mut listing = None;
         if !path.is_root() {
             let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
             listing = Some(deaths.about(path)?);
         }
+        let parent = listing.as_ref().map_or(InodeId::NULL, Deaths::directory);
         let mut deaths = self.due(path, &mut listing).await?;
         match only {
             Some(PurgeOnly::Name) => living = None,
@@ -209,18 +297,21 @@ impl PurgeTree {
             }
             None => {}
         }
-        if deaths.is_empty() && living.is_none() && versions.is_none() {
+        if deaths.is_empty() && living.is_none() && anchor.is_none() {
             let reason = match self.until {
                 None => "nothing to purge: nothing of that name was deleted",
                 Some(_) => "nothing to purge: nothing of that name was deleted before then",
             };
             return Err(Error::refused(path, reason));
         }
-        let there = living.map(|inode| Node { inode, death: None, lives: true, path: path.into() });
-        let mut roots = Entered { children: there.or(versions).into_iter().collect(), ..Entered::new() };
-        let above = TreePath::from(&path.parent());
-        while let Some(parent) = deaths.first().map(|death| death.directory) {
-            self.purge(parent, &above, deaths, &mut roots).await?;
+        if let Some(anchor) = anchor {
+            self.meet_link(anchor, Some(Node::new(anchor, path.into(), Scope::NAME)));
+        }
+        let there = living.map(|inode| Node { lives: true, ..Node::new(inode, path.into(), Scope::TREE) });
+        let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
+        let above = Node::new(parent, TreePath::from(&path.parent()), Scope::NAME);
+        while !deaths.is_empty() {
+            self.purge(&above, deaths, &mut roots).await?;
             deaths = self.due(path, &mut listing).await?;
         }
         Ok(roots.children)
@@ -231,10 +322,32 @@ impl PurgeTree {
     }
 
     /// Counts what has become of an entry. A user who may not purge reads that once, and not for every name.
-    fn note(&self, death: &Death, path: impl Fn() -> TreePath, purged: eggs_client::Result<()>) -> Result {
-        let Err(error) = purged else {
-            self.count(death);
-            return Ok(());
+    async fn note(
+        &self,
+        node: &Node,
+        death: &Death,
+        path: impl Fn() -> TreePath,
+        outcome: eggs_client::Result<Option<pb::Spared>>,
+    ) -> Result {
+        let error = match outcome {
+            Ok(None) => {
+                self.count(death);
+                return Ok(());
+            }
+            Ok(Some(spared)) => {
+                if let Some(index) = Need::ALL.iter().position(|need| need.name() == spared.need) {
+                    self.purged.lock().spared[index] += 1;
+                }
+                // The history of a file with a name elsewhere is no part of a tree.
+                let is_elsewhere =
+                    [Need::HardLink, Need::OldName].iter().any(|need| need.name() == spared.need);
+                if is_elsewhere && node.scope.is_tree && node.death.is_none() {
+                    return Ok(());
+                }
+                let reason = spared.message;
+                ClientError::Refused { kind: Refusal::Other, reason, path: path().to_string() }
+            }
+            Err(error) => error,
         };
         // Another program has purged or undeleted it.
         if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotOwned)) {
@@ -245,6 +358,22 @@ impl PurgeTree {
             return Err(Error::incomplete());
         }
         Err(Error::of(path(), error))
+    }
+
+    /// Waits until programs have reported the files that they opened just before these were deleted. Readers of small files have all
+    /// contents already.
+    async fn await_reports(&self, deaths: &[Death]) -> eggs_client::Result<()> {
+        let client = self.run.client();
+        let left = |death: &Death| REPORTED_WITHIN.saturating_sub(client.now().since(death.died_at));
+        let is_recent = |death: &&Death| death.owned && death.target.is_file() && !left(death).is_zero();
+        let files: Vec<InodeId> = deaths.iter().filter(is_recent).map(|death| death.target).collect();
+        let has_link = files.iter().any(|file| file.is_link());
+        let is_large = |file: &pb::Attributes| file.size > DEFAULT_INLINE_BYTES.into();
+        if has_link || !Upkeep::new(client).own_sizes(files, is_large).await?.is_empty() {
+            let longest = deaths.iter().map(left).max().unwrap_or_default();
+            tokio::time::sleep(longest).await;
+        }
+        Ok(())
     }
 
     /// The next deleted entries with the name of `path`.
@@ -262,58 +391,48 @@ impl PurgeTree {
     async fn living(&self, node: &Node, entered: &mut Entered<Node>) -> Result {
         let mut listing = self.run.client().list_inode(node.inode, ListOptions::default());
         while let Some(page) = listing.next_page().await.about(&node.path)? {
-            entered.children.extend(page.iter().filter_map(|entry| {
-                let file = entry.metadata.as_ref().filter(|file| file.links() == 1)?;
-                Node::of_versions(file, node.path.join(&entry.name))
-            }));
+            for entry in &page {
+                if let Some(anchor) = entry.metadata.as_ref().and_then(Metadata::anchor) {
+                    self.meet_link(anchor, Some(Node::new(anchor, node.path.join(&entry.name), node.scope)));
+                }
+            }
             let directories = page.into_iter().filter(|entry| entry.target.is_directory());
             entered.children.extend(directories.map(|entry| Node {
-                inode: entry.target,
-                death: None,
                 lives: true,
-                path: node.path.join(&entry.name),
+                ..Node::new(entry.target, node.path.join(&entry.name), node.scope)
             }));
         }
         Ok(())
     }
 
     /// Purges files and links. Deleted directories are visited first, also those that stay because they are too young.
-    async fn purge(
-        &self,
-        directory: InodeId,
-        path: &TreePath,
-        deaths: Vec<Death>,
-        entered: &mut Entered<Node>,
-    ) -> Result {
+    async fn purge(&self, node: &Node, deaths: Vec<Death>, entered: &mut Entered<Node>) -> Result {
+        let &Node { inode: directory, ref path, scope, .. } = node;
         let (below, others): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.owned && death.target.is_directory());
         for death in below {
             let path = path.join(&death.name);
             let inode = death.target;
             let death = Some(death).filter(|death| self.is_due(death));
-            entered.children.push(Node { inode, death, lives: false, path });
+            entered.children.push(Node { death, ..Node::new(inode, path, scope) });
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
-            let linked = self.linked(deaths, path).await?;
+            if !self.dry_run {
+                self.await_reports(deaths).await.about(path)?;
+            }
+            let anchors = self.anchors(deaths).await.about(path)?;
             let sizes = self.sizes(deaths).await.about(path)?;
-            let purged = match self.dry_run {
-                false => self.run.client().purge_many(directory, deaths).await,
-                true => self.run.client().check_purge(deaths).await,
-            };
-            for (death, purged) in deaths.iter().zip(purged) {
-                if purged.is_ok() && death.owned {
+            for (death, outcome) in deaths.iter().zip(self.remove(directory, deaths, scope).await) {
+                let is_gone = death.owned && matches!(outcome, Ok(None));
+                if is_gone {
                     let bytes = &mut self.purged.lock().bytes;
                     *bytes = bytes.saturating_add(sizes.get(&death.target).copied().unwrap_or(0));
                 }
                 let path = || if directory.is_anchor() { path.clone() } else { path.join(&death.name) };
-                entered.broken |= self.run.is_refused(self.note(death, path, purged))?;
-            }
-            // The shard leaves versions to the collector if they are many, or a reader holds them.
-            for node in linked {
-                let anchor = self.run.client().names_in(node.inode, "").about(path)?;
-                if unless_missing(anchor.lookup(ANCHORED).await).about(path)?.is_none() {
-                    entered.children.push(node);
+                entered.broken |= self.run.is_refused(self.note(node, death, path, outcome).await)?;
+                if let Some(&anchor) = anchors.get(&death.target).filter(|_| is_gone) {
+                    entered.children.extend(self.after_link(Node::new(anchor, path(), scope)).await?);
                 }
             }
             if self.unasked.lock().len() >= UNASKED_MAX {
@@ -344,14 +463,26 @@ impl PurgeTree {
         Ok(sizes)
     }
 
-    /// The anchors of the files that may lose their last hard link with these entries of the directory at `path`.
-    async fn linked(&self, deaths: &[Death], path: &TreePath) -> Result<Vec<Node>> {
-        let mut anchors = Vec::new();
-        for death in deaths.iter().filter(|death| death.owned && death.target.is_link() && !self.dry_run) {
-            let file = unless_missing(self.run.client().stat_inode(death.target).await).about(path)?;
-            anchors.extend(file.and_then(|file| Node::of_versions(&file, path.join(&death.name))));
+    /// The anchors of the hard links among these entries.
+    async fn anchors(&self, deaths: &[Death]) -> eggs_client::Result<HashMap<InodeId, InodeId>> {
+        let mut anchors = HashMap::new();
+        for death in deaths.iter().filter(|death| death.owned && death.target.is_link()) {
+            let file = unless_missing(self.run.client().stat_inode(death.target).await)?;
+            anchors.extend(file.and_then(|file| Some((death.target, file.anchor()?))));
         }
         Ok(anchors)
+    }
+
+    /// A link of this anchor was purged. Returns the anchor if that was its last link, because the shard leaves versions to the collector
+    /// if they are many, or a reader holds them.
+    async fn after_link(&self, anchor: Node) -> Result<Option<Node>> {
+        if self.dry_run {
+            self.meet_link(anchor.inode, None);
+            return Ok(None);
+        }
+        let names = self.run.client().names_in(anchor.inode, "").about(&anchor.path)?;
+        let present = unless_missing(names.lookup(ANCHORED).await).about(&anchor.path)?;
+        Ok(present.is_none().then_some(anchor))
     }
 
     fn count(&self, death: &Death) {

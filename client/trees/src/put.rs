@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, Client, CreateOptions, Directory, Refusal, file_time};
+use eggs_client::{AttributeChanges, Client, Directory, Refusal, file_time};
 use eggs_proto::{InodeId, SpecialFile, Time};
 use tokio::io::AsyncRead;
 
@@ -24,11 +24,12 @@ use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
 use crate::run::Run;
 use crate::transfer::destination::{make_or_find, named_file, own_attributes};
+use crate::transfer::inherit::Carried;
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
 use crate::xattrs::{self, Xattrs};
 use crate::{About, ClusterPath, Copied, CopyOptions, Error, Hint, Operation, Progress, Result, Trees};
-use files::{Uploader, attributes_of};
+use files::Uploader;
 
 /// What [`Trees::put`] copies. Every path converts into one.
 pub enum Input {
@@ -59,6 +60,8 @@ impl Trees {
     /// A single file is copied to `destination`, or into it if that is a directory. The contents of a single directory are copied into
     /// `destination`, which is made if it is missing. With several sources, or a `/` at the end of `destination`, every source is copied
     /// into that directory under its own name. A file appears when it is complete.
+    ///
+    /// Below a setgid directory, copies get its group in place of this user's. Those without an ACL get its default ACL.
     pub fn put<'a>(
         &'a self,
         sources: Vec<Input>,
@@ -67,7 +70,7 @@ impl Trees {
     ) -> Operation<'a, Copied> {
         Box::pin(async move {
             let transfer = Transfer::new(&Run::new(self));
-            let uploader = Arc::new(Uploader { transfer, replace: options.replace() });
+            let uploader = Arc::new(Uploader::new(transfer, options.replace()));
             let result = put(&uploader, sources, destination, options.recursive).await;
             uploader.transfer.finish(result)
         })
@@ -147,9 +150,9 @@ impl PutPlan<'_> {
         // A link that was named is followed. An open file that was deleted has no path.
         let real = source.canonicalize().unwrap_or_else(|_| source.to_owned());
         let (xattrs, all) = xattrs::of_local(&real);
+        transfer.lacks(source.display(), not_kept(&metadata, all));
         if !metadata.is_dir() {
             let name = own_name(source)?;
-            transfer.lacks(not_kept(&metadata, all));
             transfer.progress.expect_bytes(metadata.len());
             self.files.push(LocalFile { path: source.to_owned(), name, metadata, xattrs });
             return Ok(());
@@ -164,6 +167,7 @@ impl PutPlan<'_> {
             None => (destination.clone(), transfer.client().directory(&above).await.about(&above)?, false),
         };
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
+        self.uploader.inherit_from(&directory).await.about(&path)?;
         let local = source.to_owned();
         self.trees.push(Node { local, metadata, xattrs, path, directory, is_destination, made: None });
         Ok(())
@@ -173,6 +177,7 @@ impl PutPlan<'_> {
     async fn put_files(&mut self) -> Result {
         let (uploader, mut files) = (self.uploader, std::mem::take(&mut self.files));
         if let Some(directory) = &self.directory {
+            uploader.inherit_from(directory).await.about(self.destination)?;
             return uploader.put_files(directory, self.destination, files).await.map(drop);
         }
         // Without a directory there is only one source.
@@ -182,6 +187,7 @@ impl PutPlan<'_> {
         let name = to.name().ok_or_else(|| Error::refused(&to, "is a directory"))?;
         let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
         let parent = client.directory(&above).await.about(&to)?;
+        uploader.inherit_from(&parent).await.about(&to)?;
         match file.metadata.is_file() {
             true => uploader.put_large(&parent, &above, file).await,
             false => uploader.put_other(&parent, &above, file).await,
@@ -211,11 +217,11 @@ async fn put_stream(
     name: &str,
     to: &ClusterPath,
 ) -> Result {
-    let Uploader { transfer, replace } = uploader;
+    let Uploader { transfer, replace, .. } = uploader;
     let to = named_file(transfer.client(), to, *replace).await?;
-    let options =
-        CreateOptions { attributes: Some(own_attributes(0o644)), replace: *replace, size_hint: None };
-    let put = transfer.client().put(&to, input, &options, &mut transfer.progress.counter(0, 1.0)).await;
+    let own = own_attributes(0);
+    let new = transfer.client().make(&to).owner(own.uid, own.gid).replace(*replace).inherit();
+    let put = new.progress(transfer.progress.counter(0, 1.0)).file_from_stream(input).await;
     transfer.copied(put.map_err(|error| Error::of_copy(name, &to, error))?.size);
     Ok(())
 }
@@ -244,7 +250,7 @@ impl Visitor for Uploader {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let (attributes, more) = (attributes_of(&node.metadata), xattrs::more(&node.xattrs));
+        let Carried { attributes, more } = self.carried(&node.metadata, &node.xattrs);
         let directory = match node.path.name().filter(|_| !node.is_destination) {
             Some(name) => make_or_find(&node.directory, name, attributes, more).await.about(&node.path)?,
             None => node.directory.clone(),
@@ -259,7 +265,9 @@ impl Visitor for Uploader {
             for error in unreadable {
                 entered.broken |= self.transfer.run.is_refused(Err(error))?;
             }
-            self.transfer.lacks(not_kept);
+            for (path, lacks) in not_kept {
+                self.transfer.lacks(path, lacks);
+            }
             let (below, files): (Vec<_>, Vec<_>) = found.into_iter().partition(|file| file.metadata.is_dir());
             entered.children.extend(below.into_iter().map(|found| Node {
                 path: node.path.join(&found.name),

@@ -7,9 +7,10 @@ use std::fmt;
 use eggs_client::upkeep::{Keepers, Upkeep};
 use eggs_client::{Client, ClientError, Death};
 use eggs_janitor_core::collect::Verdict;
+use eggs_janitor_core::needs::{DeadName, Destroyer, Reason};
 use eggs_janitor_core::places::{Rule, Said};
 use eggs_proto::limits::{GRACE, LEVEL_PAST};
-use eggs_proto::retention::{ALL_VERSIONS, Word};
+use eggs_proto::retention::Word;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
@@ -127,44 +128,27 @@ impl Retention {
         }
         let Death { directory, name, died_at, target, .. } = death;
         match self.upkeep.dead_entry(*directory, name, *died_at, *target).await? {
-            Some(mut entry) => self.released(&mut entry).await,
+            Some(mut entry) => self.released(*directory, &mut entry).await,
             None => Ok(Verdict::Goes),
         }
     }
 
-    /// What becomes of an entry that the rule of its directory does not keep any more. The collector also leaves a file that a reader
-    /// holds (GC-4), the way to a snapshot (GC-9), and every name of an inode that has an older one (GC-2). Adds the attributes of a
-    /// file of another shard.
-    async fn released(&self, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
-        let target = InodeId(entry.target);
-        if let Some(pin) = self.keepers.pin_behind(&self.upkeep, entry).await? {
-            return Ok(Verdict::Pinned(pin.clone()));
-        }
-        if entry.owned && !target.is_directory() {
-            if entry.attributes.is_none() {
-                entry.attributes = self.upkeep.attributes_of(target).await?;
+    /// What becomes of an entry that the rule of its directory does not keep any more. Adds the attributes of a file of another shard.
+    async fn released(&self, directory: InodeId, entry: &mut pb::Entry) -> Result<Verdict, ClientError> {
+        let older = self.keepers.older_names(&self.upkeep, entry).await?;
+        let mut version = self.keepers.version(&self.upkeep, directory, entry, older).await?;
+        // The others go before this entry.
+        version.older.retain(DeadName::is_kept);
+        let reason = version.spared_from(Destroyer::Collection, self.now);
+        entry.attributes = version.file.or(entry.attributes.take());
+        Ok(match reason {
+            None => Verdict::Goes,
+            Some(Reason::Snapshot(pin)) => Verdict::Pinned(pin),
+            Some(Reason::Retention(until) | Reason::OldName(_, until) | Reason::InUse(until)) => {
+                Verdict::Stays(until)
             }
-            let held_until = entry.attributes.as_ref().map_or(0, |attributes| attributes.held_until);
-            if held_until > self.now.0 {
-                return Ok(Verdict::Stays(Time(held_until)));
-            }
-        }
-        let mut older = self.upkeep.older_entry(entry).await?;
-        while let Some((directory, entry)) = older {
-            if let Some(pin) = self.keepers.pin_behind(&self.upkeep, &entry).await? {
-                return Ok(Verdict::Pinned(pin.clone()));
-            }
-            let rule = self.rule(directory).await?;
-            let counted = rule.versions.iter().filter_map(|said| u32::try_from(said.value).ok());
-            let most = counted.filter(|&versions| versions < ALL_VERSIONS).max().unwrap_or(0);
-            let newer = self.upkeep.newer_deaths(directory, &entry, most).await?;
-            match rule.judge(Time(entry.created_at), Time(entry.died_at), newer, self.now) {
-                // Then it goes before this one.
-                Verdict::Goes => older = self.upkeep.older_entry(&entry).await?,
-                verdict => return Ok(verdict),
-            }
-        }
-        Ok(Verdict::Goes)
+            Some(Reason::HardLink) => Verdict::Stays(Time::MAX),
+        })
     }
 }
 

@@ -2,16 +2,19 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use eggs_client::{Client, Entry, Listing};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::{About, Error, ErrorKind, Event, Failed, Progress, Result, Trees};
+use crate::{About, Error, ErrorKind, Event, Failed, NotKept, Progress, Result, Trees};
 
 /// Files of one directory waiting for their turn at the same time.
 const FILES_AT_ONCE: usize = 32;
+/// On a disk without owners or extended attributes, every copy lacks them.
+const NOT_KEPT_PATHS_MAX: u64 = 10;
 
 /// One call of an operation.
 #[derive(Debug, Clone)]
@@ -22,11 +25,12 @@ struct Shared {
     trees: Trees,
     /// The first refusal, and the number of all.
     refused: Mutex<Option<(Error, u64)>>,
+    not_kept_paths: AtomicU64,
 }
 
 impl Run {
     pub(crate) fn new(trees: &Trees) -> Run {
-        Run(Arc::new(Shared { trees: trees.clone(), refused: Mutex::new(None) }))
+        Run(Arc::new(Shared { trees: trees.clone(), refused: Mutex::new(None), not_kept_paths: 0.into() }))
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -46,6 +50,13 @@ impl Run {
     /// Fails if the observer has stopped.
     pub(crate) fn goes_on(&self) -> Result {
         if self.0.trees.observer.has_stopped() { Err(Error::stopped()) } else { Ok(()) }
+    }
+
+    /// Names a path whose copy lacks something, if it is among the first.
+    pub(crate) fn report_not_kept(&self, path: impl Display, lacks: NotKept) {
+        if lacks != NotKept::default() && self.0.not_kept_paths.fetch_add(1, Relaxed) < NOT_KEPT_PATHS_MAX {
+            self.0.trees.observer.event(Event::NotKept { path: &path.to_string(), lacks });
+        }
     }
 
     /// Reports an error about one path, so that the caller can continue. Returns an error that is final.

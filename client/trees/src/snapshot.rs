@@ -71,8 +71,8 @@ impl Trees {
             let new = Snapshot {
                 name: name.to_owned(),
                 directory: directory.inode(),
-                // The answer of a shard has just brought the cluster's time up to date, so all earlier changes are in it.
-                instant: if options.at.is_unset() { client.now() } else { options.at },
+                // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has all earlier changes.
+                instant: options.at,
                 until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
                 made_by: match (&options.made_by, client.login()) {
                     (Some(name), _) => name.clone(),
@@ -91,13 +91,15 @@ impl Trees {
         Box::pin(async move {
             let mut snapshots = match path {
                 Some(path) => Candidates::by(&self.client, path, None).await?.snapshots,
-                None => self.client.snapshots().await.about("")?,
+                None => self.client.listed_snapshots().await.about("")?,
             };
             let mut paths = DirectoryPaths::new(&self.client);
             // The janitor knows only the inode.
-            for snapshot in snapshots.iter_mut().filter(|snapshot| snapshot.path.is_empty()) {
-                snapshot.path = escape(&paths.directory(snapshot.directory).await.about("")?);
+            for (directory, snapshot) in snapshots.iter_mut().filter(|(_, snapshot)| snapshot.path.is_empty())
+            {
+                snapshot.path = escape(&paths.directory(*directory).await.about("")?);
             }
+            let mut snapshots = Vec::from_iter(snapshots.into_iter().map(|(_, snapshot)| snapshot));
             snapshots.sort_by(|a, b| (&a.path, a.instant).cmp(&(&b.path, b.instant)));
             Ok(snapshots)
         })
@@ -110,8 +112,8 @@ impl Trees {
             let candidates = match of {
                 SnapshotOf::Path(path) => Candidates::by(client, path, Some(name)).await?,
                 SnapshotOf::Inode(inode) => {
-                    let mut snapshots = client.snapshots().await.about("")?;
-                    snapshots.retain(|snapshot| snapshot.directory == *inode && snapshot.name == name);
+                    let mut snapshots = client.listed_snapshots().await.about("")?;
+                    snapshots.retain(|(_, snapshot)| snapshot.directory == *inode && snapshot.name == name);
                     Candidates { there: None, snapshots }
                 }
             };
@@ -122,11 +124,14 @@ impl Trees {
     }
 }
 
+/// A snapshot, after the directory at which it is listed.
+type Listed = (InodeId, Snapshot);
+
 /// The snapshots that a path stands for.
 struct Candidates {
     /// The directory that has the path now.
     there: Option<InodeId>,
-    snapshots: Vec<Snapshot>,
+    snapshots: Vec<Listed>,
 }
 
 impl Candidates {
@@ -139,8 +144,8 @@ impl Candidates {
             directory => directory.map(|directory| directory.inode()),
         };
         let there = directory.as_ref().ok().copied();
-        let mut all = client.snapshots().await.about("")?;
-        all.retain(|snapshot| name.is_none_or(|name| snapshot.name == name));
+        let mut all = client.listed_snapshots().await.about("")?;
+        all.retain(|(_, snapshot)| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
         // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots have no path are listed
         // by their inodes.
@@ -165,12 +170,14 @@ impl Candidates {
     fn only_one(mut self, name: &str) -> Result<InodeId, String> {
         match &self.snapshots[..] {
             [] => return Err(format!("the directory has no snapshot {name}")),
-            [snapshot] if self.there.is_none_or(|there| there == snapshot.directory) => {
+            [(listed_at, snapshot)]
+                if self.there.is_none_or(|there| [*listed_at, snapshot.directory].contains(&there)) =>
+            {
                 return Ok(snapshot.directory);
             }
-            _ => self.snapshots.sort_by_key(|snapshot| Reverse(snapshot.instant)),
+            _ => self.snapshots.sort_by_key(|(_, snapshot)| Reverse(snapshot.instant)),
         }
-        let words = |snapshot: &Snapshot| {
+        let words = |(_, snapshot): &Listed| {
             let there = if self.there == Some(snapshot.directory) { "there now, " } else { "" };
             let at = times::local(snapshot.instant, &jiff::tz::TimeZone::system());
             format!("{} ({there}snapshot of {at})", snapshot.directory)
@@ -185,21 +192,19 @@ impl Candidates {
 }
 
 /// Separates the snapshots of the directory that has a path now, and those that were made under the path, from all others.
-fn by_path(snapshots: Vec<Snapshot>, there: Option<InodeId>, path: &str) -> (Vec<Snapshot>, Vec<Snapshot>) {
-    snapshots.into_iter().partition(|snapshot| there == Some(snapshot.directory) || snapshot.path == path)
+fn by_path(snapshots: Vec<Listed>, there: Option<InodeId>, path: &str) -> (Vec<Listed>, Vec<Listed>) {
+    snapshots.into_iter().partition(|(listed_at, snapshot)| {
+        there == Some(*listed_at) || there == Some(snapshot.directory) || snapshot.path == path
+    })
 }
 
 /// Those of the snapshots whose directories were deleted under a path.
-async fn of_deleted(
-    client: &Client,
-    path: &ClusterPath,
-    mut snapshots: Vec<Snapshot>,
-) -> Result<Vec<Snapshot>> {
-    let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|snapshot| snapshot.directory).collect();
+async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<Listed>) -> Result<Vec<Listed>> {
+    let mut missing: BTreeSet<InodeId> = snapshots.iter().map(|(listed_at, _)| *listed_at).collect();
     // The directories above may have been deleted, too. They were there at the instant of the snapshot. All snapshots together have at
     // most `PINS_MAX` instants.
     let instants: BTreeSet<Time> =
-        snapshots.iter().map(|snapshot| snapshot.instant).chain([Time::ZERO]).collect();
+        snapshots.iter().map(|(_, snapshot)| snapshot.instant).chain([Time::ZERO]).collect();
     let mut looked_at = BTreeSet::new();
     for at in instants {
         if missing.is_empty() {
@@ -221,7 +226,7 @@ async fn of_deleted(
             }
         }
     }
-    snapshots.retain(|snapshot| !missing.contains(&snapshot.directory));
+    snapshots.retain(|(listed_at, _)| !missing.contains(listed_at));
     Ok(snapshots)
 }
 
@@ -229,13 +234,12 @@ async fn of_deleted(
 mod tests {
     use super::*;
 
-    fn snapshot(name: &str, directory: u64, path: &str) -> Snapshot {
-        Snapshot {
-            name: name.to_owned(),
-            directory: InodeId(directory),
-            path: path.to_owned(),
-            ..Snapshot::default()
-        }
+    fn snapshot(name: &str, directory: u64, path: &str) -> Listed {
+        let directory = InodeId(directory);
+        (
+            directory,
+            Snapshot { name: name.to_owned(), directory, path: path.to_owned(), ..Snapshot::default() },
+        )
     }
 
     #[test]
@@ -250,7 +254,7 @@ mod tests {
         let names = |directory: Option<u64>| -> Vec<String> {
             let (found, others) = by_path(all.clone(), directory.map(InodeId), "/d");
             assert_eq!(found.len() + others.len(), all.len());
-            found.into_iter().map(|snapshot| snapshot.name).collect()
+            found.into_iter().map(|(_, snapshot)| snapshot.name).collect()
         };
         assert_eq!(names(None), ["old", "new"]);
         assert_eq!(names(Some(9)), ["old", "moved", "new"]);

@@ -9,6 +9,7 @@ mod copier;
 mod delete;
 pub(crate) mod ends;
 pub(crate) mod options;
+mod rollback;
 mod visit;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use crate::local::write::is_root;
 use crate::run::Run;
 use crate::transfer::Transfer;
+use crate::xattrs::Mirrored;
 use crate::{ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk};
 use copier::Copier;
 use ends::{Location, ReadEnd};
@@ -45,7 +47,7 @@ impl Trees {
     /// Makes the directory `destination` like `source`. One of them or both must be in the cluster.
     ///
     /// Files with the same size and modification time are not copied again. Within the cluster they must have the same checksum, too.
-    /// Their permissions, owners and the extended attributes of users are set if they differ.
+    /// Their permissions, owners, ACLs and extended attributes are set if they differ, and so is what S3 knows of them.
     ///
     /// `destination` and the directories above it are made if they are missing. If it ends with `/`, the source is copied into it under
     /// its own name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
@@ -86,9 +88,15 @@ async fn sync(
         transfer.progress = transfer.progress.limited(rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
     }
     let view = run.client().at(options.at).with_whole_trees();
-    let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum);
     let (from, state) = ends::source(&view, source).await?;
     let destination = destination.for_source(source)?;
+    let is_rollback = rollback::is_rollback(source, &destination, options.at);
+    let mirrored = match source {
+        Location::Local(_) => Mirrored::Acls,
+        Location::Cluster(_) if is_rollback => Mirrored::All,
+        Location::Cluster(_) => Mirrored::Objects,
+    };
+    let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum, mirrored);
     let device = ends::check_mounts(&view, source, &destination, options).await?;
     let to = ends::destination(&view, &destination, &from, options).await?;
     let is_same = copier.has(&to, &state).await;
@@ -98,6 +106,7 @@ async fn sync(
         options: options.clone(),
         copier,
         device,
+        is_rollback,
         summary: Mutex::new(Synced { has_started: true, ..Synced::default() }),
         has_entries: AtomicBool::new(false),
         removals: Mutex::default(),
@@ -138,7 +147,11 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
         // These are counted again, too.
         match root.from {
             ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
-            ReadEnd::Cluster(..) => transfer.summary().not_kept.hard_links = 0,
+            ReadEnd::Cluster(..) => {
+                let not_kept = &mut transfer.summary().not_kept;
+                not_kept.hard_links = 0;
+                not_kept.former_attributes = 0;
+            }
         }
         walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
         // The files that were copied before count as the same now.

@@ -2,6 +2,7 @@
 
 pub(crate) mod destination;
 pub(crate) mod hard_links;
+pub(crate) mod inherit;
 pub(crate) mod sending;
 
 use std::fmt::Display;
@@ -62,8 +63,9 @@ impl Transfer {
         summary.bytes += bytes;
     }
 
-    /// Counts attributes that a copy does not have.
-    pub(crate) fn lacks(&self, not_kept: NotKept) {
+    /// Counts and reports attributes that a copy does not have.
+    pub(crate) fn lacks(&self, path: impl Display, not_kept: NotKept) {
+        self.run.report_not_kept(path, not_kept);
         self.summary().not_kept += not_kept;
     }
 

@@ -26,6 +26,8 @@ options! {
         at: Time,
         /// Restores it under exactly this path.
         to: Option<ClusterPath>,
+        /// Restores the directory with this inode to the path, wherever it was deleted. Excludes [`at`](Self::at) and [`to`](Self::to).
+        inode: Option<InodeId>,
         /// Restores the contents of a directory, too. With [`at`](Self::at), the directory may still exist.
         recursive: bool,
         /// Deletes what has a name that is needed.
@@ -126,9 +128,12 @@ async fn undelete(
         done: Mutex::default(),
         moved: Mutex::default(),
     };
-    let (inode, contents) = match living_directory(run.client(), path, options).await? {
-        Some(top) => top,
-        None => undelete_name(&tree, path, options).await?,
+    let (inode, contents) = if let Some(inode) = options.inode {
+        undelete_inode(&tree, inode, path, options).await?
+    } else if let Some(top) = living_directory(run.client(), path, options).await? {
+        top
+    } else {
+        undelete_name(&tree, path, options).await?
     };
     let contents = contents.filter(|_| options.recursive && inode.is_directory());
     tree.contents = contents.unwrap_or(tree.contents);
@@ -168,6 +173,31 @@ async fn living_directory(
         }
         _ => Ok(None),
     }
+}
+
+/// Gives a removed directory the path. For a recursive call it may have the path already, and lack only its contents.
+async fn undelete_inode(
+    tree: &UndeleteTree,
+    inode: InodeId,
+    path: &ClusterPath,
+    options: &UndeleteOptions,
+) -> Result<Top> {
+    if !options.at.is_unset() || options.to.is_some() {
+        return Err(Error::invalid("an inode is restored without an instant or a second path"));
+    }
+    path.name().ok_or_else(|| Error::refused(path, "file exists"))?;
+    let client = tree.run.client();
+    let what = format!("inode {inode}");
+    let death = client.last_death(inode).await.about(&what)?;
+    let since = client.removal_began(&death).await.about(&what)?;
+    if death.owned {
+        let above = path.parent();
+        let directory = client.directory(&above).await.about(&above)?.inode();
+        tree.one(&death, &Node { directory, inode, path: path.into() }).await?;
+    } else if !options.recursive || unless_refused(client.resolve(path).await).about(path)? != Some(inode) {
+        return Err(Error::refused(&what, "is not deleted"));
+    }
+    Ok((inode, Some(UndeletedContents::Removed { since, until: death.died_at })))
 }
 
 /// Restores the name itself.

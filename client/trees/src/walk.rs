@@ -17,7 +17,7 @@ use crate::{Error, Result};
 /// Directories worked on at the same time.
 const DIRECTORIES_AT_ONCE: usize = 16;
 
-/// Opens a file that was listed in `directory`. If that was a placeholder, its inode may be gone by now: then this opens the file that
+/// Opens a file that was listed in `directory`. It may have been replaced and purged by now: then this opens the file that
 /// has its name. `None`: no file has it. A link is not followed.
 pub(crate) async fn open_listed(
     view: &View,

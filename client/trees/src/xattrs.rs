@@ -1,12 +1,18 @@
-//! The extended attributes that copies keep.
+//! The extended attributes that copies keep. [`eggs_proto::properties`] decides which they are.
+//!
+//! They have their stored names and values everywhere but on a local disk, which gets [aliases](xattr_alias).
 
 use std::fs::File;
 use std::path::Path;
 
 use bytes::Bytes;
-use eggs_client::{Metadata, MoreAttributes};
+use eggs_client::{AttributeChanges, Metadata, MoreAttributes, NewAttributes, file_time};
 use eggs_proto::limits::XATTR_BYTES_MAX;
-use rustix::fs::{XattrFlags, fsetxattr, lgetxattr, llistxattr};
+use eggs_proto::properties::{self, Copying, Property};
+use eggs_proto::{Time, acl, xattr_alias};
+use rustix::fs::{
+    XattrFlags, flistxattr, fremovexattr, fsetxattr, lgetxattr, llistxattr, removexattr, setxattr,
+};
 use rustix::io::Errno;
 
 /// Names and values, in the order of the names.
@@ -15,57 +21,134 @@ pub(crate) type Xattrs = Vec<(Bytes, Bytes)>;
 /// The most bytes that the names of one file have together in Linux.
 const NAMES_BYTES_MAX: usize = 64 << 10;
 
-pub(crate) fn is_of_user(name: &[u8]) -> bool {
-    name.starts_with(b"user.")
+/// Which attributes an existing copy loses if its original lacks them. It keeps the others, such as ratings that people gave it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Mirrored {
+    /// The original is on a disk that may not store the rest.
+    #[default]
+    Acls,
+    /// Also headers, metadata, tags and checksums.
+    Objects,
+    /// For a rollback.
+    All,
 }
 
-/// Whether the attribute belongs to a location, not to a file: the label that SELinux gives every file, and the cluster's
-/// notes about directories (`eggs.…`).
-fn is_of_location(name: &[u8]) -> bool {
-    name == b"security.selinux" || name.starts_with(b"eggs.")
+impl Mirrored {
+    pub(crate) fn includes(self, name: &[u8]) -> bool {
+        match self {
+            Mirrored::Acls => acl::is_acl(name),
+            Mirrored::Objects => acl::is_acl(name) || xattr_alias::alias_of(name).is_some(),
+            Mirrored::All => true,
+        }
+    }
 }
 
-/// Whether this user may read and set the attribute.
-fn is_kept(name: &[u8]) -> bool {
-    let may_set = is_of_user(name) || name.starts_with(b"system.posix_acl_");
-    !is_of_location(name) && (may_set || rustix::process::geteuid().is_root())
+fn is_of_user(name: &[u8]) -> bool {
+    name.starts_with(properties::USER.as_bytes()) || xattr_alias::alias_of(name).is_some()
 }
 
-/// The attributes that copies of a file in the cluster keep.
+/// Whether the attribute neither enters nor leaves the cluster: the label that SELinux gives every file, and the cluster's own notes.
+pub(crate) fn is_of_location(name: &[u8]) -> bool {
+    matches!(Property::of_xattr(name), Property::Label | Property::Internal)
+}
+
+/// Whether this user may take the attribute into the cluster.
+pub(crate) fn is_kept(name: &[u8]) -> bool {
+    !is_of_location(name) && (is_of_user(name) || acl::is_acl(name) || rustix::process::geteuid().is_root())
+}
+
+/// The attributes that exact copies of a file in the cluster keep.
 pub(crate) fn of(metadata: &Metadata) -> Xattrs {
-    metadata.xattrs.iter().filter(|(name, _)| is_kept(name)).cloned().collect()
+    let kept =
+        metadata.xattrs.iter().filter(|(name, _)| Property::of_xattr(name).is_copied(Copying::Preserving));
+    kept.map(|(name, value)| (name.clone(), acl::current(name, value, metadata.mode))).collect()
 }
 
-/// The attributes that copies of a local file keep; links are not followed. The second value is false if the file has
-/// others, too.
-pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
-    let (mut few, mut many) = ([0; 1 << 10], Vec::<u8>::new());
-    let names = match llistxattr(path, &mut few) {
+/// Whether a copy that is a new file of this user gets the attribute.
+pub(crate) fn is_of_plain_copy(name: &[u8]) -> bool {
+    Property::of_xattr(name).is_copied(Copying::Plain) && is_of_user(name)
+}
+
+/// The mode for a copy that does not get the ACL among `xattrs`.
+pub(crate) fn mode_without_acl(xattrs: &[(Bytes, Bytes)], mode: u32) -> u32 {
+    xattrs
+        .iter()
+        .find(|(name, _)| name == acl::ACCESS)
+        .map_or(mode, |(_, value)| acl::mode_without(value, mode))
+}
+
+/// What gives `found` these attributes. `None`: it has them.
+pub(crate) fn changes(
+    found: &Metadata,
+    attributes: NewAttributes,
+    xattrs: &Xattrs,
+    mirrored: Mirrored,
+) -> Option<AttributeChanges> {
+    let present = of(found);
+    let mut staying = present.clone();
+    if mirrored == Mirrored::Objects {
+        properties::drop_notes(&mut staying);
+    }
+    staying.retain(|(name, _)| !mirrored.includes(name));
+    let is_wanted = |name: &Bytes| staying.iter().chain(xattrs).any(|(wanted, _)| wanted == name);
+    let changes = AttributeChanges {
+        mode: Some(attributes.mode).filter(|mode| *mode != found.mode),
+        uid: Some(attributes.uid).filter(|uid| *uid != found.uid),
+        gid: Some(attributes.gid).filter(|gid| *gid != found.gid),
+        mtime: attributes.mtime.map(Time).filter(|mtime| *mtime != found.mtime),
+        atime: None,
+        set_xattrs: xattrs.iter().filter(|xattr| !present.contains(xattr)).cloned().collect(),
+        remove_xattrs: present.into_iter().map(|(name, _)| name).filter(|name| !is_wanted(name)).collect(),
+    };
+    let has_access = changes.mode.or(changes.uid).or(changes.gid).is_none();
+    let has_xattrs = changes.set_xattrs.is_empty() && changes.remove_xattrs.is_empty();
+    (!has_access || !has_xattrs || changes.mtime.is_some()).then_some(changes)
+}
+
+/// The names that a call such as listxattr(2) gives, in order.
+fn local_names(list: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Vec<Bytes> {
+    let mut few = [0; 1 << 10];
+    let mut many = Vec::<u8>::new();
+    let names = match list(&mut few) {
         Ok(length) => &few[..length],
         Err(Errno::RANGE) => {
             many.resize(NAMES_BYTES_MAX, 0);
-            let length = llistxattr(path, &mut many).unwrap_or(0);
+            let length = list(&mut many).unwrap_or(0);
             &many[..length]
         }
         // The file system has no extended attributes.
         Err(_) => &[],
     };
     let names = names.split(|&byte| byte == 0).filter(|name| !name.is_empty() && !is_of_location(name));
-    let (mut kept, mut bytes, mut all) = (Xattrs::new(), 0, true);
+    let mut names = Vec::from_iter(names.map(Bytes::copy_from_slice));
+    names.sort_unstable();
+    names
+}
+
+/// The attributes that copies of a local file keep; links are not followed. The second value is false if the file has
+/// others, too.
+pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
+    let names = local_names(|names| llistxattr(path, names));
+    let mut kept = Xattrs::new();
+    let mut bytes = 0;
     let mut value = Vec::<u8>::new();
-    for name in names {
+    // ACLs sort before the attributes of users, so they find room.
+    for name in names.iter().filter(|name| is_kept(name)) {
         value.resize(XATTR_BYTES_MAX, 0);
-        let length = if is_kept(name) { lgetxattr(path, name, &mut value).ok() } else { None };
-        match length.filter(|length| bytes + name.len() + length <= XATTR_BYTES_MAX) {
-            Some(length) => {
-                bytes += name.len() + length;
-                kept.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(&value[..length])));
-            }
-            None => all = false,
+        let length = lgetxattr(path, &name[..], &mut value).ok();
+        if let Some(length) = length.filter(|length| bytes + name.len() + length <= XATTR_BYTES_MAX) {
+            bytes += name.len() + length;
+            kept.push((xattr_alias::stored_name(name), Bytes::copy_from_slice(&value[..length])));
         }
     }
+    let has_all = kept.len() == names.len();
+    if kept.iter().any(|(name, _)| name == properties::RECORD) {
+        let file = path.symlink_metadata().ok().filter(|found| !found.is_dir());
+        let mtime = file.and_then(|file| file.modified().ok()).map(file_time);
+        xattr_alias::settle(&mut kept, mtime);
+    }
     kept.sort_unstable();
-    (kept, all)
+    (kept, has_all)
 }
 
 /// For a new file in the cluster.
@@ -73,14 +156,38 @@ pub(crate) fn more(xattrs: &Xattrs) -> MoreAttributes {
     MoreAttributes { xattrs: xattrs.clone(), ..MoreAttributes::default() }
 }
 
-/// Sets them on a local file. Returns false if not all can be set here. The file keeps its other attributes: trees that
-/// an earlier version stored have none in the cluster, while their local files may have tags and ratings.
-pub(crate) fn give(file: &File, xattrs: &Xattrs) -> bool {
-    let mut all = true;
-    for (name, value) in xattrs {
-        all &= fsetxattr(file, &name[..], value, XattrFlags::empty()).is_ok();
+/// Sets them on a local file or directory, which keeps others as [`Mirrored::Objects`] says. Returns those that cannot be set here.
+/// `mtime` is that of a file.
+pub(crate) fn give(file: &File, xattrs: &Xattrs, mtime: Option<Time>) -> Xattrs {
+    let mut refused = Xattrs::new();
+    for shown in local_names(|names| flistxattr(file, names)) {
+        let name = xattr_alias::stored_name(&shown);
+        let is_surplus =
+            Mirrored::Objects.includes(&name) && xattrs.iter().all(|(wanted, _)| *wanted != name);
+        if is_surplus && fremovexattr(file, &shown[..]).is_err() {
+            refused.push((name, Bytes::new()));
+        }
     }
-    all
+    // An ACL comes last, since it may take away the permission that the others need.
+    let (acls, others): (Vec<_>, Vec<_>) = xattrs.iter().partition(|(name, _)| acl::is_acl(name));
+    for (name, value) in others.into_iter().chain(acls).filter(|(name, _)| !is_of_location(name)) {
+        let shown = xattr_alias::alias_of(name).unwrap_or(name);
+        if fsetxattr(file, shown, &xattr_alias::shown_value(name, value, mtime), XattrFlags::empty()).is_err()
+        {
+            refused.push((name.clone(), value.clone()));
+        }
+    }
+    refused
+}
+
+/// As [`give`], for a new pipe, socket or device.
+pub(crate) fn give_to_special(path: &Path, mut xattrs: Xattrs) -> Xattrs {
+    // Mostly it has inherited none.
+    let _ = removexattr(path, acl::ACCESS);
+    xattrs.retain(|(name, value)| {
+        !is_of_location(name) && setxattr(path, &name[..], value, XattrFlags::empty()).is_err()
+    });
+    xattrs
 }
 
 #[cfg(test)]
@@ -94,7 +201,7 @@ mod tests {
         let file = File::create(&path).unwrap();
         fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).unwrap();
         let mut wanted = vec![("user.a".into(), "b\0c".into()), ("user.empty".into(), Bytes::new())];
-        assert!(give(&file, &wanted));
+        assert!(give(&file, &wanted, None).is_empty());
         assert_eq!(more(&wanted).xattrs.len(), 2);
         wanted.push(("user.old".into(), "1".into()));
         assert_eq!(of_local(&path), (wanted, true));

@@ -1,101 +1,120 @@
-//! The attributes of files as metadata of objects, in the forms of rclone, and whether a file and an object are the same.
+//! The metadata in which objects have the attributes of files (docs/internals/formats.md). `to_object` writes it, `from_object` reads it.
+//!
+//! Time, mode and owner have the forms of rclone. What a bucket has no place for is in one more value, the [`Extra`].
 
-use eggs_client::{Metadata, NewAttributes, file_time};
-use eggs_cloud::{Listed, Object, Provider};
-use eggs_proto::Time;
+use std::collections::BTreeMap;
 
-use super::Job;
-use crate::{Result, own_attributes};
+use eggs_client::{Metadata, file_time};
+use eggs_proto::properties::SOURCE_ETAG;
+use eggs_proto::{InodeType, Time};
+use eggs_s3_core::media_type;
+use eggs_s3_core::record::{self, Record, Tags};
+use serde::{Deserialize, Serialize};
 
-/// The extended attribute in which a fetched file notes its object. Then the next comparison needs no request.
-pub(super) const NOTE: &str = "user.eggsfs.etag";
-pub(super) const CRC: &str = "crc32";
-const REGULAR_FILE: u32 = 0o100_000;
-const SECOND: i64 = 1_000_000_000;
+use crate::xattrs::{self, Xattrs};
 
-pub(super) fn crc_text(crc: u32) -> String {
-    format!("{crc:08x}")
+pub(super) const FIELDS: [&str; 5] = ["mtime", "mode", "uid", "gid", "crc32"];
+/// Has the id of the export that has written the object.
+pub(super) const EXPORT: &str = "export";
+pub(super) const EXTRA: &str = "eggsfs";
+/// Marks a blob of Azure as a directory.
+pub(super) const FOLDER: &str = "hdi_isfolder";
+pub(super) const CONTENT_TYPE: &str = "content-type";
+/// The type that s3fs gives to markers of directories.
+pub(super) const DIRECTORY_TYPE: &str = "application/x-directory";
+const TYPE_BITS: u32 = 0o170_000;
+
+/// It is stored as JSON.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Extra {
+    /// The [`seal`] of the metadata.
+    pub seal: String,
+    /// The [`fingerprint`] of the file's extended attributes, also of those that have found no room.
+    pub of: String,
+    /// Those of [`FIELDS`] whose names the file's own metadata has taken.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub fields: eggs_cloud::Metadata,
+    /// Without the headers that the object has itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record: Option<Record>,
+    /// Not every server stores those of the object.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: Tags,
+    /// All `user.*` attributes came from S3.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub noted: bool,
+    /// The other extended attributes, with their values in base64.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub xattrs: BTreeMap<String, String>,
 }
 
-pub(super) fn of_file(file: &Metadata, provider: Provider) -> eggs_cloud::Metadata {
-    let nanoseconds = file.mtime.0.cast_signed();
-    let mtime = match jiff::Timestamp::from_nanosecond(nanoseconds.into()) {
-        Ok(time) if provider == Provider::Azure || nanoseconds < 0 => time.to_string(),
-        _ => format!("{}.{:09}", nanoseconds / SECOND, nanoseconds % SECOND),
-    };
-    let (mode, crc) =
-        (format!("{:o}", REGULAR_FILE | file.mode & 0o7777), crc_text(file.crc.unwrap_or_default()));
-    let fields = [
-        ("mtime", mtime),
-        ("mode", mode),
-        ("uid", file.uid.to_string()),
-        ("gid", file.gid.to_string()),
-        (CRC, crc),
-    ];
-    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+/// It changes when a program such as s3fs changes an object, and keeps the metadata that it does not know.
+pub(super) fn seal(metadata: &eggs_cloud::Metadata) -> String {
+    short_hash(FIELDS.iter().map(|name| metadata.get(*name).map_or(&[][..], String::as_bytes)))
 }
 
-fn time(text: &str) -> Option<Time> {
+pub(super) fn fingerprint(xattrs: &Xattrs) -> String {
+    short_hash(xattrs.iter().flat_map(|(name, value)| [&name[..], &value[..]]))
+}
+
+fn short_hash<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for piece in pieces {
+        hasher.update(&(piece.len() as u64).to_le_bytes()).update(piece);
+    }
+    hasher.finalize().to_hex()[..12].to_owned()
+}
+
+/// The extended attributes that the object of a file or directory should have.
+pub(super) fn xattrs_of(file: &Metadata) -> Xattrs {
+    let mut xattrs = xattrs::of(file);
+    record::drop_outdated(&mut xattrs, (file.size, file.crc.unwrap_or_default()));
+    xattrs.retain(|(name, _)| name != SOURCE_ETAG && !xattrs::is_of_location(name));
+    xattrs
+}
+
+pub(super) fn record_in(xattrs: &Xattrs) -> Option<Record> {
+    serde_json::from_slice(record::find(xattrs, record::RECORD)?).ok()
+}
+
+/// No object gives privileges to a program.
+pub(super) fn is_privilege(xattr: &[u8]) -> bool {
+    xattr.starts_with(b"security.")
+}
+
+/// The type of an object whose file has none.
+pub(super) fn usual_type(key: &str, kind: InodeType) -> &'static str {
+    if kind == InodeType::Directory { DIRECTORY_TYPE } else { media_type::of_name(key.as_bytes()) }
+}
+
+/// The mode of a file or directory whose object has none.
+pub(super) fn usual_mode(kind: InodeType) -> u32 {
+    if kind == InodeType::Directory { 0o755 } else { 0o644 }
+}
+
+pub(super) fn type_bits(kind: InodeType) -> u32 {
+    match kind {
+        InodeType::Directory => 0o040_000,
+        InodeType::File => 0o100_000,
+        InodeType::Symlink => 0o120_000,
+    }
+}
+
+/// rclone writes a mode in octal, and s3fs in decimal. Only one reading has the type bits of `kind`. Any other `mode` means something else.
+pub(super) fn mode(text: &str, kind: InodeType) -> Option<u32> {
+    let mut readings =
+        [8, 10].into_iter().filter_map(|radix| u16::from_str_radix(text, radix).ok()).map(u32::from);
+    readings.find(|mode| mode & TYPE_BITS == type_bits(kind)).map(|mode| mode & !TYPE_BITS)
+}
+
+pub(super) fn time(text: &str) -> Option<Time> {
     let in_seconds = || {
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let nanoseconds: u32 = format!("{fraction:0<9}").get(..9)?.parse().ok()?;
         jiff::Timestamp::new(seconds.parse().ok()?, nanoseconds.cast_signed()).ok()
     };
     in_seconds().or_else(|| text.parse().ok()).map(|time| file_time(time.into()))
-}
-
-/// What an object does not say is as in `otherwise`. No object makes a program run as its owner.
-fn read(metadata: &eggs_cloud::Metadata, otherwise: NewAttributes) -> NewAttributes {
-    let number = |name: &str, radix| u32::from_str_radix(metadata.get(name)?, radix).ok();
-    NewAttributes {
-        mode: number("mode", 8).unwrap_or(otherwise.mode) & 0o777,
-        uid: number("uid", 10).unwrap_or(otherwise.uid),
-        gid: number("gid", 10).unwrap_or(otherwise.gid),
-        mtime: metadata.get("mtime").and_then(|text| time(text)).map(|time| time.0).or(otherwise.mtime),
-    }
-}
-
-pub(super) fn of_object(object: &Object) -> NewAttributes {
-    read(
-        &object.metadata,
-        NewAttributes { mtime: Some(file_time(object.modified).0), ..own_attributes(0o644) },
-    )
-}
-
-/// It has the attributes, since later versions of the file inherit it.
-pub(super) fn note(etag: &str, &NewAttributes { mode, uid, gid, mtime }: &NewAttributes) -> String {
-    format!("{etag} {mode:o} {uid} {gid} {}", mtime.unwrap_or_default())
-}
-
-pub(super) async fn are_same(job: &Job, key: &str, file: &Metadata, listed: &Listed) -> Result<bool> {
-    let attributes =
-        NewAttributes { mode: file.mode & 0o777, uid: file.uid, gid: file.gid, mtime: Some(file.mtime.0) };
-    if !file.is_file() || file.size != listed.size {
-        return Ok(false);
-    }
-    let noted = note(&listed.etag, &attributes);
-    if !job.options.checksum
-        && !listed.etag.is_empty()
-        && file.xattrs.iter().any(|(name, value)| name == NOTE && *value == noted)
-    {
-        return Ok(true);
-    }
-    let _room = job.room(0).await;
-    let Some(object) = job.bucket.head(key).await.map_err(|error| job.failure(key, &error))? else {
-        return Ok(false);
-    };
-    let has_same_crc = object.metadata.get(CRC).map(|crc| *crc == crc_text(file.crc.unwrap_or_default()));
-    Ok(match job.options.checksum {
-        true => has_same_crc == Some(true),
-        false => {
-            // Without a CRC, only the ETag shows that an object was replaced by one of the same size and time.
-            let etag = format!("{} ", listed.etag);
-            let is_other =
-                file.xattrs.iter().any(|(name, value)| name == NOTE && !value.starts_with(etag.as_bytes()));
-            has_same_crc.unwrap_or(!is_other)
-                && read(&object.metadata, NewAttributes { mtime: None, ..attributes }) == attributes
-        }
-    })
 }
 
 #[cfg(test)]
@@ -109,6 +128,20 @@ mod tests {
         }
         for text in ["", "soon", "1.é", "99999999999999999999", "1.-5"] {
             assert_eq!(time(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_mode_is_read_in_octal_and_in_decimal() {
+        for kind in [InodeType::File, InodeType::Directory] {
+            for bits in 0..=0o7777 {
+                let whole = type_bits(kind) | bits;
+                assert_eq!(
+                    [format!("{whole:o}"), whole.to_string()].map(|text| mode(&text, kind)),
+                    [Some(bits); 2]
+                );
+            }
+            assert_eq!(["", "1", "fast", "41471000"].map(|text| mode(text, kind)), [None; 4]);
         }
     }
 }

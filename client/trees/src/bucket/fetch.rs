@@ -1,28 +1,23 @@
 //! Makes a directory of the cluster like a bucket.
 
+mod object;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use eggs_client::{Directory, MoreAttributes, Refusal, Replace};
-use eggs_cloud::{ErrorKind, Object};
+use eggs_client::{AttributeChanges, Directory, MoreAttributes, Refusal, Replace};
 use eggs_proto::{InodeId, Time, names};
-use futures_util::{StreamExt as _, stream};
+use eggs_s3_core::key;
+use eggs_s3_core::record::IMPLIED;
 use parking_lot::Mutex;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::merge::{self, End, Item, Pair};
-use super::{Job, attributes};
+use super::{Job, folder_blobs};
 use crate::error::unless_missing;
 use crate::transfer::destination::make_or_find;
 use crate::walk::{self, Entered, Visitor};
 use crate::{About, ClusterPath, Error, Result, SyncChange, TreePath, own_attributes};
-
-/// An object is read in parts of this size, so many at a time.
-const PART_BYTES: u64 = 8 << 20;
-const PARTS_IN_FLIGHT: usize = 8;
-/// What a writer holds at most.
-const WRITER_BYTES: u64 = 192 << 20;
 
 struct Fetch {
     job: Arc<Job>,
@@ -39,6 +34,8 @@ struct Removal {
     name: Bytes,
     target: InodeId,
     key: String,
+    /// The object `key` exists, but marks a directory.
+    has_folder_blob: bool,
 }
 
 struct Node {
@@ -48,6 +45,8 @@ struct Node {
     above: Option<(Directory, Bytes)>,
     exists: bool,
     is_in_bucket: bool,
+    /// Its marker has no `/` at its end.
+    has_folder_blob: bool,
     /// It is empty, or ends with a `/`.
     key: String,
     path: TreePath,
@@ -87,6 +86,7 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
             above: None,
             exists: true,
             is_in_bucket: true,
+            has_folder_blob: false,
             key: String::new(),
             path,
             below,
@@ -117,23 +117,51 @@ impl Visitor for Fetch {
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let job = &*self.job;
+        let mut objects = End::in_bucket(node.is_in_bucket.then_some(&node.key));
+        let marker = match objects.marker(job).await? {
+            Some(_) => Some(node.key.clone()),
+            None => node.has_folder_blob.then(|| node.key.trim_end_matches('/').to_owned()),
+        };
         if let Some((above, name)) = node.above.as_ref().filter(|_| node.exists || !job.options.dry_run) {
             let found = match node.exists {
                 true => above.directory(name).await,
-                false => make_or_find(above, name, own_attributes(0o755), MoreAttributes::default()).await,
+                false => {
+                    let xattrs = Vec::from_iter(marker.is_none().then(|| (IMPLIED.into(), Bytes::new())));
+                    make_or_find(
+                        above,
+                        name,
+                        own_attributes(0o755),
+                        MoreAttributes { xattrs, ..Default::default() },
+                    )
+                    .await
+                }
             };
             let Some(directory) = self.unless_in_the_way(found.about(&node.path))? else { return Ok(()) };
             node.directory = Some(directory);
         }
         let node = &*node;
-        let mut objects = End::in_bucket(node.is_in_bucket.then_some(&node.key));
+        if let Some((key, directory)) = marker.zip(node.directory.as_ref()) {
+            let is_refused =
+                job.run.is_refused(object::apply_marker(job, &key, directory, &node.path).await)?;
+            entered.broken |= is_refused;
+            if is_refused && !node.exists {
+                // The original may be private.
+                let changes = AttributeChanges { mode: Some(0o700), ..AttributeChanges::default() };
+                job.run.client().set_attributes_inode(directory.inode(), changes).await.about(&node.path)?;
+            }
+        }
         let inode = node.directory.as_ref().filter(|_| node.exists).map(Directory::inode);
         let mut files = End::in_cluster(&job.run.client().at(Time::ZERO), inode, &node.path);
-        while let pairs = merge::next_pairs(job, &mut objects, &mut files).await?
+        while let mut pairs = merge::next_pairs(job, &mut objects, &mut files).await?
             && !pairs.is_empty()
         {
-            entered.broken |= job.progress.copying(job.run.each(pairs, |pair| self.file(node, pair))).await?;
+            folder_blobs::take(job, &node.key, &mut objects, &mut pairs).await?;
+            entered.broken |= job
+                .progress
+                .copying(job.run.each(pairs, |pair| self.file(node, pair, &objects, &files)))
+                .await?;
         }
+        let folder_blobs = std::mem::take(&mut objects.folder_blobs);
         for (name, in_bucket, inode) in merge::directories(objects, files) {
             let (is_in_bucket, key) =
                 (in_bucket.is_some(), format!("{}{}/", node.key, String::from_utf8_lossy(&name)));
@@ -146,12 +174,14 @@ impl Visitor for Fetch {
                 continue;
             }
             let (path, below) = (node.path.join(&name), node.below.join(&name));
+            let has_folder_blob = folder_blobs.contains(&name);
             let above = node.directory.clone().map(|directory| (directory, name));
             entered.children.push(Node {
                 directory: None,
                 above,
                 exists: inode.is_some(),
                 is_in_bucket,
+                has_folder_blob,
                 key,
                 path,
                 below,
@@ -168,6 +198,7 @@ impl Visitor for Fetch {
                 directory,
                 name,
                 target: target.inode(),
+                has_folder_blob: false,
                 key: node.key.clone(),
             });
         }
@@ -203,36 +234,51 @@ impl Fetch {
         }
     }
 
-    async fn file(&self, node: &Node, (name, object, file): Pair) -> Result {
+    async fn file(&self, node: &Node, (name, object, file): Pair, objects: &End, files: &End) -> Result {
         let (job, key) = (&self.job, format!("{}{}", node.key, String::from_utf8_lossy(&name)));
         self.has_entries.fetch_or(object.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
             return Ok(());
         }
+        let stored_name =
+            |is_beside: bool| key::beside(&name).filter(|_| is_beside).unwrap_or_else(|| name.clone());
+        let was_beside = files.beside.contains(&name);
+        let old_name = stored_name(was_beside);
         let Some(Item::Object(listed)) = object else {
             if let (true, Some(Item::File(target, _)), Some(directory)) =
                 (job.options.delete, file, node.directory.clone())
             {
-                self.removals.lock().push(Removal { directory, name, target, key });
+                let has_folder_blob = objects.folder_blobs.contains(&name);
+                self.removals.lock().push(Removal {
+                    directory,
+                    name: old_name,
+                    target,
+                    key,
+                    has_folder_blob,
+                });
             }
             return Ok(());
         };
         self.check(&name, &key)?;
         job.progress.comparing(|| key.clone());
-        if let Some(Item::File(_, file)) = &file
-            && attributes::are_same(job, &key, file, &listed).await?
-        {
-            job.summary.lock().same_files += 1;
-            return Ok(());
+        let name = stored_name(
+            objects.directories.contains_key(&name) || was_beside && files.directories.contains_key(&name),
+        );
+        let path = node.path.join(&name);
+        if let (Some(Item::File(_, file)), Some(directory)) = (&file, &node.directory) {
+            if name != old_name && !job.options.dry_run {
+                directory.rename_to(&old_name, directory, &name, Replace::Refuse).await.about(&path)?;
+            }
+            if object::update_in_place(job, &key, &listed, file, &path).await? {
+                return Ok(());
+            }
         }
         job.progress.expect_bytes(listed.size);
         let is_planned =
             job.is_planned(if file.is_some() { SyncChange::Update } else { SyncChange::Add }, &key)?;
         let size = match &node.directory {
             Some(directory) if !is_planned => self
-                .unless_in_the_way(
-                    self.download(&key, listed.size, directory, &name, &node.path.join(&name)).await,
-                )?
+                .unless_in_the_way(object::download(job, &key, &listed, directory, &path).await)?
                 .flatten(),
             _ => Some(listed.size),
         };
@@ -240,79 +286,12 @@ impl Fetch {
         Ok(())
     }
 
-    /// Returns the size. `None`: the listing was out of date, and the object is gone.
-    async fn download(
-        &self,
-        key: &str,
-        listed_size: u64,
-        directory: &Directory,
-        name: &[u8],
-        path: &TreePath,
-    ) -> Result<Option<u64>> {
-        let (job, failed) = (&self.job, |error| self.job.failure(key, &error));
-        let _room = job.room(listed_size.min(WRITER_BYTES)).await;
-        let first = match listed_size {
-            0 => job.bucket.head(key).await.map(|found| found.map(|object| (object, Vec::new()))),
-            _ => job.bucket.read(key, 0, PART_BYTES).await.map(Some),
-        };
-        let Some((object, first)) =
-            first.or_else(
-                |error| if error.kind() == ErrorKind::NotFound { Ok(None) } else { Err(failed(error)) },
-            )?
-        else {
-            return Ok(None);
-        };
-        let (given, begun) =
-            (attributes::of_object(&object), first.iter().map(|piece| piece.len() as u64).sum::<u64>());
-        let entry =
-            directory.make(name).replace(Replace::File).attributes(Some(given)).size_hint(object.size);
-        let entry = entry.xattr(attributes::NOTE, attributes::note(&object.etag, &given));
-        job.progress.bytes(begun);
-        if begun == object.size {
-            let bytes = first.concat();
-            self.check_crc(key, &object, crc32fast::hash(&bytes))?;
-            return entry.file(bytes).await.about(path).map(|published| Some(published.size));
-        }
-        let read = |offset| {
-            let (bucket, key) = (job.bucket.clone(), key.to_owned());
-            AbortOnDropHandle::new(tokio::spawn(async move { bucket.read(&key, offset, PART_BYTES).await }))
-        };
-        let mut parts = stream::iter((begun..object.size).step_by(PART_BYTES as usize))
-            .map(read)
-            .buffered(PARTS_IN_FLIGHT);
-        let (mut writer, mut crc, mut pieces) =
-            (entry.writer().await.about(path)?, crc32fast::Hasher::new(), first);
-        loop {
-            for piece in pieces {
-                crc.update(&piece);
-                writer.write(&piece).await.about(path)?;
-            }
-            job.run.goes_on()?;
-            let Some(part) = parts.next().await else { break };
-            let (of_part, more) = part.map_err(Error::of_task)?.map_err(failed)?;
-            if (&of_part.etag, of_part.size) != (&object.etag, object.size) {
-                return Err(Error::refused(job.name(key), "the object has changed"));
-            }
-            job.progress.bytes(more.iter().map(|piece| piece.len() as u64).sum());
-            pieces = more;
-        }
-        self.check_crc(key, &object, crc.finalize())?;
-        writer.finish().await.about(path).map(|published| Some(published.size))
-    }
-
-    fn check_crc(&self, key: &str, object: &Object, crc: u32) -> Result {
-        match object.metadata.get(attributes::CRC).is_none_or(|noted| *noted == attributes::crc_text(crc)) {
-            true => Ok(()),
-            false => {
-                Err(Error::refused(self.job.name(key), "its bytes do not have the checksum in its metadata"))
-            }
-        }
-    }
-
     /// A listing may lag, so this asks for the object itself.
-    async fn remove_file(&self, Removal { directory, name, target, key }: Removal) -> Result {
+    async fn remove_file(&self, removal: Removal) -> Result {
+        let Removal { directory, name, target, key, has_folder_blob } = removal;
         let job = &self.job;
-        if job.bucket.address().is_valid_path(&key)
+        if !has_folder_blob
+            && job.bucket.address().is_valid_path(&key)
             && job.bucket.head(&key).await.map_err(|error| job.failure(&key, &error))?.is_some()
         {
             return Ok(());

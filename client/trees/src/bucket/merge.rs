@@ -1,11 +1,15 @@
 //! Lists a directory of the cluster or of a bucket, and pairs the names of two such listings.
+//!
+//! Azure lists names in the order of UTF-16, and all others in that of UTF-8. The two differ only for characters beyond U+FFFF, such as
+//! emoji. So names with those are deferred: they are paired after all others.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use eggs_client::{Listing, Metadata, View};
 use eggs_cloud::Listed;
 use eggs_proto::InodeId;
+use eggs_s3_core::key;
 
 use super::Job;
 use crate::{Error, Result, TreePath, walk};
@@ -34,9 +38,17 @@ enum Pages {
 pub(super) struct End {
     pages: Pages,
     items: VecDeque<(Bytes, Item)>,
+    deferred: BTreeMap<Bytes, Item>,
     last: Option<Bytes>,
+    marker: Option<Listed>,
+    /// The files seen so far that are stored under their [second names](key::beside). They are paired under their own.
+    pub beside: BTreeSet<Bytes>,
+    /// The directories that an empty object of the same name marks. `folder_blobs::take` finds them.
+    pub folder_blobs: BTreeSet<Bytes>,
     /// Those seen so far. In a bucket they have no inode.
     pub directories: BTreeMap<Bytes, InodeId>,
+    /// The names of those seen so far.
+    pub placeholders: BTreeSet<Bytes>,
     /// Something could not be listed, and that was reported.
     pub is_broken: bool,
 }
@@ -46,8 +58,13 @@ impl End {
         End {
             pages: pages.unwrap_or(Pages::Ended),
             items: VecDeque::new(),
+            deferred: BTreeMap::new(),
             last: None,
+            marker: None,
+            beside: BTreeSet::new(),
+            folder_blobs: BTreeSet::new(),
             directories: BTreeMap::new(),
+            placeholders: BTreeSet::new(),
             is_broken: false,
         }
     }
@@ -63,11 +80,39 @@ impl End {
         }))
     }
 
+    /// The empty object with the key of this directory. It is listed first.
+    pub async fn marker(&mut self, job: &Job) -> Result<Option<Listed>> {
+        self.peek(job).await?;
+        Ok(self.marker.take())
+    }
+
     async fn peek(&mut self, job: &Job) -> Result<Option<Bytes>> {
-        while self.items.is_empty() && !matches!(self.pages, Pages::Ended) {
+        while self.needs_page() {
+            let known = self.items.len();
             self.next_page(job).await?;
+            for (name, item) in self.items.split_off(known) {
+                match is_deferred(&name) {
+                    true => drop(self.deferred.insert(name, item)),
+                    false => self.items.push_back((name, item)),
+                }
+            }
+        }
+        if self.items.is_empty() {
+            self.items.extend(std::mem::take(&mut self.deferred));
         }
         Ok(self.items.front().map(|(name, _)| name.clone()))
+    }
+
+    /// The object `a` waits until the listing has passed `a/`, so that `directories` says whether there is such a directory, too.
+    fn needs_page(&self) -> bool {
+        match (&self.pages, self.items.front()) {
+            (Pages::Ended, _) | (Pages::Cluster(..), Some(_)) => false,
+            (_, None) => true,
+            (Pages::Bucket(..), Some((first, _))) => {
+                let rest = self.last.as_ref().and_then(|last| last.strip_prefix(&first[..]));
+                rest.is_some_and(|rest| rest < &b"/"[..])
+            }
+        }
     }
 
     async fn next_page(&mut self, job: &Job) -> Result {
@@ -78,12 +123,14 @@ impl End {
                     job.bucket.list(key, token.take()).await.map_err(|error| job.failure(key, &error))?;
                 self.directories
                     .extend(page.directories.into_iter().map(|name| (name.into(), InodeId::NULL)));
-                // An empty object with the key of its directory only marks that.
-                for object in
-                    page.objects.into_iter().filter(|object| !object.name.is_empty() || object.size > 0)
-                {
+                for object in page.objects {
+                    if object.name.is_empty() && object.size == 0 {
+                        self.marker = Some(object);
+                        continue;
+                    }
                     let name = Bytes::from(object.name.clone());
-                    if self.last.replace(name.clone()).is_some_and(|last| last >= name) {
+                    if !is_deferred(&name) && self.last.replace(name.clone()).is_some_and(|last| last >= name)
+                    {
                         return Err(Error::refused(job.name(key), "the server does not list names in order"));
                     }
                     self.items.push_back((name, Item::Object(object)));
@@ -99,12 +146,22 @@ impl End {
                     return Ok(());
                 };
                 for entry in page {
+                    if listing.is_placeholder(entry.target) {
+                        self.placeholders.insert(entry.name.clone());
+                    }
                     match entry.metadata {
                         _ if entry.target.is_directory() => {
                             self.directories.insert(entry.name, entry.target);
                         }
                         Some(found) => {
-                            self.items.push_back((entry.name, Item::File(entry.target, Box::new(found))));
+                            let mut own = own_name(&entry.name)
+                                .filter(|own| found.is_file() && self.last.as_ref() < Some(own));
+                            if own.is_some() && !job.copies_second_names().await? {
+                                own = None;
+                            }
+                            self.beside.extend(own.clone());
+                            let name = self.last.insert(own.unwrap_or(entry.name)).clone();
+                            self.items.push_back((name, Item::File(entry.target, Box::new(found))));
                         }
                         // It was removed since it was listed, or purged from the past.
                         None => {
@@ -124,12 +181,25 @@ impl End {
     }
 }
 
+/// `None`: this is not a second name.
+pub(super) fn own_name(second: &Bytes) -> Option<Bytes> {
+    key::of_name(second, true).filter(|own| own.len() < second.len()).map(|own| second.slice(..own.len()))
+}
+
+/// In UTF-8, only characters beyond U+FFFF have such bytes.
+fn is_deferred(name: &[u8]) -> bool {
+    name.iter().any(|&byte| byte >= 0xf0)
+}
+
 /// The next names of either end, in order; none at the end.
 pub(super) async fn next_pairs(job: &Job, source: &mut End, destination: &mut End) -> Result<Vec<Pair>> {
     let mut pairs = Vec::new();
     while pairs.len() < PAIRS_MAX {
         let (one, other) = tokio::try_join!(source.peek(job), destination.peek(job))?;
-        let Some(name) = one.into_iter().chain(other).min() else { break };
+        let Some(name) = one.into_iter().chain(other).min_by_key(|name| (is_deferred(name), name.clone()))
+        else {
+            break;
+        };
         pairs.push((name.clone(), source.take(&name), destination.take(&name)));
     }
     Ok(pairs)

@@ -1,5 +1,7 @@
 //! Makes a bucket like a directory of the cluster. What the bucket has is known from its listing, or from an earlier view of the directory.
 
+mod markers;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -10,13 +12,13 @@ use eggs_cloud::Upload;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
+use super::attributes::EXPORT;
+use super::left_out::{Presence, Reason, Tally};
 use super::merge::{self, End, Item, Pair};
-use super::{Job, attributes};
+use super::to_object::NewObject;
+use super::{Job, compare, folder_blobs, links};
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Event, Result, SyncChange, TreePath};
-
-/// The name of an export's id in the metadata of its objects.
-const EXPORT: &str = "export";
+use crate::{About, ClusterPath, Error, Event, NotKept, Result, SyncChange, TreePath, placeholders};
 
 struct Sender {
     job: Arc<Job>,
@@ -24,6 +26,7 @@ struct Sender {
     /// With what has changed since.
     earlier: Option<(View, Census)>,
     export: Option<String>,
+    left_out: Arc<Tally>,
     has_entries: AtomicBool,
     /// Keys that a sync removes after everything was copied.
     removals: Mutex<Vec<String>>,
@@ -45,6 +48,7 @@ pub(super) async fn run(
     (view, directory, path): (View, InodeId, TreePath),
     earlier: Option<View>,
     export: Option<u64>,
+    left_out: Arc<Tally>,
 ) -> Result {
     if earlier.is_none() {
         // Wrong keys and a missing bucket are refused before anything is counted.
@@ -61,6 +65,7 @@ pub(super) async fn run(
         view,
         earlier,
         export,
+        left_out,
         has_entries: AtomicBool::new(false),
         removals: Mutex::default(),
     });
@@ -83,7 +88,7 @@ impl Visitor for Sender {
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
         let (job, node) = (&*self.job, &*node);
         let changes = match (&self.earlier, node.now.filter(|_| node.now == node.known)) {
-            (Some((earlier, census)), Some(same)) => {
+            (Some((earlier, census)), Some(same)) if !self.left_out.needs_whole_tree() => {
                 census.changes(same, earlier.time()).await.about(&node.path)?
             }
             _ => None,
@@ -94,6 +99,10 @@ impl Visitor for Sender {
             Some((earlier, _)) => End::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path),
             None => End::in_bucket(node.known.map(|_| &node.key[..])),
         };
+        if is_listed {
+            let listed = known.marker(job).await?;
+            entered.broken |= job.run.is_refused(self.update_marker(node, listed).await)?;
+        }
         let mut unchanged = HashSet::new();
         for child in changes.into_iter().flat_map(|changes| changes.directories) {
             if !child.has_changes {
@@ -106,17 +115,22 @@ impl Visitor for Sender {
         while let pairs = merge::next_pairs(job, &mut now, &mut known).await?
             && !pairs.is_empty()
         {
-            let may_remove = !now.is_broken;
             entered.broken |=
-                job.progress.copying(job.run.each(pairs, |pair| self.file(node, pair, may_remove))).await?;
+                job.progress.copying(job.run.each(pairs, |pair| self.file(node, pair, &now))).await?;
         }
         let may_remove = job.options.delete && !now.is_broken;
         entered.broken |= now.is_broken || known.is_broken;
         for (name, now, known) in merge::directories(now, known) {
+            // An export of 0.3.0 has sent the parts of uploads.
+            let has_parts =
+                placeholders::is_uploads(&name, true) && self.export.is_some() && self.earlier.is_none();
+            let now = now.filter(|_| !has_parts);
+            let is_unchanged = now == known && now.is_some_and(|same| unchanged.contains(&same));
             if (now.is_some() || may_remove)
-                && !(now == known && now.is_some_and(|same| unchanged.contains(&same)))
-                && !job.options.leaves_out(&node.below, &name, true)
-                && let Some(key) = self.key(node, &name, now.is_some())?
+                && !is_unchanged
+                && (has_parts || !job.options.leaves_out(&node.below, &name, true))
+                && let Some(key) =
+                    self.key(node, &name, Presence { now: now.is_some(), before: known.is_some() })?
             {
                 self.has_entries.fetch_or(now.is_some(), Relaxed);
                 entered.children.push(Node {
@@ -136,13 +150,27 @@ fn is_regular(file: &Metadata) -> bool {
     file.is_file() && file.special_file().is_none()
 }
 
+/// Whether it is a symlink or a special file.
+fn is_link(item: &Item) -> bool {
+    matches!(item, Item::File(_, file) if !is_regular(file))
+}
+
 impl Sender {
     /// `None`: no object can have this name. That is reported if the source has it.
-    fn key(&self, node: &Node, name: &Bytes, is_in_source: bool) -> Result<Option<String>> {
+    fn key(&self, node: &Node, name: &Bytes, presence: Presence) -> Result<Option<String>> {
         let key = std::str::from_utf8(name).ok().map(|name| format!("{}{name}", node.key));
-        let key = key.filter(|key| self.job.bucket.address().is_valid_path(key));
-        if key.is_none() && is_in_source {
-            self.skip(node, name, "it is left out: its path is too long for a key, or is not plain text")?;
+        let key = key.filter(|key| self.job.bucket.address().keeps_path(key));
+        if key.is_none() {
+            self.left_out.note(Reason::Name, &node.below, name, presence);
+        }
+        if key.is_none() && presence.now {
+            let why = match merge::own_name(name) {
+                Some(_) => "it is left out: its object would hide the file or directory of the same name",
+                None => {
+                    "it is left out: its path is too long for a key, or has a character that the bucket cannot store"
+                }
+            };
+            self.skip(node, name, why)?;
         }
         Ok(key)
     }
@@ -151,32 +179,53 @@ impl Sender {
         self.job.run.report(Event::Skipped(&Error::refused(node.path.join(name), why)))
     }
 
-    async fn file(&self, node: &Node, (name, now, known): Pair, may_remove: bool) -> Result {
+    async fn file(&self, node: &Node, (name, now, known): Pair, source: &End) -> Result {
         let job = &self.job;
         self.has_entries.fetch_or(now.is_some(), Relaxed);
         if job.options.leaves_out(&node.below, &name, false) {
             return Ok(());
         }
-        let Some(key) = self.key(node, &name, now.is_some())? else { return Ok(()) };
+        if source.placeholders.contains(&name) {
+            return placeholders::report_left_out(&job.run, node.path.join(&name));
+        }
+        let presence = Presence { now: now.is_some(), before: known.is_some() };
+        let Some(key) = self.key(node, &name, presence)? else { return Ok(()) };
+        let as_link =
+            Presence { now: now.as_ref().is_some_and(is_link), before: known.as_ref().is_some_and(is_link) };
+        self.left_out.note(Reason::Link, &node.below, &name, as_link);
         job.progress.comparing(|| key.clone());
-        let known = known.filter(|known| !matches!(known, Item::File(_, file) if !is_regular(file)));
+        let known = known.filter(|known| !is_link(known));
+        self.note_lacking(node, &name, &key, [now.as_ref(), known.as_ref()]);
+        let is_stored_by_others = match (&now, &known) {
+            (None, Some(Item::Object(listed)))
+                if job.options.delete && source.directories.contains_key(&name) =>
+            {
+                folder_blobs::is_marked(job, &key, listed).await?
+            }
+            (Some(Item::File(_, link)), Some(Item::Object(listed))) if self.export.is_none() => {
+                links::are_same(job, &key, link, listed).await?
+            }
+            _ => false,
+        };
+        if is_stored_by_others {
+            return Ok(());
+        }
         let (target, file) = match now {
             Some(Item::File(target, file)) if is_regular(&file) => (target, file),
             other => {
                 if other.is_some() && self.export.is_none() {
                     self.skip(node, &name, "it is left out: a bucket has no links and special files")?;
                 }
-                return if known.is_some() && may_remove && job.options.delete {
+                return if known.is_some() && !source.is_broken && job.options.delete {
                     self.lacks(key).await
                 } else {
                     Ok(())
                 };
             }
         };
-        let of_file = |file| attributes::of_file(file, job.bucket.address().provider());
         let is_same = match &known {
-            Some(Item::File(_, earlier)) => earlier.inode == file.inode && of_file(earlier) == of_file(&file),
-            Some(Item::Object(listed)) => attributes::are_same(job, &key, &file, listed).await?,
+            Some(Item::File(_, earlier)) => compare::is_unchanged(earlier, &file),
+            Some(Item::Object(listed)) => compare::is_sent(job, &key, &file, listed).await?,
             None => false,
         };
         if is_same {
@@ -191,14 +240,31 @@ impl Sender {
         Ok(())
     }
 
+    fn new_object(&self, file: &Metadata, key: &str) -> NewObject {
+        NewObject::of(file, key, self.job.bucket.address().provider(), self.export.as_deref())
+    }
+
+    /// Reports and counts a file whose object has no room for all its attributes.
+    fn note_lacking(&self, node: &Node, name: &[u8], key: &str, now_and_before: [Option<&Item>; 2]) {
+        let [now, before] = now_and_before.map(|item| match item {
+            Some(Item::File(_, file)) if is_regular(file) && !file.xattrs.is_empty() => {
+                !self.new_object(file, key).is_whole
+            }
+            _ => false,
+        });
+        self.left_out.note(Reason::Attributes, &node.below, name, Presence { now, before });
+        if now {
+            self.job.lacks(&node.path.join(name), NotKept { xattrs: 1, ..NotKept::default() });
+        }
+    }
+
     async fn upload(&self, target: InodeId, key: &str, path: &TreePath) -> Result {
         let (job, failed) = (&self.job, |error| self.job.failure(key, &error));
         let reader = self.view.open_inode(target).await.about(path)?;
         let _room = job.room(2 * Upload::memory(reader.size())).await;
-        let mut metadata = attributes::of_file(reader.metadata(), job.bucket.address().provider());
-        metadata.extend(self.export.clone().map(|id| (EXPORT.to_owned(), id)));
-        let (mut upload, mut stream) =
-            (job.bucket.upload(key, reader.size(), metadata).map_err(failed)?, reader.stream(0));
+        let description = self.new_object(reader.metadata(), key).description;
+        let mut upload = job.bucket.upload_described(key, reader.size(), description).map_err(failed)?;
+        let mut stream = reader.stream(0);
         loop {
             job.run.goes_on()?;
             match stream.next().await {
@@ -235,7 +301,7 @@ impl Sender {
             let _room = self.job.room(0).await;
             self.job.bucket.delete(&key).await.map_err(|error| self.job.failure(&key, &error))?;
         }
-        self.job.summary.lock().removed += 1;
+        self.job.summary.lock().removed += u64::from(!key.ends_with('/'));
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use crate::local::partial::Partial;
 use crate::local::write::{Attributes, check_replaceable, make_link, make_special_file};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{RESUMED_BYTES_MIN, Transfer};
-use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk};
+use crate::{About, ClusterPath, Error, Event, NotKept, Result, walk, xattrs};
 
 /// The most small files in one batch …
 const BATCH_FILES: usize = 128;
@@ -52,7 +52,7 @@ struct Small {
 }
 
 /// A batch that is being written, with the results of [`Small::write`].
-type Writing = JoinHandle<Vec<Result<(u64, NotKept)>>>;
+type Writing = JoinHandle<Vec<Result<u64>>>;
 
 impl Downloader {
     /// Copies files and links of a directory. Returns true if some were refused.
@@ -85,6 +85,9 @@ impl Downloader {
         if entry.target.is_symlink() {
             let target = self.view.client().read_link_inode(entry.target).await.about(&path)?;
             make_link(&local, &target, entry.metadata.as_ref(), self.no_clobber).about(local.display())?;
+            let has_xattrs =
+                entry.metadata.iter().flat_map(xattrs::of).any(|(name, _)| !xattrs::is_of_location(&name));
+            self.transfer.lacks(&path, NotKept { xattrs: has_xattrs.into(), ..NotKept::default() });
             self.transfer.copied(0);
             return Ok(());
         }
@@ -117,9 +120,10 @@ impl Downloader {
         local: &Path,
     ) -> Result<Option<Error>> {
         let made = make_special_file(local, special, found, self.no_clobber);
-        if !made.about(local.display())? {
+        let Some(not_kept) = made.about(local.display())? else {
             return Ok(Some(Error::refused(local.display(), format!("only root can make a {special}"))));
-        }
+        };
+        self.transfer.lacks(local.display(), not_kept);
         self.transfer.copied(0);
         Ok(None)
     }
@@ -175,17 +179,19 @@ impl Downloader {
 
     fn write_batch(&self, batch: Vec<Small>) -> Writing {
         let no_clobber = self.no_clobber;
-        tokio::task::spawn_blocking(move || batch.into_iter().map(|file| file.write(no_clobber)).collect())
+        let transfer = self.transfer.clone();
+        tokio::task::spawn_blocking(move || {
+            batch.into_iter().map(|file| file.write(&transfer, no_clobber)).collect()
+        })
     }
 
     /// Waits for a batch. Returns true if some of its files were refused.
     async fn written(&self, batch: Writing) -> Result<bool> {
         let mut broken = false;
         for file in batch.await.map_err(Error::of_task)? {
-            broken |= self.transfer.run.is_refused(file.map(|(bytes, not_kept)| {
+            broken |= self.transfer.run.is_refused(file.map(|bytes| {
                 self.transfer.progress.bytes(bytes);
                 self.transfer.copied(bytes);
-                self.transfer.lacks(not_kept);
             }))?;
         }
         Ok(broken)
@@ -224,7 +230,7 @@ impl Downloader {
         if let Err(error) = file.copy_to_file(twin, &mut self.transfer.progress.counter(0, 1.0)).await {
             return Err(fetch_error(&self.transfer, path, &file, &local, error).await);
         }
-        self.transfer.lacks(Attributes::of(file.metadata()).give_to(&output).about(local.display())?);
+        self.transfer.lacks(path, Attributes::of(file.metadata()).give_to(&output).about(local.display())?);
         partial.rename(&local, self.no_clobber).about(local.display())?;
         self.transfer.copied(file.size());
         Ok(())
@@ -232,8 +238,8 @@ impl Downloader {
 }
 
 impl Small {
-    /// Writes the file. Returns its size, and the attributes that it lacks.
-    fn write(self, no_clobber: bool) -> Result<(u64, NotKept)> {
+    /// Writes the file. Returns its size.
+    fn write(self, transfer: &Transfer, no_clobber: bool) -> Result<u64> {
         let Small { local, metadata, contents } = self;
         let write = || {
             if no_clobber && local.symlink_metadata().is_ok() {
@@ -243,8 +249,9 @@ impl Small {
             let (partial, mut output) = Partial::create(&local)?;
             output.write_all(&contents)?;
             let not_kept = Attributes::of(&metadata).give_to(&output)?;
-            partial.rename(&local, no_clobber).map(|()| (contents.len() as u64, not_kept))
+            partial.rename(&local, no_clobber).map(|()| not_kept)
         };
-        write().about(local.display())
+        transfer.lacks(local.display(), write().about(local.display())?);
+        Ok(contents.len() as u64)
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn fetch_resumable(
     }
     underway.end();
     let named = match Attributes::of(file.metadata()).give_to(&output) {
-        Ok(not_kept) => partial.rename(local, no_clobber).map(|()| transfer.lacks(not_kept)),
+        Ok(not_kept) => partial.rename(local, no_clobber).map(|()| transfer.lacks(path, not_kept)),
         Err(error) => {
             partial.remove();
             Err(error)

@@ -54,6 +54,7 @@ pub(crate) fn not_kept(file: &Metadata, has_xattrs: bool) -> NotKept {
         hard_links: 0,
         xattrs: (!has_xattrs).into(),
         access: 0,
+        former_attributes: 0,
         times: (!SECONDS.contains(&file.mtime())).into(),
     }
 }
@@ -63,7 +64,8 @@ pub(crate) struct LocalPage {
     /// By name.
     pub(crate) found: Vec<LocalFile>,
     pub(crate) unreadable: Vec<Error>,
-    pub(crate) not_kept: NotKept,
+    /// The paths whose copies will lack something.
+    pub(crate) not_kept: Vec<(String, NotKept)>,
     /// The entries that are not read yet.
     pub(crate) rest: Option<ReadDir>,
 }
@@ -72,7 +74,9 @@ pub(crate) struct LocalPage {
 /// writes them, or has left them.
 pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<LocalPage> {
     let mut entries = rest.map_or_else(|| std::fs::read_dir(local), Ok)?;
-    let (mut found, mut unreadable, mut lacking) = (Vec::new(), Vec::new(), NotKept::default());
+    let mut found = Vec::new();
+    let mut unreadable = Vec::new();
+    let mut lacking = Vec::new();
     let is_copied = |entry: &std::io::Result<DirEntry>| {
         !entry.as_ref().is_ok_and(|entry| is_partial(entry.file_name().as_bytes()))
     };
@@ -82,9 +86,10 @@ pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<
             Ok(metadata) => {
                 let (path, name) = (entry.path(), Bytes::copy_from_slice(entry.file_name().as_bytes()));
                 let (xattrs, all) = xattrs::of_local(&path);
-                // Copies of links, pipes, sockets and devices have no extended attributes.
-                let has_own = metadata.is_file() || metadata.is_dir();
-                lacking += not_kept(&metadata, all && (xattrs.is_empty() || has_own));
+                let lacks = not_kept(&metadata, all);
+                if lacks != NotKept::default() {
+                    lacking.push((path.display().to_string(), lacks));
+                }
                 found.push(LocalFile { path, name, metadata, xattrs });
             }
             Err(error) => unreadable.push(Error::io(entry.path().display(), &error)),

@@ -61,15 +61,15 @@ impl Attributes {
             // Only a file that its owner may write takes extended attributes.
             is_taken(file.set_permissions(Permissions::from_mode(has.mode() & 0o777 | 0o200)))?;
         }
-        let has_xattrs = xattrs::give(file, &self.xattrs);
+        let refused = xattrs::give(file, &self.xattrs, has.is_file().then_some(self.mtime));
+        let mode = xattrs::mode_without_acl(&refused, self.mode);
         if let Some(modified) = system_time(self.mtime) {
             // File systems on libfuse 2, such as exfat-fuse, ignore a modification time that comes without an access time.
             file.set_times(FileTimes::new().set_modified(modified).set_accessed(has.accessed()?))?;
         }
-        let has_mode =
-            is_taken(file.set_permissions(Permissions::from_mode(self.mode & 0o7777 & !unsafe_bits)))?;
+        let has_mode = is_taken(file.set_permissions(Permissions::from_mode(mode & 0o7777 & !unsafe_bits)))?;
         Ok(NotKept {
-            xattrs: (!has_xattrs).into(),
+            xattrs: (!refused.is_empty()).into(),
             access: (!has_owner || !has_mode).into(),
             ..NotKept::default()
         })
@@ -92,20 +92,20 @@ pub(crate) fn check_replaceable(local: &Path, no_clobber: bool) -> std::io::Resu
     }
 }
 
-/// Makes a pipe, socket or device with the attributes of the original. It is not opened, since that may wait forever. Returns false if it
+/// Makes a pipe, socket or device with the attributes of the original. It is not opened, since that may wait forever. Returns `None` if it
 /// is a device, and this user may not make any.
 pub(crate) fn make_special_file(
     local: &Path,
     special: SpecialFile,
     original: &Metadata,
     no_clobber: bool,
-) -> std::io::Result<bool> {
+) -> std::io::Result<Option<NotKept>> {
     if local.symlink_metadata().is_ok_and(|found| found.is_dir()) {
         return Err(std::io::Error::from(Errno::ISDIR));
     }
     let partial = match Partial::create_special(local, special, original.device) {
         Err(error) if special.is_device() && error.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {
-            return Ok(false);
+            return Ok(None);
         }
         made => made?,
     };
@@ -119,10 +119,12 @@ pub(crate) fn make_special_file(
     if is_root() {
         std::os::unix::fs::chown(&path, Some(original.uid), Some(original.gid))?;
     }
-    std::fs::set_permissions(&path, Permissions::from_mode(original.mode & 0o7777))?;
+    let refused = xattrs::give_to_special(&path, xattrs::of(original));
+    let mode = xattrs::mode_without_acl(&refused, original.mode);
+    std::fs::set_permissions(&path, Permissions::from_mode(mode & 0o7777))?;
     rustix::fs::utimensat(CWD, &path, &times(original), AtFlags::empty())?;
     partial.rename(local, no_clobber)?;
-    Ok(true)
+    Ok(Some(NotKept { xattrs: (!refused.is_empty()).into(), ..NotKept::default() }))
 }
 
 /// The modification time of the original. The access time stays.

@@ -3,16 +3,22 @@
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use eggs_client::{
-    CreateOptions, Directory, NewAttributes, Replace, SMALL_FILE_BYTES_MAX, SmallFile, file_time,
+    CreateOptions, Directory, MoreAttributes, NewAttributes, Replace, SMALL_FILE_BYTES_MAX, SmallFile,
+    file_time,
 };
+use eggs_proto::InodeType;
+use eggs_proto::properties::{Permissions, Xattrs};
 use futures_util::FutureExt as _;
 
 use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
+use crate::transfer::destination::give_more;
 use crate::transfer::hard_links::{CopyName, LinkedFile};
+use crate::transfer::inherit::Carried;
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
@@ -28,9 +34,34 @@ const BATCH_ROOM: u64 = 4 * BATCH_BYTES;
 pub(crate) struct Uploader {
     pub(crate) transfer: Transfer,
     pub(crate) replace: Replace,
+    /// The directory from which all copies inherit. Unset: they are exact.
+    above: OnceLock<Permissions>,
 }
 
 impl Uploader {
+    pub(crate) fn new(transfer: Transfer, replace: Replace) -> Uploader {
+        Uploader { transfer, replace, above: OnceLock::new() }
+    }
+
+    /// Lets the copies inherit from the existing directory in which they begin.
+    pub(crate) async fn inherit_from(&self, directory: &Directory) -> eggs_client::Result<()> {
+        if self.above.get().is_none() {
+            let found = self.transfer.client().stat_inode(directory.inode()).await?;
+            self.above.get_or_init(|| found.permissions());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> Carried {
+        let exact = Carried { attributes: attributes_of(local), more: xattrs::more(xattrs) };
+        match self.above.get() {
+            Some(above) if local.is_dir() => exact.below(above, InodeType::Directory),
+            Some(above) if local.is_symlink() => exact.below(above, InodeType::Symlink),
+            Some(above) => exact.below(above, InodeType::File),
+            None => exact,
+        }
+    }
+
     /// Copies files of one directory. Returns true if some were refused.
     pub(crate) async fn put_files(
         &self,
@@ -73,15 +104,18 @@ impl Uploader {
         path: &ClusterPath,
         file: LocalFile,
     ) -> Result {
-        let options = self.options(&file);
+        let (options, more) = self.options(&file);
         let made = match special_file(&file.metadata) {
-            Some((special, device)) => directory.mknod(&file.name, special, device, &options).await.map(drop),
+            Some((special, device)) => {
+                directory.mknod(&file.name, special, device, &options).await.map(|made| made.inode)
+            }
             None => {
                 let target = std::fs::read_link(&file.path).about(file.path.display())?;
-                directory.symlink(&file.name, target.as_os_str().as_bytes(), &options).await.map(drop)
+                directory.symlink(&file.name, target.as_os_str().as_bytes(), &options).await
             }
         };
-        made.map_err(|error| Error::of(path.join(&file.name), error))?;
+        let path = path.join(&file.name);
+        give_more(self.transfer.client(), made.about(&path)?, more).await.about(&path)?;
         self.transfer.copied(0);
         Ok(())
     }
@@ -97,14 +131,15 @@ impl Uploader {
         let opened = File::open(&file.path).about(file.path.display())?;
         let to = path.join(&file.name);
         let stored = (file.metadata.blocks() * 512) as f64 / file.metadata.len().max(1) as f64;
+        let (options, more) = self.options(&file);
         let sending = Sending {
             transfer: &self.transfer,
             source: Original::Local(&file, opened),
             directory,
             name: &file.name,
             to: &to,
-            options: self.options(&file),
-            more: xattrs::more(&file.xattrs),
+            options,
+            more,
             share: stored.min(1.0),
         };
         sending.run().await?;
@@ -128,7 +163,7 @@ impl Uploader {
         for (contents, file) in batch {
             match contents {
                 Ok(Some(contents)) => {
-                    let (attributes, more) = (self.options(&file).attributes, xattrs::more(&file.xattrs));
+                    let (CreateOptions { attributes, .. }, more) = self.options(&file);
                     ready.push((
                         SmallFile { name: file.name, contents, attributes, replace: self.replace },
                         more,
@@ -155,11 +190,12 @@ impl Uploader {
         if refused { Err(Error::incomplete()) } else { Ok(()) }
     }
 
-    fn options(&self, file: &LocalFile) -> CreateOptions {
+    fn options(&self, file: &LocalFile) -> (CreateOptions, MoreAttributes) {
+        let Carried { attributes, more } = self.carried(&file.metadata, &file.xattrs);
         let mtime = file.metadata.modified().ok().map(file_time);
-        let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..attributes_of(&file.metadata) };
+        let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..attributes };
         let size_hint = file.metadata.is_file().then_some(file.metadata.len());
-        CreateOptions { attributes: Some(attributes), replace: self.replace, size_hint }
+        (CreateOptions { attributes: Some(attributes), replace: self.replace, size_hint }, more)
     }
 }
 
@@ -183,6 +219,6 @@ fn batches(files: Vec<LocalFile>) -> Vec<Vec<LocalFile>> {
 }
 
 /// The copy has the same owner and permissions.
-pub(crate) fn attributes_of(local: &Metadata) -> NewAttributes {
+fn attributes_of(local: &Metadata) -> NewAttributes {
     NewAttributes { mode: local.mode() & 0o7777, uid: local.uid(), gid: local.gid(), mtime: None }
 }

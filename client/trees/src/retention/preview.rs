@@ -157,7 +157,7 @@ impl Preview {
             }
             for (mut entry, mut verdict) in judged {
                 if verdict == Verdict::Goes {
-                    verdict = self.retention.released(&mut entry).await.about(&node.path)?;
+                    verdict = self.retention.released(node.inode, &mut entry).await.about(&node.path)?;
                 }
                 self.judged(node, entry, verdict, children)?;
             }

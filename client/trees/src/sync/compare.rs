@@ -1,7 +1,7 @@
 //! The attributes that are compared. A directory of the destination is remembered as a few numbers for each name,
 //! however long that is.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::io::Read as _;
@@ -13,7 +13,8 @@ use eggs_client::{Metadata, file_time};
 use eggs_proto::{Device, InodeType, SpecialFile, Time};
 
 use crate::local::special_file;
-use crate::xattrs::{self, Xattrs};
+use crate::transfer::hard_links::FileId;
+use crate::xattrs::{self, Mirrored, Xattrs};
 
 const READ_BYTES: usize = 1 << 20;
 const SECOND: i64 = 1_000_000_000;
@@ -51,6 +52,8 @@ pub(crate) struct State {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) xattrs: Xattrs,
+    pub(crate) file: FileId,
+    has_other_names: bool,
 }
 
 impl State {
@@ -63,7 +66,9 @@ impl State {
         };
         let &Metadata { size, mtime, mode, uid, gid, crc, .. } = found;
         let (crc, mode, xattrs) = (crc.filter(|_| kind.has_contents()), mode & 0o7777, xattrs::of(found));
-        State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs }
+        let file = FileId::of(found);
+        let has_other_names = found.links() > 1;
+        State { kind, size, mtime, time_step: 1, crc, mode, uid, gid, xattrs, file, has_other_names }
     }
 
     pub(crate) fn local(found: &std::fs::Metadata, xattrs: Xattrs) -> State {
@@ -85,6 +90,8 @@ impl State {
             mode: found.mode() & 0o7777,
             uid: found.uid(),
             gid: found.gid(),
+            file: FileId::of_local(found),
+            has_other_names: !found.is_dir() && found.nlink() > 1,
             xattrs,
         }
     }
@@ -132,7 +139,7 @@ pub(crate) fn crc_of(path: &Path, is_link: bool) -> std::io::Result<u32> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Difference {
     None,
-    /// Permissions, owners, users' extended attributes that the source has, and of directories the time.
+    /// Permissions, owners, extended attributes, and of directories the time.
     Attributes,
     Contents,
     Missing,
@@ -153,6 +160,7 @@ pub(crate) struct Fingerprints {
     /// Only root may give files away, or make programs that run as another user.
     keeps_owners: bool,
     compares_contents: bool,
+    mirrored: Mirrored,
     /// The coarsest step that all times in the directory are multiples of.
     time_step: i64,
     /// The directory is in the cluster, which knows the checksums of its files.
@@ -162,11 +170,16 @@ pub(crate) struct Fingerprints {
     others: HashSet<u64>,
     contents: HashSet<u64>,
     attributes: HashSet<u64>,
+    linked: HashMap<u64, FileId>,
 }
 
 impl Fingerprints {
     pub(crate) fn new(keeps_owners: bool, compares_contents: bool) -> Fingerprints {
         Fingerprints { keeps_owners, compares_contents, time_step: TIME_STEPS[0], ..Fingerprints::default() }
+    }
+
+    pub(crate) fn mirroring(self, mirrored: Mirrored) -> Fingerprints {
+        Fingerprints { mirrored, ..self }
     }
 
     pub(crate) fn add(&mut self, name: &[u8], state: &State) {
@@ -181,6 +194,14 @@ impl Fingerprints {
         self.attributes.insert(self.attributes_of(name, state));
         let xattrs: Vec<u64> = self.xattrs_of(name, state).collect();
         self.attributes.extend(xattrs);
+        if state.has_other_names {
+            self.linked.insert(self.hasher.hash_one(name), state.file);
+        }
+    }
+
+    /// The file with this name, if it has other names, too.
+    pub(crate) fn linked(&self, name: &[u8]) -> Option<FileId> {
+        self.linked.get(&self.hasher.hash_one(name)).copied()
     }
 
     fn contents_of(&self, name: &[u8], state: &State, stamp: &Stamp) -> u64 {
@@ -188,22 +209,20 @@ impl Fingerprints {
         self.hasher.hash_one((name, state.kind, size, stamp))
     }
 
-    /// Links have no attributes of their own.
+    /// A number for all that must be equal at both ends. The mode of a link means nothing.
     fn attributes_of(&self, name: &[u8], state: &State) -> u64 {
-        let attributes = match (state.kind, self.keeps_owners) {
-            (Kind::Link, _) => None,
-            (_, true) => Some((state.mode, state.uid, state.gid)),
-            (_, false) => Some((state.mode & 0o1777, 0, 0)),
-        };
-        self.hasher.hash_one((name, attributes))
+        let mode = if self.keeps_owners { state.mode } else { state.mode & 0o1777 };
+        let owner = self.keeps_owners.then_some((state.uid, state.gid));
+        let mirrored = Vec::from_iter(state.xattrs.iter().filter(|(xattr, _)| self.mirrored.includes(xattr)));
+        self.hasher.hash_one((name, (!state.is_link()).then_some(mode), owner, mirrored))
     }
 
-    /// A number for each extended attribute of users, since the destination may have more of them than the source.
+    /// A number for each extended attribute that this user can copy, since the destination may have more of them than the source.
     fn xattrs_of(&self, name: &[u8], state: &State) -> impl Iterator<Item = u64> {
-        let has_own = state.kind != Kind::Link && !state.is_special();
-        // Access lists may be inherited from the directory above.
-        let of_user = state.xattrs.iter().filter(move |(xattr, _)| has_own && xattrs::is_of_user(xattr));
-        of_user.map(move |xattr| self.hasher.hash_one((name, xattr)))
+        // A local link gets none.
+        let has_own = !state.is_link() || self.has_crcs;
+        let kept = state.xattrs.iter().filter(move |(xattr, _)| has_own && xattrs::is_kept(xattr));
+        kept.map(move |xattr| self.hasher.hash_one((name, xattr)))
     }
 
     fn has(&self, name: &[u8], source: &State, stamp: &Stamp) -> bool {
@@ -247,8 +266,8 @@ impl Fingerprints {
             && self.xattrs_of(name, source).all(|xattr| self.attributes.contains(&xattr));
         match (same, attributes) {
             (true, true) => Difference::None,
-            // A special file is made again, since it cannot be opened to set its attributes.
-            _ if source.is_special() => Difference::Contents,
+            // A link or special file is made again, since it cannot be opened to set its attributes.
+            _ if source.is_special() || source.is_link() => Difference::Contents,
             (false, _) if !source.is_directory() => Difference::Contents,
             _ => Difference::Attributes,
         }
@@ -267,7 +286,19 @@ mod tests {
 
     fn file(size: u64, mtime: u64) -> State {
         let (kind, mtime, xattrs) = (Kind::File, Time(mtime), Xattrs::new());
-        State { kind, size, mtime, time_step: 1, crc: None, mode: 0o644, uid: 1, gid: 1, xattrs }
+        State {
+            kind,
+            size,
+            mtime,
+            time_step: 1,
+            crc: None,
+            mode: 0o644,
+            uid: 1,
+            gid: 1,
+            xattrs,
+            file: FileId::default(),
+            has_other_names: false,
+        }
     }
 
     #[test]
@@ -278,9 +309,9 @@ mod tests {
         there.add(b"d", &State { kind: Kind::Directory, ..file(4096, 5) });
         let pipe = |mode, mtime| {
             let kind = Kind::Special(SpecialFile::Fifo, Device::default());
-            State { kind, mode, xattrs: marked("user.a"), ..file(0, mtime) }
+            State { kind, mode, ..file(0, mtime) }
         };
-        there.add(b"pipe", &State { xattrs: Xattrs::new(), ..pipe(0o600, 5) });
+        there.add(b"pipe", &pipe(0o600, 5));
         let more = [marked("user.a"), marked("user.b")].concat();
         there.add(b"marked", &State { xattrs: more, ..file(3, 5) });
         for (name, state, difference) in [
@@ -290,7 +321,7 @@ mod tests {
             (b"a", State { mode: 0o600, ..file(3, 1_500_000_001) }, Difference::Attributes),
             (b"a", State { uid: 2, ..file(3, 1_500_000_001) }, Difference::Attributes),
             (b"a", State { xattrs: marked("user.a"), ..file(3, 1_500_000_001) }, Difference::Attributes),
-            (b"a", State { xattrs: marked("trusted.a"), ..file(3, 1_500_000_001) }, Difference::None),
+            (b"a", State { xattrs: marked("security.selinux"), ..file(3, 1_500_000_001) }, Difference::None),
             (b"marked", file(3, 5), Difference::None),
             (b"marked", State { xattrs: marked("user.b"), ..file(3, 5) }, Difference::None),
             (b"marked", State { xattrs: marked("user.c"), ..file(3, 5) }, Difference::Attributes),

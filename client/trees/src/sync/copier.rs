@@ -6,8 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, NewAttributes, Refusal, Replace, View};
-use eggs_proto::{InodeId, Time};
+use eggs_client::{Metadata, NewAttributes, Refusal, Replace, View};
+use eggs_proto::Time;
 
 use super::compare::{Difference, Fingerprints, State, crc_of};
 use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
@@ -19,9 +19,10 @@ use crate::local::leftovers::{make_or_tidy, remove_unused};
 use crate::local::write::Attributes;
 use crate::put::files::Uploader;
 use crate::remove::remove_tree;
-use crate::transfer::destination::make_or_find;
+use crate::transfer::destination::{make_or_find, update};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::{Transfer, blocking};
+use crate::xattrs::Mirrored;
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
 
 /// Copies with the code of `put`, `get` and `copy`.
@@ -33,17 +34,25 @@ pub(crate) struct Copier {
     copy: CopyTree,
     keeps_owners: bool,
     checksum: bool,
+    mirrored: Mirrored,
 }
 
 impl Copier {
-    pub(crate) fn new(transfer: &Transfer, view: &View, keeps_owners: bool, checksum: bool) -> Copier {
+    pub(crate) fn new(
+        transfer: &Transfer,
+        view: &View,
+        keeps_owners: bool,
+        checksum: bool,
+        mirrored: Mirrored,
+    ) -> Copier {
         Copier {
             transfer: transfer.clone(),
-            put: Uploader { transfer: transfer.clone(), replace: Replace::File },
+            put: Uploader::new(transfer.clone(), Replace::File),
             get: Downloader { transfer: transfer.clone(), view: view.clone(), no_clobber: false },
             copy: CopyTree::exact(transfer.clone(), view, Replace::File),
             keeps_owners,
             checksum,
+            mirrored,
         }
     }
 
@@ -86,14 +95,14 @@ impl Copier {
                 self.transfer.client().stat(path.as_bytes()).await.ok().map(|found| State::of(&found))
             }
         };
-        let mut there = Fingerprints::new(self.keeps_owners, self.checksum);
+        let mut there = Fingerprints::new(self.keeps_owners, self.checksum).mirroring(self.mirrored);
         found.inspect(|found| there.add(b"", found));
         there.difference(b"", state, None) == Difference::None
     }
 
     /// The contents of a directory that is written.
     pub(crate) async fn list(&self, to: &WriteEnd) -> Result<Fingerprints> {
-        let mut there = Fingerprints::new(self.keeps_owners, self.checksum);
+        let mut there = Fingerprints::new(self.keeps_owners, self.checksum).mirroring(self.mirrored);
         let Some(mut reader) = self.read(to) else { return Ok(there) };
         while let Some(page) = reader.next().await? {
             page.items.iter().for_each(|item| there.add(&item.name, &item.state));
@@ -123,24 +132,35 @@ impl Copier {
         Ok(crc.map_or_else(|| there.has_crc(&item.name, &item.state, read), |crc| crc == read))
     }
 
-    /// Whether a file that has the contents of `item` must be replaced: by a hard link, or because its new attributes would reach other names.
-    pub(crate) async fn has_wrong_links(&self, to: &WriteEnd, item: &Item, gets_attributes: bool) -> bool {
+    /// Whether a file that has the contents of `item` must be replaced, to make a hard link or to split one.
+    ///
+    /// Links to names outside the copy stay, as between backups made with `cp -al`. A file that has one name in the source loses them
+    /// if its new attributes would reach them, or if a past state is restored within the cluster.
+    pub(crate) async fn has_wrong_links(
+        &self,
+        to: &WriteEnd,
+        there: &Fingerprints,
+        item: &Item,
+        difference: Difference,
+    ) -> bool {
         let original = match &item.source {
             Origin::Local(file) => LinkedFile::of_local(&file.metadata),
             Origin::Cluster(entry) => LinkedFile::of_entry(entry),
         };
-        if original.is_none() && !gets_attributes {
-            return false;
+        if let Some(existing) = there.linked(&item.name) {
+            let restores = !self.get.view.time().is_unset() && matches!(to, WriteEnd::Cluster(..));
+            let must_be_alone = original.is_none() && (restores || difference == Difference::Attributes);
+            if must_be_alone || !self.transfer.claim(existing, item.state.file) {
+                return true;
+            }
         }
+        let Some(original) = original else { return false };
         let name = match to {
             WriteEnd::Local(path) => CopyName::Local(path.join(OsStr::from_bytes(&item.name))),
             WriteEnd::Cluster(directory, _) => CopyName::in_cluster(directory, &item.name),
             WriteEnd::Nothing | WriteEnd::Named(..) => return false,
         };
-        match original {
-            Some(original) => self.transfer.lacks_link(original, name).await,
-            None => name.has_other_names().await,
-        }
+        self.transfer.lacks_link(original, name).await
     }
 
     /// Lets its owner write into a local directory; [`Copier::finish`] gives it its permissions back.
@@ -203,7 +223,7 @@ impl Copier {
         }
     }
 
-    /// Sets only permissions and owners. Returns false if that changes nothing, as on disks that keep neither.
+    /// Sets only attributes. Returns false if that changes nothing, as on disks that keep none.
     pub(crate) async fn give(&self, to: &WriteEnd, item: &Item) -> Result<bool> {
         match to {
             WriteEnd::Local(path) => {
@@ -219,7 +239,7 @@ impl Copier {
             WriteEnd::Cluster(directory, path) => {
                 let path = path.join(&item.name);
                 let found = directory.lookup(&item.name).await.about(&path)?;
-                self.set(found.inode, &path, &item.state, None).await.map(|()| true)
+                self.set(&found.metadata, &path, &item.state, None).await.map(|()| true)
             }
             WriteEnd::Nothing | WriteEnd::Named(..) => Ok(false),
         }
@@ -227,32 +247,34 @@ impl Copier {
 
     /// Sets the attributes of a directory whose contents are complete.
     pub(crate) async fn finish(&self, to: &WriteEnd, state: &State) -> Result {
-        match self.arrive(to, None).await? {
-            WriteEnd::Local(path) => self.give_to(&path, state),
-            WriteEnd::Cluster(directory, path) => {
-                let mtime = Some(state.mtime).filter(|mtime| !mtime.is_unset());
-                self.set(directory.inode(), &path, state, mtime).await
+        let (found, path) = match to {
+            WriteEnd::Nothing | WriteEnd::Local(_) => {
+                let WriteEnd::Local(path) = self.arrive(to, None).await? else { return Ok(()) };
+                return self.give_to(&path, state);
             }
-            WriteEnd::Nothing | WriteEnd::Named(..) => Ok(()),
-        }
+            WriteEnd::Cluster(directory, path) => {
+                (self.transfer.client().stat_inode(directory.inode()).await, path)
+            }
+            WriteEnd::Named(parent, path) => {
+                (parent.lookup(path.name().unwrap_or_default()).await.map(|found| found.metadata), path)
+            }
+        };
+        let Some(found) = unless_missing(found).about(path)?.filter(Metadata::is_directory) else {
+            return Ok(());
+        };
+        self.set(&found, path, state, Some(state.mtime).filter(|mtime| !mtime.is_unset())).await
     }
 
-    async fn set(&self, inode: InodeId, path: &ClusterPath, state: &State, mtime: Option<Time>) -> Result {
-        let changes = AttributeChanges {
-            mode: Some(state.mode),
-            uid: Some(state.uid),
-            gid: Some(state.gid),
-            mtime,
-            set_xattrs: state.xattrs.clone(),
-            ..AttributeChanges::default()
-        };
-        self.transfer.client().set_attributes_inode(inode, changes).await.about(path)
+    async fn set(&self, found: &Metadata, path: &ClusterPath, state: &State, mtime: Option<Time>) -> Result {
+        let &State { mode, uid, gid, .. } = state;
+        let attributes = NewAttributes { mode, uid, gid, mtime: mtime.map(|time| time.0) };
+        update(self.transfer.client(), found, attributes, &state.xattrs, self.mirrored).await.about(path)
     }
 
     fn give_to(&self, path: &Path, state: &State) -> Result {
         let &State { mode, uid, gid, mtime, .. } = state;
         let attributes = Attributes { mode, uid, gid, mtime, xattrs: state.xattrs.clone() };
-        self.transfer.lacks(attributes.give_to_path(path).about(path.display())?);
+        self.transfer.lacks(path.display(), attributes.give_to_path(path).about(path.display())?);
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ends::WriteEnd;
+use super::rollback;
 use super::visit::{Removal, SyncTree};
 use crate::walk::{self, Entered, Visitor};
 use crate::{Result, SyncChange, TreePath};
@@ -32,8 +33,9 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
         syncer.summary.lock().removed += files.len() as u64;
         copier.remove_files(&to, files).await?;
         for name in directories {
-            // If nothing is excluded, the whole directory can go.
-            let whole = syncer.options.exclude.is_empty() && copier.remove_whole(&to, &name).await?;
+            let may_keep_some = !syncer.options.exclude.is_empty()
+                || syncer.is_rollback && rollback::has_settings(run.client(), &to, &name).await?;
+            let whole = !may_keep_some && copier.remove_whole(&to, &name).await?;
             if !whole {
                 let (above, path) = (to.clone(), path.join(&name));
                 let directory = Node { above, path, name, kept: false };
@@ -47,7 +49,7 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
     Ok(())
 }
 
-/// Removes a directory, except excluded entries and the directories that hold them.
+/// Removes a directory, except excluded entries, what a rollback keeps, and the directories that hold them.
 struct RemoveExcept(Arc<SyncTree>);
 
 struct Node {
@@ -65,6 +67,7 @@ impl Visitor for RemoveExcept {
         let to = copier.arrive(&node.above.below(&node.name), None).await?;
         let Some(mut reader) = copier.read(&to) else { return Ok(()) };
         copier.open_up(&to)?;
+        node.kept = self.0.is_rollback && rollback::keeps_directory(&copier.transfer.run, &to).await?;
         while let Some(page) = reader.next().await? {
             entered.broken |= page.broken;
             let mut files = Vec::new();

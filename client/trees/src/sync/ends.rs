@@ -125,6 +125,7 @@ pub(crate) struct Item {
     pub(crate) name: Bytes,
     pub(crate) state: State,
     pub(crate) source: Origin,
+    pub(crate) is_placeholder: bool,
 }
 
 pub(crate) enum Origin {
@@ -257,7 +258,7 @@ pub(crate) struct Page {
     pub(crate) items: Vec<Item>,
     /// Something could not be read, and that was reported.
     pub(crate) broken: bool,
-    pub(crate) not_kept: NotKept,
+    pub(crate) not_kept: Vec<(String, NotKept)>,
 }
 
 impl PageReader {
@@ -282,6 +283,7 @@ impl PageReader {
                 if page.is_none() && !broken {
                     return Ok(None);
                 }
+                let mut not_kept = Vec::new();
                 for entry in page.into_iter().flatten() {
                     let Some(found) = &entry.metadata else {
                         // Now it was removed since it was listed. In the past it was there, and was purged after it
@@ -293,13 +295,23 @@ impl PageReader {
                         }
                         continue;
                     };
+                    if found.is_later {
+                        let lacks = NotKept { former_attributes: 1, ..NotKept::default() };
+                        not_kept.push((path.join(&entry.name).to_string(), lacks));
+                    }
                     // Its name may not be valid for a local file.
                     if eggs_proto::names::validate(&entry.name).is_ok() {
                         let state = State::of(found);
-                        items.push(Item { name: entry.name.clone(), state, source: Origin::Cluster(entry) });
+                        let is_placeholder = listing.is_placeholder(entry.target);
+                        items.push(Item {
+                            name: entry.name.clone(),
+                            state,
+                            source: Origin::Cluster(entry),
+                            is_placeholder,
+                        });
                     }
                 }
-                Ok(Some(Page { items, broken, not_kept: NotKept::default() }))
+                Ok(Some(Page { items, broken, not_kept }))
             }
             Cursor::Local(path, rest, open) => {
                 let (directory, taken) = (path.clone(), rest.take());
@@ -318,6 +330,7 @@ impl PageReader {
                     name: file.name.clone(),
                     state: State::local(&file.metadata, file.xattrs.clone()),
                     source: Origin::Local(file),
+                    is_placeholder: false,
                 });
                 Ok(Some(Page { items: items.collect(), broken, not_kept: page.not_kept }))
             }

@@ -8,6 +8,7 @@ use eggs_glob::Pattern;
 use eggs_proto::Time;
 
 use crate::options::options;
+use crate::placeholders::is_uploads;
 use crate::{ClusterPath, Error, Result, TreePath};
 
 options! {
@@ -51,7 +52,7 @@ impl SyncOptions {
 
     pub(crate) fn leaves_out(&self, above: &TreePath, name: &[u8], is_directory: bool) -> bool {
         let any = |rules: &[SyncPattern]| rules.iter().any(|rule| rule.matches(above, name, is_directory));
-        any(&self.exclude) && !any(&self.include)
+        is_uploads(name, is_directory) || any(&self.exclude) && !any(&self.include)
     }
 
     /// Whether a directory below the ends, or one on the way to it, is left out.

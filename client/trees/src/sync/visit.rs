@@ -12,16 +12,19 @@ use super::compare::{Difference, Fingerprints, State};
 use super::copier::Copier;
 use super::ends::{Item, ReadEnd, WriteEnd};
 use super::options::SyncOptions;
+use super::rollback;
 use crate::local::partial::is_partial;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
-use crate::{Event, Result, SyncChange, Synced, TreePath, local};
+use crate::{Event, Result, SyncChange, Synced, TreePath, local, placeholders};
 
 pub(crate) struct SyncTree {
     pub(crate) options: SyncOptions,
     pub(crate) copier: Copier,
     /// The local file system that the copy stays in, if it must stay in one.
     pub(crate) device: Option<u64>,
+    /// The source is the history of the destination.
+    pub(crate) is_rollback: bool,
     /// Its `copied` is what a dry run would copy. In other runs, the [`Transfer`] counts what was copied.
     pub(crate) summary: Mutex<Synced>,
     /// The source has an entry.
@@ -109,6 +112,12 @@ impl SyncTree {
         let Transfer { run, progress, .. } = &self.copier.transfer;
         let (mut copied, mut given, mut broken) = (Vec::new(), Vec::new(), false);
         for item in page {
+            if item.is_placeholder
+                && let ReadEnd::Cluster(_, directory) = &node.from
+            {
+                placeholders::report_left_out(run, directory.join(&item.name))?;
+                continue;
+            }
             progress.comparing(|| node.path.join(&item.name).to_string().trim_start_matches('/').to_owned());
             let same = match there.may_be_same(&item.name, &item.state) {
                 false => None,
@@ -122,7 +131,7 @@ impl SyncTree {
             };
             let mut difference = there.difference(&item.name, &item.state, same);
             if matches!(difference, Difference::None | Difference::Attributes)
-                && self.copier.has_wrong_links(to, &item, difference == Difference::Attributes).await
+                && self.copier.has_wrong_links(to, there, &item, difference).await
             {
                 difference = Difference::Contents;
             }
@@ -197,6 +206,9 @@ impl Visitor for SyncTree {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
+        if self.is_rollback && !node.is_same && !self.options.dry_run {
+            rollback::undelete_directory(self.copier.transfer.client(), &node.to, self.options.at).await?;
+        }
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
         let mut names = HashSet::new();
         // The source itself may be a link to its file system.
@@ -208,7 +220,9 @@ impl Visitor for SyncTree {
         let mut source = self.copier.read_source(&node.from);
         while let Some(page) = source.next().await? {
             entered.broken |= page.broken;
-            self.copier.transfer.lacks(page.not_kept);
+            for (path, lacks) in page.not_kept {
+                self.copier.transfer.lacks(path, lacks);
+            }
             self.has_entries.fetch_or(!page.items.is_empty(), Relaxed);
             let mut files = Vec::new();
             for item in page.items {

@@ -1,9 +1,12 @@
 //! Finds and makes the places in the cluster that copies go to.
 
-use eggs_client::{Client, Directory, MoreAttributes, NewAttributes, Replace};
+use eggs_client::{
+    AttributeChanges, Client, ClientError, Directory, Metadata, MoreAttributes, NewAttributes, Replace,
+};
 use eggs_proto::{InodeId, Time};
 
 use crate::path::behind_links;
+use crate::xattrs::{self, Mirrored, Xattrs};
 use crate::{ClusterPath, Result};
 
 pub(crate) const INTO_ITSELF: &str = "cannot copy a directory into itself";
@@ -30,15 +33,66 @@ pub(crate) async fn make_or_find(
     more: MoreAttributes,
 ) -> eggs_client::Result<Directory> {
     match parent.mkdir_with(name, Some(attributes), more).await {
-        // A link is not followed, because its target is elsewhere.
-        Err(error) if error.is_exists() => match parent.lookup(name).await?.inode.is_symlink() {
-            true => Err(error),
-            false => parent.directory(name).await,
-        },
-        // It may be an area, which its users cannot make.
-        Err(error) if error.is_outside_grants() => parent.directory(name).await.or(Err(error)),
+        Err(error) => find_instead(parent, name, error).await,
         made => made,
     }
+}
+
+/// As [`make_or_find`], but an existing directory gets the attributes, too.
+pub(crate) async fn make_or_update(
+    client: &Client,
+    parent: &Directory,
+    name: &[u8],
+    attributes: NewAttributes,
+    more: MoreAttributes,
+    mirrored: Mirrored,
+) -> eggs_client::Result<Directory> {
+    let directory = match parent.mkdir_with(name, Some(attributes), more.clone()).await {
+        Err(error) => find_instead(parent, name, error).await?,
+        made => return made,
+    };
+    let found = client.stat_inode(directory.inode()).await?;
+    update(client, &found, attributes, &more.xattrs, mirrored).await?;
+    Ok(directory)
+}
+
+/// The directory that could not be made because of `error`.
+async fn find_instead(parent: &Directory, name: &[u8], error: ClientError) -> eggs_client::Result<Directory> {
+    // It may be an area, which its users cannot make.
+    if error.is_outside_grants() {
+        return parent.directory(name).await.or(Err(error));
+    }
+    // A link is not followed, because its target is elsewhere.
+    if !error.is_exists() || parent.lookup(name).await?.inode.is_symlink() {
+        return Err(error);
+    }
+    parent.directory(name).await
+}
+
+/// Gives an existing copy the attributes of its original.
+pub(crate) async fn update(
+    client: &Client,
+    found: &Metadata,
+    attributes: NewAttributes,
+    xattrs: &Xattrs,
+    mirrored: Mirrored,
+) -> eggs_client::Result<()> {
+    let Some(changes) = xattrs::changes(found, attributes, xattrs, mirrored) else { return Ok(()) };
+    client.set_attributes_inode(found.inode, changes).await
+}
+
+/// Gives a new link, pipe, socket or device what it could not get with its name.
+pub(crate) async fn give_more(
+    client: &Client,
+    made: InodeId,
+    more: MoreAttributes,
+) -> eggs_client::Result<()> {
+    if more == MoreAttributes::default() {
+        return Ok(());
+    }
+    let changes =
+        AttributeChanges { atime: more.atime, set_xattrs: more.xattrs, ..AttributeChanges::default() };
+    client.set_attributes_inode(made, changes).await
 }
 
 /// Whether `directory` is `above`, or somewhere in it.

@@ -24,8 +24,8 @@ use crate::local::write::check_replaceable;
 const FILES_MAX: usize = 1 << 20;
 
 /// Device and inode number of a local file, or version and identity of one in the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct FileId(u64, u64);
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) struct FileId(u64, u64);
 
 /// A file with several names that is copied. During a copy a local file may be rewritten, or leave its number to another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,18 +39,14 @@ impl LinkedFile {
     /// `None`: the file has one name. So for the others.
     pub(crate) fn of_local(file: &std::fs::Metadata) -> Option<LinkedFile> {
         (file.nlink() > 1).then(|| LinkedFile {
-            file: FileId(file.dev(), file.ino()),
+            file: FileId::of_local(file),
             size: file.len(),
             modified: file.modified().ok(),
         })
     }
 
     pub(crate) fn of(file: &Metadata) -> Option<LinkedFile> {
-        (file.links() > 1).then_some(LinkedFile {
-            file: FileId(file.inode.0, file.identity),
-            size: file.size,
-            modified: None,
-        })
+        (file.links() > 1).then_some(LinkedFile { file: FileId::of(file), size: file.size, modified: None })
     }
 
     pub(crate) fn of_entry(entry: &Entry) -> Option<LinkedFile> {
@@ -59,8 +55,16 @@ impl LinkedFile {
 }
 
 impl FileId {
+    pub(crate) fn of(file: &Metadata) -> FileId {
+        FileId(file.inode.0, file.identity)
+    }
+
+    pub(crate) fn of_local(file: &std::fs::Metadata) -> FileId {
+        FileId(file.dev(), file.ino())
+    }
+
     fn at(path: &Path) -> Option<FileId> {
-        path.symlink_metadata().ok().map(|file| FileId(file.dev(), file.ino()))
+        path.symlink_metadata().ok().map(|file| FileId::of_local(&file))
     }
 }
 
@@ -75,15 +79,6 @@ impl CopyName {
     /// The name is copied, since it may be part of a whole page.
     pub(crate) fn in_cluster(directory: &Directory, name: &[u8]) -> CopyName {
         CopyName::Cluster(directory.clone(), Bytes::copy_from_slice(name))
-    }
-
-    pub(crate) async fn has_other_names(&self) -> bool {
-        match self {
-            CopyName::Local(path) => path.symlink_metadata().is_ok_and(|file| file.nlink() > 1),
-            CopyName::Cluster(directory, name) => {
-                directory.lookup(name).await.is_ok_and(|found| found.metadata.links() > 1)
-            }
-        }
     }
 
     async fn file(&self) -> Option<FileId> {
@@ -103,6 +98,8 @@ type First = tokio::sync::Mutex<Option<(CopyName, FileId)>>;
 pub(crate) struct HardLinks {
     /// By the original.
     firsts: Mutex<HashMap<LinkedFile, Arc<First>>>,
+    /// Files with several names that the destination had already, and the original of which each stays the copy.
+    claims: Mutex<HashMap<FileId, FileId>>,
     /// The local disk has no hard links.
     are_unsupported: AtomicBool,
 }
@@ -171,6 +168,13 @@ impl Transfer {
             }
         }
         copy.await.map(|()| self.summary().not_kept.hard_links += 1)
+    }
+
+    /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one original only.
+    pub(crate) fn claim(&self, existing: FileId, original: FileId) -> bool {
+        let mut claims = self.hard_links.claims.lock();
+        let has_room = claims.len() < FILES_MAX || claims.contains_key(&existing);
+        !has_room || *claims.entry(existing).or_insert(original) == original
     }
 
     /// Notes that `to` has the contents of `original` already. Returns whether it must become a link to another copy all the same.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use eggs_client::{ClientError, Death, Entry, ListOptions, Metadata, Refusal};
 use eggs_proto::names::ANCHORED;
+use eggs_proto::settings::Setting;
 use eggs_proto::{InodeId, Time};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -160,8 +161,30 @@ impl UndeleteTree {
         }
     }
 
+    /// Refuses to displace a directory whose settings would end with it (ADR 0058).
+    async fn check_settings(&self, node: &Node) -> Result {
+        let client = self.run.client();
+        let there = client.names_in(node.directory, "").about(&node.path)?.lookup(node.name()).await;
+        let there = unless_missing(there).about(&node.path)?;
+        let Some(there) = there.filter(|there| there.inode.is_directory()) else { return Ok(()) };
+        let would_end = |setting: &Setting| match setting {
+            // A tree that `publish` has replaced has kept its own.
+            Setting::Quota | Setting::Policies => !there.metadata.replaces(node.inode),
+            Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => true,
+            // These are found by their path, too.
+            Setting::Snapshots | Setting::Mount => false,
+        };
+        let settings = client.settings_in_tree(there.inode).await.about(&node.path)?;
+        let Some(ended) = settings.into_iter().find(would_end).map(Setting::name) else { return Ok(()) };
+        let why = format!(
+            "replacing it would end the {ended} of a directory; undelete to another path, and publish that"
+        );
+        Err(Error::refused(&node.path, why))
+    }
+
     /// Removes what has the name now.
     async fn remove(&self, node: &Node) -> Result {
+        self.check_settings(node).await?;
         self.run.report(Event::Displaced { path: &node.path, inode: node.inode })?;
         if self.dry_run {
             return Ok(());

@@ -2,14 +2,37 @@
 
 use std::time::Duration;
 
-use eggs_client::{Came, PublishError};
+use eggs_client::{Came, Client, PublishError};
 use eggs_proto::Time;
 use eggs_trees::policy::{self, PolicyChange};
 use eggs_trees::{
-    ErrorKind, Hint, KeptUntil, PurgeOnly, PurgeOptions, RemoveOptions, SnapshotOf, SnapshotOptions,
+    ErrorKind, Hint, KeptUntil, PurgeOnly, PurgeOptions, RemoveOptions, SnapshotOf, SnapshotOptions, Trees,
 };
 
 use crate::{World, path};
+
+/// GC-14. Each round but the first begins just after this client has read the snapshots.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_spares_the_snapshot_that_another_client_has_just_made() {
+    let world = World::start().await;
+    let client = &world.client;
+    let other = Trees::new(&Client::connect(client.options().clone()).await.unwrap());
+    let files = ["/a/f", "/b/f", "/c/f"];
+    world.files(&files).await;
+    let before = SnapshotOptions::new().at(client.now());
+    for file in files {
+        world.trees.remove(&path(file), &RemoveOptions::new()).await.unwrap();
+    }
+    for file in files {
+        let snapshot = other.create_snapshot("s", &path(file).parent(), &before).await.unwrap();
+        if file == "/c/f" {
+            world.trees.purge(&path(file), &PurgeOptions::new()).await.unwrap_err();
+        } else {
+            client.purge(&client.death_of(file, Time::ZERO).await.unwrap()).await.unwrap_err();
+        }
+        client.at(snapshot.instant).stat(file).await.unwrap();
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_takes_only_what_is_deleted_old_enough_and_in_no_snapshot() {

@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
-use eggs_client::{Refusal, Replace};
+use eggs_client::{Refusal, RemovalState, Replace};
+use eggs_proto::Time;
 use eggs_trees::{ErrorKind, Event, Hint, RemoveOptions, Trees, UndeleteOptions, UndeletedContents};
 use parking_lot::Mutex;
 
@@ -30,6 +31,42 @@ async fn a_removed_tree_is_restored_as_a_dry_run_has_said() {
     let undeleted = trees.undelete(&path("/d"), &recursive).await.unwrap();
     assert_eq!((undeleted.directories, undeleted.files, undeleted), (2, 2, planned));
     assert!(world.exists("/d/e/b").await);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_is_restored_by_its_inode_whatever_became_of_its_path() {
+    let world = World::start().await;
+    let client = &world.client;
+    let recursive = RemoveOptions::new().recursive(true);
+    for case in ["taken", "swapped", "parent", "empty"] {
+        let [top, old, aside, back] = ["", "/d", "/aside", "-back"].map(|end| format!("/{case}{end}"));
+        world.files(&[&format!("{old}/e/f")]).await;
+        let found = client.resolve_at(&old, Time::ZERO).await.unwrap();
+        // A refused removal leaves this mark, and the directory.
+        client.begin_removal(&found).await.unwrap();
+        assert_eq!(client.removal_state(found.inode).await.unwrap(), RemovalState::Begun);
+        let removed = match case {
+            "swapped" => client.rename(&old, &aside, Replace::Refuse).await.map(|_| &aside).unwrap(),
+            "parent" => &top,
+            _ => &old,
+        };
+        world.trees.remove(&path(removed), &recursive).await.unwrap();
+        assert_eq!(client.removal_state(found.inode).await.unwrap(), RemovalState::Gone);
+        // The last deletion of the path is that of another directory.
+        world.files(&[&format!("{old}/other")]).await;
+        world.trees.remove(&path(&old), &recursive).await.unwrap();
+
+        let options = UndeleteOptions::new().inode(Some(found.inode));
+        if case == "empty" {
+            world.trees.undelete(&path(&back), &options).await.unwrap();
+        }
+        let options = options.recursive(true);
+        world.trees.undelete(&path(&back), &options).await.unwrap();
+        assert_eq!(client.resolve(&back).await.unwrap(), found.inode, "{case}");
+        assert!(world.exists(&format!("{back}/e/f")).await, "{case}");
+        world.trees.undelete(&path("/twice"), &options).await.unwrap_err();
+    }
     world.stop().await;
 }
 

@@ -1,9 +1,10 @@
-//! A directory is removed after its parent was listed, and before it is listed itself.
+//! An entry is removed after its parent was listed, and before it is read itself.
 
 use std::fs;
 use std::sync::Once;
+use std::time::Duration;
 
-use eggs_client::Refusal;
+use eggs_client::{Client, CreateOptions, NewAttributes, Refusal};
 use eggs_proto::Time;
 use eggs_trees::{CopyOptions, Error, Event, FindOptions, Location, SyncOptions, Trees, VerifyOptions};
 use tokio::runtime::Handle;
@@ -80,5 +81,45 @@ async fn copies_never_take_a_vanished_directory_for_an_empty_one() {
     let failed = trees.sync(&source, &destination, &options).await.unwrap_err();
     assert_missing(failed.error());
     assert_eq!(failed.summary().removed, 0);
+    world.stop().await;
+}
+
+/// Makes `/d/new`. A new cluster makes ordinary files instead until it has reached its level.
+async fn make_placeholder(client: &Client) {
+    let directory = client.directory("/d").await.unwrap();
+    loop {
+        let made = directory.put_placeholder("new", &CreateOptions::default()).await.unwrap();
+        if directory.at(made.created_at).lookup("new").await.is_err_and(|error| error.is_not_found()) {
+            return;
+        }
+        directory.unlink("new").await.unwrap();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+async fn replace_and_purge(client: &Client, file: &str) {
+    let attributes = Some(NewAttributes { mode: 0o600, uid: 0, gid: 0, mtime: None });
+    let private = CreateOptions { attributes, ..CreateOptions::default() };
+    client.unlink(file).await.unwrap();
+    client.put_bytes(file, "secret".into(), &private).await.unwrap();
+    client.purge(&client.deaths(file, Time::ZERO).await.unwrap()[0]).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_has_the_file_that_has_replaced_a_vanished_one() {
+    let world = World::start().await;
+    world.files(&["/d/a"]).await;
+    tokio::time::timeout(Duration::from_secs(60), make_placeholder(&world.client)).await.unwrap();
+    let client = world.client.clone();
+    let runtime = Handle::current();
+    // The placeholder is reported after the listing, and before any file is opened.
+    let trees = Trees::new(&world.client).observer(move |event: Event<'_>| {
+        if let Event::Skipped(_) = event {
+            block_in_place(|| runtime.block_on(replace_and_purge(&client, "/d/a")));
+        }
+    });
+    trees.copy(&path("/d"), &path("/copy"), &CopyOptions::new().recursive(true)).await.unwrap();
+    let copy = world.client.stat("/copy/a").await.unwrap();
+    assert_eq!((copy.size, copy.mode & 0o777), (6, 0o600));
     world.stop().await;
 }

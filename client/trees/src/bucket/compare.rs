@@ -1,0 +1,122 @@
+//! Decides whether a file and an object are the same.
+//!
+//! An imported file has a note of its object, and of the attributes that it got. While both are unchanged, the listing is enough.
+
+use bytes::Bytes;
+use eggs_client::{Metadata, NewAttributes, file_time};
+use eggs_cloud::Listed;
+use eggs_proto::acl;
+use eggs_proto::properties::{NOTED, RECORD, SOURCE_ETAG};
+use eggs_s3_core::record;
+
+use super::from_object::{Imported, Stated};
+use super::{Job, attributes};
+use crate::Result;
+use crate::xattrs::{self, Xattrs};
+
+/// Whether an object has a mode, so that the note covers the file's mode, owner and ACL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Stated,
+    Unknown,
+}
+
+/// S3 keeps the ETag when only metadata changes, so the note also has the object's time.
+fn note(listed: &Listed, attributes: NewAttributes, mut xattrs: Xattrs, access: Access) -> String {
+    let NewAttributes { mode, uid, gid, mtime } = attributes;
+    xattrs.retain(|(name, _)| access == Access::Stated || !acl::is_acl(name));
+    let access = if access == Access::Stated { format!("{mode:o}:{uid}:{gid}") } else { "-".to_owned() };
+    let modified = file_time(listed.modified).0;
+    format!(
+        "{} {modified} {access} {} {}",
+        listed.etag,
+        mtime.unwrap_or_default(),
+        attributes::fingerprint(&xattrs)
+    )
+}
+
+pub(super) fn add_note(imported: &mut Imported, listed: &Listed, stated: &Stated) {
+    let access = if stated.mode.is_some() { Access::Stated } else { Access::Unknown };
+    // The listing may be out of date.
+    let mut listed = listed.clone();
+    listed.etag.clone_from(&stated.object.etag);
+    let note = note(&listed, imported.attributes, imported.xattrs.clone(), access);
+    imported.xattrs.push((SOURCE_ETAG.into(), note.into()));
+}
+
+/// Whether the file was imported from this object, and neither has changed since.
+pub(super) fn has_note(job: &Job, file: &Metadata, listed: &Listed, access: Access) -> bool {
+    let attributes =
+        NewAttributes { mode: file.mode, uid: file.uid, gid: file.gid, mtime: Some(file.mtime.0) };
+    let is_current = |noted: &Bytes| *noted == note(listed, attributes, attributes::xattrs_of(file), access);
+    !job.options.checksum
+        && !listed.etag.is_empty()
+        && file.size == listed.size
+        && record::find(&file.xattrs, SOURCE_ETAG).is_some_and(is_current)
+}
+
+/// What the object of a file or directory says. `None`: it has other contents, or is gone.
+pub(super) async fn with_same_contents(
+    job: &Job,
+    key: &str,
+    file: &Metadata,
+    listed_size: u64,
+) -> Result<Option<Stated>> {
+    if !(file.is_file() || file.is_directory()) || file.size != listed_size {
+        return Ok(None);
+    }
+    let _room = job.room(0).await;
+    let object = job.bucket.describe(key).await.map_err(|error| job.failure(key, &error))?;
+    let stated =
+        object.filter(|object| object.size == file.size).map(|object| Stated::of(object, key, file.kind));
+    Ok(stated.filter(|stated| file.is_directory() || has_contents(job, stated, file)))
+}
+
+fn has_contents(job: &Job, stated: &Stated, file: &Metadata) -> bool {
+    if let Some(crc) = stated.crc {
+        return file.crc.unwrap_or_default() == crc
+            && (job.options.checksum || stated.mtime == Some(file.mtime));
+    }
+    // Without a CRC, only the ETag shows that an object was replaced by one of the same size and time.
+    match record::find(&file.xattrs, SOURCE_ETAG) {
+        _ if job.options.checksum => false,
+        Some(note) => {
+            note.starts_with(format!("{} ", stated.object.etag).as_bytes())
+                && stated.file_mtime() == file.mtime
+        }
+        None => stated.mtime == Some(file.mtime),
+    }
+}
+
+/// Whether an object has the contents and the attributes of a file or directory.
+pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &Listed) -> Result<bool> {
+    let xattrs = attributes::xattrs_of(file);
+    let usual_mode = attributes::usual_mode(file.kind);
+    let is_usual = file.mode == usual_mode && !xattrs.iter().any(|(name, _)| acl::is_acl(name));
+    if has_note(job, file, listed, Access::Stated) || is_usual && has_note(job, file, listed, Access::Unknown)
+    {
+        return Ok(true);
+    }
+    let Some(stated) = with_same_contents(job, key, file, listed.size).await? else { return Ok(false) };
+    let has_access = stated.mode.unwrap_or(usual_mode) == xattrs::mode_without_acl(&xattrs, file.mode)
+        && stated.uid.is_none_or(|uid| uid == file.uid)
+        && stated.gid.is_none_or(|gid| gid == file.gid);
+    if stated.is_ours || !has_access {
+        return Ok(has_access && stated.extra.of == attributes::fingerprint(&xattrs));
+    }
+    // The object of another program may have more than the file.
+    let has = stated.with_tags(job, key).await?.imported(file.crc.unwrap_or_default(), None).xattrs;
+    let headers = |xattrs: &Xattrs| attributes::record_in(xattrs).unwrap_or_default().headers;
+    let has_headers = headers(&has);
+    Ok(xattrs.iter().all(|xattr| xattr.0 == RECORD || xattr.0 == NOTED || has.contains(xattr))
+        && headers(&xattrs).iter().all(|(name, value)| has_headers.get(name) == Some(value)))
+}
+
+/// Whether two states of a file or directory give the same object.
+pub(super) fn is_unchanged(before: &Metadata, now: &Metadata) -> bool {
+    let state = |of: &Metadata| {
+        let contents = (!of.is_directory()).then_some((of.inode, of.mtime));
+        (contents, of.mode, of.uid, of.gid, attributes::xattrs_of(of))
+    };
+    state(before) == state(now)
+}

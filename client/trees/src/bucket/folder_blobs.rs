@@ -1,0 +1,55 @@
+//! Recognizes the empty object `a` with which blobfuse and Hadoop mark the directory `a`.
+
+use eggs_cloud::{Listed, Object, Provider};
+use eggs_proto::{InodeId, InodeType};
+use futures_util::future::try_join_all;
+
+use super::Job;
+use super::attributes::FOLDER;
+use super::from_object::Stated;
+use super::merge::{End, Item, Pair};
+use crate::Result;
+
+/// Whether the metadata of an object say that it is a directory.
+pub(super) async fn is_marked(job: &Job, key: &str, listed: &Listed) -> Result<bool> {
+    if listed.size > 0 || job.bucket.address().provider() != Provider::Azure {
+        return Ok(false);
+    }
+    let found = head(job, key).await?;
+    let mark = found.as_ref().and_then(|found| found.metadata.get(FOLDER));
+    Ok(mark.is_some_and(|mark| mark.eq_ignore_ascii_case("true")))
+}
+
+/// Takes such objects out of the pairs of an import, and adds them to the directories of `objects`.
+pub(super) async fn take(job: &Job, directory: &str, objects: &mut End, pairs: &mut [Pair]) -> Result {
+    let found = try_join_all(pairs.iter().map(|pair| is_folder(job, directory, objects, pair))).await?;
+    for ((name, object, _), is_folder) in pairs.iter_mut().zip(found) {
+        if is_folder {
+            *object = None;
+            objects.directories.insert(name.clone(), InodeId::NULL);
+            objects.folder_blobs.insert(name.clone());
+        }
+    }
+    Ok(())
+}
+
+async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, file): &Pair) -> Result<bool> {
+    let Some(Item::Object(listed)) = object else { return Ok(false) };
+    let key = format!("{directory}{}", listed.name);
+    let is_folder = if listed.size == 0 && objects.directories.contains_key(name) {
+        // EggsFS stores an empty file beside a directory as it does any other.
+        let is_file = |object| Stated::of(object, &key, InodeType::File).crc.is_some();
+        head(job, &key).await.map(|found| !found.is_some_and(is_file))
+    } else if file.is_none() {
+        is_marked(job, &key, listed).await
+    } else {
+        Ok(false)
+    };
+    // An error of this key comes again when it is fetched as a file, and is reported then.
+    is_folder.or_else(|error| if error.is_final() { Err(error) } else { Ok(false) })
+}
+
+async fn head(job: &Job, key: &str) -> Result<Option<Object>> {
+    let _room = job.room(0).await;
+    job.bucket.head(key).await.map_err(|error| job.failure(key, &error))
+}

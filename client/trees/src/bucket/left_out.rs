@@ -1,0 +1,74 @@
+//! Counts what an export leaves out. A round sees only what has changed, so it corrects the count of the round before.
+
+use eggs_proto::pb;
+use parking_lot::Mutex;
+
+use crate::TreePath;
+
+/// Why an entry has no object, or no complete one.
+#[derive(Clone, Copy)]
+pub(super) enum Reason {
+    Name,
+    Link,
+    Attributes,
+}
+
+/// Whether the tree has such an entry now, and had it in the round before.
+#[derive(Clone, Copy)]
+pub(super) struct Presence {
+    pub now: bool,
+    pub before: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Tally {
+    counted: Mutex<pb::LeftOut>,
+    continues: bool,
+}
+
+impl Tally {
+    /// Continues the count of the round before. It starts from zero without such a count, or if new paths must be found.
+    pub fn after(before: Option<pb::LeftOut>) -> Tally {
+        let before = before.filter(|before| {
+            !before
+                .names
+                .iter()
+                .chain(&before.links)
+                .chain(&before.attributes)
+                .any(pb::CountedPaths::lacks_paths)
+        });
+        Tally { continues: before.is_some(), counted: before.unwrap_or_default().into() }
+    }
+
+    /// Whether the round must also list the directories that have not changed.
+    pub fn needs_whole_tree(&self) -> bool {
+        !self.continues
+    }
+
+    pub fn note(&self, reason: Reason, directory: &TreePath, name: &[u8], presence: Presence) {
+        self.note_path(reason, || directory.join(name), presence);
+    }
+
+    pub fn note_path(&self, reason: Reason, path: impl FnOnce() -> TreePath, presence: Presence) {
+        let is_counted = presence.before && self.continues;
+        if presence.now == is_counted {
+            return;
+        }
+        let path = path().to_string();
+        let mut counted = self.counted.lock();
+        let paths = match reason {
+            Reason::Name => counted.names.get_or_insert_default(),
+            Reason::Attributes => counted.attributes.get_or_insert_default(),
+            Reason::Link => counted.links.get_or_insert_default(),
+        };
+        if presence.now {
+            paths.insert(path.as_bytes());
+        } else {
+            paths.remove(path.as_bytes());
+        }
+    }
+
+    pub fn counted(&self) -> pb::LeftOut {
+        self.counted.lock().clone()
+    }
+}

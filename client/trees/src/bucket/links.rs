@@ -1,0 +1,31 @@
+//! Symbolic links as s3fs and blobfuse store them: the object has the target, and its metadata say that it is a link.
+
+use eggs_client::{Metadata, NewAttributes};
+use eggs_cloud::{ErrorKind, Listed, Object};
+use eggs_proto::InodeType;
+
+use super::Job;
+use super::from_object::Stated;
+use crate::{About, Result};
+
+/// The attributes of the link that an object is. `None`: it is a file.
+pub(super) fn attributes(object: &Object, key: &str) -> Option<NewAttributes> {
+    let stated = Stated::of(object.clone(), key, InodeType::Symlink);
+    let is_marked = object.metadata.get("is_symlink").is_some_and(|mark| mark == "true");
+    let is_link = (is_marked || stated.mode.is_some()) && !stated.is_ours && object.size > 0;
+    is_link.then(|| NewAttributes { mode: 0o777, ..stated.imported(0, None).attributes })
+}
+
+/// Whether both are links, with the same target.
+pub(super) async fn are_same(job: &Job, key: &str, link: &Metadata, listed: &Listed) -> Result<bool> {
+    if !link.is_symlink() || link.size != listed.size {
+        return Ok(false);
+    }
+    let _room = job.room(0).await;
+    let (object, pieces) = match job.bucket.read(key, 0, listed.size).await {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        read => read.map_err(|error| job.failure(key, &error))?,
+    };
+    let target = job.run.client().read_link_inode(link.inode).await.about(key)?;
+    Ok(attributes(&object, key).is_some() && object.size == link.size && target == pieces.concat())
+}

@@ -1,0 +1,86 @@
+//! Gives the attributes of a directory to its marker, the empty object `dir/`.
+//!
+//! A directory that an import would make anyway gets none. A marker stays as long as its directory.
+
+use eggs_client::{Metadata, View};
+use eggs_cloud::{Listed, Provider};
+use eggs_proto::InodeId;
+use eggs_s3_core::record::{self, IMPLIED};
+
+use super::{Node, Sender};
+use crate::bucket::left_out::{Presence, Reason};
+use crate::bucket::{attributes, compare};
+use crate::{About, NotKept, Result, SyncChange, own_attributes};
+
+fn has_usual_permissions(directory: &Metadata) -> bool {
+    directory.mode == attributes::usual_mode(directory.kind) && attributes::xattrs_of(directory).is_empty()
+}
+
+/// A directory that was made only for the keys below it has no owner that people chose, if it is this user's.
+fn needs_marker(directory: &Metadata) -> bool {
+    let own = own_attributes(0);
+    let owner = (directory.uid, directory.gid);
+    let is_implied = record::find(&directory.xattrs, IMPLIED).is_some() && owner == (own.uid, own.gid);
+    !has_usual_permissions(directory) || !(owner == (0, 0) || is_implied)
+}
+
+async fn stat(view: Option<&View>, directory: Option<InodeId>, node: &Node) -> Result<Option<Metadata>> {
+    let Some((view, directory)) = view.zip(directory) else { return Ok(None) };
+    view.stat_inode(directory).await.map(Some).about(&node.path)
+}
+
+impl Sender {
+    /// `listed` is the marker, if the bucket was listed and has one.
+    pub(super) async fn update_marker(&self, node: &Node, listed: Option<Listed>) -> Result {
+        let job = &self.job;
+        let earlier = self.earlier.as_ref().map(|(view, _)| view);
+        let (now, before) =
+            tokio::try_join!(stat(Some(&self.view), node.now, node), stat(earlier, node.known, node))?;
+        let has_key = job.bucket.address().can_have_marker(&node.key);
+        let lacks = |directory: &Metadata| match has_key {
+            true => !self.new_object(directory, &node.key).is_whole,
+            false => !has_usual_permissions(directory),
+        };
+        let lacks =
+            Presence { now: now.as_ref().is_some_and(lacks), before: before.as_ref().is_some_and(lacks) };
+        self.left_out.note_path(Reason::Attributes, || node.below.clone(), lacks);
+        if lacks.now {
+            job.lacks(
+                &node.path,
+                NotKept { xattrs: has_key.into(), access: (!has_key).into(), ..NotKept::default() },
+            );
+        }
+        let Some(now) = now.filter(|_| has_key) else {
+            let may_exist = has_key && (before.is_some() || listed.is_some());
+            return if may_exist { self.lacks(node.key.clone()).await } else { Ok(()) };
+        };
+        let (change, is_current) = match (before.filter(needs_marker), listed) {
+            (Some(before), _) => (SyncChange::Update, compare::is_unchanged(&before, &now)),
+            (None, Some(listed)) => {
+                (SyncChange::Update, compare::is_sent(job, &node.key, &now, &listed).await?)
+            }
+            (None, None) => (SyncChange::Add, !needs_marker(&now)),
+        };
+        if is_current || job.is_planned(change, &node.key)? {
+            return Ok(());
+        }
+        self.put_marker(node, &now).await
+    }
+
+    async fn put_marker(&self, node: &Node, directory: &Metadata) -> Result {
+        let job = &self.job;
+        let _room = job.room(0).await;
+        let description = self.new_object(directory, &node.key).description;
+        match async { job.bucket.upload_described(&node.key, 0, description)?.finish().await }.await {
+            // An account with a hierarchical namespace has no such names.
+            Err(error)
+                if job.bucket.address().provider() == Provider::Azure
+                    && error.kind() == eggs_cloud::ErrorKind::Refused =>
+            {
+                job.lacks(&node.path, NotKept { access: 1, ..NotKept::default() });
+                Ok(())
+            }
+            sent => sent.map_err(|error| job.failure(&node.key, &error)),
+        }
+    }
+}

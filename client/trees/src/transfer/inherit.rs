@@ -1,0 +1,69 @@
+//! What `put` and plain copies inherit at their destination. `eggs_proto::properties` has the rules.
+
+use std::collections::BTreeMap;
+
+use eggs_client::{Client, Directory, ListOptions, MoreAttributes, NewAttributes, Replace, Result};
+use eggs_proto::properties::Permissions;
+use eggs_proto::{InodeId, InodeType};
+use parking_lot::Mutex;
+
+/// The attributes that a copy is made with.
+pub(crate) struct Carried {
+    pub(crate) attributes: NewAttributes,
+    pub(crate) more: MoreAttributes,
+}
+
+impl Carried {
+    /// With the group and the default ACL of a directory.
+    pub(crate) fn below(self, directory: &Permissions, kind: InodeType) -> Carried {
+        let NewAttributes { mode, uid, gid, .. } = self.attributes;
+        let original = Permissions { mode, uid, gid, xattrs: self.more.xattrs.clone() };
+        self.with(&directory.of_copy(original, kind, rustix::process::getegid().as_raw()))
+    }
+
+    fn with(mut self, permissions: &Permissions) -> Carried {
+        let &Permissions { mode, uid, gid, .. } = permissions;
+        permissions.give_to(&mut self.more.xattrs);
+        Carried { attributes: NewAttributes { mode, uid, gid, ..self.attributes }, ..self }
+    }
+}
+
+/// The permissions of the directories that a copy has found empty and is filling. Their entries need no look-up.
+#[derive(Default)]
+pub(crate) struct Filling(Mutex<BTreeMap<InodeId, Permissions>>);
+
+impl Filling {
+    pub(crate) async fn enter(&self, client: &Client, directory: InodeId) -> Result<()> {
+        let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
+        let (found, first) = tokio::join!(client.stat_inode(directory), listing.next());
+        // A user with a grant further down may not list it.
+        if matches!(first, Ok(None)) {
+            self.0.lock().insert(directory, found?.permissions());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn leave(&self, directory: InodeId) {
+        self.0.lock().remove(&directory);
+    }
+
+    /// As with cp(1), a file that is replaced keeps its permissions.
+    pub(crate) async fn inherit(
+        &self,
+        carried: Carried,
+        kind: InodeType,
+        into: &Directory,
+        name: &[u8],
+        replace: Replace,
+    ) -> Result<Carried> {
+        let known = self.0.lock().get(&into.inode()).cloned();
+        if let Some(directory) = known {
+            return Ok(carried.below(&directory, kind));
+        }
+        let found = into.inherited_from(name, replace).await?;
+        Ok(match found.is_directory() {
+            true => carried.below(&found.permissions(), kind),
+            false => carried.with(&found.permissions().of_replacement()),
+        })
+    }
+}
