@@ -9,6 +9,8 @@ use eggs_trees::sizes;
 use eggs_trees::times::typed_duration;
 
 const VARIABLE: &str = "EGGS_CACHE_DIR";
+/// A smaller size was probably meant in another unit.
+const USEFUL_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Args)]
 pub struct CacheDir {
@@ -54,6 +56,11 @@ enum Which {
 
 impl CacheArgs {
     pub fn settings(&self) -> CacheSettings {
+        if let Some(size @ 1..USEFUL_BYTES_MIN) = self.cache_size {
+            eprintln!(
+                "eggsctl: a cache of {size} bytes keeps almost nothing; give cache-size a unit, as in 500M or 500G"
+            );
+        }
         let mut settings = CacheSettings::default();
         (settings.size, settings.ttl) = (self.cache_size, self.cache_ttl);
         settings.flash = self.cache.map(|which| which == Which::All);

@@ -7,8 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use eggs_client::{
-    Cache, Client, ClientBuilder, ClientError, ClusterSecret, CreateOptions, Login, NewAttributes, Options,
-    PeerSettings, Program, Refusal, Replace,
+    Cache, Client, ClientBuilder, ClientError, ClusterSecret, Login, NewEntry, Options, PeerSettings,
+    Program, Refusal,
 };
 use eggs_report::view::is_closed;
 use eggs_trees::{ClusterPath, Event, Trees, own_attributes};
@@ -270,10 +270,10 @@ pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: Cl
     failure(path, error)
 }
 
-/// Options for a new file of this user.
-pub fn create_options(mode: u32, mtime: Option<eggs_proto::Time>, replace: Replace) -> CreateOptions {
-    let attributes = NewAttributes { mtime: mtime.map(|time| time.0), ..own_attributes(mode) };
-    CreateOptions { attributes: Some(attributes), replace, size_hint: None }
+/// Begins a new entry of this user, which inherits from its directory.
+pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
+    let own = own_attributes(0);
+    client.make(path).owner(own.uid, own.gid).inherit()
 }
 
 #[cfg(test)]

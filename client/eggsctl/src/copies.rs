@@ -10,6 +10,9 @@ pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     let (path, words) = match event {
         Event::Skipped(why) => return Failure::from(why.clone()).print(command),
         Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
+        Event::NotKept { path, lacks } => {
+            (path, format!("not kept: {}", Vec::from_iter(kinds(lacks).map(|(kind, _)| kind)).join(", ")))
+        }
         Event::Resumed { path, bytes } => (path, format!("resumed at {}", size(bytes))),
         Event::CheckingPartial { path, bytes } => {
             (path, format!("checking the {} already copied", size(bytes)))
@@ -32,18 +35,23 @@ pub fn print_remarks(out: &Out, copied: &Copied) {
         let files = files(copied.overwritten_same);
         out.remark(format_args!("overwritten: {files} with the same size and time"));
     }
-    let NotKept { hard_links, xattrs, access, times, .. } = copied.not_kept;
-    let lacking = [
-        ("the hard links of", hard_links),
-        ("some extended attributes of", xattrs),
-        ("the owners or permissions of", access),
-        ("the times before 1678 or after 2261 of", times),
-    ];
-    let lacking = lacking.iter().filter(|(_, number)| *number > 0);
-    let lacking: Vec<String> = lacking.map(|(what, number)| format!("{what} {}", files(*number))).collect();
+    let lacking =
+        Vec::from_iter(kinds(copied.not_kept).map(|(kind, number)| format!("{kind} of {}", files(number))));
     if !lacking.is_empty() {
         out.remark(format_args!("not kept: {}", lacking.join(", ")));
     }
+}
+
+/// What copies lack, each with the number of these copies.
+fn kinds(not_kept: NotKept) -> impl Iterator<Item = (&'static str, u64)> {
+    let all = [
+        ("the hard links", not_kept.hard_links),
+        ("some extended attributes", not_kept.xattrs),
+        ("the owners or permissions", not_kept.access),
+        ("the times before 1678 or after 2261", not_kept.times),
+        ("the former permissions, owners and times", not_kept.former_attributes),
+    ];
+    all.into_iter().filter(|(_, number)| *number > 0)
 }
 
 /// Ends a command with the result of its copy.

@@ -38,7 +38,7 @@ pub enum Error {
     NoDisk(String),
     #[error("{0}: no disk is on a host of this name")]
     NoDiskOnHost(String),
-    #[error("{0}: several disks have this folder: give the id, or HOST:/FOLDER")]
+    #[error("{0}: several disks have this directory: give the id, or HOST:/DIRECTORY")]
     AmbiguousDisk(String),
     /// The disk should be drained instead of removed.
     #[error("{0}: it can be read")]

@@ -46,7 +46,10 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
 
 /// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, so no wait includes them.
 fn is_ready(map: &pb::ClusterMapReply) -> bool {
-    summarize(map).reasons.iter().all(|reason| reason.kind == Kind::ExportBehind)
+    summarize(map)
+        .reasons
+        .iter()
+        .all(|reason| matches!(reason.kind, Kind::ExportBehind | Kind::DirectoryLost))
         && GroupCounts::of(map).is_complete()
 }
 

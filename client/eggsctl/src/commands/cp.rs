@@ -1,19 +1,20 @@
 //! `cp`: copies within the cluster.
 
 use clap::Args;
-use eggs_trees::{ClusterPath, CopyOptions, Trees, glob};
+use eggs_trees::{ClusterPath, CopyOptions, Failed, Trees, glob};
 
 use crate::args::AtArg;
 use crate::context::Context;
 use crate::destination::{inside, into_directory, split};
 use crate::failure::Outcome;
 use crate::printer::Printer;
-use crate::progress;
+use crate::{copies, progress};
 
 /// Copy files, links and (with -r) directories within the cluster
 ///
-/// Copies into DST if that is a directory, else to exactly DST. Keeps permissions and the extended attributes of users,
-/// and with -p also times and owners. With --at, an old version can be copied to its own name.
+/// Copies into DST if that is a directory, else to exactly DST. Keeps permissions, the extended attributes of users,
+/// and the headers, tags and checksums of S3; with -p also times, owners and ACLs.
+/// With --at, an old version can be copied to its own name.
 ///
 /// Where the policy `share` is on, a copy borrows the bytes of its original: it is instant and takes no space, and either
 /// file can be changed or removed. Bytes are stored again if the policies of DST ask for another layout.
@@ -64,7 +65,9 @@ impl Cp {
         let trees = Trees::new(view.client()).observer(printer).progress(&progress);
         for source in &sources {
             let to = if into { inside(source, destination)? } else { destination.clone() };
-            context.out.note(trees.copy(source, &to, &options).await)?;
+            let result = trees.copy(source, &to, &options).await;
+            copies::print_remarks(&context.out, result.as_ref().unwrap_or_else(Failed::summary));
+            context.out.note(result)?;
         }
         Ok(())
     }

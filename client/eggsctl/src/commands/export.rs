@@ -36,7 +36,7 @@ enum ExportCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// List the exports, each with the time up to which its bucket is complete
+    /// List the exports, each with the time up to which its bucket is complete, and what it leaves out
     #[command(visible_alias = "list")]
     Ls(JsonFlag),
     /// End an export. Its objects stay
@@ -61,11 +61,11 @@ impl Export {
                 return match json.json {
                     true => out.json(&Value::from_iter(exports.iter().map(document))),
                     false if exports.is_empty() => out.line("there are no exports"),
-                    false => out.line(table(
-                        ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"],
-                        &[],
-                        exports.into_iter().map(row),
-                    )),
+                    false => {
+                        let header = ["PATH", "BUCKET", "COMPLETE UP TO", "PROBLEM"];
+                        out.line(table(header, &[], exports.iter().cloned().map(row)))?;
+                        exports.iter().flat_map(left_out_lines).try_for_each(|line| out.line(line))
+                    }
                 };
             }
             ExportCommand::Add { path, bucket, json, secret } => {
@@ -95,12 +95,33 @@ fn row(export: eggs_client::Export) -> [String; 4] {
     [export.path, export.bucket, complete, export.problem.unwrap_or_default()]
 }
 
+fn left_out_lines(export: &eggs_client::Export) -> Vec<String> {
+    let kinds = [
+        ("paths that cannot be keys", &export.names_left_out),
+        ("links and special files", &export.links_left_out),
+        ("some attributes of these paths", &export.attributes_left_out),
+    ];
+    let mut lines = Vec::new();
+    for (kind, left_out) in kinds.into_iter().filter(|(_, left_out)| left_out.count > 0) {
+        lines.push(format!("\n{kind}, left out of {} ({}):", export.bucket, left_out.count));
+        lines.extend(
+            left_out.paths.iter().map(|path| format!("  {}{path}", export.path.trim_end_matches('/'))),
+        );
+    }
+    lines
+}
+
 fn document(export: &eggs_client::Export) -> Value {
+    let listed =
+        |left_out: &eggs_client::LeftOut| json!({ "count": left_out.count, "paths": left_out.paths });
     json!({
         "path": export.path,
         "bucket": export.bucket,
         "complete_at_ns": export.complete_at.map(|at| at.0),
         "complete_at": export.complete_at.and_then(json_time),
         "problem": export.problem,
+        "names_left_out": listed(&export.names_left_out),
+        "links_left_out": listed(&export.links_left_out),
+        "attributes_left_out": listed(&export.attributes_left_out),
     })
 }

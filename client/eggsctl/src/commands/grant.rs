@@ -23,7 +23,8 @@ const SHOWN_AFTER: Duration = Duration::from_secs(3);
 ///
 /// Grants add to the user's role in the cluster, and stay with a directory that is moved. After the first grant on a directory, the
 /// janitor marks all that is in it, and this command waits for that. From then on, what is moved into or out of the directory is copied.
-/// Unsigned requests of S3 have the grants of the user `anonymous`. Example: eggsctl grant ann /team/x writer
+/// Unsigned requests of S3 have the grants of the user `anonymous`, and in snapshots those of `anonymous-history`.
+/// Example: eggsctl grant ann /team/x writer
 #[derive(Debug, Args)]
 pub struct Grant {
     /// The name, as `eggsctl user ls` prints it

@@ -8,7 +8,7 @@ use eggs_client::Replace;
 use eggs_trees::path::marked;
 use eggs_trees::{About, ClusterPath};
 
-use crate::context::{Context, create_options};
+use crate::context::{Context, own_entry};
 use crate::destination::is_directory;
 use crate::failure::{Failure, Outcome};
 
@@ -49,8 +49,7 @@ impl Ln {
             client.make(path.as_bytes()).replace(replace).hard_link(&directory, name).await?;
             return Ok(());
         }
-        let options = create_options(0o777, None, replace);
-        client.symlink(path.as_bytes(), target, &options).await.about(&path)?;
+        own_entry(client, &path).replace(replace).symlink(target).await.about(&path)?;
         Ok(())
     }
 }

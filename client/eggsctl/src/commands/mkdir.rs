@@ -7,7 +7,7 @@ use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
 use eggs_trees::{About, ClusterPath, own_attributes};
 
-use crate::context::{Context, failure};
+use crate::context::{Context, failure, own_entry};
 use crate::failure::{Failure, Outcome};
 use crate::modes::octal_mode;
 
@@ -17,9 +17,9 @@ pub struct Mkdir {
     /// Also create missing directories above, all at once; an existing directory is no error
     #[arg(short, long)]
     parents: bool,
-    /// Permissions of the new directories, octal
-    #[arg(short, long, value_name = "MODE", default_value = "0755", value_parser = octal_mode)]
-    mode: u32,
+    /// Permissions of the new directories, octal; else a default ACL decides [default: 0755]
+    #[arg(short, long, value_name = "MODE", value_parser = octal_mode)]
+    mode: Option<u32>,
     /// Spread what is created in the new directory: each directory in it goes to another shard, with all below it. Without
     /// this, a directory is on the shard of the one above as long as that has room, which is faster. Useful for
     /// directories such as /home. With -p this also marks an existing directory
@@ -44,16 +44,21 @@ impl Mkdir {
     }
 
     async fn make(&self, client: &Client, path: &ClusterPath) -> Outcome {
-        let attributes = Some(own_attributes(self.mode));
         let mark = Vec::from_iter(self.spread.then(|| (Bytes::from_static(SPREAD), Bytes::from("1"))));
         if !self.parents {
-            let Some(name) = path.name() else { return Err(Failure::refused(path, "file exists")) };
-            let above = client.directory(path.parent()).await.about(path)?;
+            if path.name().is_none() {
+                return Err(Failure::refused(path, "file exists"));
+            }
             let more = MoreAttributes { xattrs: mark, ..MoreAttributes::default() };
-            above.mkdir_with(name, attributes, more).await.about(path)?;
+            let mut new = own_entry(client, path).more_attributes(more);
+            if let Some(mode) = self.mode {
+                new = new.mode(mode);
+            }
+            new.directory().await.about(path)?;
             return Ok(());
         }
-        let made = client.mkdir_all_with(path, attributes).await.about(path)?;
+        let own = own_attributes(0);
+        let made = client.mkdir_all_inheriting(path, own.uid, own.gid, self.mode).await.about(path)?;
         if self.spread {
             let changes = AttributeChanges { set_xattrs: mark, ..AttributeChanges::default() };
             client.set_attributes_inode(made, changes).await.about(path)?;

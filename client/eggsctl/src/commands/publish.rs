@@ -2,6 +2,7 @@
 
 use clap::Args;
 use eggs_client::{DroppedPolicy, Publication, PublishError};
+use eggs_proto::settings::Setting;
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::{ClusterPath, Published, times};
 use jiff::tz::TimeZone;
@@ -17,7 +18,8 @@ use crate::output::{JsonPath, json_time};
 /// At every instant, DST is the old tree or the new one. A reader that opens several files by their paths can meet both.
 /// The command prints a permanent path, which leads to the new tree, whatever is published later.
 ///
-/// Directories get the policies of those that they replace, unless they have their own. The old tree is removed under the
+/// What is set on a directory stays at its path: quota, policies, grants, snapshots, exports, access keys and keys. A policy
+/// that the new directory has itself wins. The old tree is removed under the
 /// name STAGING.replaced-by-publish, and can be restored. If there is no DST yet, STAGING is moved there.
 ///
 /// The exit code is 0 only if what was at STAGING has been published. If the command was interrupted, run it again: it
@@ -72,13 +74,13 @@ impl Publish {
     fn print(&self, context: &Context, published: &Publication, fixed_path: &[u8]) -> Outcome {
         for DroppedPolicy { path, policy, reason, .. } in &published.dropped {
             let path = escape(path);
-            context.out.remark(format_args!("warning: {path}: the policy {policy} is dropped: {reason}"));
+            let what = match Setting::ALL.map(Setting::name).contains(policy) {
+                true => format!("loses its {policy}"),
+                false => format!("the policy {policy} is dropped"),
+            };
+            context.out.remark(format_args!("warning: {path}: {what}: {reason}"));
         }
         let (at, destination) = (times::rfc3339(published.at), &self.destination);
-        if let Some(error) = &published.not_read {
-            let what = "policies may be dropped, since a part of the old tree could not be read";
-            context.out.remark(format_args!("warning: {destination}: {what}: {error}"));
-        }
         if !self.json.json {
             let fixed = quoted(fixed_path);
             return context.out.line(format_args!(

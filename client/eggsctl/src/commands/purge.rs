@@ -1,5 +1,6 @@
 //! `purge`: removes deleted entries for good.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -16,7 +17,10 @@ use crate::progress;
 ///
 /// If PATH is a deleted name, everything that was deleted under that name is purged, with everything deleted in it. If
 /// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
-/// touched, and nothing that a snapshot keeps.
+/// touched.
+///
+/// What is still needed is spared, and the command says why: what a snapshot has, what a program has open, a file that retention
+/// keeps under a former name outside your grants, and old versions of a file with a hard link outside PATH.
 ///
 /// Purged names disappear from history, too, and cannot be restored. Their space becomes free, except for files whose contents
 /// are shared with copies or later versions: those stay stored until the last of them is gone.
@@ -68,6 +72,8 @@ struct JsonReport {
     /// Purged files that stay stored because others share their contents.
     shared_files: u64,
     shared_bytes: u64,
+    /// The numbers of entries that are still needed, by what needs them.
+    spared: BTreeMap<&'static str, u64>,
 }
 
 impl Purge {
@@ -95,6 +101,35 @@ impl Purge {
             Err(failed) => (*failed.summary(), Some(failed.into_parts().0)),
         };
         let Purged { names, files, directories, refused, shared_files, shared_bytes, .. } = purged;
+        let freed_bytes = purged.bytes.saturating_sub(shared_bytes);
+        let words = self.summary(&purged, error.is_some());
+        if self.json.json {
+            let path = JsonPath::of(self.path.as_bytes());
+            context.out.json(&JsonReport {
+                path,
+                done: self.yes,
+                names,
+                files,
+                directories,
+                refused,
+                freed_bytes,
+                shared_files,
+                shared_bytes,
+                spared: purged.spared().iter().map(|spared| (spared.need, spared.entries)).collect(),
+            })?;
+        } else if self.yes {
+            context.out.line(format_args!("{}: {words}", self.path))?;
+        }
+        match error {
+            // Without --yes, the rest was counted although some entries would stay.
+            Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),
+            _ if self.yes => Ok(()),
+            _ => Err(Failure::refused(&self.path, words)),
+        }
+    }
+
+    fn summary(&self, purged: &Purged, has_failed: bool) -> String {
+        let Purged { names, files, directories, shared_files, shared_bytes, .. } = *purged;
         let counted = counts([
             (files, "file", "files"),
             (directories, "directory", "directories"),
@@ -113,30 +148,13 @@ impl Purge {
             ),
             (Some(counted), true) => format!("purged {counted}"),
             (Some(counted), false) => format!("would purge {counted}; add --yes to confirm"),
-            (None, _) if error.is_some() => "nothing can be purged".to_owned(),
+            (None, _) if has_failed => "nothing can be purged".to_owned(),
             (None, _) => "nothing to purge".to_owned(),
         };
-        if self.json.json {
-            let path = JsonPath::of(self.path.as_bytes());
-            context.out.json(&JsonReport {
-                path,
-                done: self.yes,
-                names,
-                files,
-                directories,
-                refused,
-                freed_bytes,
-                shared_files,
-                shared_bytes,
-            })?;
-        } else if self.yes {
-            context.out.line(format_args!("{}: {words}", self.path))?;
-        }
-        match error {
-            // Without --yes, the rest was counted although some entries would stay.
-            Some(error) if self.yes || error.kind() != ErrorKind::Incomplete => Err(error.into()),
-            _ if self.yes => Ok(()),
-            _ => Err(Failure::refused(&self.path, words)),
-        }
+        let verb = if self.yes { "spared" } else { "would spare" };
+        let spared = purged.spared().into_iter().map(|spared| {
+            format!("{verb} {} kept by {}", count(spared.entries, "entry", "entries"), spared.keeper)
+        });
+        [words].into_iter().chain(spared).collect::<Vec<_>>().join("; ")
     }
 }

@@ -1,7 +1,9 @@
 //! `restripe`: rewrites files as the policies are now.
 
 use clap::{Args, Subcommand};
+use eggs_client::upkeep::Need;
 use eggs_proto::pb;
+use eggs_proto::text::count;
 use eggs_report::{Job, heard_map};
 use eggs_trees::path::escape;
 use eggs_trees::{About, ClusterPath};
@@ -15,7 +17,8 @@ use crate::tables;
 /// Rewrite the files below a directory as its policies are now
 ///
 /// A changed policy applies to new files only. With this command the janitor also rewrites the old files, in the
-/// background. It leaves out files that would be stored as they are, and does not disturb readers. Examples:
+/// background. It leaves out files that would be stored as they are, and does not disturb readers. It takes no
+/// redundancy from a file that a hard link, a copy, a snapshot or history in another directory needs. Examples:
 /// eggsctl restripe /archive --wait; eggsctl restripe ls; eggsctl restripe cancel 3
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -106,6 +109,21 @@ fn print(context: &Context, jobs: &[pb::Job], json: bool) -> Outcome {
                 job.path.clone(),
             ]
         });
-        context.out.line(table(["JOB", "STATE", "FILES", "FAILED", "BYTES", "PATH"], &[0, 2, 3, 4], rows))
+        context.out.line(table(["JOB", "STATE", "FILES", "FAILED", "BYTES", "PATH"], &[0, 2, 3, 4], rows))?;
+        jobs.iter().for_each(|job| explain_spared(context, &Job::of(job)));
+        Ok(())
+    }
+}
+
+fn explain_spared(context: &Context, job: &Job) {
+    for need in Need::ALL {
+        if let Some(&files) = job.files_spared.get(need.name()) {
+            let files = count(files, "file", "files");
+            context.out.remark(format_args!(
+                "job {} spared {files}: {} needs more redundancy",
+                job.id,
+                need.keeper()
+            ));
+        }
     }
 }

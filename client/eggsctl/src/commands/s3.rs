@@ -74,6 +74,9 @@ struct KeyAdd {
     /// Their group [default: yours]
     #[arg(long, value_name = "NUMBER")]
     gid: Option<u32>,
+    /// The permission bits that new files and directories do not get, octal. A file that is replaced keeps its own
+    #[arg(long, value_name = "MASK", default_value = "022", value_parser = umask)]
+    umask: u32,
     /// The address of the gateway, for the profile
     #[arg(long, value_name = "URL", default_value = ENDPOINT)]
     endpoint: String,
@@ -95,6 +98,11 @@ struct KeyList {
     json: JsonFlag,
     #[command(flatten)]
     secret: SecretArgs,
+}
+
+fn umask(typed: &str) -> Result<u32, &'static str> {
+    let mask = crate::modes::octal_mode(typed).ok().filter(|mask| *mask <= 0o777);
+    mask.ok_or("an octal number up to 777 is expected, as in 027")
 }
 
 fn profile_name(typed: &str) -> Result<String, &'static str> {
@@ -125,7 +133,11 @@ impl KeyAdd {
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
         self.ensure_user(context, client).await?;
         let (uid, gid) = (self.uid.unwrap_or(getuid().as_raw()), self.gid.unwrap_or(getgid().as_raw()));
-        let new = NewAccessKey::default().root(&self.root).owner(uid, gid).read_only(self.read_only);
+        let new = NewAccessKey::default()
+            .root(&self.root)
+            .owner(uid, gid)
+            .umask(self.umask)
+            .read_only(self.read_only);
         let is_first = client.access_keys(Some(user.as_str())).await.about(user)?.is_empty();
         let (key, secret) = client.add_access_key(user, &new).await.about(user)?;
         if self.json.json {
@@ -145,7 +157,7 @@ impl KeyAdd {
                 profile
             }
         };
-        // Without `s3v4`, boto3 signs URLs in a way that the gateway refuses.
+        // Without `s3v4`, boto3 signs URLs with SigV2, which covers less of a request.
         out.line(format_args!(
             "[profile {profile}]\naws_access_key_id = {}\naws_secret_access_key = {secret}\nendpoint_url = {}\nregion = us-east-1\n\
              s3 =\n  signature_version = s3v4\n  addressing_style = path",
@@ -227,6 +239,7 @@ fn document(key: &AccessKey, is_found: Option<bool>) -> Value {
         "found": is_found,
         "uid": key.uid,
         "gid": key.gid,
+        "umask": format!("{:04o}", key.umask),
         "read_only": key.read_only,
         "added_at_ns": key.added_at.0,
         "added_at": json_time(key.added_at),

@@ -81,6 +81,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.extend(map.access_counts.as_ref().map(|counts| format!("             {}", who(counts))));
     lines.push(format!("health       {}", status.health));
     lines.extend(status.reasons.iter().map(|reason| format!("             {}", reason.text)));
+    lines.extend(status.warnings.iter().map(|text| format!("warning      {text}")));
     lines.push(format!("can lose     {}", status.can_lose.text));
     lines.push(format!("shards       {} of {} served", status.shards.alive, status.shards.total));
     for host in &status.shards.hosts {

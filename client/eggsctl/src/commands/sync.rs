@@ -23,8 +23,9 @@ use crate::{copies, progress};
 /// name. If a mount of the cluster leads from one of the two into the other, nothing is copied.
 ///
 /// Files with the same size and modification time are not copied again. Within the cluster they must have the same
-/// checksum, too. Their permissions, owners and the extended attributes of users are set if they differ; extended
-/// attributes that only DST has stay. What is replaced or removed in the cluster can be restored.
+/// checksum, too. Their permissions, owners, ACLs, extended attributes and the headers and tags of S3 are set if they
+/// differ. Extended attributes that only DST has stay, unless SRC is its own history.
+/// What is replaced or removed in the cluster can be restored.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
 #[derive(Debug, Args)]

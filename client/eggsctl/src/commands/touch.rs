@@ -4,12 +4,12 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use clap::Args;
-use eggs_client::{AttributeChanges, Client, Replace, file_time};
+use eggs_client::{AttributeChanges, Client, file_time};
 use eggs_proto::Time;
 use eggs_trees::ClusterPath;
 use eggs_trees::path::behind_links;
 
-use crate::context::{Context, create_options, failure};
+use crate::context::{Context, failure, own_entry};
 use crate::failure::Outcome;
 
 /// Set modification times, and create files that do not exist; links are followed
@@ -37,13 +37,12 @@ impl Touch {
 
     async fn touch(&self, client: &Client, path: &ClusterPath) -> Outcome {
         let path = &behind_links(&client.at(Time::ZERO), path).await?;
-        let mtime = file_time(self.date.unwrap_or_else(SystemTime::now));
-        let changes = AttributeChanges { mtime: Some(mtime), ..AttributeChanges::default() };
+        let time = self.date.unwrap_or_else(SystemTime::now);
+        let changes = AttributeChanges { mtime: Some(file_time(time)), ..AttributeChanges::default() };
         match client.set_attributes(path.as_bytes(), changes).await {
             Err(error) if error.is_not_found() && self.no_create => Ok(()),
             Err(error) if error.is_not_found() => {
-                let options = create_options(0o644, Some(mtime), Replace::Refuse);
-                let made = client.put_bytes(path.as_bytes(), Bytes::new(), &options).await;
+                let made = own_entry(client, path).modified(time).file(Bytes::new()).await;
                 made.map(drop).map_err(|error| failure(path, error))
             }
             outcome => outcome.map_err(|error| failure(path, error)),

@@ -1,6 +1,7 @@
 //! `undelete`: restores what was deleted, one name or a whole tree.
 
 use clap::Args;
+use eggs_proto::InodeId;
 use eggs_trees::{ClusterPath, Event, Progress, UndeleteOptions, Undeleted, UndeletedContents, times};
 use serde::Serialize;
 
@@ -34,6 +35,9 @@ pub struct Undelete {
     /// Restore it under exactly this name
     #[arg(long, value_name = "NEWPATH", value_parser = crate::args::path())]
     to: Option<ClusterPath>,
+    /// Restore the directory with this inode to PATH, wherever it was deleted
+    #[arg(long, value_name = "INODE", conflicts_with_all = ["at", "to"])]
+    inode: Option<InodeId>,
     /// Restore the contents of a directory, too
     #[arg(short, long, visible_short_alias = 'R')]
     recursive: bool,
@@ -87,6 +91,7 @@ impl Undelete {
         let options = UndeleteOptions::new()
             .at(self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?)
             .to(self.to.clone())
+            .inode(self.inode)
             .recursive(self.recursive)
             .replace(self.replace)
             .copy_moved(self.copy)

@@ -141,6 +141,8 @@ pub struct Job {
     pub asked_at: Option<String>,
     pub files_done: u64,
     pub files_failed: u64,
+    /// The files that have kept their redundancy, by what needs it: `hard_link`, `borrower`, `snapshot` or `old_name`.
+    pub files_spared: std::collections::BTreeMap<&'static str, u64>,
     pub bytes_done: u64,
     pub done: bool,
 }
@@ -148,6 +150,12 @@ pub struct Job {
 impl Job {
     pub fn of(job: &pb::Job) -> Job {
         let progress = job.progress.clone().unwrap_or_default();
+        let spared = [
+            ("hard_link", progress.spared_for_links),
+            ("borrower", progress.spared_for_borrowers),
+            ("snapshot", progress.spared_for_snapshots),
+            ("old_name", progress.spared_for_other_names),
+        ];
         Job {
             id: job.id,
             kind: task_kind(job.kind()),
@@ -159,6 +167,7 @@ impl Job {
             asked_at: time_text(job.asked_at),
             files_done: progress.files_done,
             files_failed: progress.files_failed,
+            files_spared: spared.into_iter().filter(|&(_, files)| files > 0).collect(),
             bytes_done: progress.bytes_done,
             done: progress.done,
         }

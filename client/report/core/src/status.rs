@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use eggs_proto::{ClusterId, GroupId, pb};
 use eggs_shuckle_core::safety::Safety;
-use eggs_shuckle_core::summarize;
+use eggs_shuckle_core::{Kind, State, findings, summarize};
 use serde::Serialize;
 
 use crate::summary::health;
@@ -27,6 +27,9 @@ pub struct Status {
     pub problems: Vec<String>,
     /// Worst first.
     pub reasons: Vec<Reason>,
+    /// Grants, access keys and mounts whose directories were removed. They leave the cluster healthy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     pub can_lose: CanLose,
     /// The number of replicas that every group should have.
     pub replicas: u32,
@@ -89,6 +92,12 @@ pub struct Service {
     pub transactions: Option<u32>,
 }
 
+fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
+    let mut found = findings::of(map);
+    found.retain(|finding| finding.kind == Kind::DirectoryLost && finding.state == State::Healthy);
+    found.into_iter().map(|finding| finding.text).collect()
+}
+
 impl Status {
     pub fn of(cluster: ClusterId, map: &pb::ClusterMapReply) -> Status {
         let (view, summary, counts) = (View::new(map), summarize(map), map.access_counts);
@@ -113,6 +122,7 @@ impl Status {
             health: summary.state.as_str(),
             problems: summary.reasons.iter().map(|reason| reason.text.clone()).collect(),
             reasons: health(summary.state, summary.reasons).reasons,
+            warnings: warnings(map),
             can_lose: Safety::of(map).into(),
             replicas: map.replicas,
             groups: GroupCounts::of(map),

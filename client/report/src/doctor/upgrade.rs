@@ -1,9 +1,9 @@
-//! Finds hosts that keep the cluster below today's level: those that run 0.1.0, and those with a store of 0.2.0.
+//! Finds hosts that keep the cluster below today's level: those that run 0.1.0, and those with a store of a later release.
 
 use std::collections::BTreeSet;
 
 use eggs_proto::address::host;
-use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::{ClusterMapReply, StoreInfo};
 use eggs_shuckle_core::Kind;
 use eggs_shuckle_core::findings::{Finding, Severity};
@@ -12,10 +12,12 @@ use super::finding::named;
 use super::probe::Probed;
 
 /// Each level, and what the cluster lacks below it.
-const LEVELS: [(u32, &str); 2] = [
+const LEVELS: [(u32, &str); 3] = [
     (LEVEL_PAST, "the cluster has only the features of that version, and cannot be closed"),
     (LEVEL_PLACEHOLDERS, "each file created through a mount leaves an empty version in the history"),
+    (LEVEL_NEEDS, "a purge does not spare files that are in use"),
 ];
+const _: () = assert!(matches!(LEVELS, [.., (LEVEL, _)]), "a new level needs a row of its own");
 
 /// Names the hosts of the oldest version. A problem if other services are upgraded already. Before an upgrade begins, it is a note.
 pub fn find(map: &ClusterMapReply, probed: &Probed) -> Option<Finding> {
@@ -59,7 +61,6 @@ fn host_at(map: &ClusterMapReply, address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use eggs_proto::limits::LEVEL;
     use eggs_proto::pb::{Access, BlockServiceInfo};
 
     use super::*;
