@@ -5,6 +5,7 @@
 //! the directories. Regular rounds ask the shards which ones are due, and a job looks at all directories below one. `round` looks at
 //! them, `look` at the entries of one, and `count` tells people how much is left.
 
+mod attributes;
 pub(crate) mod count;
 mod look;
 mod pace;
@@ -110,7 +111,9 @@ async fn round(context: &Context, due: Vec<pb::ListDueReply>) -> bool {
         Ok(Some(round)) => {
             let hosts = stream::iter(due).map(|host| async {
                 let directories = host.directories.into_iter().map(InodeId).collect();
-                round.look_at(directories, &mut Sum::default()).await.unwrap_or(false)
+                let is_done = round.look_at(directories, &mut Sum::default()).await.unwrap_or(false);
+                attributes::collect(&round, host.attribute_shards).await;
+                is_done
             });
             let hosts: Vec<bool> = hosts.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
             return !hosts.contains(&false) && !round.is_stopped();
@@ -139,11 +142,12 @@ async fn due(context: &Context) -> (Vec<pb::ListDueReply>, bool) {
     let replies: Vec<Option<pb::ListDueReply>> = asked.buffer_unordered(HOSTS_IN_FLIGHT).collect().await;
     let is_whole = replies.iter().all(Option::is_some);
     let mut replies: Vec<pb::ListDueReply> = replies.into_iter().flatten().collect();
-    replies.retain(|reply| !reply.directories.is_empty());
+    replies.retain(|reply| !reply.directories.is_empty() || !reply.attribute_shards.is_empty());
     // Shards of 0.2.0 tell only the last visit.
     let first =
         |reply: &pb::ListDueReply| if reply.first_visit == 0 { reply.last_visit } else { reply.first_visit };
-    let due_at = replies.iter().map(first).min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
+    let visits = replies.iter().filter(|reply| !reply.directories.is_empty()).map(first);
+    let due_at = visits.min().map(|visit| Time(visit.saturating_add(context.grace_ns())));
     // The host that is silent may be the one that is furthest behind. A job that makes no progress stays late, too.
     match is_whole && (due_at.is_some() || jobs::open(context, Collect).is_empty()) {
         true => context.lateness.lock().found(due_at, context.now()),

@@ -57,6 +57,8 @@ pub(crate) struct Context {
     pub corrupt_objects: Mutex<std::collections::BTreeMap<u64, std::time::Instant>>,
     /// Files without redundancy, while disks are missing.
     pub at_risk: Mutex<pb::FilesAtRisk>,
+    /// Removed directories that still have grants or access keys.
+    pub lost_directories: Mutex<pb::LostDirectories>,
     /// What only snapshots keep.
     pub pinned: Mutex<Pinned>,
     /// What the collector has still to remove.
@@ -89,6 +91,7 @@ impl Context {
             found_empty: Mutex::default(),
             corrupt_objects: Mutex::default(),
             at_risk: Mutex::default(),
+            lost_directories: Mutex::default(),
             pinned: Mutex::default(),
             backlog: Mutex::default(),
             lateness: Mutex::default(),
@@ -223,6 +226,7 @@ impl Context {
             jobs,
             outlooks: if works { self.board.outlooks.lock().clone() } else { Vec::new() },
             at_risk: works.then(|| *self.at_risk.lock()),
+            lost_directories: works.then(|| self.lost_directories.lock().clone()),
             share: Some(share.into()),
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),

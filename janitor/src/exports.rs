@@ -2,18 +2,23 @@
 //!
 //! A round makes a snapshot, sends what differs from the last one that was finished, records its instant, and removes the older one. A
 //! round that was interrupted is repeated with the same snapshot, since the bucket has a part of exactly that difference.
+//!
+//! No snapshot is made of a directory that is removed or being removed, so its bucket stays as it is. When another directory has taken
+//! the export over, the round compares that with the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::ClientError;
+use eggs_client::{ClientError, RemovalState};
 use eggs_cloud::Bucket;
-use eggs_proto::limits::LEVEL_TIERS;
+use eggs_janitor_core::exports::{Entries, WAIT_MAX, WATCHED_FOR, is_foreign, is_in_transition, watched_for};
+use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
+use eggs_proto::pb::ExportOutcome;
+use eggs_proto::tiers::birthmarks;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_trees::{ErrorKind, Event, Observer, Trees};
+use eggs_trees::{DirectoryPaths, ErrorKind, Event, Observer, Trees};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::context::Context;
@@ -24,18 +29,37 @@ const LOOK: Duration = Duration::from_secs(1);
 const FAILED_INTERVALS: u32 = 10;
 const PROBLEM_BYTES_MAX: usize = 500;
 
-/// Ends a round when another janitor was chosen, and notes what it leaves out.
+/// Why a round has not finished.
+#[derive(Debug, thiserror::Error)]
+enum Unfinished {
+    #[error("its directory was removed; the bucket stays as it is")]
+    NoDirectory,
+    #[error(
+        "it belongs to the cluster from which this one was copied; the bucket stays as it is. \
+         If that cluster has stopped permanently, repeat `eggsctl export add` here"
+    )]
+    Foreign,
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// Some files could not be sent.
+    #[error("{0}")]
+    Files(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Ends a round when another janitor was chosen.
 struct Watcher {
     context: Arc<Context>,
-    /// How many entries no object can stand for, and why one of them.
-    left_out: Arc<Mutex<(u64, String)>>,
 }
 
 impl Observer for Watcher {
     fn event(&self, event: Event<'_>) {
+        if let Event::NotKept { path, .. } = event {
+            tracing::info!(path, "an exported object lacks some attributes");
+        }
         if let Event::Skipped(why) = event {
-            let mut left_out = self.left_out.lock();
-            *left_out = (left_out.0 + 1, why.to_string());
+            tracing::debug!(%why, "an export leaves an entry out");
         }
     }
 
@@ -82,78 +106,201 @@ async fn until_removed(context: &Context, id: u64) {
 }
 
 /// One round, and the pause after it.
-async fn attend(context: &Arc<Context>, export: pb::Export) {
+async fn attend(context: &Arc<Context>, mut export: pb::Export) {
+    let ours = birthmarks(&context.map.get());
+    // A new leader of the registry has no birthmarks yet. The next look tries again.
+    if ours.is_empty() && stores_outcomes(context) {
+        return;
+    }
     let mut pause = context.settings.export_interval;
-    if let Err(problem) = round(context, &export, &mut pause).await.map_err(one_line) {
-        metrics::counter!("eggs_janitor_export_failures_total").increment(1);
-        if problem != export.problem && context.works() {
-            tracing::warn!(
-                path = export.path,
-                bucket = export.bucket,
-                problem,
-                "the export has failed, and is tried again"
-            );
-            let _ = context.upkeep.report_export(pb::Export { problem, ..export }).await;
+    let outcome = match claim(context, &mut export, ours).await {
+        Ok(()) => round(context, export.clone()).await,
+        refused => refused,
+    };
+    if let Err(why) = outcome {
+        if matches!(why, Unfinished::Files(_)) {
+            pause *= FAILED_INTERVALS;
         }
+        report_failure(context, export, &why).await;
     }
     sleep(pause).await;
 }
 
-async fn round(context: &Arc<Context>, export: &pb::Export, pause: &mut Duration) -> Result<(), String> {
-    let (upkeep, directory, said) =
-        (&context.upkeep, InodeId(export.directory), |error: ClientError| error.to_string());
-    let bucket = Bucket::open(export.bucket.parse()?, &context.settings.cloud)
-        .map_err(|error| format!("the janitor: {error}"))?;
-    let pins = upkeep.pins().await.map_err(said)?.pins;
-    let mut instants =
-        BTreeSet::from_iter(pins.iter().filter(|pin| export.has_pin(pin)).map(|pin| pin.instant));
+/// Records this cluster as the owner of the export, unless it is a copy of the owner.
+async fn claim(
+    context: &Context,
+    export: &mut pb::Export,
+    ours: Vec<pb::StoreBirthmark>,
+) -> Result<(), Unfinished> {
+    if is_foreign(export, &ours) {
+        return Err(Unfinished::Foreign);
+    }
+    if ours.iter().any(|mark| !export.owner.contains(mark)) {
+        export.owner = ours;
+        context.upkeep.report_export(export.clone()).await?;
+    }
+    Ok(())
+}
+
+async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished) {
+    metrics::counter!("eggs_janitor_export_failures_total").increment(1);
+    let problem = one_line(why.to_string());
+    let outcome = match why {
+        Unfinished::NoDirectory if stores_outcomes(context) => ExportOutcome::NoDirectory,
+        Unfinished::Foreign => ExportOutcome::Foreign,
+        _ => ExportOutcome::Unspecified,
+    };
+    if (problem != export.problem || outcome != export.outcome()) && context.works() {
+        tracing::warn!(
+            path = export.path,
+            bucket = export.bucket,
+            problem,
+            "the export has failed, and is tried again"
+        );
+        let _ = context.upkeep.report_export(pb::Export { problem, outcome: outcome.into(), ..export }).await;
+    }
+}
+
+/// Whether the registry keeps `outcome` and `left_out`. Without them, every problem counts as a failure.
+fn stores_outcomes(context: &Context) -> bool {
+    context.map.get().level >= LEVEL_NEEDS
+}
+
+async fn round(context: &Arc<Context>, mut export: pb::Export) -> Result<(), Unfinished> {
+    let directory = InodeId(export.directory);
+    check_not_removed(context, directory).await?;
+    let address = export.bucket.parse().map_err(Unfinished::Other)?;
+    let bucket = Bucket::open(address, &context.settings.cloud)
+        .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
+    let mut instants = own_instants(context, &export).await?;
     let at = match instants.last().filter(|&&last| last > export.complete_at) {
         Some(&unfinished) => unfinished,
-        None => {
-            let (instant, made_by, path) = (context.now().0, "export".to_owned(), export.path.clone());
-            let pin = pb::Pin {
-                name: export.pin_name(instant),
-                directory: directory.0,
-                instant,
-                made_by,
-                path,
-                ..Default::default()
-            };
-            upkeep.put_pin(pin).await.map_err(said)?;
-            instants.insert(instant);
-            instant
-        }
+        None => make_snapshot(context, &export).await?,
     };
+    instants.insert(at);
     let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
-    let left_out = Arc::default();
-    let trees = Trees::new(&context.client)
-        .observer(Watcher { context: Arc::clone(context), left_out: Arc::clone(&left_out) });
-    let sent = trees.export(export.id, directory, (since, Time(at)), &bucket).await;
+    let has_count = stores_outcomes(context);
+    if !has_count {
+        // Otherwise each round would list the whole tree, for a count that is not kept.
+        export.left_out = Some(pb::LeftOut::default());
+    }
+    let trees = Trees::new(&context.client).observer(Watcher { context: Arc::clone(context) });
+    let sent = trees.export_round(&mut export, (since, Time(at)), &bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
     match &sent {
         Ok(_) => {
-            let tag = pb::Export::FINISHED_TAG;
-            let problem = match &*left_out.lock() {
-                (0, _) => String::new(),
-                (1, why) => one_line(format!("{tag}{why}")),
-                (count, why) => one_line(format!("{tag}{count} names like {why}")),
-            };
-            upkeep
-                .report_export(pb::Export { complete_at: at, problem, ..export.clone() })
-                .await
-                .map_err(said)?;
+            let left_out = export.left_out.take().filter(|_| has_count);
+            report_finished(context, pb::Export { left_out, ..export.clone() }).await?;
             instants.remove(&at);
         }
         // The same snapshots would fail again, and later changes would wait for ever.
-        Err(failed) if matches!(failed.error().kind(), ErrorKind::Incomplete | ErrorKind::Refused) => {
-            *pause *= FAILED_INTERVALS;
-        }
-        Err(failed) => return Err(failed.to_string()),
+        Err(failed) if matches!(failed.error().kind(), ErrorKind::Incomplete | ErrorKind::Refused) => {}
+        Err(failed) => return Err(Unfinished::Other(failed.to_string())),
     }
     // The oldest first: a difference from it would miss what the bucket has of the others.
     for instant in instants {
-        context.client.remove_snapshot(directory, &export.pin_name(instant)).await.map_err(said)?;
+        context.client.remove_snapshot(directory, &export.pin_name(instant)).await?;
     }
-    sent.map(drop).map_err(|failed| failed.to_string())
+    sent.map(drop).map_err(|failed| Unfinished::Files(failed.to_string()))
+}
+
+async fn check_not_removed(context: &Context, directory: InodeId) -> Result<RemovalState, Unfinished> {
+    match context.client.removal_state(directory).await? {
+        RemovalState::Gone => Err(Unfinished::NoDirectory),
+        state => Ok(state),
+    }
+}
+
+/// The instants of the export's snapshots. Those of a directory that it had before are removed.
+async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet<u64>, ClientError> {
+    let mut pins = context.upkeep.pins().await?.pins;
+    pins.retain(|pin| export.has_pin(pin));
+    let mut instants = BTreeSet::new();
+    for pin in pins {
+        if pin.directory == export.directory {
+            instants.insert(pin.instant);
+        } else {
+            context.client.remove_snapshot(InodeId(pin.directory), &pin.name).await?;
+        }
+    }
+    Ok(instants)
+}
+
+/// Returns the instant of the new snapshot.
+async fn make_snapshot(context: &Context, export: &pb::Export) -> Result<u64, Unfinished> {
+    let instant = settled_instant(context, export).await?.0;
+    let pin = pb::Pin {
+        name: export.pin_name(instant),
+        directory: export.directory,
+        instant,
+        made_by: "export".to_owned(),
+        path: export.path.clone(),
+        ..Default::default()
+    };
+    context.upkeep.put_pin(pin).await?;
+    Ok(instant)
+}
+
+/// Waits for an instant at which the tree is neither being removed nor being undeleted.
+async fn settled_instant(context: &Context, export: &pb::Export) -> Result<Time, Unfinished> {
+    let directory = InodeId(export.directory);
+    let began = Instant::now();
+    let mut before = None;
+    loop {
+        // The instant comes first, so that both checks see all that happened up to it.
+        let instant = context.now();
+        let usage = context.client.census_after(instant).await?.usage(directory).await?;
+        // The directory is not lost yet: the removal may be refused.
+        let is_marked = check_not_removed(context, directory).await? == RemovalState::Begun;
+        // `undelete` without `-r` brings the directory back empty.
+        let is_emptied =
+            usage.entries() == 0 && usage.past_files > 0 && usage.changed_at.0 > export.complete_at;
+        if export.outcome() == ExportOutcome::NoDirectory && is_emptied {
+            return Err(Unfinished::NoDirectory);
+        }
+        let entries = Entries { living: usage.entries(), deleted: usage.past_files };
+        let watched = watched_for(context.settings.export_interval, instant.since(usage.deleted_at));
+        let is_settled = match before.replace(entries) {
+            Some(before) => !is_in_transition(before, entries),
+            None => instant.since(usage.changed_at) >= watched,
+        };
+        if (is_settled && !is_marked) || began.elapsed() >= WAIT_MAX {
+            return Ok(instant);
+        }
+        sleep(watched).await;
+    }
+}
+
+async fn report_finished(context: &Context, mut export: pb::Export) -> Result<(), ClientError> {
+    let names = export.left_out.as_ref().and_then(|left_out| left_out.names.as_ref());
+    export.problem = match names.map_or(0, |names| names.count) {
+        0 => String::new(),
+        1 => "1 path is left out: it is too long for a key, or has a character that the bucket cannot store"
+            .to_owned(),
+        count => format!(
+            "{count} paths are left out: they are too long for keys, or have characters that the bucket cannot store"
+        ),
+    };
+    export.set_outcome(ExportOutcome::Finished);
+    if let Some(path) = new_path(context, &export).await {
+        export.path = path;
+    }
+    context.upkeep.report_export(export).await
+}
+
+/// Where the directory was moved. The path is only for people, so the old one will do if the search fails.
+async fn new_path(context: &Context, export: &pb::Export) -> Option<String> {
+    let directory = InodeId(export.directory);
+    let paths = DirectoryPaths::new(&context.client);
+    let path = paths.check(directory, export.path.clone().into()).await.ok()??;
+    let mut path = String::from_utf8_lossy(&path).replace(char::is_control, "?");
+    path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
+    if path == export.path {
+        return None;
+    }
+    // `publish` moves the old tree aside before it removes it, and nobody would recognize that path.
+    sleep(WATCHED_FOR).await;
+    let is_being_removed = context.client.is_being_removed(directory).await.ok()?;
+    (!is_being_removed).then_some(path)
 }

@@ -16,12 +16,15 @@
 mod areas;
 pub mod args;
 mod budget;
+mod claims;
 mod collect;
 mod context;
 mod exports;
 mod garbage;
+mod handovers;
 mod jobs;
 mod lost;
+mod lost_directories;
 mod lost_spans;
 mod progress;
 mod rebalance;

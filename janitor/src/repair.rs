@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 
 use self::scan::Unanswered;
 use self::span::Fixed;
+use crate::claims::RecentClaims;
 use crate::context::{Context, disk_repairs};
 use crate::lost_spans::LostSpans;
 
@@ -194,6 +195,7 @@ struct Round {
     /// Spans with reported blocks, and the reports.
     reports: Mutex<BTreeMap<SpanKey, Vec<pb::BadBlock>>>,
     forget: Mutex<Vec<pb::BadBlock>>,
+    claims: RecentClaims,
     progress: Mutex<Progress>,
 }
 
@@ -234,6 +236,7 @@ impl Round {
             bad: Mutex::default(),
             reports: Mutex::default(),
             forget: Mutex::default(),
+            claims: RecentClaims::default(),
             progress: Mutex::new(Progress { tallies, ..Progress::default() }),
         })
     }
@@ -401,7 +404,7 @@ impl Round {
     async fn work(&self) {
         while let Some(key) = self.next().await {
             let bad = Arc::clone(&self.bad.lock());
-            let fixed = span::fix(&self.context, key, &bad).await;
+            let fixed = span::fix(&self.context, key, &bad, &self.claims).await;
             let has_failed = fixed.as_ref().is_err_and(|error| error.refusal() != Some(Refusal::NoSpace));
             if has_failed && !self.misses_disk(key).await {
                 self.context.headway.lock().span_failed(key, self.context.now());

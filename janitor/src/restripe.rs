@@ -9,17 +9,20 @@
 //! waiting, which no cursor of bounded size describes.
 
 pub(crate) mod marked;
+mod version;
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client::upkeep::Change;
-use eggs_client::{Client, ClientError, Directory, ListOptions};
-use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
+use eggs_client::upkeep::{Change, Need};
+use eggs_client::{Client, ClientError, Directory, Entry, ListOptions};
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{InodeId, pb};
 use pb::JanitorTaskKind::JanitorTaskRestripe as Restripe;
 use prost::Message;
 
+use self::version::{Outcome, rewrite};
+use crate::claims::{POLICIES_FRESH, RecentClaims};
 use crate::context::Context;
 use crate::jobs;
 
@@ -28,8 +31,6 @@ const LOOK: Duration = Duration::from_secs(1);
 const PAGE: u32 = 256;
 /// The longest cursor. It leaves out deeper directories, which are searched again after a restart.
 const CURSOR_BYTES_MAX: usize = 16 << 10;
-/// A job notices changed policies after this time at the latest.
-const POLICIES_FRESH: Duration = Duration::from_secs(10);
 
 /// A directory on the way, and the last name in it that was done or is being done.
 #[derive(Clone, PartialEq, Message)]
@@ -135,11 +136,12 @@ async fn work(context: &Context, job: &pb::Job) {
         way.push(top());
     }
     let mut directories = Directories::default();
+    let claims = RecentClaims::default();
     while !way.is_empty() {
         if !jobs::goes_on(context, job) {
             return;
         }
-        match page(context, &mut directories, &mut progress, &mut way, &mut pass, job).await {
+        match page(context, &claims, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
             Err(error) if gone(&error) => drop(way.pop()),
             Err(error) => {
@@ -174,6 +176,7 @@ fn gone(error: &ClientError) -> bool {
 /// Reads the next page of the deepest directory, rewrites its files, and enters its first directory.
 async fn page(
     context: &Context,
+    claims: &RecentClaims,
     directories: &mut Directories,
     progress: &mut pb::JobProgress,
     way: &mut Vec<Position>,
@@ -196,9 +199,14 @@ async fn page(
             return Ok(());
         }
         if entry.target.is_file() {
-            match file(context, directory, entry.target, pass).await {
-                Ok(0) => {}
-                Ok(bytes) => {
+            match file(context, claims, directory, &entry, pass).await {
+                Ok(Outcome::Spared(need)) => {
+                    let name = entry.name_lossy();
+                    tracing::info!(file = %entry.target, %name, need = need.name(), path = job.path, "file keeps its redundancy");
+                    *spared(progress, need, context.map.get().level) += 1;
+                }
+                Ok(Outcome::Written(0)) => {}
+                Ok(Outcome::Written(bytes)) => {
                     progress.files_done += 1;
                     progress.bytes_done += bytes;
                 }
@@ -213,13 +221,27 @@ async fn page(
     Ok(())
 }
 
-/// Rewrites a file if it would be stored differently now. Returns the written bytes; 0 if it stays as it is.
+/// Where a job counts the files that it spares for a need.
+fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
+    match need {
+        // Replicas of 0.3.0 would drop the other counts.
+        _ if level < LEVEL_NEEDS => &mut progress.files_failed,
+        Need::HardLink => &mut progress.spared_for_links,
+        Need::Borrower => &mut progress.spared_for_borrowers,
+        Need::Snapshot => &mut progress.spared_for_snapshots,
+        Need::Name | Need::Retention | Need::OldName | Need::InUse => &mut progress.spared_for_other_names,
+    }
+}
+
+/// Rewrites a file if it would be stored differently now.
 async fn file(
     context: &Context,
+    claims: &RecentClaims,
     directory: &Directory,
-    file: InodeId,
+    entry: &Entry,
     pass: &mut Pass,
-) -> Result<u64, ClientError> {
+) -> Result<Outcome, ClientError> {
+    let file = entry.target;
     let has_pieces = context.upkeep.attributes_of(file).await?.is_some_and(|file| file.own_size.is_some());
     let change = match (has_pieces, *pass == Pass::Pieces) {
         (false, false) => context.upkeep.change_of_spans(file, directory).await?,
@@ -231,41 +253,9 @@ async fn file(
         (false, true) => Change::Nothing,
     };
     match change {
-        Change::Nothing => Ok(0),
-        // The policies of its borrowers are not known, and may ask for the parity that it has.
-        Change::LessParity if is_lent(context, file).await? => Err(ClientError::Invalid(format!(
-            "other files share the contents of inode {file}, and would lose parity with it"
-        ))),
-        Change::Layout | Change::LessParity => rewrite(context, directory, file).await,
+        Change::Nothing => Ok(Outcome::Written(0)),
+        Change::Layout | Change::LessParity => rewrite(context, claims, directory, file, Some(entry)).await,
     }
-}
-
-async fn is_lent(context: &Context, file: InodeId) -> Result<bool, ClientError> {
-    Ok(context.has_loans()
-        && context
-            .upkeep
-            .borrowers(file, InodeId::NULL, 1)
-            .await?
-            .is_some_and(|page| !page.borrowers.is_empty()))
-}
-
-/// Gives a file plain spans, as the policies of the directory are. Returns its size.
-pub(crate) async fn rewrite(
-    context: &Context,
-    directory: &Directory,
-    file: InodeId,
-) -> Result<u64, ClientError> {
-    let spans_max = if context.has_loans() { SWAP_SPANS_MAX } else { SWAP_SPANS_BEFORE_LOANS };
-    let mut rewrite = context.upkeep.rewrite(file, directory, spans_max).await?;
-    while let Some(bytes) = rewrite.read().await? {
-        // Waits for each piece, so that repairs get their turn.
-        context.repair.take(bytes.len() as u64).await;
-        rewrite.write(&bytes).await?;
-    }
-    let written = rewrite.finish().await?;
-    context.garbage.notify_one();
-    metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
-    Ok(written)
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    areas, collect, exports, garbage, lost, rebalance, recovered, repair, restripe, risk, scrub, snapshots,
-    spread, tiers, totals,
+    areas, collect, exports, garbage, handovers, lost, lost_directories, rebalance, recovered, repair,
+    restripe, risk, scrub, snapshots, spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -99,12 +99,18 @@ impl Service {
             };
             let map = registry.watch(false, stop.clone());
             let context = Arc::new(Context::new(client, registry, map, settings, boot));
-            let beat = context.registry.heartbeat(
+            let beat = context.registry.heartbeat_with_answers(
                 || async { context.heartbeat(&host, &advertised) },
                 || tracing::info!("registered"),
+                |answer| {
+                    if answer.is_ok_and(|answer| answer.refresh_map) {
+                        context.map.refresh();
+                    }
+                    false
+                },
                 stop.clone(),
             );
-            let kinds: [BoxFuture<'_, ()>; 18] = [
+            let kinds: [BoxFuture<'_, ()>; _] = [
                 Box::pin(repair::run(&context)),
                 Box::pin(lost::run(&context)),
                 Box::pin(risk::run(&context)),
@@ -122,6 +128,8 @@ impl Service {
                 Box::pin(tiers::run(&context)),
                 Box::pin(totals::run(&context)),
                 Box::pin(areas::run(&context)),
+                Box::pin(handovers::run(&context)),
+                Box::pin(lost_directories::run(&context)),
                 Box::pin(exports::run(&context)),
             ];
             // All get their turn. `join_all` always polls them in this order, and tokio limits how much a task does in one

@@ -7,13 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use eggs_client::upkeep::{Need, kept_on_disks_for};
 use eggs_client::{Census, ClientError, Directory, Entry, ListOptions, Refusal, Span};
-use eggs_janitor_core::tiers::{Spent, Step, full_classes, next_step};
+use eggs_janitor_core::tiers::{Spent, Step, full_classes, leaves_disks, next_step};
+use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
+use crate::claims::RecentClaims;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::present;
 
@@ -24,7 +27,8 @@ const SPANS_IN_FLIGHT: usize = 4;
 const IDLE_TIMES: u32 = 10;
 /// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
 const WHOLE_INTERVALS: u32 = 1440;
-/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names.
+/// A file with pieces is looked at again after this many intervals, because its lenders may lose their names. So is a file that a
+/// need keeps on the disks.
 const PIECES_INTERVALS: u32 = 10;
 /// With more directories that have something to do later (JA-5), each round walks the whole tree.
 const DUE_MAX: usize = 1 << 16;
@@ -64,6 +68,9 @@ struct Round<'a> {
     /// When the directory that is being listed has something to do next.
     next: Mutex<Option<Time>>,
     counted: Mutex<Counted>,
+    claims: RecentClaims,
+    /// The full classes when the present page was listed. All decisions about a file go by the same.
+    full: Mutex<BTreeSet<u32>>,
 }
 
 #[derive(Debug, Default)]
@@ -73,15 +80,26 @@ struct Counted {
     /// Spans that were due and have not moved, and why the last one has not.
     waiting: u64,
     why: String,
+    /// Files that stay on the disks, by what needs them there.
+    spared: BTreeMap<Need, u64>,
 }
 
 pub(crate) async fn run(context: &Context) {
     let (spent, mut walked, mut pause) = (Mutex::default(), BTreeMap::new(), context.settings.tier_interval);
+    // Rounds until the files that were spared are looked at again. The report on them stays meanwhile.
+    let mut shown_for = 0u32;
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
         context.until(|map| context.is_chosen(map) && has_bucket(map)).await;
         let (round, began) = (
-            Round { context, spent: &spent, next: Mutex::default(), counted: Mutex::default() },
+            Round {
+                context,
+                spent: &spent,
+                next: Mutex::default(),
+                counted: Mutex::default(),
+                claims: RecentClaims::default(),
+                full: Mutex::default(),
+            },
             Instant::now(),
         );
         if let Err(error) = round.all(&mut walked).await {
@@ -89,7 +107,9 @@ pub(crate) async fn run(context: &Context) {
         }
         let counted = round.counted.lock();
         let is_idle = counted.copied + counted.dropped == 0;
-        if is_idle && counted.waiting == 0 {
+        shown_for =
+            if counted.spared.is_empty() { shown_for.saturating_sub(1) } else { PIECES_INTERVALS + 1 };
+        if is_idle && counted.waiting == 0 && shown_for == 0 {
             context.board.retain(Tier, |_| false);
         }
         pause = context.settings.tier_interval.max(if is_idle {
@@ -101,7 +121,8 @@ pub(crate) async fn run(context: &Context) {
 }
 
 fn has_bucket(map: &pb::ClusterMapReply) -> bool {
-    map.block_services.iter().any(|info| flags::is_bucket(info.flags) && flags::writable(info.flags))
+    let mut buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
+    buckets.any(|info| flags::writable(info.flags) && !info.read_only)
 }
 
 fn has_damage(map: &pb::ClusterMapReply) -> bool {
@@ -232,11 +253,15 @@ impl Round<'_> {
                     .await
                     .or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })?;
                 let Some(page) = page else { break };
-                let owned =
-                    page.iter().filter(|entry: &&Entry| !dead || entry.owned).map(|entry| entry.target);
-                let (directories, files): (Vec<_>, Vec<_>) = owned.partition(|target| target.is_directory());
+                *self.full.lock() = full_classes(&self.context.disks());
+                let owned = page.iter().filter(|entry: &&Entry| !dead || entry.owned);
+                let directories = Vec::from_iter(
+                    owned.clone().map(|entry| entry.target).filter(|target| target.is_directory()),
+                );
                 let files = Vec::from_iter(
-                    files.into_iter().filter(|file| file.is_file()).map(|file| self.file(file, policies)),
+                    owned
+                        .filter(|entry| entry.target.is_file())
+                        .map(|entry| self.file(directory, entry, policies)),
                 );
                 let anchors: Vec<_> =
                     stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect().await?;
@@ -253,7 +278,13 @@ impl Round<'_> {
     }
 
     /// A hard link has no spans. Then this returns the directory with the versions of its file.
-    async fn file(&self, file: InodeId, policies: &Directory) -> Result<Option<InodeId>, ClientError> {
+    async fn file(
+        &self,
+        directory: InodeId,
+        entry: &Entry,
+        policies: &Directory,
+    ) -> Result<Option<InodeId>, ClientError> {
+        let file = entry.target;
         let (upkeep, mut waiting, mut seen) = (&self.context.upkeep, vec![file], BTreeSet::new());
         while let Some(next) = waiting.pop() {
             // A lender with a name follows the policies of its own directory.
@@ -269,7 +300,12 @@ impl Round<'_> {
                 self.context.now().since(Time(found.created_at)),
                 present(self.context.client.spans(next).await)?,
             );
-            let moves = Vec::from_iter(spans.into_iter().map(|span| self.span(next, span, age, policies)));
+            let mut tiers = pb::Tiers::of(policies.policies());
+            if self.is_spared(next, (directory, entry), &spans, age, &tiers).await? {
+                tiers.local_ns = None;
+            }
+            let moves =
+                Vec::from_iter(spans.into_iter().map(|span| self.span(next, span, age, tiers, policies)));
             stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect::<()>().await;
             if found.own_size.is_some() {
                 self.again_in(self.context.settings.tier_interval * PIECES_INTERVALS);
@@ -285,13 +321,41 @@ impl Round<'_> {
         Ok(None)
     }
 
-    async fn span(&self, file: InodeId, mut span: Span, age: Duration, policies: &Directory) {
-        let (context, tiers) = (self.context, pb::Tiers::of(policies.policies()));
+    /// Whether a need keeps a version on the disks, although `tiers` would drop it now (JA-14).
+    async fn is_spared(
+        &self,
+        file: InodeId,
+        listed: (InodeId, &Entry),
+        spans: &[Span],
+        age: Duration,
+        tiers: &pb::Tiers,
+    ) -> Result<bool, ClientError> {
+        let leaves =
+            |tiers: &pb::Tiers| spans.iter().any(|span| leaves_disks(span, age, tiers, &self.full.lock()));
+        if !leaves(tiers) {
+            return Ok(false);
+        }
+        let claims = self.claims.on(self.context, file, Some(listed)).await?;
+        let Some(need) = kept_on_disks_for(&claims, leaves) else { return Ok(false) };
+        self.count(0, |counted| *counted.spared.entry(need).or_default() += 1);
+        self.again_in(self.context.settings.tier_interval * PIECES_INTERVALS);
+        Ok(true)
+    }
+
+    async fn span(
+        &self,
+        file: InodeId,
+        mut span: Span,
+        age: Duration,
+        tiers: pb::Tiers,
+        policies: &Directory,
+    ) {
+        let context = self.context;
         let limits = (
             context.settings.cloud_daily_gb.saturating_mul(1_000_000_000),
             context.settings.cloud_daily_requests,
         );
-        let full = if tiers.drops_at().is_some() { full_classes(&context.disks()) } else { BTreeSet::new() };
+        let full = self.full.lock().clone();
         let moved = async {
             for step in [Step::Copy, Step::DropFromDisks] {
                 if next_step(&span, age, &tiers, &full) != Some(step) || !has_bucket(&context.map.get()) {
@@ -341,8 +405,11 @@ impl Round<'_> {
     fn count(&self, bytes: u64, change: impl FnOnce(&mut Counted)) {
         let mut counted = self.counted.lock();
         change(&mut counted);
-        let Counted { copied, dropped, waiting, why } = &*counted;
-        let rest = if *waiting == 0 { String::new() } else { format!("; {waiting} must wait: {why}") };
+        let Counted { copied, dropped, waiting, why, spared } = &*counted;
+        let mut rest = if *waiting == 0 { String::new() } else { format!("; {waiting} must wait: {why}") };
+        for (need, &files) in spared {
+            rest += &format!("; {} kept on the disks by {}", count(files, "file", "files"), need.keeper());
+        }
         self.context.board.update(Tier, 0, self.context.now(), |task| {
             task.bytes_done += bytes;
             task.state =

@@ -38,6 +38,8 @@
 //!   only if the disks certainly can, if another disk takes blocks, or if a pass has left something out.
 //! - **JA-12** Garbage forgets a loan only after the lender's shard has ended it.
 //! - **JA-13** The janitor restripes a marked version that is dead only if others borrow from it and it is the last marked one of its file.
+//! - **JA-14** A restripe takes no redundancy from a version that the present policies of one of its needs ask for, and tiering drops
+//!   none from the disks that a need other than an old name wants there. A need whose place is unknown asks for all that the version has.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
@@ -70,6 +72,10 @@
 //!   it can. If it stays late, health says so.
 //! - **GC-11** The round that finds the name of a deleted directory due also removes all that is due below it, from the bottom up, and
 //!   then that name if the directory is empty.
+//! - **GC-12** Neither a purge nor the collector removes a file that a client has reported as open, until the client releases it
+//!   or has been silent for `IN_USE`.
+//! - **GC-13** A purge spares what a snapshot, a hard link outside its path, or a former name outside the grants needs. For a user with grants
+//!   the servers check this, and name nothing that the user cannot see.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -79,6 +85,7 @@ pub mod collect;
 pub mod descent;
 pub mod disks;
 pub mod effort;
+pub mod exports;
 pub mod garbage;
 pub mod lost;
 pub mod marked;
@@ -97,7 +104,7 @@ pub mod tiers;
 pub mod totals;
 
 pub use disks::{Disk, Disks, Presence};
-pub use eggs_client_core::{retention as places, snapshot_paths as ways};
+pub use eggs_client_core::{needs, retention as places, snapshot_paths as ways};
 pub use need::Need;
 pub use queue::{NoRoom, Queue, SpanKey, Urgency};
 pub use share::Share;

@@ -1,11 +1,15 @@
-//! When a span is copied to a bucket, when it leaves the disks, and how much may be sent in a day.
+//! When a span is copied to a bucket, when it leaves the disks or returns to them, and how much may be sent in a day.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use eggs_proto::{Time, pb};
+use eggs_client_core::layout::Storage;
+use eggs_client_core::needs::redundancy::{Claim, back_on_disks};
+use eggs_proto::policy::class_name;
+use eggs_proto::{BlockServiceId, Time, flags, pb};
 
-use crate::disks::{Disks, Presence};
+use crate::disks::{Disk, Disks, Presence};
 use crate::snapshots::day;
 
 /// Shorter spans stay on the disks: they take little room, and each read of them would be a request to the cloud.
@@ -35,16 +39,61 @@ pub fn full_classes(disks: &Disks) -> BTreeSet<u32> {
     classes.into_iter().filter(|&(_, space)| is_full(space)).map(|(class, _)| class).collect()
 }
 
+/// Whether a span should leave the disks now, once it is copied.
+pub fn leaves_disks(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTreeSet<u32>) -> bool {
+    let is_due = |at: u64| age.as_nanos() >= u128::from(at) || full.contains(&span.storage_class);
+    let is_on_disks = span.blocks.is_some() && !span.is_object();
+    is_on_disks && span.size >= DROPPED_BYTES_MIN && tiers.drops_at().is_some_and(is_due)
+}
+
 /// What is due for a span of a file that was published `age` ago.
 pub fn next_step(span: &pb::Span, age: Duration, tiers: &pb::Tiers, full: &BTreeSet<u32>) -> Option<Step> {
     let is_reached = |limit: u64| age.as_nanos() >= u128::from(limit);
-    let leaves = span.size >= DROPPED_BYTES_MIN
-        && tiers.drops_at().is_some_and(|at| is_reached(at) || full.contains(&span.storage_class));
+    let leaves = leaves_disks(span, age, tiers, full);
     match span.copy_block() {
         _ if span.blocks.is_none() || span.is_object() => None,
         Some(_) => leaves.then_some(Step::DropFromDisks),
         None => (leaves || tiers.copies_at().is_some_and(is_reached)).then_some(Step::Copy),
     }
+}
+
+/// Whether a span is only in a bucket, and all buckets are being drained. One that is merely away is waited for.
+pub fn returns_to_disks(span: &pb::Span, disks: &Disks) -> bool {
+    span.is_object()
+        && span.all_blocks().all(|object| disks.is_bucket(BlockServiceId(object.block_service)))
+        && disks.iter().all(|(_, disk)| !flags::is_bucket(disk.flags) || disk.to_be_emptied())
+}
+
+/// How a span that returns is stored. `root` has the policies of the root directory.
+///
+/// # Errors
+/// Why it has no room. This is known before the object is read, for which a cloud charges.
+pub fn storage_on_return(
+    size: u32,
+    claims: &[Claim],
+    root: &pb::Policies,
+    disks: &Disks,
+) -> Result<Storage, String> {
+    let staying = || disks.iter().map(|(_, disk)| disk).filter(|disk| !disk.to_be_emptied());
+    let of_class = |class: u8| staying().filter(move |disk| disk.storage_class == u32::from(class));
+    let classes = BTreeSet::from_iter(staying().filter_map(|disk| u8::try_from(disk.storage_class).ok()));
+    let mut classes = Vec::from_iter(classes);
+    let free_bytes = |class| of_class(class).map(|disk| u128::from(disk.available_bytes)).sum::<u128>();
+    classes.sort_by_cached_key(|&class| Reverse(free_bytes(class)));
+    let storage = back_on_disks(size, claims, root, &classes).map_err(|error| error.to_string())?;
+    if let Storage::Blocks { layout, storage_class } = &storage {
+        let has_room =
+            |disk: &&Disk| disk.takes_blocks() && disk.available_bytes >= layout.block_size().into();
+        let found = of_class(*storage_class).filter(has_room).count();
+        let needed = layout.data() + layout.parity();
+        if found < needed {
+            let class = class_name((*storage_class).into());
+            return Err(format!(
+                "it needs room on {needed} {class} disks to leave the last bucket, and finds {found}"
+            ));
+        }
+    }
+    Ok(storage)
 }
 
 /// What this janitor has sent to buckets on one day (UTC).
@@ -114,6 +163,26 @@ mod tests {
         }
         let only_copies = pb::Tiers { local_ns: None, ..tiers };
         assert_eq!(next_step(&span(large, true), HOUR * 99, &only_copies, &full), None);
+    }
+
+    #[test]
+    fn an_object_returns_only_from_the_last_bucket() {
+        use flags::{BUCKET, DECOMMISSIONED, STALE};
+
+        use crate::disks::tests::{disks, span};
+
+        let object = pb::Span { storage_class: eggs_proto::limits::CLASS_CLOUD.into(), ..span(&[1]) };
+        let drained = BUCKET | DECOMMISSIONED;
+        for (all, returns) in [
+            ([drained, 0], true),
+            ([drained, drained], true),
+            ([drained, BUCKET], false),
+            ([drained, BUCKET | STALE], false),
+            ([BUCKET, 0], false),
+            ([DECOMMISSIONED, 0], false),
+        ] {
+            assert_eq!(returns_to_disks(&object, &disks(&all)), returns, "{all:?}");
+        }
     }
 
     #[test]

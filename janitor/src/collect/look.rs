@@ -8,6 +8,7 @@ use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{Sum, Verdict, Visit, size, takes_transaction};
 use eggs_janitor_core::descent::Left;
 use eggs_janitor_core::effort::Effort;
+use eggs_janitor_core::needs::{DeadName, Destroyer, Reason, Version, older_name};
 use eggs_janitor_core::places::{Places, Rule};
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
@@ -186,52 +187,48 @@ impl<'a> Look<'a> {
     /// Checks what the directory's shard cannot see, and removes the entry if that takes a transaction. Most entries need no request.
     async fn check(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
         let Round { context, keepers, level, .. } = self.round;
-        match keepers.pin_behind(&context.upkeep, entry).await {
-            Ok(None) => {}
-            Ok(Some(pin)) => return Ok(Fate::Pinned(pin.clone())),
+        let way = match keepers.pin_behind(&context.upkeep, entry).await {
+            Ok(way) => way,
             Err(error) => {
                 tracing::debug!(%error, directory = %self.directory, "the ways to snapshots are not known");
                 return Ok(Fate::Postponed);
             }
-        }
-        if self.has_older_name(entry).await? {
-            return Ok(Fate::Postponed);
-        }
-        match takes_transaction(self.directory, entry, *level) {
-            true if self.round.is_stopped() => Ok(Fate::Postponed),
-            true => self.remove_inode(entry).await,
-            false => Ok(Fate::Local),
+        };
+        let version = Version {
+            name: DeadName::expired(self.directory, entry, way),
+            older: Vec::from_iter(self.older_name_elsewhere(entry).await?),
+            file: context.upkeep.owned_file(entry).await?,
+            other_links: 0,
+        };
+        match version.spared_from(Destroyer::Collection, context.now()) {
+            Some(Reason::Snapshot(pin)) => Ok(Fate::Pinned(pin)),
+            Some(_) => Ok(Fate::Postponed),
+            None if !takes_transaction(self.directory, entry, *level) => Ok(Fate::Local),
+            None if self.round.is_stopped() => Ok(Fate::Postponed),
+            None => self.remove_inode(&pb::Entry { attributes: version.file, ..entry.clone() }).await,
         }
     }
 
-    /// Whether the inode still has an older name on another shard (GC-2). The directory's shard checks its own names
-    /// itself.
-    async fn has_older_name(&self, entry: &pb::Entry) -> Result<bool, ClientError> {
-        let Some(older) = &entry.came_from else { return Ok(false) };
+    /// The name before this one, if another shard still has it (GC-2). The directory's shard checks its own names itself.
+    async fn older_name_elsewhere(&self, entry: &pb::Entry) -> Result<Option<DeadName>, ClientError> {
+        let Some(older) = older_name(entry) else { return Ok(None) };
         let directory = InodeId(older.directory);
         if directory.shard() == self.directory.shard() {
-            return Ok(false);
+            return Ok(None);
         }
-        let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
         let upkeep = &self.round.context.upkeep;
-        upkeep.has_death(directory, &older.name, Time(died_at), InodeId(entry.target)).await
+        let found =
+            upkeep.dead_entry(directory, &older.name, Time(older.died_at), InodeId(older.target)).await?;
+        Ok(found.map(|found| DeadName::expired(directory, &found, None)))
     }
 
     /// Has the coordinator remove an entry with the inode that it owns.
     async fn remove_inode(&self, entry: &pb::Entry) -> Result<Fate, ClientError> {
-        let (context, target) = (self.round.context, InodeId(entry.target));
-        let mut bytes = 0;
-        if target.is_directory() {
-            // To ask costs far less than a transaction that is refused.
-            if has_dead_entries(&context.upkeep, target).await? {
-                return Ok(Fate::Filled);
-            }
-        } else {
-            let attributes = context.upkeep.attributes_of(target).await?.unwrap_or_default();
-            if attributes.held_until > context.now().0 {
-                return Ok(Fate::Postponed);
-            }
-            bytes = size(&pb::Entry { attributes: Some(attributes), ..entry.clone() });
+        let context = self.round.context;
+        let target = InodeId(entry.target);
+        // To ask costs far less than a transaction that is refused.
+        if target.is_directory() && has_dead_entries(&context.upkeep, target).await? {
+            return Ok(Fate::Filled);
         }
         let op = pb::PurgeInode {
             directory: self.directory.0,
@@ -241,7 +238,7 @@ impl<'a> Look<'a> {
             removal: Some(self.order.clone()),
         };
         match context.upkeep.collect_inode(op).await {
-            Ok(()) => Ok(Fate::Gone(bytes)),
+            Ok(()) => Ok(Fate::Gone(size(entry))),
             // The entry was undeleted or is locked.
             Err(error) if error.refusal().is_some_and(|kind| kind != Refusal::PermissionDenied) => {
                 Ok(Fate::Postponed)

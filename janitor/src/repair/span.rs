@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 use eggs_client::upkeep::Placement;
 use eggs_client::{ClientError, Refusal, Span};
 use eggs_janitor_core::spread::step;
+use eggs_janitor_core::tiers::{returns_to_disks, storage_on_return};
 use eggs_janitor_core::{Need, SpanKey};
-use eggs_proto::limits::BLOCKS_PER_SPAN_MAX;
+use eggs_proto::limits::{BLOCKS_PER_SPAN_MAX, LEVEL_NEEDS};
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
 
+use crate::claims::RecentClaims;
 use crate::context::Context;
 
 /// How often a block is placed elsewhere after it could not be written. Then the span waits for the next round.
@@ -43,9 +45,59 @@ impl Fixed {
 
 /// Rebuilds lost blocks, and copies those that should move. Reads the span again, because it may have changed since it
 /// was found.
-pub(crate) async fn fix(context: &Context, key: SpanKey, bad: &Bad) -> Result<Fixed, ClientError> {
+pub(crate) async fn fix(
+    context: &Context,
+    key: SpanKey,
+    bad: &Bad,
+    claims: &RecentClaims,
+) -> Result<Fixed, ClientError> {
     let disks = context.disks();
-    replace(context, key, |span| Wanted { need: Need::of(span, &disks, bad), only: Vec::new() }).await
+    let may_return = context.map.get().level >= LEVEL_NEEDS;
+    let mut returning = None;
+    let wanted = |span: &Span| {
+        let need = Need::of(span, &disks, bad);
+        if may_return && !need.copy.is_empty() && returns_to_disks(span, &disks) {
+            returning = Some((span.clone(), need.block_bytes));
+            return Wanted::default();
+        }
+        Wanted { need, only: Vec::new() }
+    };
+    let fixed = replace(context, key, wanted).await?;
+    let Some((span, block_bytes)) = returning else { return Ok(fixed) };
+    match return_to_disks(context, key.file, &span, claims).await {
+        Ok(()) => Ok(Fixed {
+            replaced: [fixed.replaced, blocks_of(&span, &[0])].concat(),
+            block_bytes,
+            lost: false,
+        }),
+        Err(ClientError::DataLost { .. }) => Ok(Fixed { lost: true, ..fixed }),
+        Err(error) => Err(error),
+    }
+}
+
+/// Moves a span from the last bucket to the disks.
+async fn return_to_disks(
+    context: &Context,
+    file: InodeId,
+    span: &Span,
+    claims: &RecentClaims,
+) -> Result<(), ClientError> {
+    let claims = claims.on(context, file, None).await?;
+    let root = context.client.directory_inode(InodeId::ROOT).await?;
+    let storage =
+        storage_on_return(span.size, &claims, root.policies(), &context.disks()).map_err(|reason| {
+            ClientError::Refused { kind: Refusal::NoSpace, reason, path: format!("inode {file}") }
+        })?;
+    let bytes = storage.block_bytes();
+    context.repair.take(context.share().charge(bytes)).await;
+    let memory = context.repair.memory(bytes).await;
+    let began = Instant::now();
+    Box::pin(context.upkeep.return_to_disks(file, span, storage)).await?;
+    drop(memory);
+    context.bytes_moved.fetch_add(bytes, Ordering::Relaxed);
+    context.garbage.notify_one();
+    context.repair.rest(began.elapsed()).await;
+    Ok(())
 }
 
 /// Moves the span's blocks off a disk, to some of the disks in `only`.

@@ -2,14 +2,16 @@
 //!
 //! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further requests.
 
+use eggs_client::upkeep::strongest;
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::marked::{Mark, worth_restriping};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
+use super::version::{Outcome, rewrite};
+use crate::claims::RecentClaims;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::FILES_IN_FLIGHT;
-use crate::restripe;
 
 pub(crate) async fn run(context: &Context) {
     let mut found = context.marked.subscribe();
@@ -60,15 +62,29 @@ async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, Client
 /// Restripes a version. The mark stays only if another try may succeed.
 async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), ClientError> {
     let file = InodeId(marked.file);
-    let rewritten = async {
-        let directory = context.upkeep.directory_of_mark(marked).await?;
-        restripe::rewrite(context, &directory, file).await
+    let error = match store_again(context, marked).await {
+        Ok(Outcome::Written(_)) => return Ok(()),
+        // Its writer marks a later version.
+        Ok(Outcome::Spared(_)) => return context.upkeep.unmark(file.shard(), vec![file.0]).await,
+        Err(error) => error,
     };
-    let Err(error) = rewritten.await else { return Ok(()) };
     if !error.is_not_found() {
         tracing::warn!(%file, %error, "a version that keeps older ones alive was not restriped");
     }
     let is_final = matches!(error, ClientError::DataLost { .. } | ClientError::Corrupt { .. })
         || matches!(error.refusal(), Some(Refusal::NotFound | Refusal::TooLarge));
     if is_final { context.upkeep.unmark(file.shard(), vec![file.0]).await } else { Ok(()) }
+}
+
+/// Takes the policies that the version was written with, or stronger ones if a need asks for them.
+async fn store_again(context: &Context, marked: &pb::MarkedFile) -> Result<Outcome, ClientError> {
+    let file = InodeId(marked.file);
+    let claims = RecentClaims::default();
+    let directory = context.upkeep.directory_of_mark(marked).await?;
+    if let written @ Outcome::Written(_) = rewrite(context, &claims, &directory, file, None).await? {
+        return Ok(written);
+    }
+    let policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
+    let directory = context.client.directory_with(directory.inode(), policies, "")?;
+    rewrite(context, &claims, &directory, file, None).await
 }

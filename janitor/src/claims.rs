@@ -1,0 +1,46 @@
+//! Asks what the needs of a version claim, by snapshots and policies that were read a moment ago (JA-14).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use eggs_client::upkeep::{Claim, Claims};
+use eggs_client::{ClientError, Entry};
+use eggs_proto::InodeId;
+use eggs_proto::limits::LEVEL_PAST;
+use tokio::sync::Mutex;
+
+use crate::context::Context;
+
+/// Work notices changed policies after this time at the latest.
+pub(crate) const POLICIES_FRESH: Duration = Duration::from_secs(10);
+
+/// Each job and each round has its own, so it sees what was changed before it began.
+#[derive(Debug, Default)]
+pub(crate) struct RecentClaims(Mutex<Option<(Instant, Arc<Claims>)>>);
+
+impl RecentClaims {
+    /// As [`Claims::on`].
+    pub async fn on(
+        &self,
+        context: &Context,
+        version: InodeId,
+        listed: Option<(InodeId, &Entry)>,
+    ) -> Result<Vec<Claim>, ClientError> {
+        // Hosts of 0.1.0 know no snapshots, former names, links or loans.
+        if context.map.get().level < LEVEL_PAST {
+            return Ok(Vec::new());
+        }
+        self.search(context).await?.on(version, listed).await
+    }
+
+    async fn search(&self, context: &Context) -> Result<Arc<Claims>, ClientError> {
+        let mut recent = self.0.lock().await;
+        if let Some((_, search)) = recent.as_ref().filter(|(since, _)| since.elapsed() < POLICIES_FRESH) {
+            return Ok(Arc::clone(search));
+        }
+        let level = context.map.get().level;
+        let search = Arc::new(context.upkeep.claims(level).await?);
+        *recent = Some((Instant::now(), Arc::clone(&search)));
+        Ok(search)
+    }
+}

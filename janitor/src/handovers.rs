@@ -1,0 +1,161 @@
+//! Makes the handovers that users have asked for: `publish`, and moves to other areas, of trees with settings (SE-1).
+//!
+//! [`Handover`] has the steps. A request stays in the registry until all are done, so the next janitor finishes what this one began.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_client::upkeep::Handover;
+use eggs_client::{ClientError, Refusal, Result};
+use eggs_janitor_core::areas::Marking;
+use eggs_proto::pb::{self, AreaState, HandoverState};
+
+use crate::context::Context;
+
+/// How often the registry is asked while the map says that a handover is unfinished.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) async fn run(context: &Context) {
+    loop {
+        context.until(|map| context.is_chosen(map) && map.has_unfinished_handovers).await;
+        tokio::select! {
+            () = round(context) => tokio::time::sleep(INTERVAL).await,
+            () = context.until(|map| !context.is_chosen(map)) => {}
+        }
+    }
+}
+
+/// Makes them one after the other, since each may need the settings that an earlier one brings.
+async fn round(context: &Context) {
+    let mut unsettled = BTreeSet::new();
+    for request in Handover::unfinished(&context.client).await.unwrap_or_default() {
+        if request.tops().all(|top| !unsettled.contains(&top)) {
+            let reported = match make(context, &request).await {
+                Ok(result) => Handover::report_done(&context.client, request.id, result).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = reported else { continue };
+            let path = String::from_utf8_lossy(&request.path);
+            tracing::warn!(?path, %error, "cannot hand over the settings of a tree; trying again");
+        }
+        unsettled.extend(request.tops());
+    }
+}
+
+/// The inner result is the user's. After an outer error, the handover must be tried again.
+async fn make(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
+    if request.state() != HandoverState::HandoverRunning {
+        return make_from_start(context, request).await;
+    }
+    let mut begun = Handover::plan(&context.client, request.clone()).await?;
+    if begun.is_switched().await? {
+        let copied = match if_final(begun.copy().await)? {
+            // The next plan does without that directory.
+            Err(error) if error.is_not_found() => return Err(error),
+            copied => copied,
+        };
+        begun.protect().await?;
+        return finish(&mut begun, copied).await;
+    }
+    begun.protect().await?;
+    let Err(refusal) = make_from_start(context, request).await? else { return Ok(Ok(())) };
+    if begun.is_switched().await? {
+        // The new tree is in use, so it keeps what it has got. The next try finishes.
+        return Err(refusal);
+    }
+    // The marks of an earlier try would open the new tree to the users of the old one.
+    for (area, _) in begun.areas() {
+        mark(context, area, AreaState::Clearing).await?;
+    }
+    warn_if_refused(begun.undo_earlier_tries().await)?;
+    Ok(Err(refusal))
+}
+
+async fn make_from_start(context: &Context, request: &pb::Handover) -> Result<Result<()>> {
+    let client = &context.client;
+    let checked = async {
+        Handover::check_request(client, request).await?;
+        let handover = Handover::plan(client, request.clone()).await?;
+        handover.check().await?;
+        handover.report_running().await?;
+        Ok(handover)
+    };
+    let mut handover = match if_final(checked.await)? {
+        Ok(handover) => handover,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    match if_final(prepare_and_switch(context, &mut handover).await)? {
+        Ok(()) => finish(&mut handover, Ok(())).await,
+        // Another program has changed the names. The next try copies what is missing.
+        Err(refusal) if handover.is_switched().await? => Err(refusal),
+        Err(refusal) => undo(context, &mut handover).await.map(|()| Err(refusal)),
+    }
+}
+
+/// The switch cannot be taken back, so a refusal is only reported. The user then leaves the old tree.
+async fn finish(handover: &mut Handover, copied: Result<()>) -> Result<Result<()>> {
+    let finished = if_final(handover.finish().await)?;
+    Ok(copied.and(finished).map_err(|error| ClientError::Refused {
+        kind: Refusal::Other,
+        reason: format!("the new tree has its name, but some settings are only in the old one: {error}"),
+        path: String::new(),
+    }))
+}
+
+/// Returns an error that may pass as the outer one.
+fn if_final<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
+        Err(error) if error.is_unreachable() || is_busy(&error) => Err(error),
+        result => Ok(result),
+    }
+}
+
+fn is_busy(error: &ClientError) -> bool {
+    error.refusal() == Some(Refusal::Busy)
+}
+
+async fn prepare_and_switch(context: &Context, handover: &mut Handover) -> Result<()> {
+    for (area, _) in handover.areas() {
+        mark(context, area, AreaState::Marking).await?;
+    }
+    handover.copy().await?;
+    handover.protect().await?;
+    handover.switch().await
+}
+
+async fn undo(context: &Context, handover: &mut Handover) -> Result<()> {
+    for (area, was_marked) in handover.areas() {
+        if !was_marked {
+            mark(context, area, AreaState::Clearing).await?;
+        }
+    }
+    warn_if_refused(handover.undo().await)
+}
+
+fn warn_if_refused(undone: Result<()>) -> Result<()> {
+    if let Err(error) = if_final(undone)? {
+        tracing::warn!(%error, "a tree that was not published keeps copies of some policies");
+    }
+    Ok(())
+}
+
+async fn mark(context: &Context, mut area: pb::Area, state: AreaState) -> Result<()> {
+    area.set_state(state);
+    let mut marking = Marking::new(&area);
+    loop {
+        let wave = marking.next_wave();
+        if wave.is_empty() {
+            return Ok(());
+        }
+        for (step, reply) in context.upkeep.mark_areas(wave).await {
+            match reply {
+                // A name that is locked or held is free in a moment.
+                Err(error) if is_busy(&error) => {
+                    tokio::time::sleep(INTERVAL / 10).await;
+                    marking.answered(step, None);
+                }
+                reply => marking.answered(step, Some(reply?)),
+            }
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Looks for grants and access keys whose directories were removed, and names them in the heartbeat.
+//!
+//! The registry has their rows, but only the shards know the directories. Exports and mounts notice such a loss themselves.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_client::ClientError;
+use eggs_proto::limits::LEVEL_AREAS;
+use eggs_proto::{InodeId, pb};
+use tokio::time::sleep;
+
+use crate::context::Context;
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The pause after each directory, so that thousands of keys put no load on the shards.
+const PAUSE: Duration = Duration::from_millis(20);
+
+pub(crate) async fn run(context: &Context) {
+    loop {
+        sleep(INTERVAL).await;
+        context.until(|map| context.is_chosen(map) && map.level >= LEVEL_AREAS).await;
+        match round(context).await {
+            Ok(lost) => *context.lost_directories.lock() = lost,
+            Err(error) => tracing::debug!(%error, "cannot check the directories of grants and access keys"),
+        }
+    }
+}
+
+async fn round(context: &Context) -> Result<pb::LostDirectories, ClientError> {
+    let granted = context.client.areas().await?.into_iter().filter(|area| area.grants > 0);
+    let granted = granted.map(|area| (InodeId(area.directory), area.path.to_vec())).collect();
+    let of_grants = removed(context, granted).await?;
+    let keys = context.client.access_keys(None).await?;
+    let roots = keys.into_iter().map(|key| (key.root, key.root_path)).collect();
+    let of_access_keys = removed(context, roots).await?;
+    Ok(pb::LostDirectories { of_grants, of_access_keys })
+}
+
+/// The stored paths of those directories that were removed, each with the inode that `undelete` needs.
+async fn removed(
+    context: &Context,
+    mut directories: BTreeMap<InodeId, Vec<u8>>,
+) -> Result<Option<pb::CountedPaths>, ClientError> {
+    directories.remove(&InodeId::ROOT);
+    let mut paths = Vec::new();
+    for (directory, path) in directories {
+        let parent = match context.client.stat_inode(directory).await {
+            Err(error) if error.is_not_found() => None,
+            found => found?.parent,
+        };
+        if parent.is_none_or(InodeId::is_null) {
+            paths.push([path, format!(" (inode {directory})").into_bytes()].concat());
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(pb::CountedPaths::of(paths))
+}

@@ -1,0 +1,53 @@
+//! Rewrites one version, unless that would take redundancy from one of its needs (JA-14).
+
+use eggs_client::upkeep::{Need, Restripe};
+use eggs_client::{ClientError, Directory, Entry};
+use eggs_proto::InodeId;
+use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
+
+use crate::claims::RecentClaims;
+use crate::context::Context;
+
+pub(super) enum Outcome {
+    /// With this many bytes; 0 if it is stored as it should be.
+    Written(u64),
+    Spared(Need),
+}
+
+/// Gives a file plain spans, as the policies of the directory are. `entry` is its name there.
+pub(super) async fn rewrite(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    file: InodeId,
+    entry: Option<&Entry>,
+) -> Result<Outcome, ClientError> {
+    let size = context.client.stat_inode(file).await?.size;
+    let has = context.upkeep.redundancy_of(file).await?;
+    let restripe = Restripe { size, has, to: directory.policies() };
+    let listed = entry.map(|entry| (directory.inode(), entry));
+    let spared_for = || async {
+        match restripe.may_weaken() {
+            true => claims.on(context, file, listed).await.map(|claims| restripe.spared_for(&claims)),
+            false => Ok(None),
+        }
+    };
+    if let Some(need) = spared_for().await? {
+        return Ok(Outcome::Spared(need));
+    }
+    let spans_max = if context.has_loans() { SWAP_SPANS_MAX } else { SWAP_SPANS_BEFORE_LOANS };
+    let mut rewrite = context.upkeep.rewrite(file, directory, spans_max).await?;
+    while let Some(bytes) = rewrite.read().await? {
+        // Waits for each piece, so that repairs get their turn.
+        context.repair.take(bytes.len() as u64).await;
+        rewrite.write(&bytes).await?;
+    }
+    // It may have been linked, copied or moved meanwhile.
+    if let Some(need) = spared_for().await? {
+        return Ok(Outcome::Spared(need));
+    }
+    let written = rewrite.finish().await?;
+    context.garbage.notify_one();
+    metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
+    Ok(Outcome::Written(written))
+}
