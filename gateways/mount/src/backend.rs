@@ -3,8 +3,10 @@
 mod dead;
 pub(crate) mod errors;
 mod link;
+mod other_area;
 mod past;
 mod renaming;
+mod root;
 pub(crate) mod space;
 
 use std::sync::Arc;
@@ -13,13 +15,18 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
-    Metadata, MoreAttributes, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
+    Metadata, MoreAttributes, MountRoot, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
 };
 use eggs_mount_core::attributes::{Changes, Links};
 use eggs_mount_core::names::{EGGS_NAME, TRUSTED_FOR};
-use eggs_mount_core::request::{Listed, NameInDir, New, Opening, Owner, Page, Renaming, When};
-use eggs_mount_core::{Answer, Attributes, Call, Errno, HandleId, InodeInfo, Question, Request, View};
-use eggs_proto::{InodeId, Time};
+use eggs_mount_core::request::{
+    AclChange, Listed, NameInDir, New, NewPermissions, Opening, Owner, Page, Renaming, When,
+};
+use eggs_mount_core::{
+    Answer, Attributes, Call, Errno, HandleId, InodeInfo, NodeId, Question, Request, RequestId, View,
+};
+use eggs_proto::{Device, InodeId, SpecialFile, Time};
+use tokio::sync::watch;
 
 use crate::backend::errors::Failure;
 use crate::dispatch::Mount;
@@ -38,7 +45,12 @@ const _: () = assert!(TRUSTED_FOR.as_millis() < PUBLISH_PAUSE.as_millis(), "MT-2
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub client: Client,
+    /// The mounted path.
     pub root: Vec<u8>,
+    /// What [`Cluster::mounted`] found last.
+    pub shown: watch::Sender<MountRoot>,
+    /// The path of that directory if it has moved, and the user may find that out.
+    pub moved_to: parking_lot::Mutex<Option<Vec<u8>>>,
     pub read_time: ReadTime,
 }
 
@@ -58,6 +70,7 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
         identity: metadata.identity,
         kind: metadata.kind,
         size: metadata.size,
+        data_bytes: metadata.size - metadata.hole_bytes(),
         mode: metadata.mode,
         uid: metadata.uid,
         gid: metadata.gid,
@@ -87,16 +100,6 @@ impl Cluster {
     /// A directory by its inode. Errors about it are logged with the path that the mount knows.
     pub fn directory(&self, directory: InodeId) -> Result<Directory, ClientError> {
         self.client.names_in(directory, "")
-    }
-
-    /// The directory that has the mounted path now.
-    async fn mounted(&self) -> Result<Metadata, ClientError> {
-        let there = self.client.stat(&self.root).await?;
-        if there.is_directory() {
-            return Ok(there);
-        }
-        let behind_link = self.client.directory(&self.root).await?.inode();
-        self.client.stat_inode(behind_link).await
     }
 
     /// Whether a directory was removed or is being removed, and `names` do not lead to it any more.
@@ -158,6 +161,17 @@ impl Cluster {
         Ok(Page { entries: entries.into_iter().map(listed).collect(), ended: listing.has_ended() })
     }
 
+    /// No quota refuses it, because its rename has happened already.
+    async fn whiteout(&self, place: &NameInDir, owner: Owner) -> Result<Option<Time>, Failure> {
+        let directory = self.directory(place.directory)?;
+        let new = directory.make(&place.name).mode(0).owner(owner.uid, owner.gid);
+        match new.special_file(SpecialFile::CharacterDevice, Device::default()).await {
+            // Another host has taken the name meanwhile.
+            Err(error) if error.is_exists() => Ok(None),
+            made => Ok(made?.at),
+        }
+    }
+
     /// Returns the instant at which the directory changed, if that is known.
     pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let directory = self.directory(place.directory)?;
@@ -184,23 +198,24 @@ impl Mount {
         &self,
         place: &NameInDir,
         what: &New,
-        (mode, owner): (u32, Owner),
+        &NewPermissions { mode, owner, ref acls }: &NewPermissions,
         opening: Option<Opening>,
     ) -> Result<Made, Failure> {
         let directory = self.limited(place.directory).await?;
         let attributes = Some(NewAttributes { mode, uid: owner.uid, gid: owner.gid, mtime: None });
         let options = CreateOptions { attributes, replace: Replace::Refuse, size_hint: None };
-        let new = || directory.make(&place.name).options(&options);
+        let more = || MoreAttributes { xattrs: acls.clone(), ..MoreAttributes::default() };
+        let new = || directory.make(&place.name).options(&options).more_attributes(more());
         Ok(match what {
             New::Directory => {
                 // Unlike `NewEntry::directory`, this returns the time.
-                directory.make_directory(&place.name, attributes, MoreAttributes::default()).await?
+                directory.make_directory(&place.name, attributes, more()).await?
             }
             New::File => {
                 let published = match opening.filter(Opening::changes) {
                     // Of two programs with O_EXCL one must lose, also if the hold lapses.
-                    Some(how) if how.new => directory.put_placeholder(&place.name, &options).await?,
-                    Some(_) => directory.queue_placeholder(&place.name, &options).await?,
+                    Some(how) if how.new => new().placeholder().await?,
+                    Some(_) => new().queued_placeholder().await?,
                     None => new().file("").await?,
                 };
                 Made { inode: published.inode, at: Some(published.created_at) }
@@ -213,6 +228,7 @@ impl Mount {
     /// Returns the instant at which the directories changed, if that is known. `known`: what has the old name, as far as the mount knows.
     pub async fn rename_in_cluster(
         &self,
+        id: RequestId,
         (from, known): (&NameInDir, Option<InodeId>),
         to: &NameInDir,
         how: Renaming,
@@ -233,13 +249,18 @@ impl Mount {
             Renaming::Replace => Replace::File,
             Renaming::Refuse => Replace::Refuse,
         };
-        match old.move_to(&from.name, known, &new, &to.name, replace).await {
+        let moved = match old.move_to(&from.name, known, &new, &to.name, replace).await {
             // Only a directory is refused like this.
             Err(error) if error.is_exists() && how == Renaming::Replace => {
-                old.rename_over(&from.name, &new, &to.name).await?;
-                Ok(None)
+                old.rename_over(&from.name, &new, &to.name).await.map(|_| None)
             }
-            moved => Ok(moved?.at),
+            moved => moved.map(|moved| moved.at),
+        };
+        match moved {
+            Err(error) if error.is_other_area() => {
+                Box::pin(self.move_to_other_area(id, from, to, how)).await.map(|()| None)
+            }
+            moved => Ok(moved?),
         }
     }
 }
@@ -268,7 +289,23 @@ fn remove_xattr(name: &Bytes) -> SetAttributes {
 }
 
 impl Mount {
-    /// The directory that has the mounted path now. If no directory has it, programs get ESTALE, and the log says why.
+    async fn set_acl(&self, node: Option<NodeId>, inode: InodeId, change: &AclChange) -> Result<(), Failure> {
+        let set = |remove: Option<Bytes>| {
+            let changes = AttributeChanges {
+                mode: change.mode,
+                set_xattrs: Vec::from_iter(change.set.clone()),
+                remove_xattrs: Vec::from_iter(remove),
+                ..AttributeChanges::default()
+            };
+            self.set_attributes(node, inode, SetAttributes { changes, ..SetAttributes::default() })
+        };
+        match set(change.remove.clone()).await {
+            Err(failure) if failure.errno() == Errno::NODATA => set(None).await,
+            result => result,
+        }
+    }
+
+    /// The directory that the mount shows now. Without one, programs get ESTALE, and the log says why.
     async fn mounted(&self) -> Result<InodeInfo, Failure> {
         self.cluster.mounted().await.map(|there| self.seen(View::Now, there)).map_err(|error| {
             if !leads_nowhere(&error) {
@@ -332,7 +369,7 @@ impl Mount {
     }
 
     /// Makes a call. A file that was opened is kept under its handle.
-    pub async fn answer(self: &Arc<Self>, question: &Question) -> Result<Answer, Failure> {
+    pub async fn answer(self: &Arc<Self>, id: RequestId, question: &Question) -> Result<Answer, Failure> {
         let (cluster, request) = (&self.cluster, &question.request);
         let node = request.about().1.map(|(node, _)| node);
         if request.writes() {
@@ -371,6 +408,10 @@ impl Mount {
             Call::Stat { view, inode } => Answer::Found(self.stat(request, *view, *inode).await?),
             Call::Open { view, place, inode, handle } => {
                 let reader = cluster.open(*view, place.as_ref(), *inode).await?;
+                if *view == View::Dead {
+                    // A purge waits for reports only if a file was deleted just now.
+                    cluster.client.use_file(reader.inode()).report().await;
+                }
                 let found = found(reader.metadata().clone());
                 self.files.open(*handle, reader);
                 Answer::Found(found)
@@ -388,17 +429,17 @@ impl Mount {
             Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,
             Call::Named { place } => Answer::Found(self.find(View::Now, place).await?),
-            Call::Make { place, what, mode, owner } => {
+            Call::Make { place, what, permissions } => {
                 let opening = if let Request::Create { how, .. } = request { Some(*how) } else { None };
-                let Made { inode, at } = self.make(place, what, (*mode, *owner), opening).await?;
+                let Made { inode, at } = self.make(place, what, permissions, opening).await?;
                 if *what == New::Directory {
                     // It has no policies of its own.
                     self.writable.shared.learn(inode, Policies::default(), place.directory);
                 }
                 Answer::Made { inode, is_exact: at.is_some(), at: at.unwrap_or_else(|| cluster.client.now()) }
             }
-            Call::MakeEggs { place, mode, owner } => {
-                let inode = self.make(place, &New::Directory, (*mode, *owner), None).await?.inode;
+            Call::MakeEggs { place, permissions } => {
+                let inode = self.make(place, &New::Directory, permissions, None).await?.inode;
                 Answer::Made { inode, at: cluster.client.now(), is_exact: false }
             }
             Call::Write { file, handle, how, is_new } => {
@@ -417,7 +458,7 @@ impl Mount {
             Call::Link { node, from, known, to } => self.hard_link(*node, from, *known, to).await?,
             Call::Remove { place, is_directory } => Answer::Changed(self.remove(place, *is_directory).await?),
             Call::Rename { from, known, to, how } => {
-                Answer::Changed(self.rename((from, *known), to, *how).await?)
+                Answer::Changed(self.rename(id, (from, *known), to, *how).await?)
             }
             Call::SetAttributes { inode, changes } => {
                 self.set_attributes(node, *inode, set_attributes(changes)).await.map(|()| done())?
@@ -425,6 +466,8 @@ impl Mount {
             Call::SetXattr { inode, name, value, when } => {
                 self.set_attributes(node, *inode, set_xattr(name, value, *when)).await.map(|()| done())?
             }
+            Call::SetAcl { inode, change } => self.set_acl(node, *inode, change).await.map(|()| done())?,
+            Call::Whiteout { place, owner } => Answer::Changed(cluster.whiteout(place, *owner).await?),
             Call::RemoveXattr { inode, name } => {
                 self.set_attributes(node, *inode, remove_xattr(name)).await.map(|()| done())?
             }

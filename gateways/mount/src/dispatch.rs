@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use eggs_mount_core::{Call, Event, Names, NodeId, Output, Question, Request, RequestId};
+use eggs_mount_core::{Call, Event, HandleId, Names, NodeId, Output, Question, Reply, Request, RequestId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
@@ -129,6 +129,9 @@ impl Mount {
         for output in outputs {
             match output {
                 Output::Reply { id, reply } => {
+                    if let Ok(Reply::Opened(opened) | Reply::Created(_, opened)) = &reply {
+                        self.begin_use(opened.handle);
+                    }
                     let waiting = || self.waiting.take(id).map(|waiter| waiter.responder);
                     match (asker.take().or_else(waiting), reply) {
                         (Some(responder), reply) => responder.send(reply),
@@ -157,6 +160,14 @@ impl Mount {
         }
     }
 
+    /// A program has a file open from now on (MT-22). A look-up may have opened it before, in case that an open would follow.
+    fn begin_use(&self, handle: HandleId) {
+        if let Some(file) = self.files.get(handle) {
+            let _runtime = self.runtime.enter();
+            file.reader.hold();
+        }
+    }
+
     /// How long the kernel waits for the answer to a call.
     fn patience(&self, question: &Question) -> Duration {
         match question.call {
@@ -169,6 +180,8 @@ impl Mount {
             | Call::Rename { .. }
             | Call::SetAttributes { .. }
             | Call::SetXattr { .. }
+            | Call::SetAcl { .. }
+            | Call::Whiteout { .. }
             | Call::RemoveXattr { .. } => WRITE_TIMEOUT,
             _ => self.grace + LATER,
         }
@@ -177,7 +190,7 @@ impl Mount {
     fn call(self: &Arc<Self>, id: RequestId, question: Box<Question>) {
         let mount = Arc::clone(self);
         self.spawn(async move {
-            let answer = mount.answer(&question).await.map_err(|failure| {
+            let answer = mount.answer(id, &question).await.map_err(|failure| {
                 if needs_logging(failure.errno()) {
                     let request = &question.request;
                     mount.error_log.note(request.about().0, &mount.path_of(request), &failure);

@@ -169,7 +169,7 @@ impl Mount {
             }
             let Some(newest) = newest.filter(|newest| newest.inode() != open.attributes.inode) else {
                 // This waits for earlier notices, such as that of a publication which has met another version.
-                self.notices.drop_pages(node, None).await;
+                self.show_size(node).await;
                 return Ok(());
             };
             if self.move_on(node, &open, &newest, 0).await {
@@ -189,8 +189,23 @@ impl Mount {
         self.files.replace(&open.readers, to);
         self.notices.drop_pages(node, Some(same)).await;
         let has_moved = self.names().move_on(node, open, info);
-        self.notices.drop_pages(node, (!has_moved).then_some(same)).await;
+        match has_moved {
+            true => self.show_size(node).await,
+            false => self.notices.drop_pages(node, Some(same)).await,
+        }
         has_moved
+    }
+
+    /// Gives the kernel the size of a file. `copy_file_range`, `sendfile`, `splice` and page faults stop at the cached size, and never ask
+    /// for a newer one. The kernel corrects a size that is too large at the first short read.
+    async fn show_size(&self, node: NodeId) {
+        let shown = self.names().size(node);
+        self.notices.raise_size(node, shown).await;
+        let size = self.names().size(node);
+        if size < shown {
+            // A program has cut the file meanwhile, and a cached last page would hide its end.
+            self.notices.drop_pages(node, Some(size)).await;
+        }
     }
 
     /// Moves a file that is open for writing, unless it has changes.
@@ -199,7 +214,7 @@ impl Mount {
         let Ok(Some(hidden)) = file.follow(from, to).await else { return false };
         self.notices.drop_pages(node, Some(0)).await;
         let is_shown = file.reveal(hidden).await.is_ok();
-        self.notices.drop_pages(node, None).await;
+        self.show_size(node).await;
         is_shown
     }
 

@@ -21,8 +21,9 @@ use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::file::WriteKind;
 use eggs_mount_core::locks::Action;
 use eggs_mount_core::numbers::Incarnation;
-use eggs_mount_core::request::{New, Opening, Owner, Renaming, Wanted, When};
+use eggs_mount_core::request::{Creator, Groups, New, Opening, Owner, Renaming, Wanted, When};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
+use eggs_proto::acl::is_acl;
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
@@ -71,6 +72,10 @@ fn bytes(name: &OsStr) -> Bytes {
 
 fn owner(owner: fuser::Owner) -> Owner {
     Owner { uid: owner.uid, gid: owner.gid }
+}
+
+fn creator(mode: u32, umask: u32, of: fuser::Owner) -> Creator {
+    Creator { mode: mode & PERMISSIONS, umask, owner: owner(of) }
 }
 
 /// Now, by the clock of this host: programs compare it with that.
@@ -229,7 +234,7 @@ impl Filesystem for Kernel {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         device: u32,
         of: fuser::Owner,
         reply: ReplyEntry,
@@ -237,8 +242,8 @@ impl Filesystem for Kernel {
         // The kernel asks for nothing else than these and regular files.
         let special = SpecialFile::of_mode(mode);
         let what = special.map_or(New::File, |special| New::SpecialFile(special, Device(device)));
-        let (parent, name, owner) = (node(parent), bytes(name), owner(of));
-        let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
+        let request =
+            Request::Make { parent: node(parent), name: bytes(name), what, by: creator(mode, umask, of) };
         self.ask(request, Slot::Entry(reply).of("mknod", header));
     }
 
@@ -248,12 +253,13 @@ impl Filesystem for Kernel {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         of: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let (parent, name, what, owner) = (node(parent), bytes(name), New::Directory, owner(of));
-        let request = Request::Make { parent, name, what, mode: mode & PERMISSIONS, owner };
+        let what = New::Directory;
+        let request =
+            Request::Make { parent: node(parent), name: bytes(name), what, by: creator(mode, umask, of) };
         self.ask(request, Slot::Entry(reply).of("mkdir", header));
     }
 
@@ -277,8 +283,8 @@ impl Filesystem for Kernel {
         reply: ReplyEntry,
     ) {
         let what = New::Link(bytes(target.as_os_str()));
-        let (parent, name, owner) = (node(parent), bytes(name), owner(of));
-        let request = Request::Make { parent, name, what, mode: 0o777, owner };
+        let request =
+            Request::Make { parent: node(parent), name: bytes(name), what, by: creator(0o777, 0, of) };
         self.ask(request, Slot::Entry(reply).of("symlink", header));
     }
 
@@ -290,21 +296,22 @@ impl Filesystem for Kernel {
         new_parent: INodeNo,
         new_name: &OsStr,
         flags: RenameFlags,
-        _: Option<fuser::Owner>,
+        of: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
         let responder = Slot::Done(reply).of("rename", header);
+        let whiteout = of.filter(|_| flags.contains(RenameFlags::RENAME_WHITEOUT)).map(owner);
+        let flags = if whiteout.is_some() { flags - RenameFlags::RENAME_WHITEOUT } else { flags };
         let known = [
             (RenameFlags::empty(), Renaming::Replace),
             (RenameFlags::RENAME_NOREPLACE, Renaming::Refuse),
             (RenameFlags::RENAME_EXCHANGE, Renaming::Exchange),
         ];
         let Some((_, how)) = known.into_iter().find(|(known, _)| *known == flags) else {
-            // A whiteout would be a device.
             return responder.send(Err(Errno::INVAL));
         };
         let (from, to) = ((node(parent), bytes(name)), (node(new_parent), bytes(new_name)));
-        self.ask(Request::Rename { from, to, how, thread: header.pid() }, responder);
+        self.ask(Request::Rename { from, to, how, whiteout, thread: header.pid() }, responder);
     }
 
     fn link(&self, header: &fuser::Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -512,7 +519,13 @@ impl Filesystem for Kernel {
             _ => When::Always,
         };
         let (node, name, value) = (node(ino), bytes(name), Bytes::copy_from_slice(value));
-        self.ask(Request::SetXattr { node, name, value, when }, Slot::Done(reply).of("setxattr", header));
+        let request = if is_acl(&name) {
+            let groups = self.mount.writable.shared.closers.groups(header.pid());
+            Request::SetAcl { node, name, value: Some(value), groups }
+        } else {
+            Request::SetXattr { node, name, value, when }
+        };
+        self.ask(request, Slot::Done(reply).of("setxattr", header));
     }
 
     fn getxattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -525,7 +538,11 @@ impl Filesystem for Kernel {
     }
 
     fn removexattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let request = Request::RemoveXattr { node: node(ino), name: bytes(name) };
+        let name = bytes(name);
+        let request = match is_acl(&name) {
+            true => Request::SetAcl { node: node(ino), name, value: None, groups: Groups::Unknown },
+            false => Request::RemoveXattr { node: node(ino), name },
+        };
         self.ask(request, Slot::Done(reply).of("removexattr", header));
     }
 
@@ -540,14 +557,15 @@ impl Filesystem for Kernel {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _: u32,
+        umask: u32,
         flags: i32,
         _: bool,
         of: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        let (parent, name, owner, how) = (node(parent), bytes(name), owner(of), opening(header, flags));
-        let request = Request::Create { parent, name, mode: mode & PERMISSIONS, owner, how };
+        let how = opening(header, flags);
+        let request =
+            Request::Create { parent: node(parent), name: bytes(name), by: creator(mode, umask, of), how };
         self.ask(request, Slot::Create(reply).of("create", header));
     }
 
@@ -639,14 +657,14 @@ impl Filesystem for Kernel {
         header: &fuser::Request,
         parent: INodeNo,
         mode: u32,
-        _: u32,
+        umask: u32,
         flags: i32,
         _: bool,
         of: fuser::Owner,
         reply: ReplyCreate,
     ) {
-        let (parent, owner, how) = (node(parent), owner(of), opening(header, flags));
-        let request = Request::CreateUnnamed { parent, mode: mode & PERMISSIONS, owner, how };
+        let how = opening(header, flags);
+        let request = Request::CreateUnnamed { parent: node(parent), by: creator(mode, umask, of), how };
         self.ask(request, Slot::Create(reply).of("tmpfile", header));
     }
 }

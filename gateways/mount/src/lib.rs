@@ -32,6 +32,9 @@
 //!   fetches only what it needs, a write that does not fit the staging directory is refused, and a publication waits for others.
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.
 //!   So the death of a process ends every request that it has read.
+//! - **MT-21** Written bytes that cannot be published can be undeleted, whatever their size and whatever has happened to their directory,
+//!   if the cluster has room and the mount may write to a directory on their path. That excludes a file which this mount has unlinked.
+//! - **MT-22** Every version that an open file needs is marked as in use until that need ends, so no purge takes it.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -1,7 +1,7 @@
 //! Locks across hosts: steps [`Locks`] with the calls of programs, and does what it says.
 //!
 //! As with names, the part that has an event steps the core under a mutex. `jobs` has the work that the core asks for, and `leases` the
-//! mount's leases. A call that waits for a lock has no deadline, and ends when its program gets a signal.
+//! mount's leases. A call that waits for the holder of a lock has no deadline, and ends when its program gets a signal.
 
 mod jobs;
 mod leases;
@@ -52,6 +52,8 @@ struct State {
     families: BTreeMap<Family, BTreeSet<Key>>,
     /// By the kernel's numbers of their requests, which interrupts name.
     callers: BTreeMap<RequestId, (Key, Responder)>,
+    /// Those of them that have got a signal, which may have killed them.
+    interrupted: BTreeSet<RequestId>,
     /// Handles that were open when their lock was lost.
     lost: BTreeSet<HandleId>,
 }
@@ -128,6 +130,12 @@ impl LockTable {
         let is_trusted =
             tokio::time::timeout(self.grace, lease.trusted()).await.map_err(|_| Errno::TIMEDOUT)?;
         if is_trusted { Ok(()) } else { Err(Errno::IO) }
+    }
+
+    /// The calls that go on after a signal, and their threads.
+    pub fn interrupted(&self) -> Vec<(RequestId, u32)> {
+        let state = self.state.lock();
+        state.interrupted.iter().filter_map(|id| Some((*id, state.callers.get(id)?.1.caller))).collect()
     }
 
     pub fn is_lost(&self, handle: HandleId) -> bool {
@@ -215,11 +223,21 @@ impl Mount {
         self.step_locks(state, key, Event::Asked(id, call));
     }
 
-    /// The program of a request has got a signal. Only calls for locks end because of that.
+    /// The program of a request has got a signal. Only calls that wait for the holder of a lock end because of that.
     pub fn interrupt(self: &Arc<Self>, id: RequestId) {
+        let mut state = self.locks().state.lock();
+        if let Some(&(key, _)) = state.callers.get(&id) {
+            state.interrupted.insert(id);
+            self.step_locks(state, key, Event::Interrupted(id));
+            self.waiting.some.notify_one();
+        }
+    }
+
+    /// Answers a call for a lock whose program was killed.
+    pub fn end_lock_call(self: &Arc<Self>, id: RequestId) {
         let state = self.locks().state.lock();
         if let Some(&(key, _)) = state.callers.get(&id) {
-            self.step_locks(state, key, Event::Interrupted(id));
+            self.step_locks(state, key, Event::Killed(id));
         }
     }
 
@@ -276,7 +294,10 @@ impl Mount {
         for output in state.core.step(key, event, started.elapsed(), is_trusted) {
             let mount = Arc::clone(self);
             match output {
-                Output::Reply(id, answer) => replies.extend(state.callers.remove(&id).zip(Some(answer))),
+                Output::Reply(id, answer) => {
+                    state.interrupted.remove(&id);
+                    replies.extend(state.callers.remove(&id).zip(Some(answer)));
+                }
                 Output::Run(job) => self.while_mounted(mount.run_job(key, job)),
                 Output::Wake(at) => self.while_mounted(async move {
                     tokio::time::sleep_until((started + at).into()).await;

@@ -39,6 +39,7 @@ use crate::process::record::{STORED, STORING};
 use crate::write::WritableFiles;
 use crate::write::shared::{Shared, while_rising};
 use crate::write::staging::blocking;
+use crate::write::staging::disk::is_of_disk;
 
 /// Of more files that are lost, the first are named. The log has all of them.
 const NAMED_MAX: usize = 5;
@@ -231,10 +232,22 @@ async fn find(
     let tree = client.at(options.at);
     let can_lack_root = view == View::Now
         && pending.is_awaited(client.cluster_id(), options, more.locks_across_hosts(options));
+    let cluster = Cluster {
+        client: client.clone(),
+        root: options.path.clone(),
+        shown: Default::default(),
+        moved_to: Default::default(),
+        read_time: options.read_time,
+    };
     let inode = match tree.directory(&options.path).await {
-        Err(error) if can_lack_root && leads_nowhere(&error) => None,
+        Err(error) if can_lack_root && leads_nowhere(&error) => {
+            find_moved(&cluster, pending.mountpoint(), options).await
+        }
         directory => Some(directory?.inode()),
     };
+    if view == View::Now && inode.is_some() {
+        cluster.shown.send_modify(|shown| shown.directory = inode);
+    }
     let root = found(tree.stat_inode(inode.unwrap_or(InodeId::ROOT)).await?);
     let settings = Settings {
         view,
@@ -250,9 +263,9 @@ async fn find(
     if stage.is_some() && !more.no_holds {
         client
             .hold_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>(), more.durable);
+        client.set_top_of_holds(inode.unwrap_or(InodeId::ROOT));
     }
-    let shared = Shared::new(client.clone(), stage, options, more);
-    let cluster = Cluster { client, root: options.path.clone(), read_time: options.read_time };
+    let shared = Shared::new(client.clone(), cluster.shown.subscribe(), stage, options, more);
     let mut names = Names::new(settings, root, Duration::ZERO);
     if shared.locks.is_on {
         names.keep_locks();
@@ -263,10 +276,23 @@ async fn find(
     Ok(Mount::new(cluster, names, WritableFiles::new(shared), options.grace))
 }
 
+/// The directory that the former process of this mount showed, if it was only moved.
+async fn find_moved(cluster: &Cluster, mountpoint: &Path, options: &Options) -> Option<InodeId> {
+    let former = heartbeat::reported_root(&cluster.client, mountpoint, options).await;
+    cluster.shown.send_replace(former.unwrap_or_default());
+    cluster.mounted().await.ok().map(|moved| moved.inode)
+}
+
 async fn stage_directory(mountpoint: &Path, options: &Options) -> io::Result<PathBuf> {
     let (directory, place) = (options.stage.directory.clone(), mountpoint.to_owned());
     let prepared = blocking(move || prepare_stage(&directory, &place));
-    tokio::time::timeout(options.grace, prepared).await.map_err(|_| io::ErrorKind::TimedOut)?
+    match tokio::time::timeout(options.grace / 2, prepared).await.unwrap_or_else(|late| Err(late.into())) {
+        Err(error) if is_of_disk(&error) => {
+            tracing::warn!(%error, "the disk of --cache-dir fails; mounting without it");
+            std::path::absolute(&options.stage.directory)
+        }
+        prepared => prepared,
+    }
 }
 
 /// Publishes what programs have written, as long as that makes progress. Returns the files of which something is lost.

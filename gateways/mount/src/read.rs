@@ -66,6 +66,7 @@ impl ReadFiles {
 
     /// Those of the handles that are still open read another version from now on.
     pub fn replace(&self, handles: &[HandleId], reader: &FileReader) {
+        reader.hold();
         for handle in handles {
             let new = OpenFile::new(reader.clone());
             let replaced = self.files.lock().get_mut(handle).map(|file| std::mem::replace(file, new));

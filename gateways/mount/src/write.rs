@@ -26,7 +26,7 @@ use eggs_client::AttributeChanges;
 use eggs_mount_core::attributes::{UNPUBLISHED, without_setid};
 use eggs_mount_core::file::handles::Opener;
 use eggs_mount_core::request::{NameInDir, Opening, Renaming, Writable};
-use eggs_mount_core::{Errno, Event, HandleId, NodeId};
+use eggs_mount_core::{Errno, Event, HandleId, NodeId, RequestId};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -225,6 +225,7 @@ impl Mount {
 
     pub async fn rename(
         &self,
+        id: RequestId,
         (from, known): (&NameInDir, Option<InodeId>),
         to: &NameInDir,
         how: Renaming,
@@ -239,7 +240,8 @@ impl Mount {
         }
         let (moved, other) = (paused(moved.as_ref()).await?, paused(other.as_ref()).await?);
         self.locks().covers(to).await?;
-        let changed_at = self.rename_in_cluster((from, known.filter(|_| moved.is_none())), to, how).await?;
+        let changed_at =
+            self.rename_in_cluster(id, (from, known.filter(|_| moved.is_none())), to, how).await?;
         match moved {
             Some(pause) => pause.renamed(to.clone()),
             // A program may have begun to write it meanwhile.

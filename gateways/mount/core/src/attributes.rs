@@ -28,6 +28,8 @@ pub struct Attributes {
     pub identity: u64,
     pub kind: InodeType,
     pub size: u64,
+    /// `size` without holes. It may be higher than that while the file is open for writing.
+    pub data_bytes: u64,
     /// Permission bits.
     pub mode: u32,
     pub uid: u32,

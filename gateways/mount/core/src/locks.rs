@@ -86,8 +86,10 @@ pub struct Blocker {
 pub enum Event {
     /// It gets one [`Output::Reply`].
     Asked(RequestId, LockCall),
-    /// The program that waits has got a signal.
+    /// The caller has got a signal. As on a local disk, that ends its call only if it waits for a holder, now or later.
     Interrupted(RequestId),
+    /// The caller was killed, and cannot end before it has an answer.
+    Killed(RequestId),
     /// A process has closed a descriptor of the file.
     Flushed(LockOwner),
     /// The last descriptor of a handle is gone.

@@ -13,6 +13,7 @@
 //! Replies say how long the kernel may believe them. A reply that was on its way while the same thing was changed through this mount
 //! may be older than that change, and is believed for no time at all.
 
+mod acls;
 mod attributes;
 mod dot_eggs;
 mod following;
@@ -42,6 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use eggs_proto::InodeId;
+use eggs_proto::acl::is_acl;
 
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
@@ -233,21 +235,19 @@ impl Names {
             Request::Attributes { node } => self.attributes(*node),
             Request::SetAttributes { node, .. }
             | Request::SetXattr { node, .. }
+            | Request::SetAcl { node, .. }
             | Request::RemoveXattr { node, .. } => self.change(*node, request),
             Request::ReadLink { node } => self.read_link(*node),
-            Request::Make { parent, name, what, mode, owner } => {
-                self.make(*parent, name, what.clone(), *mode, *owner)
-            }
+            Request::Make { parent, name, what, by } => self.make(*parent, name, what.clone(), *by),
             Request::Remove { parent, name, is_directory } => self.remove(*parent, name, *is_directory),
-            Request::Rename { from, to, how, thread } => {
+            Request::Rename { from, to, how, thread, .. } => {
                 self.moved.have_passed(*thread);
                 self.rename(from, to, *how)
             }
+            Request::Xattr { node, name, room } if is_acl(name) => self.acl(*node, name, *room),
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => self.xattrs(*node, request),
             Request::Open { node, how } => self.open(*node, *how),
-            Request::Create { parent, name, mode, owner, .. } => {
-                self.make(*parent, name, New::File, *mode, *owner)
-            }
+            Request::Create { parent, name, by, .. } => self.make(*parent, name, New::File, *by),
             Request::CreateUnnamed { parent, .. } => self.to_change(*parent).map(|_| Next::Ask(Call::Number)),
             Request::Link { node, parent, name } if self.is_unnamed(*node) => {
                 Ok(Next::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
@@ -285,6 +285,7 @@ impl Names {
             Request::SetXattr { node, .. } | Request::RemoveXattr { node, .. } => {
                 self.have_changed_xattrs(*node, answer)
             }
+            Request::SetAcl { node, .. } => self.have_set_acl(*node, question, answer),
             Request::Open { node, how } => self.have_opened(*node, *how, question, answer),
             Request::Create { parent, how, .. } => self.have_created(*parent, *how, question, answer),
             Request::CreateUnnamed { .. } => self.have_created_unnamed(question, answer),
@@ -325,7 +326,7 @@ impl Names {
         HandleId(self.last_handle)
     }
 
-    fn believed(&self, view: View) -> Duration {
+    fn believed_in(&self, view: View) -> Duration {
         match view {
             View::At(_) => PAST_BELIEVED,
             View::Now | View::Dead => self.settings.believed,
@@ -362,6 +363,20 @@ impl Names {
         format!("{}/{name}", directory.unwrap_or_default().trim_end_matches('/'))
     }
 
+    /// The names that led from the mountpoint to a directory, if all of them are known.
+    pub fn way_to(&self, directory: InodeId) -> Option<Vec<bytes::Bytes>> {
+        self.nodes.way(self.node_of(directory)?)
+    }
+
+    pub fn node_of(&self, directory: InodeId) -> Option<NodeId> {
+        self.nodes.of_inode(View::Now, directory)
+    }
+
+    /// How long the kernel believes a name.
+    pub fn believed(&self) -> Duration {
+        self.settings.believed
+    }
+
     /// The directory whose quotas `df` shows for a node. In the past and in `.eggs`, that is the mounted one.
     pub fn directory_for_space(&self, node: NodeId) -> InodeId {
         let directory = self.nodes.get(node).filter(|node| node.view == View::Now).and_then(|node| {
@@ -370,7 +385,7 @@ impl Names {
         directory.unwrap_or(self.nodes.root_inode())
     }
 
-    /// The size of a file that is open for writing.
+    /// The size of an open file.
     pub fn size(&self, node: NodeId) -> u64 {
         self.nodes.get(node).map_or(0, |node| node.attributes.size)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time};
 
-use crate::attributes::{Attributes, Changes, InodeInfo, View};
+use crate::attributes::{Attributes, Changes, InodeInfo, View, Xattrs};
 use crate::errno::Errno;
 use crate::file::WriteKind;
 use crate::locks::Blocker;
@@ -26,6 +26,40 @@ pub struct HandleId(pub u64);
 pub struct Owner {
     pub uid: u32,
     pub gid: u32,
+}
+
+/// The permissions that a program asks for when it creates something.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Creator {
+    pub mode: u32,
+    pub umask: u32,
+    pub owner: Owner,
+}
+
+/// The permissions that a new inode gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewPermissions {
+    pub mode: u32,
+    pub owner: Owner,
+    pub acls: Xattrs,
+}
+
+/// The groups of the program that sets an ACL. They decide whether a setgid bit stays.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Groups {
+    /// It has `CAP_FSETID`.
+    All,
+    Only(Vec<u32>),
+    Unknown,
+}
+
+/// A change of an ACL, and of the mode that goes with it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AclChange {
+    pub mode: Option<u32>,
+    pub set: Option<(Bytes, Bytes)>,
+    /// It may be missing already.
+    pub remove: Option<Bytes>,
 }
 
 /// A name in a directory.
@@ -47,6 +81,16 @@ pub enum New {
     /// With what it says.
     Link(Bytes),
     SpecialFile(SpecialFile, Device),
+}
+
+impl New {
+    pub fn kind(&self) -> InodeType {
+        match self {
+            New::Directory => InodeType::Directory,
+            New::File | New::SpecialFile(..) => InodeType::File,
+            New::Link(_) => InodeType::Symlink,
+        }
+    }
 }
 
 /// What a rename does with the new name.
@@ -109,16 +153,17 @@ pub enum Request {
     Attributes { node: NodeId },
     SetAttributes { node: NodeId, changes: Changes },
     ReadLink { node: NodeId },
-    Make { parent: NodeId, name: Bytes, what: New, mode: u32, owner: Owner },
+    Make { parent: NodeId, name: Bytes, what: New, by: Creator },
     Remove { parent: NodeId, name: Bytes, is_directory: bool },
-    Rename { from: (NodeId, Bytes), to: (NodeId, Bytes), how: Renaming, thread: u32 },
+    Rename { from: (NodeId, Bytes), to: (NodeId, Bytes), how: Renaming, whiteout: Option<Owner>, thread: u32 },
     Xattr { node: NodeId, name: Bytes, room: u32 },
     Xattrs { node: NodeId, room: u32 },
     SetXattr { node: NodeId, name: Bytes, value: Bytes, when: When },
     RemoveXattr { node: NodeId, name: Bytes },
+    SetAcl { node: NodeId, name: Bytes, value: Option<Bytes>, groups: Groups },
     Open { node: NodeId, how: Opening },
-    Create { parent: NodeId, name: Bytes, mode: u32, owner: Owner, how: Opening },
-    CreateUnnamed { parent: NodeId, mode: u32, owner: Owner, how: Opening },
+    Create { parent: NodeId, name: Bytes, by: Creator, how: Opening },
+    CreateUnnamed { parent: NodeId, by: Creator, how: Opening },
     Link { node: NodeId, parent: NodeId, name: Bytes },
     Truncate { node: NodeId, size: u64, changes: Changes, thread: u32 },
     OpenDirectory { node: NodeId },
@@ -142,9 +187,9 @@ impl Request {
             Request::Xattr { node, .. } | Request::Xattrs { node, .. } => {
                 ("read of extended attributes", Some((*node, None)))
             }
-            Request::SetXattr { node, .. } | Request::RemoveXattr { node, .. } => {
-                ("change of extended attributes", Some((*node, None)))
-            }
+            Request::SetXattr { node, .. }
+            | Request::RemoveXattr { node, .. }
+            | Request::SetAcl { node, .. } => ("change of extended attributes", Some((*node, None))),
             Request::CreateUnnamed { parent, .. } => ("creation", Some((*parent, None))),
             Request::Link { parent, name, .. } => ("link", Some((*parent, Some(name)))),
             Request::Open { node, .. } => ("open", Some((*node, None))),
@@ -264,9 +309,9 @@ pub enum Call {
     /// What has the name of a file whose attributes are to be changed. Answers `Found`.
     Named { place: NameInDir },
     /// Makes a real `.eggs` for a request that needs one. Answers `Made`.
-    MakeEggs { place: NameInDir, mode: u32, owner: Owner },
+    MakeEggs { place: NameInDir, permissions: NewPermissions },
     /// Answers `Made`.
-    Make { place: NameInDir, what: New, mode: u32, owner: Owner },
+    Make { place: NameInDir, what: New, permissions: NewPermissions },
     /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`.
     Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
     /// Answers `Changed`.
@@ -279,6 +324,10 @@ pub enum Call {
     SetXattr { inode: InodeId, name: Bytes, value: Bytes, when: When },
     /// Answers `Done`, or ENODATA if the inode has no such attribute.
     RemoveXattr { inode: InodeId, name: Bytes },
+    /// Answers `Done`.
+    SetAcl { inode: InodeId, change: AclChange },
+    /// Puts the device 0:0 at the old name of a rename, by which overlayfs hides that name of its lower layers. Answers `Changed`.
+    Whiteout { place: NameInDir, owner: Owner },
 }
 
 /// What the cluster answers.

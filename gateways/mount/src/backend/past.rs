@@ -22,7 +22,7 @@ pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> 
         return snapshot(cluster, name).await;
     };
     let view = cluster.client.at(at);
-    let root = view.directory(&cluster.root).await?.inode();
+    let root = cluster.mounted_at(at).await?;
     Ok(Past { at, root: found(view.stat_inode(root).await?) })
 }
 
@@ -105,8 +105,8 @@ impl SnapshotFinder<'_> {
         if let Some(root) = self.roots.get(&at) {
             return Ok(*root);
         }
-        let root = if_there(self.cluster.client.at(at).directory(&self.cluster.root).await)?;
-        Ok(*self.roots.entry(at).or_insert(root.map(|root| root.inode())))
+        let root = if_there(self.cluster.mounted_at(at).await)?;
+        Ok(*self.roots.entry(at).or_insert(root))
     }
 
     /// Whether `directory` was `other`, or below it, at an instant.

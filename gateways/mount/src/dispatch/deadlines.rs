@@ -35,17 +35,19 @@ pub(crate) async fn enforce_deadlines(mount: Weak<Mount>) {
             mount.error_log.note(waiter.what, &path, why);
             waiter.responder.send(Err(Errno::TIMEDOUT));
         }
-        let long = mount.waiting.for_long(now, LOOK_INTERVAL);
-        if let (false, Some(killed)) = (long.is_empty(), &killed) {
+        let requests = mount.waiting.for_long(now, LOOK_INTERVAL);
+        let lock_calls = mount.locks().interrupted();
+        let has_suspects = !requests.is_empty() || !lock_calls.is_empty();
+        if has_suspects && let Some(killed) = &killed {
             // Full: it still looks at the ones before.
-            let _ = killed.try_send(long);
+            let _ = killed.try_send(Suspects { requests, lock_calls });
         }
         if now.saturating_duration_since(held_at) >= HOLD_INTERVAL {
             mount.files.hold();
             held_at = now;
         }
         mount.note_state("");
-        let is_idle = !mount.files.drop_unread(now) && mount.waiting.len() == 0;
+        let is_idle = !mount.files.drop_unread(now) && mount.waiting.len() == 0 && !has_suspects;
         let waiting = Arc::clone(&mount.waiting);
         drop(mount);
         if is_idle {
@@ -81,20 +83,22 @@ pub(crate) fn wait_for_locks(mount: &Mount) {
     let _ = (mount.waiting.len(), mount.writable.nodes(), mount.files.get(HandleId(0)));
 }
 
-type Suspects = Vec<(RequestId, u32)>;
+/// Requests whose programs may have been killed, with their threads.
+struct Suspects {
+    requests: Vec<(RequestId, u32)>,
+    lock_calls: Vec<(RequestId, u32)>,
+}
 
 /// Answers requests whose programs were killed. Ends with the sender.
 fn look_for_killed(mount: Weak<Mount>) -> Option<SyncSender<Suspects>> {
     let (sender, suspects): (_, Receiver<Suspects>) = sync_channel(1);
     let look = move || {
-        while let Ok(suspects) = suspects.recv() {
-            for (id, thread) in suspects {
-                if !is_killed(thread) {
-                    continue;
-                }
-                let Some(mount) = mount.upgrade() else { return };
-                mount.respond(id, Err(Errno::INTR));
-            }
+        while let Ok(Suspects { mut requests, mut lock_calls }) = suspects.recv() {
+            requests.retain(|&(_, thread)| is_killed(thread));
+            lock_calls.retain(|&(_, thread)| is_killed(thread));
+            let Some(mount) = mount.upgrade() else { return };
+            requests.into_iter().for_each(|(id, _)| mount.respond(id, Err(Errno::INTR)));
+            lock_calls.into_iter().for_each(|(id, _)| mount.end_lock_call(id));
         }
     };
     match std::thread::Builder::new().name("eggs-watch".to_owned()).spawn(look) {

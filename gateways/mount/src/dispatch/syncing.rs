@@ -1,6 +1,7 @@
 //! What `fsync` waits for with `--durable fsync`, and how programs and people hear of queued changes that the cluster has refused.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use eggs_client::{Durable, LateFailure};
 use eggs_mount_core::request::NameInDir;
@@ -12,6 +13,9 @@ use crate::kernel::Responder;
 
 /// Lost names that are kept for `umount`. The log has all.
 const LOST_MAX: usize = 1024;
+/// The report of a failure allows removals again. Those of other programs that have waited for the same queue
+/// must be refused first.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Changes that were answered and then refused.
 #[derive(Debug, Default)]
@@ -31,7 +35,13 @@ impl Mount {
     async fn sync_queues(&self) -> Result<(), Errno> {
         self.cluster.client.sync().await.map_err(|error| errno(&error))?;
         self.note_late_failures();
-        self.late.lock().unreported.take().map_or(Ok(()), Err)
+        if self.late.lock().unreported.is_none() {
+            return Ok(());
+        }
+        tokio::time::sleep(REPORT_DELAY).await;
+        let Some(errno) = self.late.lock().unreported.take() else { return Ok(()) };
+        self.cluster.client.acknowledge_late_failures();
+        Err(errno)
     }
 
     /// Takes an fsync of a directory, or of a file that is not open for writing.
@@ -43,7 +53,9 @@ impl Mount {
     pub fn note_late_failures(&self) {
         // Locked first, so no fsync succeeds while another thread has taken a failure and not yet recorded it.
         let mut late = self.late.lock();
-        for LateFailure { directory, name, error, buried_as, .. } in self.cluster.client.late_failures() {
+        for LateFailure { directory, name, error, buried_as, buried_in, .. } in
+            self.cluster.client.late_failures_unacknowledged()
+        {
             let place = NameInDir { directory, name };
             let path = self.names().path_at(&place);
             tracing::error!(%path, %error, is_buried = buried_as.is_some(), "a queued change was refused");
@@ -51,11 +63,10 @@ impl Mount {
             let errno = errno(&error);
             late.unreported = Some(if errno == Errno::NOSPC { errno } else { Errno::IO });
             if let Some(name) = buried_as {
-                let below = self.names().path_at(&NameInDir { directory, name });
-                let root = String::from_utf8_lossy(&self.cluster.root);
-                self.writable.shared.keep(&place, &format!("{}{below}", root.trim_end_matches('/')));
+                let below = self.names().path_at(&NameInDir { directory: buried_in, name });
+                self.writable.shared.keep(&place, &self.cluster.path_of(&below));
             }
-            if late.lost.len() < LOST_MAX {
+            if late.lost.len() < LOST_MAX && late.lost.last() != Some(&path) {
                 late.lost.push(path);
             }
         }

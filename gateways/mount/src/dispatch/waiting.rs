@@ -57,6 +57,10 @@ impl Waiting {
         self.waiters.lock().remove(&id)
     }
 
+    pub fn contains(&self, id: RequestId) -> bool {
+        self.waiters.lock().contains_key(&id)
+    }
+
     pub fn len(&self) -> usize {
         self.waiters.lock().len()
     }

@@ -7,8 +7,8 @@ use crate::options::Options;
 
 /// What is asked for, one by one: an older kernel does without.
 ///
-/// Not asked for: the writeback cache (two mounts could not agree on sizes and times), access control lists.
-const WANTED: [InitFlags; 10] = [
+/// Not asked for: the writeback cache (two mounts could not agree on sizes and times).
+const WANTED: [InitFlags; 12] = [
     // Names and attributes of a directory in one request, when programs want both.
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
@@ -24,6 +24,9 @@ const WANTED: [InitFlags; 10] = [
     // than that about capabilities: a write removes them.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     InitFlags::FUSE_ABORT_ERROR,
+    // The kernel checks ACLs. The mount applies the umask, because a default ACL takes its place.
+    InitFlags::FUSE_POSIX_ACL,
+    InitFlags::FUSE_DONT_MASK,
     // Only mounts that other users may use can have it.
     InitFlags::FUSE_ALLOW_IDMAP,
 ];

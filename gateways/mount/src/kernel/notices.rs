@@ -5,7 +5,7 @@
 
 use std::mem::ManuallyDrop;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -84,6 +84,22 @@ impl Notices {
     pub async fn drop_pages(&self, node: NodeId, from: Option<u64>) {
         let (done, is_done) = channel();
         self.send_pages(node, from, Some(done));
+        self.await_end(is_done).await;
+    }
+
+    /// Returns when the kernel has had all earlier notices about pages, and knows that a file has at least `size` bytes.
+    pub async fn raise_size(&self, node: NodeId, size: u64) {
+        let Some(pages) = self.pages.get() else { return };
+        let (done, is_done) = channel();
+        let _ = pages.send(Box::new(move |kernel| {
+            // The kernel may have forgotten the node already.
+            let _ = kernel.raise_size(node, size);
+            drop(done);
+        }));
+        self.await_end(is_done).await;
+    }
+
+    async fn await_end(&self, is_done: Receiver<()>) {
         let _turn = self.awaiting.lock().await;
         // The thread cannot wake a task itself: that takes a descriptor of the runtime.
         let _ = tokio::task::spawn_blocking(move || is_done.recv()).await;

@@ -263,7 +263,7 @@ fn attributes(shown: &Shown) -> FileAttr {
     let attributes = &shown.attributes;
     FileAttr {
         size: attributes.size,
-        blocks: attributes.size.div_ceil(STAT_BLOCK),
+        blocks: attributes.data_bytes.div_ceil(STAT_BLOCK),
         atime: time(attributes.atime),
         mtime: time(attributes.mtime),
         ctime: time(attributes.changed_at),

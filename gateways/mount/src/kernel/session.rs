@@ -128,6 +128,21 @@ fn config(options: &Options) -> fuser::Config {
     config
 }
 
+const NOTIFY_STORE: i32 = 4;
+
+/// A `fuse_out_header` and a `fuse_notify_store_out`.
+#[derive(Default)]
+#[repr(C)]
+struct StoreNotice {
+    length: u32,
+    code: i32,
+    request: u64,
+    node: u64,
+    offset: u64,
+    size: u32,
+    padding: u32,
+}
+
 /// Tells the kernel what it has not asked for.
 #[derive(Debug)]
 pub(crate) struct Notifier {
@@ -167,6 +182,31 @@ impl Notifier {
             }
             expired => expired,
         }
+    }
+
+    /// Makes the size that the kernel has cached at least `size`, and drops the other attributes.
+    ///
+    /// Only a notice that stores bytes can do that, and the true last byte could overwrite what a program is changing. So this notice has
+    /// its byte at the null address: the kernel raises the size first, and then fails with `EFAULT` before it changes a page (ADR 0046).
+    pub fn raise_size(&self, node: NodeId, size: u64) -> io::Result<()> {
+        if let Some(offset) = size.checked_sub(1) {
+            let length = size_of::<StoreNotice>();
+            let mut notice = StoreNotice {
+                length: length as u32 + 1,
+                code: NOTIFY_STORE,
+                node: node.0,
+                offset,
+                size: 1,
+                ..StoreNotice::default()
+            };
+            let parts = [
+                libc::iovec { iov_base: (&raw mut notice).cast(), iov_len: length },
+                libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+            ];
+            // SAFETY: the kernel only reads the parts, and checks their addresses. `notifier` keeps the channel open.
+            unsafe { libc::writev(self.channel, parts.as_ptr(), 2) };
+        }
+        self.drop_pages(node, None)
     }
 
     /// Drops the attributes of a node, and its pages from an offset on.

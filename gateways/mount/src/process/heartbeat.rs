@@ -1,12 +1,12 @@
 //! Reports the mount to the registry, which lists the mounts of all hosts.
 //!
-//! Nothing depends on it. A registry of an earlier version refuses, and one that is away hears of the mount when it is back.
+//! No request of a program waits for it. A registry of an earlier version refuses, and one that is away hears of the mount when it is back.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use eggs_client::{MountReport, MountWarnings, Program};
+use eggs_client::{Client, MountReport, MountRoot, MountWarnings, Program};
 use eggs_proto::limits::MOUNT_HEARTBEAT;
 use eggs_proto::names::mount_text;
 use tokio_util::sync::CancellationToken;
@@ -28,16 +28,46 @@ pub(crate) fn first_report(mount: &Mount, mountpoint: &Path, options: &Options) 
     }
 }
 
+/// The root in the last report about this mountpoint, if the registry has one.
+pub(crate) async fn reported_root(
+    client: &Client,
+    mountpoint: &Path,
+    options: &Options,
+) -> Option<MountRoot> {
+    let (known, warnings) = client.mounts_with_warnings().await.ok()?;
+    let mountpoint = mount_text(mountpoint.as_os_str().as_bytes());
+    let source = mount_text(options.source.as_bytes());
+    let is_ours = |report: &MountReport| {
+        report.host == options.host && report.mountpoint == mountpoint && report.source == source
+    };
+    known
+        .mounts
+        .iter()
+        .zip(warnings)
+        .find_map(|(mount, warnings)| is_ours(&mount.report).then_some(warnings.root))
+}
+
 /// Reports the mount at intervals until it is `unmounted`, and then that it has ended.
 pub(crate) async fn heartbeat(mount: Arc<Mount>, first: MountReport, unmounted: CancellationToken) {
     mount.cluster.client.report_activity(&first.host, Program::Mount(first.mountpoint.clone()));
     tokio::select! {
         () = at_intervals(&mount, &first) => {}
         () = record_warnings(&mount) => {}
+        () = watch_root(&mount) => {}
         () = unmounted.cancelled() => {}
     }
     if let Err(error) = mount.cluster.client.report_mount_with(first, MountWarnings::default(), true).await {
         tracing::debug!(%error, "cannot report the unmount to the registry");
+    }
+}
+
+/// Keeps the root in the reports current while no program uses the mount. Never returns.
+async fn watch_root(mount: &Mount) {
+    loop {
+        tokio::time::sleep(MOUNT_HEARTBEAT).await;
+        if let Err(error) = mount.cluster.notice_removal().await {
+            tracing::debug!(%error, "cannot find the mounted directory");
+        }
     }
 }
 
@@ -58,8 +88,10 @@ async fn record_warnings(mount: &Mount) {
 
 async fn at_intervals(mount: &Mount, first: &MountReport) {
     let (mut is_listed, mut changes) = (true, mount.writable.shared.warnings.subscribe());
+    let mut roots = mount.cluster.shown.subscribe();
     loop {
-        let warnings = changes.borrow_and_update().clone();
+        let mut warnings = changes.borrow_and_update().clone();
+        warnings.root = *roots.borrow_and_update();
         let (errors, last_error) = mount.error_log.so_far();
         let report = MountReport {
             waiting: mount.waiting.len() as u64,
@@ -75,6 +107,7 @@ async fn at_intervals(mount: &Mount, first: &MountReport) {
         tokio::select! {
             () = tokio::time::sleep(MOUNT_HEARTBEAT) => {}
             Ok(()) = changes.changed() => {}
+            Ok(()) = roots.changed() => {}
         }
     }
 }

@@ -16,6 +16,7 @@ use std::{fs, io, thread};
 
 use eggs_client::MountWarnings;
 use eggs_mount_core::file::handles::{Closer, Look};
+use eggs_mount_core::request::Groups;
 use parking_lot::Mutex;
 use rustix::process::{Pid, test_kill_process};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -98,6 +99,12 @@ impl Closers {
         self.is_proc_ours
             && process_state(&Path::new(PROC).join(thread.to_string()))
                 .is_ok_and(|state| state == ProcessState::Living)
+    }
+
+    /// The groups of a thread that waits for an answer. Its request names one of them at most.
+    pub fn groups(&self, thread: u32) -> Groups {
+        let status = fs::read(format!("{PROC}/{thread}/status")).ok().filter(|_| self.is_proc_ours);
+        status.and_then(|status| groups(&String::from_utf8_lossy(&status))).unwrap_or(Groups::Unknown)
     }
 
     /// As [`Closers::look`], for a living process whose close was answered. If it has ended since, or begun with `exec`, its other
@@ -211,6 +218,20 @@ fn signal(process: &Path) -> io::Result<u8> {
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let code: u32 = fields.split_whitespace().nth(52 - 3).and_then(|code| code.parse().ok()).unwrap_or(0);
     Ok((code & 0x7f) as u8)
+}
+
+fn groups(status: &str) -> Option<Groups> {
+    const CAP_FSETID: u64 = 1 << 4;
+    /// After the real, the effective and the saved id.
+    const ID_FOR_FILES: usize = 3;
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::split_whitespace);
+    let capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
+    // The capabilities of another user may be those of its own user namespace.
+    if capabilities & CAP_FSETID != 0 && field("Uid:")?.nth(ID_FOR_FILES)? == "0" {
+        return Some(Groups::All);
+    }
+    let groups = field("Groups:")?.chain(field("Gid:")?.nth(ID_FOR_FILES));
+    Some(Groups::Only(groups.filter_map(|group| group.parse().ok()).collect()))
 }
 
 /// The process that a thread is of.

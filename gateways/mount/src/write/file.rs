@@ -85,6 +85,8 @@ pub(super) enum Command {
     Reveal { answer: ReplyTo<()> },
     /// [`WritableFile::hand_over`]
     HandOver { answer: ReplyTo<()> },
+    /// [`WritableFile::is_being_written`]
+    IsBeingWritten { answer: ReplyTo<bool> },
     /// [`WritableFile::lock_lost`]
     LockLost { answer: ReplyTo<()> },
 }
@@ -267,6 +269,11 @@ impl WritableFile {
     /// As [`WritableFile::sync`], but what killed writers have left half-way stays unpublished.
     pub async fn hand_over(&self) -> Result<(), Errno> {
         self.ask(|answer| Command::HandOver { answer }).await
+    }
+
+    /// Whether it has a name, and a handle for writing that is not released yet.
+    pub async fn is_being_written(&self) -> Result<bool, Errno> {
+        self.ask(|answer| Command::IsBeingWritten { answer }).await
     }
 
     /// No publication begins with the changes that were made so far. Answered when the one under way has ended.

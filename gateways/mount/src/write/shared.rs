@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountWarnings, Policies};
+use eggs_client::upkeep::{Claim, Claims, Upkeep};
+use eggs_client::{Client, ClientError, Directory, Durable, Metadata, MountRoot, MountWarnings, Policies};
 use eggs_mount_core::Errno;
 use eggs_mount_core::file::Rules;
 use eggs_mount_core::policies::KnownPolicies;
@@ -38,6 +39,8 @@ const NEW_CLUSTER: Duration = Duration::from_secs(30);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// A change waits this long to learn of quotas, at most. It does not need the directories above it otherwise.
 const QUOTAS_TIMEOUT: Duration = Duration::from_secs(2);
+/// For how long the policies of the directories of hard links are used again.
+const LINKS_FRESH: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
 
 /// The files of a mount that are open for writing.
@@ -55,6 +58,7 @@ pub(crate) struct Shared {
     /// Nothing can be changed through this mount.
     is_read_only: bool,
     policies: Mutex<KnownPolicies>,
+    links: Mutex<Option<(Instant, Arc<Claims>)>>,
     started: Instant,
     pub streams: Arc<Semaphore>,
     /// Rises with each write to a stream.
@@ -67,6 +71,8 @@ pub(crate) struct Shared {
     lost: Mutex<Option<Vec<NameInDir>>>,
     /// What `eggsctl mounts` shows.
     pub warnings: watch::Sender<MountWarnings>,
+    /// The directory that the mount shows.
+    pub shown: watch::Receiver<MountRoot>,
 }
 
 /// Rises while bytes of one file are on their way to the cluster.
@@ -102,13 +108,23 @@ pub(crate) async fn while_rising<T>(
 
 impl Shared {
     /// `stage`: the directory that was prepared for stages. A mount without one is read-only.
-    pub fn new(client: Client, stage: Option<PathBuf>, options: &Options, more: MoreOptions) -> Arc<Shared> {
+    pub fn new(
+        client: Client,
+        shown: watch::Receiver<MountRoot>,
+        stage: Option<PathBuf>,
+        options: &Options,
+        more: MoreOptions,
+    ) -> Arc<Shared> {
         let limit = options.stage.limit;
         let warnings = watch::Sender::default();
         Arc::new(Shared {
             client,
             is_read_only: stage.is_none(),
-            staging: Staging::new(stage.unwrap_or_else(|| options.stage.directory.clone()), limit),
+            staging: Staging::new(
+                stage.unwrap_or_else(|| options.stage.directory.clone()),
+                limit,
+                options.grace,
+            ),
             closers: Closers::new(warnings.clone()),
             recent: RecentChunks::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
@@ -116,6 +132,7 @@ impl Shared {
             durable: more.durable,
             grace: options.grace,
             policies: Mutex::default(),
+            links: Mutex::default(),
             started: Instant::now(),
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             streamed: AtomicU64::new(0),
@@ -124,6 +141,7 @@ impl Shared {
             tasks: TaskTracker::new(),
             lost: Mutex::default(),
             warnings,
+            shown,
         })
     }
 
@@ -248,6 +266,18 @@ impl Shared {
             retention.quotas.clear();
         }
         self.client.directory_with(inode, policies, format!("inode {inode}"))
+    }
+
+    /// What the hard links of a file ask of its next version.
+    pub async fn claims_of_links(&self, anchor: InodeId) -> Result<Vec<Claim>, ClientError> {
+        self.recent_links().of_links(anchor).await
+    }
+
+    fn recent_links(&self) -> Arc<Claims> {
+        let mut recent = self.links.lock();
+        recent.take_if(|(since, _)| since.elapsed() > LINKS_FRESH);
+        let begin = || (Instant::now(), Arc::new(Claims::for_writer(&Upkeep::new(&self.client))));
+        Arc::clone(&recent.get_or_insert_with(begin).1)
     }
 
     async fn policies(&self, inode: InodeId) -> Result<Policies, ClientError> {

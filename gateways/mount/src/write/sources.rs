@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use eggs_client::{Client, ClientError, Death, FileReader};
+use eggs_client::{Client, ClientError, Death, FileReader, InUse, Parked};
 use eggs_mount_core::Errno;
+use eggs_mount_core::attributes::UNPUBLISHED;
 use eggs_mount_core::file::draft::{Origin, Part, StageId};
 use eggs_mount_core::file::plan::fetches;
 use eggs_proto::InodeId;
@@ -15,19 +16,21 @@ use tokio::sync::OnceCell;
 use tokio_util::task::TaskTracker;
 
 use super::recent::RecentChunks;
-use super::staging::{Stage, local};
+use super::staging::Stage;
 use crate::backend::errors::Failure;
 
-/// A version that is opened when it is needed.
+/// A version that is opened when it is needed. No purge takes it while this lives (MT-22).
 #[derive(Debug)]
 pub(crate) struct StoredVersion {
     client: Client,
     pub inode: InodeId,
     reader: OnceCell<FileReader>,
+    in_use: Option<InUse>,
+    parked: Option<Parked>,
     temporary: Option<Temporary>,
 }
 
-/// A version without a name, of what was streamed. It is purged when it is not needed any more, and stays for those that borrow from it.
+/// A deleted file stands in for a parked one while a host runs 0.3.0 or earlier. It is purged when it is not needed any more.
 #[derive(Debug)]
 struct Temporary {
     death: Death,
@@ -39,7 +42,14 @@ impl StoredVersion {
     /// `reader`: of that version, if there is one already.
     pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let reader = OnceCell::new_with(reader.filter(|reader| reader.inode() == inode));
-        StoredVersion { client: client.clone(), inode, reader, temporary: None }
+        let in_use = (inode != UNPUBLISHED).then(|| client.use_file(inode));
+        StoredVersion { client: client.clone(), inode, reader, in_use, parked: None, temporary: None }
+    }
+
+    pub fn parked(client: &Client, parked: Parked) -> StoredVersion {
+        let mut version = StoredVersion::new(client, parked.inode, None);
+        version.parked = Some(parked);
+        version
     }
 
     /// `tasks`: those that the mount waits for at its end.
@@ -56,6 +66,8 @@ impl StoredVersion {
 
 impl Drop for StoredVersion {
     fn drop(&mut self) {
+        // The use ends first, since it would be in the way of the removal.
+        drop((self.reader.take(), self.in_use.take(), self.parked.take()));
         let Some(Temporary { death, tasks, runtime }) = self.temporary.take() else { return };
         let client = self.client.clone();
         let purge = async move {
@@ -109,7 +121,7 @@ impl Sources {
             return Ok(recent.read(self.version(origin)?.reader().await?, range).await?);
         };
         let stage = self.stages.get(&stage).ok_or(Errno::IO)?;
-        stage.read(range.clone()).await.map_err(local)
+        stage.read(range.clone(), recent).await
     }
 
     /// Puts parts together that follow each other.

@@ -257,7 +257,9 @@ impl Task {
             return;
         }
         self.hidden = None;
-        let attributes = Attributes { inode: version, size: self.core.size(), ..self.attributes };
+        let size = self.core.size();
+        let data_bytes = self.attributes.data_bytes.min(size);
+        let attributes = Attributes { inode: version, size, data_bytes, ..self.attributes };
         let found = InodeInfo { attributes, xattrs: self.xattrs.clone() };
         let state = (found, self.core.is_named());
         let must_reread = std::mem::take(&mut self.must_reread);
@@ -280,6 +282,7 @@ impl Task {
             }
             Output::Publish(publication) => self.publish(publication),
             Output::Settle(stage) => return Some(self.settle(stage).await),
+            Output::SettleDiscarded(stage) => _ = self.settle(stage).await,
             Output::Remove => self.remove().await,
             Output::Bury(contents) => {
                 let stream = if contents.is_stream() { self.stream.take() } else { None };
@@ -308,7 +311,7 @@ impl Task {
     fn directory_path(&self) -> String {
         let Some(mount) = self.mount.upgrade() else { return String::new() };
         let below = mount.names().path_at(&NameInDir { name: Bytes::new(), ..self.place });
-        format!("{}{below}", String::from_utf8_lossy(&mount.cluster.root).trim_end_matches('/'))
+        mount.cluster.path_of(&below)
     }
 
     /// What a version is made with that begins now.
@@ -365,6 +368,8 @@ impl Task {
         }
         self.last_publication = Instant::now();
         if matches!(event, Event::Changed(_)) {
+            // The holes of the other version are not known.
+            self.attributes.data_bytes = u64::MAX;
             self.note_gone().await;
         }
         if let Some(published_at) = published_at.filter(|_| !self.is_touched) {
@@ -376,6 +381,9 @@ impl Task {
             (self.attributes, self.xattrs) = (Attributes { mode, uid, gid, ..self.attributes }, more.xattrs);
         }
         if let Some(reader) = reader {
+            if !self.is_touched {
+                self.attributes.data_bytes = reader.size() - reader.metadata().hole_bytes();
+            }
             self.sources.base =
                 Arc::new(StoredVersion::new(&self.shared.client, reader.inode(), Some(reader)));
         }
@@ -398,9 +406,8 @@ impl Task {
     /// Makes a version without a name of what was streamed, so that it can be read.
     async fn settle(&mut self, stage: StageId) -> Event {
         let Some(mut stream) = self.stream.take() else { return Event::StreamLost(Errno::IO) };
-        match self.upload().bury(&mut stream).await {
-            Ok(death) => {
-                let settled = StoredVersion::temporary(&self.shared.client, death, &self.shared.tasks);
+        match self.upload().park(&mut stream).await {
+            Ok(settled) => {
                 self.sources.versions.insert(stage, Arc::new(settled));
                 Event::Settled(stage)
             }

@@ -1,5 +1,7 @@
 //! Makes versions of what programs have written. It runs beside the task that owns the file, and tells it how it has ended.
 
+mod unfinished;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,8 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client::upkeep::strongest;
 use eggs_client::{
-    AttributeChanges, ClientError, Death, Directory, FileReader, FileWriter, Metadata, MoreAttributes,
+    AttributeChanges, ClientError, Directory, FileReader, FileWriter, Metadata, MoreAttributes,
     NewAttributes, Refusal, Replace,
 };
 use eggs_mount_core::Errno;
@@ -18,8 +21,8 @@ use eggs_mount_core::file::plan::{Contents, Plan, PlanStep, WINDOW_BYTES};
 use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
 use eggs_mount_core::request::NameInDir;
-use eggs_proto::limits::NAME_BYTES_MAX;
 use eggs_proto::names::ANCHORED;
+use eggs_proto::properties::drop_notes;
 use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
@@ -32,10 +35,6 @@ use crate::write::sources::{Sources, StoredVersion};
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The memory that a version counts for what it borrows. The writer may copy some of that.
 const BORROWING_BYTES: u64 = 8 << 20;
-/// Without sharing, changes of a long file that are not published are not worth a copy of more than this.
-const BURIED_COPY_MAX: u64 = 64 << 20;
-/// How unfinished contents are called in the dead map if something else has the name.
-const UNFINISHED: &[u8] = b".unfinished";
 
 /// The attributes of a new version.
 #[derive(Debug, Clone, PartialEq)]
@@ -69,6 +68,8 @@ impl VersionAttributes {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub writer: FileWriter,
+    /// Where it began. That is an anchor if the file has hard links.
+    directory: InodeId,
     given: VersionAttributes,
     /// The writer may borrow.
     shares: bool,
@@ -119,7 +120,7 @@ impl Upload {
         String::from_utf8_lossy(&self.place.name)
     }
 
-    /// Where the version is published, with the policies of the name by which the file was opened.
+    /// Where the version is published, with the policies of the name by which the file was opened, and the strongest layout of all its names.
     async fn destination(&self) -> Result<(Directory, &Bytes), ClientError> {
         let named = self.shared.without_quotas(self.place.directory).await;
         let Some(anchored) = &self.anchored else { return Ok((named?, &self.place.name)) };
@@ -127,10 +128,9 @@ impl Upload {
             Err(error) if error.is_not_found() => self.shared.without_quotas(InodeId::ROOT).await?,
             named => named?,
         };
-        Ok((
-            self.shared.client.directory_with(anchored.directory, named.policies().clone(), "")?,
-            &anchored.name,
-        ))
+        let claims = self.shared.claims_of_links(anchored.directory).await?;
+        let policies = strongest(named.policies(), &claims);
+        Ok((self.shared.client.directory_with(anchored.directory, policies, "")?, &anchored.name))
     }
 
     /// Writes a whole file that has no name yet. `room`: that of a stream. Any other file waits for its own.
@@ -149,12 +149,17 @@ impl Upload {
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         let mut stream = Stream {
             writer,
+            directory: directory.inode(),
             given: self.given.clone(),
             shares,
             lenders: BTreeMap::new(),
             is_while_written,
             _room: room,
         };
+        if is_while_written {
+            // It will have the only copy of what is written.
+            stream.writer.outlive_directory().await?;
+        }
         self.extend(&mut stream, plan).await?;
         Ok(stream)
     }
@@ -326,8 +331,10 @@ impl Upload {
         if !self.inherits {
             return None;
         }
-        let Metadata { mode, uid, gid, xattrs, identity, .. } =
-            self.shared.client.stat_inode(replaced).await.ok()?;
+        let replaced = self.shared.client.stat_inode(replaced).await.ok()?;
+        let Metadata { mode, uid, gid, identity, .. } = replaced;
+        let mut xattrs = replaced.stored_xattrs();
+        drop_notes(&mut xattrs);
         (identity == self.given.more.identity).then(|| VersionAttributes {
             new: NewAttributes { mode, uid, gid, ..self.given.new },
             more: MoreAttributes { xattrs, ..self.given.more.clone() },
@@ -389,59 +396,6 @@ impl Upload {
         }
     }
 
-    /// Puts the contents into the dead map, where they can be undeleted: under the name if that is free.
-    pub async fn bury(&self, written: &mut Stream) -> Result<Death, ClientError> {
-        match written.writer.bury(self.place.name.clone()).await {
-            Err(error) if error.is_exists() => written.writer.bury(unfinished(&self.place.name)).await,
-            buried => buried,
-        }
-    }
-
-    /// `path`: that of the file's directory, with a slash at its end.
-    pub async fn bury_all(mut self, contents: Contents, mut stream: Option<Stream>, path: String) {
-        let (Contents::Plan(plan) | Contents::Stream(plan)) = &contents;
-        let (place, mut directory) = (self.place.clone(), &path[..]);
-        // People look for it beside the name that they know.
-        self.anchored = None;
-        let mut upwards = path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]);
-        let buried = loop {
-            let is_long = plan.unchanged() > BURIED_COPY_MAX;
-            if is_long && self.destination().await.is_ok_and(|(there, _)| !there.shares_contents()) {
-                break Err(Failure::Refused(Errno::FBIG));
-            }
-            let buried = match self.finish(&contents, stream.take()).await {
-                Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
-                Err(failure) => Err(failure),
-            };
-            match buried {
-                Err(failure) if self.tries_again(&contents, &failure).await => {}
-                // Its directory was removed, or replaced by `publish`. The nearest one that its path leads through takes the file.
-                Err(Failure::Cluster(error)) if error.is_not_found() && !contents.is_stream() => {
-                    let Some(above) = upwards.next() else { break Err(error.into()) };
-                    if let Ok(found) = self.shared.client.directory(above).await {
-                        (self.place.directory, directory) = (found.inode(), above);
-                        // Others may enter this directory.
-                        self.given.new.mode &= 0o700;
-                    }
-                }
-                // A stream stays where it was begun, and no path leads into an anchor.
-                Ok(death) if death.directory.is_anchor() => break Err(Failure::Refused(Errno::FBIG)),
-                buried => break buried,
-            }
-        };
-        match buried {
-            Ok(death) => {
-                let path = format!("{directory}{}", String::from_utf8_lossy(&death.name));
-                tracing::warn!(file = %self.name(), path, "not published; the written data can be restored with undelete");
-                self.shared.keep(&place, &path);
-            }
-            Err(error) => {
-                tracing::error!(directory, file = %self.name(), %error, "not published; the written data is lost");
-                self.shared.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
-            }
-        }
-    }
-
     /// Waits a moment, if writing the contents once more may work then. A stream cannot be written again.
     async fn tries_again(&mut self, contents: &Contents, failure: &Failure) -> bool {
         match (contents, failure) {
@@ -461,20 +415,9 @@ fn is_unwritten(error: &ClientError) -> bool {
     matches!(error, ClientError::WriteFailed { .. })
 }
 
-fn unfinished(name: &[u8]) -> Bytes {
-    let name = &name[..name.len().min(NAME_BYTES_MAX - UNFINISHED.len())];
-    [name, UNFINISHED].concat().into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn names_of_unfinished_contents_are_not_too_long() {
-        assert_eq!(unfinished(b"a"), "a.unfinished");
-        assert_eq!(unfinished(&[b'a'; NAME_BYTES_MAX]).len(), NAME_BYTES_MAX);
-    }
 
     #[test]
     fn a_streamed_version_gets_what_was_changed_meanwhile() {

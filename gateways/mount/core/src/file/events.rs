@@ -106,6 +106,8 @@ pub enum Output {
     /// Removes the name, if it leads to the last published version. The program that made the file was killed before it had
     /// written it.
     Remove,
+    /// As [`Output::Settle`], for the [`Output::Bury`] that follows. Its end is not reported.
+    SettleDiscarded(StageId),
     /// Puts what will not be published where it can be undeleted, if that works.
     Bury(Contents),
     /// Makes this stage of the version that a preview replaces.

@@ -19,6 +19,7 @@
 
 pub mod draft;
 mod events;
+pub mod extents;
 pub mod handles;
 pub mod pace;
 pub mod plan;
@@ -205,6 +206,11 @@ impl FileCore {
     /// Whether pages of a handle come from a mapping after which no close will publish them.
     pub fn is_only_mapped(&self, handle: HandleId) -> bool {
         self.handles.is_closed(handle) && !self.handles.is_guarded() && self.is_named()
+    }
+
+    /// Whether a handle for writing is not released yet.
+    pub fn has_writers(&self) -> bool {
+        self.handles.have_writers()
     }
 
     /// Who opened a handle.
@@ -464,6 +470,10 @@ impl FileCore {
 
     /// Goes back to what is published, or on its way to be.
     fn discard(&mut self, is_buried: bool, outputs: &mut Vec<Output>) {
+        if let Some(stage) = self.layers.stale_stream().filter(|_| is_buried) {
+            self.layers.settle(stage);
+            outputs.push(Output::SettleDiscarded(stage));
+        }
         let had_stream = self.layers.has_stream();
         let contents = self.layers.discard(self.has_preview()).filter(|_| is_buried);
         let is_stream_buried = contents.as_ref().is_some_and(Contents::is_stream);
@@ -562,11 +572,11 @@ impl FileCore {
         }
     }
 
-    /// Changes were refused, and no program has the file open any more that could save it again. If that is only because others were
-    /// faster, they can be undeleted.
+    /// Changes were refused, and no program has the file open any more that could save it again. They can be undeleted, unless the
+    /// cluster has no room for them.
     fn lose(&mut self, errno: Errno, outputs: &mut Vec<Output>) {
         outputs.push(Output::Lost(errno));
-        self.discard(errno == Errno::STALE, outputs);
+        self.discard(errno != Errno::NOSPC, outputs);
     }
 
     /// From now on, nothing is published (MT-6). Programs that have the file open go on with it.

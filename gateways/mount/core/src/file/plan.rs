@@ -75,18 +75,9 @@ impl Plan {
         self.parts.last().map_or(0, |part| part.range.end)
     }
 
-    /// Bytes that it takes from the base.
-    pub fn unchanged(&self) -> u64 {
-        self.bytes_of(|origin| origin == Origin::Base)
-    }
-
     /// Bytes that only this host has.
     pub fn staged(&self) -> u64 {
-        self.bytes_of(|origin| matches!(origin, Origin::Stage(_)))
-    }
-
-    fn bytes_of(&self, counts: impl Fn(Origin) -> bool) -> u64 {
-        let parts = self.parts.iter().filter(|part| counts(part.source.origin));
+        let parts = self.parts.iter().filter(|part| matches!(part.source.origin, Origin::Stage(_)));
         parts.map(|part| part.range.end - part.range.start).sum()
     }
 
@@ -183,7 +174,7 @@ mod tests {
             part(long..long + 1, stage, 7),
         ];
         let plan = Plan::new(parts);
-        assert_eq!((plan.size(), plan.unchanged(), plan.staged()), (long + 1, WINDOW_BYTES - 5, 11));
+        assert_eq!((plan.size(), plan.staged()), (long + 1, 11));
         let steps: Vec<PlanStep> = plan.steps(WINDOW_BYTES).collect();
         let expected = [
             PlanStep::Bytes(vec![part(0..10, stage, 0), part(10..WINDOW_BYTES, Origin::Base, 10)]),

@@ -393,6 +393,12 @@ impl Layers {
         matches!(self.stream, Stream::Open | Stream::Lost(_))
     }
 
+    /// The stage for a stream that no longer has the beginning of the draft, so that its writer cannot finish the file.
+    pub fn stale_stream(&self) -> Option<StageId> {
+        let is_stale = self.stream == Stream::Open && self.is_stream_stale && self.draft.uses_stream();
+        is_stale.then_some(self.unused)
+    }
+
     /// Forgets the draft. Returns what the file would have been, if that can be put together and has new bytes.
     /// `is_on_preview`: the version below has such bytes.
     pub fn discard(&mut self, is_on_preview: bool) -> Option<Contents> {

@@ -31,6 +31,8 @@ struct Waiter {
     queued_at: Option<Duration>,
     /// The cluster has granted its range, which stays until the call is answered.
     has_turn: bool,
+    /// Its program has got a signal, which the kernel reports only once.
+    is_interrupted: bool,
 }
 
 impl Waiter {
@@ -119,6 +121,9 @@ impl File {
         match event {
             Event::Asked(id, call) => self.ask(id, call),
             Event::Interrupted(id) => {
+                self.waiters.iter_mut().for_each(|waiter| waiter.is_interrupted |= waiter.id == id);
+            }
+            Event::Killed(id) => {
                 self.answer(|_, waiter| (waiter.id == id).then_some(Err(Errno::INTR)));
             }
             Event::Flushed(owner) => self.close(|call| call.owner == owner),
@@ -149,7 +154,13 @@ impl File {
             Action::Try | Action::Wait if self.holders.count() >= RANGES_MAX => {
                 self.outputs.push(Output::Reply(id, Err(Errno::NOLCK)));
             }
-            _ => self.waiters.push(Waiter { id, call, queued_at: None, has_turn: false }),
+            _ => self.waiters.push(Waiter {
+                id,
+                call,
+                queued_at: None,
+                has_turn: false,
+                is_interrupted: false,
+            }),
         }
     }
 
@@ -197,6 +208,9 @@ impl File {
 
     fn decide(&mut self, waiter: &mut Waiter, is_trusted: bool) -> Option<Answer> {
         let call = waiter.call;
+        if waiter.is_interrupted && self.waits_for_holder(waiter) {
+            return Some(Err(Errno::INTR));
+        }
         if let Some((_, blocker)) = self.holders.blockers(&call).next() {
             waiter.has_turn = false;
             return (call.action != Action::Wait).then(|| waiter.refusal(blocker));
@@ -214,6 +228,16 @@ impl File {
             self.holders.lock(&call);
         }
         Some(Ok(None))
+    }
+
+    /// Whether a call blocks because of another program or host, and not just until the cluster has answered.
+    fn waits_for_holder(&self, waiter: &Waiter) -> bool {
+        let is_queued = |request @ (action, range)| {
+            let is_being_sent = self.job == Some(Job::Take(action, range));
+            waiter.queued_at.is_some() || (self.claim.due_at(request) > self.now && !is_being_sent)
+        };
+        waiter.call.action == Action::Wait
+            && (!self.is_free(waiter) || waiter.request(&self.claim).is_some_and(is_queued))
     }
 
     /// Whether no program of this host is in its way.

@@ -21,7 +21,7 @@ impl Names {
         if (!is_known_here && known_for.is_zero()) || self.nodes.must_recount(node) {
             return Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }));
         }
-        let believed = if is_known_here { self.believed(node.view) } else { known_for };
+        let believed = if is_known_here { self.believed_in(node.view) } else { known_for };
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 
@@ -43,7 +43,7 @@ impl Names {
             Err(errno) => return Err(stale_if_gone(errno)),
         };
         let view = self.nodes.get(id).ok_or(Errno::STALE)?.view;
-        let until = self.now + self.believed(view);
+        let until = self.now + self.believed_in(view);
         let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
         Ok(node.inode() == found.attributes.inode && node.learn(found, question.asked, until))
     }
@@ -51,7 +51,7 @@ impl Names {
     pub(super) fn have_attributes(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         let is_new = self.learn(id, question, answer)?;
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
-        let believed = if is_new { self.believed(node.view) } else { Duration::ZERO };
+        let believed = if is_new { self.believed_in(node.view) } else { Duration::ZERO };
         Ok(Next::Reply(Reply::Attributes(self.show(id, node.attributes, believed))))
     }
 

@@ -7,12 +7,13 @@
 
 use bytes::Bytes;
 use eggs_proto::InodeId;
+use eggs_proto::acl::is_acl;
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, NameInDir, Owner, Question, Reply, Request};
+use crate::request::{Answer, Call, NameInDir, NewPermissions, Owner, Question, Reply, Request};
 
 /// The directories that are of no cluster. No shard makes such ids.
 const EGGS: InodeId = InodeId(u64::MAX);
@@ -60,7 +61,9 @@ impl Names {
 
     /// `.eggs` while there is no real one. It has the permissions of the root, in which it would be made.
     pub(super) fn eggs(&mut self, asked: u64) -> Next {
-        let found = self.special(EGGS, self.nodes.root().attributes.mode);
+        let InodeInfo { attributes, mut xattrs } = self.nodes.root();
+        xattrs.retain(|(name, _)| is_acl(name));
+        let found = InodeInfo { xattrs, ..self.special(EGGS, attributes.mode) };
         Next::Reply(Reply::Entry(self.entry((self.settings.view, self.eggs_place()), found, asked)))
     }
 
@@ -87,6 +90,7 @@ impl Names {
         | Request::CreateUnnamed { parent: id, .. }
         | Request::Rename { to: (id, _), .. }
         | Request::SetAttributes { node: id, .. }
+        | Request::SetAcl { node: id, .. }
         | Request::SetXattr { node: id, .. }) = request
         else {
             return None;
@@ -96,8 +100,10 @@ impl Names {
 
     /// Makes a real `.eggs` first, if the request needs one.
     pub(super) fn make_eggs(&self, request: &Request) -> Option<Decision> {
-        let Attributes { mode, uid, gid, .. } = self.nodes.get(self.changed_eggs(request)?)?.attributes;
-        let make = Call::MakeEggs { place: self.eggs_place(), mode, owner: Owner { uid, gid } };
+        let eggs = self.nodes.get(self.changed_eggs(request)?)?;
+        let Attributes { mode, uid, gid, .. } = eggs.attributes;
+        let permissions = NewPermissions { mode, owner: Owner { uid, gid }, acls: eggs.xattrs.clone() };
+        let make = Call::MakeEggs { place: self.eggs_place(), permissions };
         Some(self.to_change(NodeId::ROOT).map(|_| Next::Ask(make)))
     }
 

@@ -306,7 +306,7 @@ impl Names {
             }
             _ => return Err(Errno::IO),
         };
-        let known_until = self.now + self.believed(*view);
+        let known_until = self.now + self.believed_in(*view);
         let listing = self.listings.get_mut(&handle).ok_or(Errno::BADF)?;
         if *view == View::Now {
             self.walk.have_listed(&page);

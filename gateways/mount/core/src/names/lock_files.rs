@@ -50,7 +50,7 @@ impl Names {
 
     /// The kernel checks no permissions of a file that it takes for new, so only the caller's own is opened.
     pub(super) fn have_found_existing(&mut self, question: &Question, answer: Outcome) -> Decision {
-        let (Request::Create { owner, how, .. }, Call::Lookup { place, .. }) =
+        let (Request::Create { by, how, .. }, Call::Lookup { place, .. }) =
             (&question.request, &question.call)
         else {
             return Err(Errno::IO);
@@ -62,7 +62,7 @@ impl Names {
         let Answer::Found(found) = answer? else { return Err(Errno::IO) };
         let shown = self.entry((View::Now, place.clone()), found, question.asked).shown;
         let file = shown.attributes;
-        let is_own = file.uid == owner.uid && file.mode & OWNER_READS_AND_WRITES == OWNER_READS_AND_WRITES;
+        let is_own = file.uid == by.owner.uid && file.mode & OWNER_READS_AND_WRITES == OWNER_READS_AND_WRITES;
         if is_own && file.is_file() && file.size == 0 {
             return self.open_empty(shown.node, place, *how);
         }

@@ -119,7 +119,7 @@ impl Names {
             self.nearby.forget_name(place);
         }
         match view {
-            View::At(_) => self.believed(view),
+            View::At(_) => self.believed_in(view),
             // Another host may close a file of this name now, and the next open must find it.
             View::Now | View::Dead => Duration::ZERO,
         }
@@ -164,7 +164,7 @@ impl Names {
         if let Some(links) = found.attributes.links.filter(|_| !place.directory.is_anchor()) {
             return self.seen_link((view, place), (found, links), asked, learned_at);
         }
-        let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed(view) };
+        let believed = if asked < self.locked.granted { Duration::ZERO } else { self.believed_in(view) };
         let (name_is_new, found_in) = (self.is_as_asked(view, &place, asked), place.directory);
         let place = Some(place).filter(|_| name_is_new);
         let seen = self.nodes.found(view, place, found, asked, learned_at + believed);

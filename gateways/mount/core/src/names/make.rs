@@ -3,48 +3,31 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::{Device, InodeId, InodeType, Time};
+use eggs_proto::{Device, InodeId, Time, acl};
 
 use super::nodes::Node;
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, NameInDir, New, Owner, Question, Renaming, Reply};
-
-/// What is made in a directory with this bit gets its group, and directories get the bit too.
-const SETGID: u32 = 0o2000;
+use crate::request::{
+    Answer, Call, Creator, Entry, NameInDir, New, NewPermissions, Owner, Question, Renaming, Reply, Request,
+};
 
 impl Names {
-    pub(super) fn make(
-        &mut self,
-        parent: NodeId,
-        name: &Bytes,
-        what: New,
-        mode: u32,
-        owner: Owner,
-    ) -> Decision {
+    pub(super) fn make(&mut self, parent: NodeId, name: &Bytes, what: New, by: Creator) -> Decision {
         let place = self.place_to_change(parent, name)?;
-        let (owner, mode) = self.inherit(parent, &what, mode, owner)?;
-        Ok(Next::Ask(Call::Make { place, what, mode, owner }))
+        let permissions = self.inherit(parent, &what, by)?;
+        Ok(Next::Ask(Call::Make { place, what, permissions }))
     }
 
-    /// The owner and mode of what is made in a directory.
-    pub(super) fn inherit(
-        &self,
-        parent: NodeId,
-        what: &New,
-        mode: u32,
-        owner: Owner,
-    ) -> Result<(Owner, u32), Errno> {
-        let directory = self.nodes.get(parent).ok_or(Errno::STALE)?.attributes;
-        Ok(match directory.mode & SETGID {
-            0 => (owner, mode),
-            _ => {
-                let mode = if *what == New::Directory { mode | SETGID } else { mode };
-                (Owner { gid: directory.gid, ..owner }, mode)
-            }
-        })
+    /// The permissions of what is made in a directory. The kernel has just refreshed the directory's own, to check them.
+    pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
+        let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
+        let parent = acl::Parent { mode: attributes.mode, gid: attributes.gid, xattrs };
+        let creation = acl::Creation { kind: what.kind(), mode: by.mode, umask: by.umask, gid: by.owner.gid };
+        let acl::Permissions { mode, gid, xattrs } = acl::of_new(parent, creation);
+        Ok(NewPermissions { mode, owner: Owner { gid, ..by.owner }, acls: xattrs })
     }
 
     /// The entry of what was made. It counts as a look-up.
@@ -54,7 +37,7 @@ impl Names {
         question: &Question,
         answer: Outcome,
     ) -> Result<Entry, Errno> {
-        let Call::Make { place, what, mode, owner } = &question.call else { return Err(Errno::IO) };
+        let Call::Make { place, what, permissions } = &question.call else { return Err(Errno::IO) };
         // The directory is gone. Another host may have made one of the same name, which the kernel finds if it looks again.
         let answer = answer.map_err(stale_if_gone)?;
         let Answer::Made { inode, at, is_exact } = answer else { return Err(Errno::IO) };
@@ -62,7 +45,7 @@ impl Names {
         let is_known = is_exact && self.nodes.of_inode(View::Now, inode).is_none();
         // Then one write has made it and named it in the directory, so the directory has changed at the same instant.
         self.has_changed(parent, place, Some(at).filter(|_| is_exact));
-        let found = new_inode(inode, what, (*owner, *mode), at);
+        let found = new_inode(inode, what, permissions.clone(), at);
         let mut entry = self.entry((View::Now, place.clone()), found, self.changes);
         if !is_known {
             // The next stat asks the cluster.
@@ -103,8 +86,12 @@ impl Names {
         question: &Question,
         answer: Outcome,
     ) -> Decision {
-        let Call::Rename { from, to, how, .. } = &question.call else { return Err(Errno::IO) };
         let Answer::Changed(changed_at) = answer? else { return Err(Errno::IO) };
+        if let Call::Whiteout { place, .. } = &question.call {
+            self.has_changed(parent, place, changed_at);
+            return Ok(Next::Reply(Reply::Done));
+        }
+        let Call::Rename { from, to, how, .. } = &question.call else { return Err(Errno::IO) };
         self.has_changed(parent, from, changed_at);
         self.has_changed(new_parent, to, changed_at);
         self.nodes.recount(self.changes);
@@ -123,7 +110,12 @@ impl Names {
             Renaming::Replace | Renaming::Refuse => self.nodes.remove(View::Now, to),
         }
         moved.into_iter().for_each(|node| self.nodes.put(node, Some(to.clone())));
-        Ok(Next::Reply(Reply::Done))
+        Ok(match question.request {
+            Request::Rename { whiteout: Some(owner), .. } => {
+                Next::Ask(Call::Whiteout { place: from.clone(), owner })
+            }
+            _ => Next::Reply(Reply::Done),
+        })
     }
 
     /// A name was made, removed or renamed in a directory, exactly `at` this instant if that is known. The kernel asks for the
@@ -146,18 +138,16 @@ impl Names {
 }
 
 /// What the cluster will say of an inode that was made `at` this instant.
-pub(super) fn new_inode(inode: InodeId, what: &New, (owner, mode): (Owner, u32), at: Time) -> InodeInfo {
-    let (kind, size, device) = match what {
-        New::Directory => (InodeType::Directory, 0, Device::default()),
-        New::File => (InodeType::File, 0, Device::default()),
-        New::Link(target) => (InodeType::Symlink, target.len() as u64, Device::default()),
-        New::SpecialFile(_, device) => (InodeType::File, 0, *device),
-    };
+pub(super) fn new_inode(inode: InodeId, what: &New, permissions: NewPermissions, at: Time) -> InodeInfo {
+    let NewPermissions { mode, owner, acls } = permissions;
+    let size = if let New::Link(target) = what { target.len() as u64 } else { 0 };
+    let device = if let New::SpecialFile(_, device) = what { *device } else { Device::default() };
     let attributes = Attributes {
         inode,
         identity: inode.0,
-        kind,
+        kind: what.kind(),
         size,
+        data_bytes: size,
         mode,
         uid: owner.uid,
         gid: owner.gid,
@@ -168,5 +158,5 @@ pub(super) fn new_inode(inode: InodeId, what: &New, (owner, mode): (Owner, u32),
         device,
         links: None,
     };
-    InodeInfo { attributes, xattrs: Vec::new() }
+    InodeInfo { attributes, xattrs: acls }
 }

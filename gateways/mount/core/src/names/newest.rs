@@ -26,6 +26,7 @@ impl Names {
             Request::SetAttributes { changes, .. } => self.set_attributes(id, *changes),
             Request::SetXattr { name, value, when, .. } => self.set_xattr(id, name, value, *when),
             Request::RemoveXattr { name, .. } => self.remove_xattr(id, name),
+            Request::SetAcl { name, value, groups, .. } => self.set_acl(id, name, value.as_ref(), groups),
             _ => Err(Errno::IO),
         }
     }
@@ -66,6 +67,7 @@ impl Names {
                 if let Next::Ask(
                     Call::SetAttributes { inode, .. }
                     | Call::SetXattr { inode, .. }
+                    | Call::SetAcl { inode, .. }
                     | Call::RemoveXattr { inode, .. },
                 ) = &mut next
                 {

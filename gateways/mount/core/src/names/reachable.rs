@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use eggs_proto::InodeId;
+use eggs_proto::acl::is_acl;
 use eggs_proto::names::REPLACED;
 
 use super::dot_eggs::{EGGS_NAME, is_special};
@@ -92,6 +93,7 @@ impl Names {
         let node = self.nodes.get(id).filter(|node| node.view == View::Now && !node.removed)?;
         let time = match request {
             Request::Attributes { .. } | Request::Xattr { .. } if self.now < node.known_until => return None,
+            Request::Xattr { name, .. } if is_acl(name) => return None,
             _ if id == NodeId::ROOT => TRUSTED_FOR.min(self.settings.believed),
             Request::OpenDirectory { .. } if !is_special(node.inode()) => TRUSTED_FOR,
             _ => return None,

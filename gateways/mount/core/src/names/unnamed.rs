@@ -15,7 +15,7 @@ use crate::request::{Answer, Call, NameInDir, New, Question, Reply, Request, Wri
 impl Names {
     /// The file has got its number. Then it is opened.
     pub(super) fn have_created_unnamed(&mut self, question: &Question, answer: Outcome) -> Decision {
-        let Request::CreateUnnamed { parent, mode, owner, how } = question.request else {
+        let Request::CreateUnnamed { parent, by, how } = question.request else {
             return Err(Errno::IO);
         };
         if let Call::Write { file, .. } = &question.call {
@@ -27,8 +27,7 @@ impl Names {
         let Answer::Number(identity, at) = answer? else { return Err(Errno::IO) };
         // Its task needs a directory, for policies.
         let place = Some(self.place_to_change(parent, &Bytes::new())?);
-        let mut found =
-            new_inode(UNPUBLISHED, &New::File, self.inherit(parent, &New::File, mode, owner)?, at);
+        let mut found = new_inode(UNPUBLISHED, &New::File, self.inherit(parent, &New::File, by)?, at);
         found.attributes.identity = identity;
         let (node, handle) = (self.nodes.unnamed(found), self.next_handle());
         self.begin_open(node, handle, true);

@@ -24,7 +24,7 @@ impl Names {
             // The kernel does not get the look-up.
             let opened = opened.inspect_err(|_| self.nodes.forget(file.node, 1))?;
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
-            let believed = self.believed(View::Now);
+            let believed = self.believed_in(View::Now);
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
             self.believe(&entry);
             return Ok(Next::Reply(Reply::Created(entry, opened)));

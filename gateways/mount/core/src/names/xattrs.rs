@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_proto::properties::RECORD;
+use eggs_proto::{Time, acl, xattr_alias};
 
+use super::nodes::Node;
 use super::{Decision, Names, Next, Outcome};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
 use crate::request::{Call, Question, Reply, Request, When};
 
-/// Access control lists are there, among others. The kernel would have to know them to check them.
+/// The kernel gives these a meaning. Only the POSIX ACLs among them are supported, in `acls`.
 const NOT_STORED: &[u8] = b"system.";
 /// Names that other file systems know too. The cluster notes things about directories under names of its own.
-const SHOWN: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
+const SHOWN: [&[u8]; 5] = [b"user.", b"trusted.", b"security.", acl::ACCESS, acl::DEFAULT];
 
 impl Names {
     pub(super) fn xattrs(&mut self, id: NodeId, request: &Request) -> Decision {
@@ -21,25 +24,30 @@ impl Names {
         }
         let node = self.nodes.get(id).ok_or(Errno::STALE)?;
         if self.now < node.known_until || node.written.is_some() {
-            return of(&node.xattrs, request);
+            return of(node, request);
         }
         Ok(Next::Ask(Call::Stat { view: node.view, inode: node.inode() }))
     }
 
     pub(super) fn have_xattrs(&mut self, id: NodeId, question: &Question, answer: Outcome) -> Decision {
         self.learn(id, question, answer)?;
-        of(&self.nodes.get(id).ok_or(Errno::STALE)?.xattrs, &question.request)
+        of(self.nodes.get(id).ok_or(Errno::STALE)?, &question.request)
     }
 
     pub(super) fn set_xattr(&mut self, id: NodeId, name: &Bytes, value: &Bytes, when: When) -> Decision {
         check(name)?;
-        let (inode, name, value) = (self.to_change(id)?, name.clone(), value.clone());
+        let inode = self.to_change(id)?;
+        let name = xattr_alias::stored_name(name);
+        let mut value = value.clone();
+        if name == RECORD {
+            xattr_alias::confirm(&mut value, self.nodes.get(id).and_then(file_mtime));
+        }
         Ok(Next::Ask(Call::SetXattr { inode, name, value, when }))
     }
 
     pub(super) fn remove_xattr(&mut self, id: NodeId, name: &Bytes) -> Decision {
         check(name)?;
-        Ok(Next::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: name.clone() }))
+        Ok(Next::Ask(Call::RemoveXattr { inode: self.to_change(id)?, name: xattr_alias::stored_name(name) }))
     }
 
     pub(super) fn have_changed_xattrs(&mut self, id: NodeId, answer: Outcome) -> Decision {
@@ -57,15 +65,27 @@ fn check(name: &[u8]) -> Result<(), Errno> {
     if name.starts_with(NOT_STORED) { Err(Errno::OPNOTSUPP) } else { Ok(()) }
 }
 
-fn of(xattrs: &[(Bytes, Bytes)], request: &Request) -> Decision {
+fn file_mtime(node: &Node) -> Option<Time> {
+    (!node.attributes.is_directory()).then_some(node.attributes.mtime)
+}
+
+fn of(node: &Node, request: &Request) -> Decision {
+    let mut xattrs = node.xattrs.clone();
+    xattr_alias::settle(&mut xattrs, file_mtime(node));
     let (value, room) = match request {
         Request::Xattr { name, room, .. } => {
-            let found = xattrs.iter().find(|(known, _)| known == name);
-            (found.map(|(_, value)| value.clone()).ok_or(Errno::NODATA)?, *room)
+            let name = xattr_alias::stored_name(name);
+            let (_, value) = xattrs.iter().find(|(known, _)| *known == name).ok_or(Errno::NODATA)?;
+            (xattr_alias::shown_value(&name, value, file_mtime(node)), *room)
         }
-        Request::Xattrs { room, .. } => (names(xattrs).into(), *room),
+        Request::Xattrs { room, .. } => (names(&xattrs).into(), *room),
         _ => return Err(Errno::IO),
     };
+    reply_with(value, room)
+}
+
+/// A program that gives no room asks for the length.
+pub(super) fn reply_with(value: Bytes, room: u32) -> Decision {
     let length = u32::try_from(value.len()).map_err(|_| Errno::RANGE)?;
     match room {
         0 => Ok(Next::Reply(Reply::Length(length))),
@@ -76,6 +96,9 @@ fn of(xattrs: &[(Bytes, Bytes)], request: &Request) -> Decision {
 
 /// The names, each with a zero behind it.
 fn names(xattrs: &[(Bytes, Bytes)]) -> Vec<u8> {
-    let shown = xattrs.iter().filter(|(name, _)| SHOWN.iter().any(|space| name.starts_with(space)));
-    shown.flat_map(|(name, _)| name.iter().copied().chain([0])).collect()
+    // An earlier version stores an alias as it is, where it cannot be read.
+    let stored = xattrs.iter().map(|(name, _)| name).filter(|name| xattr_alias::stored_name(name) == **name);
+    let shown = stored.map(|name| xattr_alias::alias_of(name).unwrap_or(name));
+    let shown = shown.filter(|name| SHOWN.iter().any(|space| name.starts_with(space)));
+    shown.flat_map(|name| name.iter().copied().chain([0])).collect()
 }

@@ -290,7 +290,7 @@ impl Mount {
                 self.seal();
                 self.settle(stage);
             }
-            Output::Bury(Contents::Stream(_)) | Output::Abandon => {
+            Output::Bury(Contents::Stream(_)) | Output::SettleDiscarded(_) | Output::Abandon => {
                 let has_lost_it = std::mem::take(&mut self.has_lost_stream);
                 assert_ne!(self.stream.take().is_some(), has_lost_it, "no stream");
             }

@@ -145,6 +145,31 @@ fn an_interrupted_call_leaves_the_queue() {
 }
 
 #[test]
+fn a_signal_ends_only_a_call_that_waits_for_a_holder() {
+    for action in [Test, Try, Wait] {
+        for is_taken in [false, true] {
+            let undisturbed = Host { is_taken, ..Host::default() }.call(1, action, ALL);
+            let mut host = Host { is_taken, ..Host::default() };
+            host.ask(1, action, ALL);
+            host.step(Event::Interrupted(RequestId(1)));
+            assert!(host.answers.is_empty(), "{action:?} ends before the cluster has answered");
+            host.work();
+            let expected = if is_taken && action == Wait { Some(Err(Errno::INTR)) } else { undisturbed };
+            assert_eq!(host.answers.get(&1).copied(), expected, "{action:?}, taken: {is_taken}");
+        }
+    }
+}
+
+#[test]
+fn a_signal_ends_a_call_that_shares_the_queued_request_of_another() {
+    let mut host = Host { is_taken: true, ..Host::default() };
+    assert_eq!(host.call(1, Wait, ALL), None);
+    assert_eq!(host.call(2, Wait, ALL), None);
+    host.step(Event::Interrupted(RequestId(2)));
+    assert_eq!(host.answers, BTreeMap::from([(2, Err(Errno::INTR))]));
+}
+
+#[test]
 fn a_request_without_an_answer_is_undone() {
     let mut host = Host::default();
     host.ask(1, Wait, ALL);

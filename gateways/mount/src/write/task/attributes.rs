@@ -5,6 +5,7 @@ use eggs_client::{AttributeChanges, ClientError};
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::Xattrs;
 use eggs_proto::limits::XATTR_BYTES_MAX;
+use eggs_proto::properties::Property;
 
 use super::{Task, now, reply};
 use crate::backend::errors::errno;
@@ -35,7 +36,10 @@ impl Task {
             return reply(answer, Err(errno(&error)));
         }
         let (client, version) = (&self.shared.client, self.sources.base.inode);
-        let set = match self.core.is_unfinished() || self.core.version().is_none() {
+        // A note about the new contents, as from `cp -a`, would be wrong on the version that they replace.
+        let is_note = changes.set_xattrs.iter().any(|(name, _)| Property::of_xattr(name) == Property::Note);
+        let is_for_next = is_note && self.core.is_changed();
+        let set = match is_for_next || self.core.is_unfinished() || self.core.version().is_none() {
             true => later,
             false => match client.set_attributes_if(version, changes.clone(), with, without).await {
                 // It was a placeholder, which is gone with its name.

@@ -99,6 +99,9 @@ impl Task {
                 let request = self.expect(answer);
                 self.step(Event::HandedOver { request }).await;
             }
+            Command::IsBeingWritten { answer } => {
+                reply(answer, Ok(self.core.is_named() && self.core.has_writers()));
+            }
             Command::LockLost { answer } => {
                 self.step(Event::LockLost).await;
                 match self.publication {

@@ -13,6 +13,7 @@ use eggs_mount_core::file::publish::{Streams, Target};
 use eggs_mount_core::file::{Destination, Event, FileCore, WriteKind};
 use eggs_mount_core::{Errno, HandleId};
 use eggs_proto::limits::LENDERS_MAX;
+use eggs_proto::properties::{CAPABILITIES, drop_notes};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
@@ -20,10 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{Task, reply};
 use crate::backend::errors::errno;
 use crate::write::file::{Borrow, Command, Write};
-use crate::write::staging::local;
-
-/// What a program may do when it is run. A change of the file takes that away.
-const CAPABILITIES: &str = "security.capability";
+use crate::write::staging::Stage;
 
 /// The memory for a stream, or `None` if the files that have it stand still.
 type NextStream = BoxFuture<'static, Option<OwnedSemaphorePermit>>;
@@ -86,7 +84,7 @@ impl Task {
         };
         let mut written = self.try_write(&write, streams, room).await;
         if matches!(written, Err(Unwritten::Full)) && streams != Streams::OfAnyRun {
-            // The disk has less room than it may use.
+            // This write, or another file, has used up the second half at once.
             written = self.try_write(&write, Streams::OfAnyRun, None).await;
         }
         match written {
@@ -132,12 +130,16 @@ impl Task {
             }
             Target::Stage(stage) => {
                 let stage = self.sources.stages.entry(stage).or_insert_with(|| self.shared.staging.stage());
-                let written = Arc::clone(stage).write(to.range.start, data.clone()).await;
-                match written.map_err(|error| local(error).errno()) {
+                let stage = Arc::clone(stage);
+                // After a failure to park, the chunk must not grow.
+                self.park_full_chunk(&stage).await?;
+                match stage.write(to.range.start, data.clone()).await {
                     Err(Errno::NOSPC) if lacks_stream => return Err(Unwritten::Blocked),
                     Err(Errno::NOSPC) => return Err(Unwritten::Full),
                     written => written?,
                 }
+                // The stage has the bytes, so this write has happened. The next one reports a failure.
+                let _ = self.park_full_chunk(&stage).await;
             }
             Target::NewStream => {
                 self.begin_stream(to.range.start, room).await?;
@@ -152,9 +154,16 @@ impl Task {
             // The kernel does so itself, but for those that another host has given the file a moment ago.
             self.xattrs.retain(|(name, _)| name != CAPABILITIES);
         }
+        drop_notes(&mut self.xattrs);
         self.touch();
+        self.count_data(&to.range);
         self.step(Event::Wrote { handle, to, shape: Shape::of(data) }).await;
         Ok(())
+    }
+
+    async fn park_full_chunk(&mut self, stage: &Stage) -> Result<(), Errno> {
+        let Some(chunk) = stage.full_chunk() else { return Ok(()) };
+        Box::pin(self.upload().park_chunk(&chunk)).await
     }
 
     /// Where the bytes of a write go. A new stream gets its part of the memory; if there is none, the file stays in its stage.
@@ -181,6 +190,8 @@ impl Task {
 
     async fn begin_stream(&mut self, start: u64, room: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
         let before = self.ask(|core| core.gap(0, start)).await?;
+        // A stream gets its attributes when it begins.
+        drop_notes(&mut self.xattrs);
         let written = self.upload().write(&before, room).await;
         self.stream = Some(written.map_err(|failure| failure.errno())?);
         Ok(())
@@ -223,14 +234,24 @@ impl Task {
         };
         versions.entry(stage).or_insert(version);
         self.xattrs.retain(|(name, _)| name != CAPABILITIES);
+        drop_notes(&mut self.xattrs);
         self.touch();
+        self.count_data(&range);
         self.step(Event::Borrowed { handle, range, stage, at }).await;
         Ok(())
+    }
+
+    /// Until it is published, a range that was written counts as if it had filled a hole.
+    fn count_data(&mut self, range: &Range<u64>) {
+        self.attributes.data_bytes = self.attributes.data_bytes.saturating_add(range.end - range.start);
     }
 
     pub(super) async fn resize(&mut self, handle: HandleId, size: u64) -> Result<(), Errno> {
         self.ask(|core| core.prepare_resize(size)).await?;
         self.admit(size).await?;
+        if size != self.core.size() {
+            drop_notes(&mut self.xattrs);
+        }
         self.touch();
         self.step(Event::Resized { handle: Some(handle), size }).await;
         Ok(())
@@ -246,6 +267,7 @@ impl Task {
         let range = range.start.min(end)..end;
         self.ask(|core| core.prepare_hole(&range)).await?;
         self.admit(range.end).await?;
+        drop_notes(&mut self.xattrs);
         self.touch();
         self.step(Event::Zeroed { handle, range }).await;
         Ok(())

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::numbers::Incarnation;
-use eggs_mount_core::request::{New, Opening, Renaming, When};
+use eggs_mount_core::request::{Groups, New, Opening, Renaming, When};
 use eggs_mount_core::{Answer, Call, Errno, Event, NodeId, Notice, Reply, Request};
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile};
 
-use super::world::{BELIEVED, USER, World, place};
+use super::world::{BELIEVED, World, creator, place};
 
 const ROOT: NodeId = NodeId::ROOT;
 
@@ -147,7 +147,13 @@ fn what_is_unlinked_stays_open() {
 fn renames_move_nodes() {
     let mut world = World::new();
     let [a, b] = ["a", "b"].map(|name| world.make(ROOT, name, New::File, 0o644).unwrap().shown.node);
-    let rename = |how| Request::Rename { from: (ROOT, "a".into()), to: (ROOT, "b".into()), how, thread: 7 };
+    let rename = |how| Request::Rename {
+        from: (ROOT, "a".into()),
+        to: (ROOT, "b".into()),
+        how,
+        whiteout: None,
+        thread: 7,
+    };
     assert_eq!(world.ask(rename(Renaming::Refuse)), Err(Errno::EXIST));
     assert_eq!(world.ask(rename(Renaming::Exchange)), Ok(Reply::Done));
     assert_eq!((world.names.path(a), world.names.path(b)), ("/b".to_owned(), "/a".to_owned()));
@@ -222,6 +228,7 @@ fn the_cluster_is_asked_once_for_what_may_be_believed() {
         from: (ROOT, "f".into()),
         to: (ROOT, "g".into()),
         how: Renaming::Replace,
+        whiteout: None,
         thread: 7,
     };
     world.ask(rename).unwrap();
@@ -260,6 +267,7 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
         from: (ROOT, "f".into()),
         to: (ROOT, "g".into()),
         how: Renaming::Replace,
+        whiteout: None,
         thread: 7,
     };
     let id = world.begin(rename);
@@ -278,7 +286,7 @@ fn the_cluster_is_not_asked_when_a_directory_has_changed_through_this_mount() {
 #[test]
 fn something_new_in_a_directory_that_is_gone_is_tried_once_more() {
     let mut world = World::new();
-    let make = |what| Request::Make { parent: ROOT, name: "new".into(), what, mode: 0o755, owner: USER };
+    let make = |what| Request::Make { parent: ROOT, name: "new".into(), what, by: creator(0o755) };
     for what in [New::Directory, New::File] {
         let id = world.begin(make(what));
         let question = world.asked.remove(&id).unwrap();
@@ -292,7 +300,7 @@ fn what_is_not_known_of_something_new_is_asked_for() {
     let mut world = World::new();
     for (name, is_found_before) in [("without-times", false), ("changed", true)] {
         let what = New::Directory;
-        let make = Request::Make { parent: ROOT, name: name.into(), what, mode: 0o755, owner: USER };
+        let make = Request::Make { parent: ROOT, name: name.into(), what, by: creator(0o755) };
         let id = world.begin(make);
         let question = world.asked.remove(&id).unwrap();
         let Ok(Answer::Made { inode, at, .. }) = world.cluster.answer(&question.call) else { panic!() };
@@ -413,7 +421,7 @@ fn extended_attributes_come_with_the_others() {
     assert_eq!(world.ask(set("user.a", When::Missing)), Ok(Reply::Done));
     assert_eq!(world.ask(set("user.a", When::Missing)), Err(Errno::EXIST));
     assert_eq!(world.ask(set("eggs.note", When::Always)), Ok(Reply::Done));
-    assert_eq!(world.ask(set("system.posix_acl_access", When::Always)), Err(Errno::OPNOTSUPP));
+    assert_eq!(world.ask(set("system.nfs4_acl", When::Always)), Err(Errno::OPNOTSUPP));
 
     world.lookup(ROOT, "f");
     // No call is made within the second.
@@ -427,6 +435,20 @@ fn extended_attributes_come_with_the_others() {
     world.now += BELIEVED;
     let id = world.begin(get("user.a", 100));
     assert!(world.asked.contains_key(&id));
+}
+
+#[test]
+fn reading_an_acl_or_removing_a_missing_one_makes_no_call() {
+    let mut world = World::new();
+    let file = world.make(ROOT, "f", New::File, 0o644).unwrap().shown.node;
+    world.now += 2 * BELIEVED;
+    for node in [ROOT, file] {
+        let name = bytes::Bytes::from_static(eggs_proto::acl::ACCESS);
+        let read = world.begin(Request::Xattr { node, name: name.clone(), room: 100 });
+        assert_eq!(world.replies.remove(&read), Some(Err(Errno::NODATA)));
+        let removal = world.begin(Request::SetAcl { node, name, value: None, groups: Groups::Unknown });
+        assert_eq!(world.replies.remove(&removal), Some(Ok(Reply::Done)));
+    }
 }
 
 #[test]

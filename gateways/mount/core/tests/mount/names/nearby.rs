@@ -83,7 +83,7 @@ fn what_was_changed_since_is_asked_for() {
     let (removed, moved) = (name(70), name(71));
     world.ask(Request::Remove { parent: ROOT, name: removed.clone().into(), is_directory: false }).unwrap();
     let (from, to) = ((ROOT, moved.clone().into()), (ROOT, "new".into()));
-    world.ask(Request::Rename { from, to, how: Renaming::Replace, thread: 7 }).unwrap();
+    world.ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: 7 }).unwrap();
     assert_eq!(inode(&mut world, &removed), Err(Errno::NOENT));
     assert_eq!(inode(&mut world, &moved), Err(Errno::NOENT));
     let node = world.lookup(ROOT, &name(72));

@@ -53,7 +53,9 @@ fn only_a_rename_is_refused_and_only_once() {
         [true, false, false]
     );
     let (from, to) = ((ROOT, "a2".into()), (ROOT, "b2".into()));
-    world.ask(Request::Rename { from, to, how: Renaming::Replace, thread: RENAMERS[0] }).unwrap();
+    world
+        .ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: RENAMERS[0] })
+        .unwrap();
     assert!(is_refused(&mut world, "c2", RENAMERS[0]), "this is the next rename");
     assert!(!is_refused(&mut world, "d2", 7));
 }
@@ -67,7 +69,9 @@ fn the_rename_of_another_thread_does_not_get_a_rename_refused_twice() {
     rename_elsewhere(&mut world, "a", "shared");
     assert!(is_refused(&mut world, "shared", RENAMERS[0]));
     let (from, to) = ((ROOT, "b".into()), (ROOT, "shared".into()));
-    world.ask(Request::Rename { from, to, how: Renaming::Replace, thread: RENAMERS[1] }).unwrap();
+    world
+        .ask(Request::Rename { from, to, how: Renaming::Replace, whiteout: None, thread: RENAMERS[1] })
+        .unwrap();
     rename_elsewhere(&mut world, "c", "other");
     assert!(!is_refused(&mut world, "other", RENAMERS[0]), "the kernel would not try a third time");
 }

@@ -7,7 +7,7 @@ use eggs_mount_core::{Event, NodeId, Reply, Request};
 use eggs_proto::{InodeId, InodeType};
 use proptest::prelude::*;
 
-use super::world::{USER, World};
+use super::world::{World, creator};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -74,14 +74,20 @@ fn request(world: &World, ask: Ask) -> Option<Request> {
         Ask::Lookup(n) | Ask::LookupOften(n) => Request::Lookup { parent, name: name(n), thread: 0 },
         Ask::Open(n) => Request::Open { node: node(n)?, how: Opening::default() },
         Ask::Stat(n) => Request::Attributes { node: node(n)? },
-        Ask::Make(n) => Request::Make { parent, name: name(n), what: New::File, mode: 0o644, owner: USER },
+        Ask::Make(n) => Request::Make { parent, name: name(n), what: New::File, by: creator(0o644) },
         Ask::Unlink(n) => Request::Remove { parent, name: name(n), is_directory: false },
         Ask::Rename(from, to, swap) => {
             if from == to {
                 return None;
             }
             let how = if swap { Renaming::Exchange } else { Renaming::Replace };
-            Request::Rename { from: (parent, name(from)), to: (parent, name(to)), how, thread: 7 }
+            Request::Rename {
+                from: (parent, name(from)),
+                to: (parent, name(to)),
+                how,
+                whiteout: None,
+                thread: 7,
+            }
         }
     })
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::request::{
-    Entry, Listed, NameInDir, New, Opened, Opening, Owner, Page, Past, Renaming, Wanted, When, Writable,
+    Creator, Entry, Listed, NameInDir, New, NewPermissions, Opened, Opening, Owner, Page, Past, Renaming,
+    Wanted, When, Writable,
 };
 use eggs_mount_core::{
     Answer, Attributes, Call, Errno, Event, HandleId, InodeInfo, Names, NodeId, Notice, Output, Question,
@@ -15,6 +16,10 @@ use eggs_mount_core::{
 use eggs_proto::{Device, InodeId, InodeType, ShardId, Time};
 
 pub const USER: Owner = Owner { uid: 1000, gid: 100 };
+
+pub fn creator(mode: u32) -> Creator {
+    Creator { mode, umask: 0, owner: USER }
+}
 /// Threads whose look-ups are those of renames.
 pub const RENAMERS: [u32; 2] = [901, 902];
 pub const BELIEVED: Duration = Duration::from_secs(1);
@@ -47,6 +52,7 @@ impl Cluster {
             changed_at: now,
             born_at: now,
             links: None,
+            data_bytes: 0,
             device: Device::default(),
         };
         InodeInfo { attributes, xattrs: Vec::new() }
@@ -118,9 +124,9 @@ impl Cluster {
             Call::Mounted => Answer::Found(found(&self.inodes, InodeId::ROOT)?),
             Call::CheckPath { directory, .. } if self.names.values().any(|inode| inode == directory) => done,
             Call::CheckPath { .. } => Answer::Gone(Time(self.made)),
-            Call::MakeEggs { place, mode, owner } => {
+            Call::MakeEggs { place, permissions } => {
                 let (place, what) = (place.clone(), New::Directory);
-                self.answer(&Call::Make { place, what, mode: *mode, owner: *owner })?
+                self.answer(&Call::Make { place, what, permissions: permissions.clone() })?
             }
             Call::IsRenaming { thread, .. } => Answer::IsRenaming(RENAMERS.contains(thread)),
             Call::Number => {
@@ -134,19 +140,16 @@ impl Cluster {
                 let page = |directory| self.list(directory, &Bytes::new(), true);
                 Answer::Pages(page(*directory), next.iter().map(|&next| (next, page(next))).collect())
             }
-            Call::Make { place, what, mode, owner } => {
+            Call::Make { place, what, permissions: NewPermissions { mode, owner, acls } } => {
                 if self.names.contains_key(place) {
                     return Err(Errno::EXIST);
                 }
-                let kind = match what {
-                    New::Directory => InodeType::Directory,
-                    New::File | New::SpecialFile(..) => InodeType::File,
-                    New::Link(_) => InodeType::Symlink,
-                };
-                let mut found = self.new_inode(kind);
+                let mut found = self.new_inode(what.kind());
+                found.xattrs.clone_from(acls);
                 let attributes = &mut found.attributes;
                 (attributes.mode, attributes.uid, attributes.gid) = (*mode, owner.uid, owner.gid);
                 attributes.size = if let New::Link(target) = what { target.len() as u64 } else { 0 };
+                attributes.data_bytes = attributes.size;
                 if let New::SpecialFile(special, device) = what {
                     attributes.inode = attributes.inode.of_special_file(*special);
                     (attributes.identity, attributes.device) = (attributes.inode.0, *device);
@@ -201,7 +204,8 @@ impl Cluster {
                 self.inodes.get_mut(inode).ok_or(Errno::NOENT)?.xattrs.retain(|(known, _)| known != name);
                 done
             }
-            Call::Link { .. } => return Err(Errno::PERM),
+            Call::SetAcl { .. } => done,
+            Call::Link { .. } | Call::Whiteout { .. } => return Err(Errno::PERM),
             // What becomes of these is up to the test.
             Call::Write { .. } | Call::Truncate { .. } | Call::GiveName { .. } | Call::Follow { .. } => done,
         })
@@ -369,7 +373,7 @@ impl World {
 
     pub fn create(&mut self, parent: NodeId, name: &str, how: Opening) -> Result<(Entry, Opened), Errno> {
         let name = name.to_owned().into();
-        match self.ask(Request::Create { parent, name, mode: 0o644, owner: USER, how })? {
+        match self.ask(Request::Create { parent, name, by: creator(0o644), how })? {
             Reply::Created(entry, opened) => Ok((entry, opened)),
             reply => panic!("{reply:?}"),
         }
@@ -399,7 +403,7 @@ impl World {
 
     pub fn make(&mut self, parent: NodeId, name: &str, what: New, mode: u32) -> Result<Entry, Errno> {
         let name = name.to_owned().into();
-        match self.ask(Request::Make { parent, name, what, mode, owner: USER })? {
+        match self.ask(Request::Make { parent, name, what, by: creator(mode) })? {
             Reply::Entry(entry) => Ok(entry),
             reply => panic!("{reply:?}"),
         }

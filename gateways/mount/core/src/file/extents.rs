@@ -1,0 +1,97 @@
+//! Finds the newest bytes of a file in chunks to which its writes were appended.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A range of a file whose bytes begin at the offset `at` of a chunk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Extent<C> {
+    pub range: Range<u64>,
+    pub chunk: C,
+    pub at: u64,
+}
+
+impl<C: Clone> Extent<C> {
+    fn cut_to(&self, bounds: &Range<u64>) -> Option<Extent<C>> {
+        let range = self.range.start.max(bounds.start)..self.range.end.min(bounds.end);
+        let at = self.at + (range.start - self.range.start);
+        (!range.is_empty()).then(|| Extent { range, chunk: self.chunk.clone(), at })
+    }
+}
+
+/// Extents that do not overlap, by their ends.
+#[derive(Debug)]
+pub struct Extents<C>(BTreeMap<u64, Extent<C>>);
+
+impl<C> Default for Extents<C> {
+    fn default() -> Self {
+        Extents(BTreeMap::new())
+    }
+}
+
+impl<C: Clone + PartialEq> Extents<C> {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Replaces what was in the range of `new`, which must not be empty.
+    pub fn insert(&mut self, mut new: Extent<C>) {
+        for old in Vec::from_iter(self.overlapping(&new.range).cloned()) {
+            self.0.remove(&old.range.end);
+            let rests = [0..new.range.start, new.range.end..u64::MAX].map(|side| old.cut_to(&side));
+            self.0.extend(rests.into_iter().flatten().map(|rest| (rest.range.end, rest)));
+        }
+        let start = new.range.start;
+        if let Some(before) = self.0.get(&start)
+            && before.chunk == new.chunk
+            && before.at + (start - before.range.start) == new.at
+        {
+            new.range.start = before.range.start;
+            new.at = before.at;
+            self.0.remove(&start);
+        }
+        self.0.insert(new.range.end, new);
+    }
+
+    /// The parts of extents in a range, in order.
+    pub fn within(&self, range: &Range<u64>) -> Vec<Extent<C>> {
+        self.overlapping(range).filter_map(|extent| extent.cut_to(range)).collect()
+    }
+
+    fn overlapping(&self, range: &Range<u64>) -> impl Iterator<Item = &Extent<C>> {
+        let ending_later = self.0.range(range.start + 1..).map(|(_, extent)| extent);
+        ending_later.take_while(|extent| extent.range.start < range.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_byte_is_found_where_it_was_written_last() {
+        let ranges = Vec::from_iter((0..5).flat_map(|start| (start + 1..=5).map(move |end| start..end)));
+        for case in 0..ranges.len().pow(4) {
+            let [writes @ .., read] =
+                [0, 1, 2, 3].map(|n| ranges[case / ranges.len().pow(n) % ranges.len()].clone());
+            let mut extents = Extents::default();
+            let mut model = BTreeMap::new();
+            let mut at = 0;
+            for (range, chunk) in writes.into_iter().zip([0, 0, 1]) {
+                model.extend(range.clone().zip((at..).map(|at| (chunk, at))));
+                extents.insert(Extent { range: range.clone(), chunk, at });
+                at += range.end - range.start;
+            }
+            model.retain(|offset, _| read.contains(offset));
+            let bytes = |Extent { range, chunk, at }| range.zip((at..).map(move |at| (chunk, at)));
+            assert!(extents.within(&read).into_iter().flat_map(bytes).eq(model), "{read:?} of {extents:?}");
+        }
+    }
+
+    #[test]
+    fn writes_in_order_are_one_extent() {
+        let mut extents = Extents::default();
+        (0..9).for_each(|at| extents.insert(Extent { range: at + 5..at + 6, chunk: 0, at }));
+        assert_eq!(extents.count(), 1);
+    }
+}

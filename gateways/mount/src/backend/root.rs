@@ -1,0 +1,119 @@
+//! Finds the directory that the mountpoint shows.
+//!
+//! That is the directory at the mounted path. While that path does not exist, the mount follows its last directory.
+
+use bytes::Bytes;
+use eggs_client::{ClientError, Metadata, MountRoot};
+use eggs_proto::limits::PATH_BYTES_MAX;
+use eggs_proto::{InodeId, Time};
+
+use super::{Cluster, leads_nowhere};
+
+impl Cluster {
+    /// The directory that the mount shows now. Notes the result in [`Cluster::shown`].
+    pub async fn mounted(&self) -> Result<Metadata, ClientError> {
+        let nowhere = match self.at_path().await {
+            Err(error) if leads_nowhere(&error) => error,
+            found => {
+                let found = found?;
+                *self.moved_to.lock() = None;
+                self.note(MountRoot { directory: Some(found.inode), ..MountRoot::default() });
+                return Ok(found);
+            }
+        };
+        let last = self.shown.borrow().directory;
+        let moved = match self.moved(last).await {
+            Err(error) if error.is_not_found() || error.is_outside_grants() => None,
+            moved => moved?,
+        };
+        if let Some(moved) = &moved {
+            let known = self.moved_to.lock().clone();
+            let path = self.find_path(moved.inode, known).await;
+            *self.moved_to.lock() = path;
+        }
+        let directory = moved.as_ref().map(|moved| moved.inode).or(last);
+        self.note(MountRoot { directory, has_moved: moved.is_some(), is_lost: moved.is_none() });
+        moved.ok_or(nowhere)
+    }
+
+    /// Looks for the mounted directory again if the last one was removed. Otherwise it walks no path, since that would recall holds.
+    pub async fn notice_removal(&self) -> Result<(), ClientError> {
+        let shown = *self.shown.borrow();
+        let is_removed = match shown.directory {
+            _ if shown.is_lost => true,
+            None | Some(InodeId::ROOT) => false,
+            Some(directory) => match self.client.stat_inode(directory).await {
+                Err(error) if error.is_not_found() => true,
+                found => found?.parent.is_none_or(InodeId::is_null),
+            },
+        };
+        if is_removed { self.mounted().await.map(drop) } else { Ok(()) }
+    }
+
+    /// The path in the cluster for a path in the mount, which begins with a slash.
+    pub fn path_of(&self, below: &str) -> String {
+        let moved_to = self.moved_to.lock();
+        let top = String::from_utf8_lossy(moved_to.as_ref().unwrap_or(&self.root));
+        format!("{}{below}", top.trim_end_matches('/'))
+    }
+
+    /// The present path of a directory in the cluster. `way`: the names that led to it in the mount.
+    pub(super) async fn path_to(&self, directory: InodeId, way: Option<Vec<Bytes>>) -> Option<Vec<u8>> {
+        let top = self.moved_to.lock().clone().unwrap_or_else(|| self.root.clone());
+        self.find_path(directory, way.map(|names| [top, names.join(&b'/')].join(&b'/'))).await
+    }
+
+    /// The present path of a directory. It is searched for only if the `known` one leads elsewhere.
+    async fn find_path(&self, mut directory: InodeId, known: Option<Vec<u8>>) -> Option<Vec<u8>> {
+        if let Some(known) = known
+            && self.client.resolve(&known).await.is_ok_and(|there| there == directory)
+        {
+            return Some(known);
+        }
+        let mut path = Vec::new();
+        while directory != InodeId::ROOT && path.len() < PATH_BYTES_MAX {
+            let parent = self.client.stat_inode(directory).await.ok()?.parent?;
+            let name = self.client.entry_of(parent, directory).await.ok()??.name;
+            path = [&b"/"[..], &name[..], &path[..]].concat();
+            directory = parent;
+        }
+        (directory == InodeId::ROOT).then_some(path)
+    }
+
+    /// The directory that the mount shows for an instant; unset is now.
+    pub(super) async fn mounted_at(&self, at: Time) -> Result<InodeId, ClientError> {
+        let view = self.client.at(at);
+        let nowhere = match view.directory(&self.root).await {
+            Err(error) if leads_nowhere(&error) => error,
+            found => return Ok(found?.inode()),
+        };
+        let shown = *self.shown.borrow();
+        let Some(moved) = shown.directory.filter(|_| shown.has_moved) else { return Err(nowhere) };
+        let existed = at.is_unset() || view.stat_inode(moved).await?.created_at <= at;
+        if existed { Ok(moved) } else { Err(nowhere) }
+    }
+
+    async fn at_path(&self) -> Result<Metadata, ClientError> {
+        let there = self.client.stat(&self.root).await?;
+        if there.is_directory() {
+            return Ok(there);
+        }
+        let behind_link = self.client.directory(&self.root).await?.inode();
+        self.client.stat_inode(behind_link).await
+    }
+
+    /// The directory that was shown last, or the one that has taken its place, unless it is being removed.
+    async fn moved(&self, last: Option<InodeId>) -> Result<Option<Metadata>, ClientError> {
+        let Some(last) = last else { return Ok(None) };
+        let directory = self.client.successor_of(last).await?.unwrap_or(last);
+        if self.client.is_being_removed(directory).await? {
+            return Ok(None);
+        }
+        self.client.stat_inode(directory).await.map(Some)
+    }
+
+    fn note(&self, root: MountRoot) {
+        self.client.set_top_of_holds(root.directory.unwrap_or(InodeId::ROOT));
+        self.shown.send_if_modified(|shown| std::mem::replace(shown, root) != root);
+    }
+}

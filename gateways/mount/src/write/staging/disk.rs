@@ -1,0 +1,81 @@
+//! Notices that the disk of the stages fails, hangs or has lost bytes, and says when to try it again.
+
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+#[derive(Debug)]
+pub(super) struct Disk {
+    pub directory: PathBuf,
+    /// A write may take half of this, and the disk is left alone for all of it after a failure.
+    grace: Duration,
+    failed_at: Mutex<Option<Instant>>,
+    /// Writes that were given up. Each has a thread, so no other begins before they have ended.
+    hanging: Mutex<Vec<JoinHandle<io::Result<()>>>>,
+}
+
+impl Disk {
+    pub fn new(directory: PathBuf, grace: Duration) -> Disk {
+        Disk { directory, grace, failed_at: Mutex::default(), hanging: Mutex::default() }
+    }
+
+    pub fn is_usable(&self) -> bool {
+        let mut hanging = self.hanging.lock();
+        hanging.retain(|write| !write.is_finished());
+        hanging.is_empty() && self.failed_at.lock().is_none_or(|at| at.elapsed() >= self.grace)
+    }
+
+    /// After a time-out, the write may still happen.
+    pub async fn write(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let mut running = spawn_blocking(write);
+        let Ok(ended) = timeout(self.grace / 2, &mut running).await else {
+            self.hanging.lock().push(running);
+            return Err(io::ErrorKind::TimedOut.into());
+        };
+        ended.map_err(io::Error::other)?
+    }
+
+    /// After a failure, syncs a new file before the disk gets data again. The page cache takes writes for a dead disk, too.
+    pub fn check_recovery(&self, create: impl FnOnce() -> io::Result<File>) -> io::Result<()> {
+        let Some(failed_at) = *self.failed_at.lock() else { return Ok(()) };
+        let mut probe = create()?;
+        probe.write_all(b"probe")?;
+        probe.sync_data()?;
+        if self.failed_at.lock().take_if(|latest| *latest == failed_at).is_some() {
+            tracing::info!("the disk of --cache-dir works again");
+        }
+        Ok(())
+    }
+
+    pub fn note_failure(&self, error: &io::Error) {
+        metrics::counter!("eggs_mount_staging_failures_total").increment(1);
+        let before = self.failed_at.lock().replace(Instant::now());
+        if before.is_none_or(|at| at.elapsed() >= self.grace) {
+            let directory = self.directory.display();
+            tracing::warn!(%directory, %error, "the disk of --cache-dir fails; new writes wait in memory and in the cluster");
+        }
+    }
+}
+
+/// Whether the kernel has failed to write pages of the file since the last call. It may then drop them, and return zeros or older bytes.
+pub(super) fn has_lost_pages(file: &File) -> bool {
+    // SAFETY: the call takes no pointers. The range lies behind every page, so it writes nothing and waits for nothing.
+    let result = unsafe {
+        libc::sync_file_range(file.as_raw_fd(), i64::MAX - 1, 1, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
+    };
+    result != 0 && is_of_disk(&io::Error::last_os_error())
+}
+
+/// Whether an error comes from a broken or full disk, and not from a wrong path or missing rights.
+pub(crate) fn is_of_disk(error: &io::Error) -> bool {
+    use libc::{EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN};
+    let numbers = [EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN];
+    error.kind() == io::ErrorKind::TimedOut
+        || error.raw_os_error().is_some_and(|number| numbers.contains(&number))
+}

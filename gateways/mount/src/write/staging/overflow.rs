@@ -1,0 +1,140 @@
+//! The bytes of a stage that its disk did not take. Writes are appended to a chunk in memory, and full chunks are parked in the cluster.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use eggs_mount_core::Errno;
+use eggs_mount_core::file::extents::{Extent, Extents};
+use parking_lot::Mutex;
+
+use super::{Staging, charge, local, part, staged};
+use crate::backend::errors::Failure;
+use crate::write::recent::RecentChunks;
+use crate::write::sources::StoredVersion;
+
+/// While all chunks in memory have at most the first number of bytes, one may have the second (MT-12). So a few files stay in memory until
+/// they are closed or streamed, and idle files leave room for others.
+const CHUNK_BYTES_MAX: [(u64, u64); 3] = [(32 << 20, 20 << 20), (48 << 20, 2 << 20), (64 << 20, 128 << 10)];
+/// A parked chunk counts at least this much of the staging size, which bounds their number.
+const PARKED_BYTES_MIN: u64 = 128 << 10;
+/// As many as a draft may have pieces.
+const EXTENTS_MAX: usize = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Overflow {
+    pub extents: Extents<Arc<Chunk>>,
+    newest: Option<Arc<Chunk>>,
+}
+
+/// It is freed when all of its bytes were overwritten, or with its stage.
+#[derive(Debug)]
+pub(crate) struct Chunk {
+    staging: Arc<Staging>,
+    place: Mutex<Place>,
+    /// What it has of the staging size.
+    charged: AtomicU64,
+}
+
+#[derive(Debug)]
+enum Place {
+    Memory(Vec<u8>),
+    Parked(Arc<StoredVersion>),
+}
+
+impl Overflow {
+    pub fn is_used(&self) -> bool {
+        self.newest.is_some()
+    }
+
+    /// Keeps later writes away from the disk, where one that was given up could still overwrite them.
+    pub fn begin(&mut self, staging: &Arc<Staging>) {
+        self.newest.get_or_insert_with(|| Chunk::new(staging));
+    }
+
+    pub fn write(&mut self, staging: &Arc<Staging>, offset: u64, data: &[u8]) -> Result<(), Errno> {
+        let length = data.len() as u64;
+        if self.extents.count() >= EXTENTS_MAX || !charge(&staging.on_disk, length, staging.limit) {
+            return Err(Errno::NOSPC);
+        }
+        loop {
+            let chunk = self.newest.get_or_insert_with(|| Chunk::new(staging));
+            if let Some(at) = chunk.append(data) {
+                self.extents.insert(Extent { range: offset..offset + length, chunk: Arc::clone(chunk), at });
+                return Ok(());
+            }
+            self.newest = None;
+        }
+    }
+
+    pub fn full_chunk(&self) -> Option<Arc<Chunk>> {
+        self.newest.clone().filter(|chunk| chunk.is_full())
+    }
+}
+
+impl Chunk {
+    fn new(staging: &Arc<Staging>) -> Arc<Chunk> {
+        let place = Mutex::new(Place::Memory(Vec::new()));
+        Arc::new(Chunk { staging: Arc::clone(staging), place, charged: AtomicU64::new(0) })
+    }
+
+    /// Returns where the bytes begin. `None`: it is parked.
+    fn append(&self, data: &[u8]) -> Option<u64> {
+        let Place::Memory(bytes) = &mut *self.place.lock() else { return None };
+        bytes.extend_from_slice(data);
+        self.staging.in_chunks.fetch_add(data.len() as u64, Ordering::Relaxed);
+        staged("memory").increment(data.len() as f64);
+        Some(self.charged.fetch_add(data.len() as u64, Ordering::Relaxed))
+    }
+
+    pub fn bytes_in_memory(&self) -> u64 {
+        match &*self.place.lock() {
+            Place::Memory(bytes) => bytes.len() as u64,
+            Place::Parked(_) => 0,
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        let total = self.staging.in_chunks.load(Ordering::Relaxed);
+        let step = CHUNK_BYTES_MAX.into_iter().find(|&(total_max, _)| total <= total_max);
+        self.bytes_in_memory() > step.map_or(0, |(_, bytes_max)| bytes_max)
+    }
+
+    /// Frees the memory. `version` has all of its bytes.
+    pub fn set_parked(&self, version: StoredVersion) {
+        let padding = PARKED_BYTES_MIN.saturating_sub(self.bytes_in_memory());
+        self.charged.fetch_add(padding, Ordering::Relaxed);
+        self.staging.on_disk.fetch_add(padding, Ordering::Relaxed);
+        self.uncount_memory();
+        *self.place.lock() = Place::Parked(Arc::new(version));
+    }
+
+    fn uncount_memory(&self) {
+        let bytes = self.bytes_in_memory();
+        self.staging.in_chunks.fetch_sub(bytes, Ordering::Relaxed);
+        staged("memory").decrement(bytes as f64);
+    }
+
+    pub async fn read(&self, range: Range<u64>, recent: &RecentChunks) -> Result<Bytes, Failure> {
+        let version = match &*self.place.lock() {
+            Place::Memory(bytes) => return part(bytes, 0, &range).map_err(local),
+            Place::Parked(version) => Arc::clone(version),
+        };
+        let bytes = recent.read(version.reader().await?, &range).await?;
+        if bytes.len() as u64 == range.end - range.start { Ok(bytes) } else { Err(Errno::IO.into()) }
+    }
+}
+
+impl PartialEq for Chunk {
+    fn eq(&self, other: &Chunk) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.uncount_memory();
+        self.staging.on_disk.fetch_sub(*self.charged.get_mut(), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,204 @@
+//! Keeps written bytes that get no living name (MT-21).
+//!
+//! They are *parked* while the mount needs them: in a version that no directory has. They are *buried* when they will never be published:
+//! among the deleted files of their directory, or of the nearest one on its path that exists.
+
+use bytes::Bytes;
+use eggs_client::{ClientError, Death};
+use eggs_mount_core::Errno;
+use eggs_mount_core::file::draft::{Origin, Part, Source};
+use eggs_mount_core::file::plan::{Contents, Plan, WINDOW_BYTES};
+use eggs_proto::limits::NAME_BYTES_MAX;
+
+use super::{Stream, Upload};
+use crate::backend::errors::{Failure, is_passing};
+use crate::write::sources::{Sources, StoredVersion};
+use crate::write::staging::overflow::Chunk;
+
+/// Names that are tried for buried contents. A living file may have each of them.
+const NAMES_MAX: u32 = 100;
+/// It shows only among deleted files, while a host runs 0.3.0 or earlier.
+const CHUNK_NAME: &[u8] = b".eggs-staged";
+
+impl Upload {
+    /// Ends a stream as a version that can be read and borrowed from. It waits for the cluster, because there is no other copy.
+    pub async fn park(&self, stream: &mut Stream) -> Result<StoredVersion, ClientError> {
+        let client = &self.shared.client;
+        loop {
+            match stream.writer.park().await {
+                Ok(Some(parked)) => return Ok(StoredVersion::parked(client, parked)),
+                Err(error) if stream.writer.has_failed() => return Err(error),
+                Err(error) if is_passing(&error) => self.wait(&error).await,
+                // The shard may reach its level a moment after the cluster.
+                Err(error) => {
+                    tracing::warn!(file = %self.name(), %error, "cannot park written data; keeping it as a deleted file");
+                    break;
+                }
+                Ok(None) => break,
+            }
+        }
+        let death = self.bury(stream).await?;
+        Ok(StoredVersion::temporary(client, death, &self.shared.tasks))
+    }
+
+    /// Moves a chunk of an overflow from memory to the cluster.
+    pub async fn park_chunk(mut self, chunk: &Chunk) -> Result<(), Errno> {
+        // A writer needs a name, which the file may not have.
+        self.place.name = Bytes::from_static(CHUNK_NAME);
+        let repeatable = Contents::Plan(Plan::new(Vec::new()));
+        while let Err(error) = self.try_park_chunk(chunk).await {
+            if !self.tries_again(&repeatable, &error).await {
+                tracing::warn!(%error, "neither the disk of --cache-dir nor the cluster takes written data");
+                return Err(if error.errno() == Errno::NOSPC { Errno::NOSPC } else { Errno::IO });
+            }
+        }
+        Ok(())
+    }
+
+    async fn try_park_chunk(&self, chunk: &Chunk) -> Result<(), Failure> {
+        let size = chunk.bytes_in_memory();
+        let room = self.shared.room(size, &self.moved).await?;
+        let mut stream = self.write(&Plan::new(Vec::new()), Some(room)).await?;
+        for start in (0..size).step_by(WINDOW_BYTES as usize) {
+            let bytes = chunk.read(start..size.min(start + WINDOW_BYTES), &self.shared.recent).await?;
+            stream.writer.write(&bytes).await?;
+            self.moved.note();
+        }
+        chunk.set_parked(self.park(&mut stream).await?);
+        Ok(())
+    }
+
+    /// Puts contents where they can be undeleted, and reports where. `path`: that of the file's directory, with a slash at its end.
+    pub async fn bury_all(mut self, contents: Contents, stream: Option<Stream>, path: String) {
+        let place = self.place.clone();
+        // People look for it beside the name that they know.
+        self.anchored = None;
+        let buried = match contents {
+            Contents::Stream(_) => self.bury_stream(&contents, stream, &path).await,
+            Contents::Plan(_) => self.bury_nearby(&contents, &path).await,
+        };
+        match buried {
+            Ok(path) => {
+                tracing::warn!(file = %self.name(), path, "not published; the written data can be restored with undelete");
+                self.shared.keep(&place, &path);
+            }
+            Err(error) => {
+                tracing::error!(directory = path, file = %self.name(), %error, "not published; the written data is lost");
+                self.shared.warnings.send_modify(|warnings| warnings.unfinished_count += 1);
+            }
+        }
+    }
+
+    /// A stream is bound to the directory in which it began. If that does not take it, a new file is made of its parked bytes.
+    async fn bury_stream(
+        &mut self,
+        rest: &Contents,
+        stream: Option<Stream>,
+        path: &str,
+    ) -> Result<String, Failure> {
+        let mut stream = self.finish(rest, stream).await?;
+        if stream.directory == self.place.directory {
+            match self.bury(&mut stream).await {
+                Ok(death) => return Ok(path_of(&death, path)),
+                Err(error) if stream.writer.has_failed() => return Err(error.into()),
+                Err(error) => tracing::debug!(%error, "cannot bury a stream in its directory"),
+            }
+        }
+        let whole =
+            Part { range: 0..stream.writer.written(), source: Source { origin: Origin::Base, at: 0 } };
+        self.sources = Sources::of(self.park(&mut stream).await?);
+        drop(stream);
+        self.bury_nearby(&Contents::Plan(Plan::new(vec![whole])), path).await
+    }
+
+    /// Tries the file's directory, then the one that has its `path` now, and then those above. Returns the path for `undelete`.
+    async fn bury_nearby(&mut self, contents: &Contents, path: &str) -> Result<String, Failure> {
+        let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
+        // Others may enter those directories.
+        self.given.new.mode &= 0o700;
+        for above in path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]) {
+            if !buried.as_ref().is_err_and(has_lost_directory) {
+                break;
+            }
+            if self.move_to(above).await {
+                buried = self.write_and_bury(contents).await.map(|death| path_of(&death, above));
+            }
+        }
+        // A user with grants may not know where the mounted directory was moved.
+        let top = self.shared.shown.borrow().directory;
+        if let Some(top) = top.filter(|_| buried.as_ref().is_err_and(has_lost_directory)) {
+            self.place.directory = top;
+            buried =
+                self.write_and_bury(contents).await.map(|death| path_of(&death, &format!("inode {top}/")));
+        }
+        buried
+    }
+
+    /// Returns whether the path leads to a directory.
+    async fn move_to(&mut self, path: &str) -> bool {
+        self.place.directory = loop {
+            match self.shared.client.directory(path).await {
+                Ok(found) => break found.inode(),
+                Err(error) if is_passing(&error) => self.wait(&error).await,
+                Err(_) => return false,
+            }
+        };
+        true
+    }
+
+    async fn write_and_bury(&mut self, contents: &Contents) -> Result<Death, Failure> {
+        loop {
+            let buried = match self.finish(contents, None).await {
+                Ok(mut written) => self.bury(&mut written).await.map_err(Failure::Cluster),
+                Err(failure) => Err(failure),
+            };
+            match buried {
+                Err(failure) if self.tries_again(contents, &failure).await => {}
+                buried => return buried,
+            }
+        }
+    }
+
+    /// Puts a file into the dead map of its directory, under the first name that is free.
+    async fn bury(&self, written: &mut Stream) -> Result<Death, ClientError> {
+        let mut taken = 0;
+        loop {
+            match written.writer.bury(dead_name(&self.place.name, taken)).await {
+                Err(error) if error.is_exists() && taken < NAMES_MAX => taken += 1,
+                buried => return buried,
+            }
+        }
+    }
+}
+
+fn has_lost_directory(failure: &Failure) -> bool {
+    matches!(failure, Failure::Cluster(error) if error.is_not_found() || error.is_outside_grants())
+}
+
+fn path_of(death: &Death, directory: &str) -> String {
+    format!("{directory}{}", String::from_utf8_lossy(&death.name))
+}
+
+/// `taken`: how many names were tried before.
+fn dead_name(name: &[u8], taken: u32) -> Bytes {
+    let suffix = match taken {
+        0 => String::new(),
+        1 => ".unfinished".to_owned(),
+        _ => format!(".{taken}.unfinished"),
+    };
+    let name = &name[..name.len().min(NAME_BYTES_MAX - suffix.len())];
+    [name, suffix.as_bytes()].concat().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_unfinished_contents_differ_and_are_not_too_long() {
+        for (taken, expected) in (0..).zip(["a", "a.unfinished", "a.2.unfinished"]) {
+            assert_eq!(dead_name(b"a", taken), expected);
+            assert_eq!(dead_name(&[b'a'; NAME_BYTES_MAX], taken).len(), NAME_BYTES_MAX);
+        }
+    }
+}
