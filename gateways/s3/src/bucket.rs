@@ -1,23 +1,29 @@
-//! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes and removes what is
-//! on their way, and `list` reads pages for the core.
+//! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes what is on their way,
+//! `prune` removes that, and `list` reads pages for the core.
 
 mod directories;
 mod list;
+mod modified;
+mod prefixes;
+mod prune;
 mod publish;
+pub mod second_name;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use eggs_client::{Directory, FileReader, ListOptions, Metadata, NewEntry, Reached, Refusal, Time};
+use eggs_client::{Directory, FileReader, InodeId, ListOptions, Metadata, NewEntry, Reached, Refusal, Time};
 use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
-use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum};
+use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum, Xattrs};
 use eggs_trees::DirectoryPaths;
 use s3s::dto::ETag;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
-use crate::callers::Caller;
+pub use self::prune::Prune;
+use self::second_name::Target;
+use crate::callers::{Caller, Callers};
 use crate::error::{InS3 as _, if_found};
 use crate::sums;
 
@@ -31,6 +37,8 @@ pub struct Bucket {
     pub name: Bytes,
     /// The instant of its snapshot; unset is now.
     at: Time,
+    /// The root of the key in its snapshot, if another directory has taken that over since.
+    former_root: Option<Directory>,
 }
 
 /// A file or directory, as S3 sees it.
@@ -65,10 +73,11 @@ impl Object {
         self.record.sum.clone().unwrap_or_else(|| sums::of_file(self.record.of.1))
     }
 
-    /// HTTP has no times before 1970. A directory's own time changes with its entries.
-    pub fn modified(&self) -> SystemTime {
-        let time = if self.metadata.is_directory() { self.metadata.created_at } else { self.metadata.mtime };
-        SystemTime::UNIX_EPOCH + Duration::from_nanos(time.0.cast_signed().max(0).cast_unsigned())
+    /// Its extended attributes, without notes about other contents.
+    pub fn xattrs(&self) -> Xattrs {
+        let mut xattrs = self.metadata.xattrs.clone();
+        record::drop_outdated(&mut xattrs, self.record.of);
+        xattrs
     }
 }
 
@@ -76,13 +85,12 @@ pub fn seconds(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs().cast_signed())
 }
 
-/// Whether a directory is an object. An implied one stays if an admin has given it policies, and then counts
-/// as one of a mount.
+/// Whether a directory is an object.
 pub fn shown(directory: Metadata) -> Shown<Metadata> {
     let has = |name| record::find(&directory.xattrs, name).is_some();
     if has(RECORD) {
         Shown::Always(directory)
-    } else if has(IMPLIED) && directory.policies.as_ref().is_none_or(|own| *own == Default::default()) {
+    } else if has(IMPLIED) {
         Shown::Never
     } else {
         Shown::WhileEmpty(directory)
@@ -103,25 +111,56 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
     Err(s3_error!(NoSuchBucket, "{bucket} has no snapshot of this name, or several"))
 }
 
+/// The directory that was the root of the key at an instant, if it is another one now.
+async fn former_root(caller: &Caller, at: Time) -> S3Result<Option<Directory>> {
+    let key = &caller.key.key;
+    if at.is_unset() || key.root == InodeId::ROOT {
+        return Ok(None);
+    }
+    let then = match caller.client.at(at).directory(&key.root_path).await {
+        Ok(then) if then.inode() != key.root => then,
+        Err(error) if error.is_unreachable() => return Err(error).s3(),
+        _ => return Ok(None),
+    };
+    let successor = caller.client.successor_of(then.inode()).await.s3()?;
+    (successor == Some(key.root)).then(|| caller.client.names_in(then.inode(), "/").s3()).transpose()
+}
+
 impl Bucket {
     /// Only a snapshot is looked up here. Other buckets are found with the walk to a key.
-    pub async fn new(caller: &Arc<Caller>, name: &str) -> S3Result<Bucket> {
+    pub async fn new(callers: &Callers, caller: &Arc<Caller>, name: &str) -> S3Result<Bucket> {
         let (name, snapshot) = key::bucket(name);
+        let mut caller = Arc::clone(caller);
         let mut at = Time::ZERO;
         if let Some(snapshot) = snapshot {
-            at = instant(caller, name, snapshot).await?;
+            caller = callers.for_history(&caller).await?;
+            at = instant(&caller, name, snapshot).await?;
         }
-        Ok(Bucket { caller: Arc::clone(caller), name: Bytes::copy_from_slice(name.as_bytes()), at })
+        let former_root = former_root(&caller, at).await?;
+        Ok(Bucket { caller, name: Bytes::copy_from_slice(name.as_bytes()), at, former_root })
     }
 
     /// Follows names from the bucket's directory as far as they are directories.
     pub async fn reach(&self, names: &[Bytes], opens: bool) -> S3Result<Reached> {
         let path = Vec::from_iter([&self.name].into_iter().chain(names).cloned());
-        let mut reached = self.caller.root.at(self.at).reach(path, opens).await.s3()?;
+        let root = self.former_root.as_ref().unwrap_or(&self.caller.root);
+        let mut reached = root.at(self.at).reach(path, opens).await.s3()?;
         reached.depth = reached
             .depth
             .checked_sub(1)
             .ok_or_else(|| s3_error!(NoSuchBucket, "the bucket does not exist"))?;
+        // The move to its second name does not change an object.
+        if let [above @ .., last] = names
+            && key::is_beside(last)
+            && reached.metadata.as_ref().is_some_and(Metadata::is_file)
+        {
+            let path = Vec::from_iter([&self.name].into_iter().chain(above).cloned());
+            reached.named_at = root.at(self.at).reach(path, false).await.s3()?.named_at;
+        }
+        if self.at.is_unset() || self.caller.rooted_at <= self.at {
+            reached.named_at = reached.named_at.max(self.caller.rooted_at);
+        }
+        reached.metadata = reached.metadata.take().map(|found| modified::dated(found, reached.named_at));
         Ok(reached)
     }
 
@@ -139,33 +178,81 @@ impl Bucket {
         found.ok_or_else(|| s3_error!(NoSuchKey, "the key does not exist"))
     }
 
-    /// A file with its own name takes one request.
+    /// A file with its own name takes one request, and a missing one two.
     pub async fn find(&self, key: &Key, opens: bool) -> S3Result<Option<Found>> {
-        let Some(name) = &key.file else { return self.find_directory(&key.directories).await };
-        let mut is_directory = false;
-        for name in [Some(name.clone()), key::beside(name)].into_iter().flatten() {
+        let Some(first) = &key.file else { return self.find_directory(&key.directories).await };
+        let mut name = first.clone();
+        for _ in 0..TRIES_MAX {
             let path = [&key.directories[..], std::slice::from_ref(&name)].concat();
-            let mut reached = match self.reach(&path, opens).await {
-                // The caller may have a grant for that directory, and none for the names beside it.
-                Err(error) if is_directory && *error.code() == S3ErrorCode::AccessDenied => break,
-                reached => reached?,
-            };
-            is_directory = reached.depth == path.len();
+            let mut reached = self.reach(&path, opens).await?;
             let reader = reached.take_reader().s3()?;
-            let Reached { depth, directory, metadata, .. } = reached;
-            if depth < key.directories.len() {
-                break;
-            }
-            if let Some(metadata) = metadata.filter(Metadata::is_file) {
-                return Ok(Some(Found {
-                    object: Object::new(metadata),
-                    directory,
-                    name: Some(name),
-                    reader,
-                }));
-            }
+            let Reached { depth, directory, metadata, inode, .. } = reached;
+            let parent = match metadata {
+                _ if depth < key.directories.len() => None,
+                Some(metadata)
+                    if metadata.is_file() && !self.is_placeholder(&directory, &name, &metadata).await? =>
+                {
+                    return Ok(Some(Found {
+                        object: Object::new(metadata),
+                        directory,
+                        name: Some(name),
+                        reader,
+                    }));
+                }
+                Some(Metadata { parent: Some(parent), .. })
+                    if depth == path.len() && self.at.is_unset() && !parent.is_null() =>
+                {
+                    Some(parent)
+                }
+                _ if depth == path.len() => {
+                    self.directory(&key.directories).await?.map(|parent| parent.inode)
+                }
+                _ => Some(directory.inode()),
+            };
+            let Some(parent) = parent else { return Ok(None) };
+            let next = match self.name_of_object(parent, first).await {
+                // The caller may have a grant for that directory, and none for the names beside it.
+                Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
+                next => next?,
+            };
+            // A listing takes the hard link of a special file for a regular file.
+            let Some(next) = next.filter(|next| *next != name || inode.special_file().is_none()) else {
+                return Ok(None);
+            };
+            name = next;
         }
-        Ok(None)
+        Err(s3_error!(SlowDown, "other clients keep changing this key"))
+    }
+
+    /// Which of its two names an object has, after it was not found under one of them.
+    async fn name_of_object(&self, parent: InodeId, first: &Bytes) -> S3Result<Option<Bytes>> {
+        let Some(second) = key::beside(first) else { return Ok(None) };
+        let parent = self.caller.client.names_in(parent, "a directory").s3()?;
+        if !self.at.is_unset() {
+            let found = if_found(parent.at(self.at).lookup(&second[..]).await)?;
+            return Ok(found.filter(|found| found.inode.is_file()).map(|_| second));
+        }
+        Ok(match second_name::targets(&parent, first).await? {
+            (Target::Object(_), _) => Some(first.clone()),
+            (_, Target::Object(_)) => Some(second),
+            _ => None,
+        })
+    }
+
+    /// Whether a file was only holding its name for a mount that writes it. Such a file is no object. Only
+    /// an empty file that has not come through S3 costs a request.
+    async fn is_placeholder(&self, directory: &Directory, name: &Bytes, file: &Metadata) -> S3Result<bool> {
+        let may_be = self.at.is_unset() && file.is_file() && file.size == 0;
+        if !may_be || record::find(&file.xattrs, RECORD).is_some() {
+            return Ok(false);
+        }
+        let mut listing = directory.list(ListOptions { prefix: name.clone(), page: 1, ..Default::default() });
+        let page = if_found(listing.next_page().await)?.flatten().unwrap_or_default();
+        if page.iter().any(|entry| entry.target == file.inode) {
+            return Ok(listing.is_placeholder(file.inode));
+        }
+        // The name has changed since, which leaves nothing of a placeholder.
+        Ok(if_found(self.caller.client.stat_inode(file.inode).await)?.is_none())
     }
 
     async fn find_directory(&self, names: &[Bytes]) -> S3Result<Option<Found>> {
@@ -188,5 +275,21 @@ impl Bucket {
     /// Begins a new entry that belongs to the key's owner.
     pub fn make<'a>(&self, directory: &'a Directory, name: &[u8]) -> NewEntry<'a> {
         directory.make(name).owner(self.caller.key.key.uid, self.caller.key.key.gid)
+    }
+
+    /// Begins a part of an upload. Other users of mounts must not read it, since its object may be private.
+    pub fn make_part<'a>(&self, upload: &'a Directory, name: &str) -> NewEntry<'a> {
+        self.make(upload, name.as_bytes()).mode(0o600).scratch()
+    }
+
+    /// As [`Bucket::make`], for an entry that inherits its permissions. `from` spares the look-up: it is the file that is replaced, or the
+    /// nearest directory. New directories between that and the entry pass on the same as they get.
+    pub fn make_inheriting<'a>(
+        &self,
+        directory: &'a Directory,
+        name: &[u8],
+        from: Option<Metadata>,
+    ) -> NewEntry<'a> {
+        self.make(directory, name).inherit_from(from, self.caller.key.key.umask)
     }
 }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, Directory, InodeId, OpenAccessKey};
+use bytes::Bytes;
+use eggs_client::{AccessKey, Client, Directory, InodeId, OpenAccessKey, PUBLISH_PAUSE, Time};
+use eggs_proto::names::ANONYMOUS_HISTORY;
 use parking_lot::Mutex;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Error, S3Result, s3_error};
@@ -20,6 +22,9 @@ pub const ANONYMOUS: &str = "";
 pub const FRESH: Duration = Duration::from_secs(10);
 /// The same where a new grant should show at once.
 pub const VERY_FRESH: Duration = Duration::from_millis(100);
+/// The same for a key with a root of its own. Another directory can take that over, and `publish` then empties the former one.
+const FRESH_ROOT: Duration = Duration::from_secs(1);
+const _: () = assert!(FRESH_ROOT.as_millis() < PUBLISH_PAUSE.as_millis());
 /// If the registry is silent for this long, a known key stays as it is (WI-10).
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Each client has connections to many hosts. The one that was idle for longest makes room.
@@ -37,12 +42,16 @@ pub struct Caller {
     pub client: Client,
     /// The directory whose directories are the key's buckets.
     pub root: Directory,
+    /// Since when the key's path leads there. Unset for `/`, and if it leads elsewhere.
+    pub rooted_at: Time,
 }
 
 #[derive(Debug)]
 struct Known {
     key: OpenAccessKey,
     asked: Instant,
+    /// Whether the registry answered then. Requests must not wait for a silent one every second.
+    was_answered: bool,
     /// Made for the first request with a right signature.
     client: Option<Client>,
     caller: Option<Arc<Caller>>,
@@ -62,7 +71,25 @@ pub struct Callers {
 fn unknown(id: &str) -> S3Error {
     match id {
         ANONYMOUS => s3_error!(AccessDenied, "the request is not signed"),
+        ANONYMOUS_HISTORY => {
+            s3_error!(AccessDenied, "the request is not signed, and snapshots are not public")
+        }
         _ => s3_error!(InvalidAccessKeyId, "the cluster has no such access key"),
+    }
+}
+
+/// Another directory may have taken the place of the key's root, which gives all objects other contents.
+async fn rooted_at(client: &Client, key: &AccessKey) -> S3Result<Time> {
+    if key.root == InodeId::ROOT {
+        return Ok(Time::ZERO);
+    }
+    let names = key.root_path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
+    let names = Vec::from_iter(names.map(Bytes::copy_from_slice));
+    let top = client.names_in(InodeId::ROOT, "/").s3()?.at(Time::ZERO);
+    match top.reach(names, false).await {
+        Ok(reached) if reached.inode == key.root => Ok(reached.named_at),
+        Err(error) if error.is_unreachable() => Err(error).s3(),
+        _ => Ok(Time::ZERO),
     }
 }
 
@@ -94,7 +121,17 @@ impl Callers {
             }
             root => root.s3(),
         }?;
-        Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root }))))
+        let rooted_at = rooted_at(&client, &key.key).await?;
+        Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root, rooted_at }))))
+    }
+
+    /// As whom a caller reads snapshots. A deleted file of a public directory is not public (S3-8).
+    pub async fn for_history(&self, caller: &Arc<Caller>) -> S3Result<Arc<Caller>> {
+        if caller.key.key.id != ANONYMOUS {
+            return Ok(Arc::clone(caller));
+        }
+        let public = self.caller(ANONYMOUS_HISTORY, FRESH).await?;
+        if public.key.may_read() { Ok(public) } else { Err(unknown(ANONYMOUS_HISTORY)) }
     }
 
     async fn key(&self, id: &str, age_max: Duration) -> S3Result<Locked> {
@@ -104,8 +141,12 @@ impl Callers {
         });
         let Some(slot) = slot else { return Ok(self.look_up(id).await?.lock_owned().await) };
         let mut known = slot.lock_owned().await;
+        let follows_root = known.key.key.root != InodeId::ROOT && known.was_answered;
+        let age_max = if follows_root { age_max.min(FRESH_ROOT) } else { age_max };
         if known.asked.elapsed() >= age_max {
-            match timeout(REGISTRY_TIMEOUT, self.gateway.open_access_key(id)).await {
+            let answer = timeout(REGISTRY_TIMEOUT, self.gateway.open_access_key(id)).await;
+            known.was_answered = matches!(answer, Ok(Ok(_)));
+            match answer {
                 Ok(Ok(Some(key))) => {
                     known.key = key;
                     known.caller = None;
@@ -142,7 +183,7 @@ impl Callers {
             let oldest = all.values().map(|(_, used)| *used).min();
             all.retain(|_, (_, used)| Some(*used) != oldest);
         }
-        let new = Arc::new(Known { key, asked: now, client: None, caller: None }.into());
+        let new = Arc::new(Known { key, asked: now, was_answered: true, client: None, caller: None }.into());
         Ok(Arc::clone(&all.entry(id.to_owned()).or_insert((new, now)).0))
     }
 

@@ -3,7 +3,7 @@
 use eggs_client::{ClientError, Refusal};
 use eggs_transfer::Error as TransferError;
 use http::StatusCode;
-use s3s::{S3Error, S3ErrorCode, s3_error};
+use s3s::{S3Error, S3ErrorCode, StdError, s3_error};
 
 /// An error with a code that `s3s` may not know.
 pub fn with_code(code: &str, message: String) -> S3Error {
@@ -22,6 +22,14 @@ pub fn refused(refusal: eggs_s3_core::Refusal) -> S3Error {
 pub fn is_race(error: &ClientError) -> bool {
     use Refusal::{Changed, Exists, IsDirectory, NotDirectory, NotFound};
     matches!(error.refusal(), Some(NotFound | Exists | Changed | IsDirectory | NotDirectory))
+}
+
+/// Whether a name was changed. It is no error if another client was faster.
+pub fn unless_race(changed: eggs_client::Result<()>) -> Result<bool, S3Error> {
+    match changed {
+        Err(error) if is_race(&error) => Ok(false),
+        changed => changed.map(|()| true).s3(),
+    }
 }
 
 /// Paths and addresses are for the log, not for clients. SDKs repeat a request after a status of 500 or 503.
@@ -48,6 +56,20 @@ pub fn failed(error: ClientError) -> S3Error {
         }
     };
     with_code(code, reason.clone())
+}
+
+/// Why a body has failed. `s3s` keeps the types of these errors to itself.
+pub fn damaged(error: StdError) -> S3Error {
+    match error.to_string() {
+        text if text.contains("Sha256Mismatch") => with_code(
+            "XAmzContentSHA256Mismatch",
+            "the body does not have its x-amz-content-sha256".to_owned(),
+        ),
+        text if text.contains("SignatureMismatch") => {
+            s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
+        }
+        _ => s3_error!(IncompleteBody, "the body is cut, or not in aws-chunked"),
+    }
 }
 
 /// Gives `?` the conversions that cannot be `From`, since all their types are of other crates.

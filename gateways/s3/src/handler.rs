@@ -1,5 +1,5 @@
-//! What every request passes: the guard's look at its signature, `s3s`, and the guard's look at its
-//! operation.
+//! What every request passes: the guard's look at its signature, `signature`, `rewrite`, and in the parser of
+//! `s3s` the guard's look at its operation.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,35 +9,34 @@ use std::time::Instant;
 use bytes::Bytes;
 use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
-use eggs_s3_core::guard::{Head, Signing};
+use eggs_s3_core::guard::{Head, Operation, Signing};
 use eggs_s3_core::key;
 use eggs_transfer::{Budget, RequestBody};
-use futures_util::TryFutureExt as _;
-use http::header::{AUTHORIZATION, CONNECTION, CONTENT_RANGE};
+use http::header::{CONNECTION, CONTENT_RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
 use crate::args::Settings;
 use crate::body::{Guarded, Outcome};
-use crate::callers::{ANONYMOUS, Callers, FRESH, KeyInUse, VERY_FRESH};
+use crate::callers::{Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
-use crate::operations::{Operations, Query, SourceBucket, WAIT_MAX};
+use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
+use crate::rewrite;
+use crate::signature::{Signer, Verdict, Verifier};
 use crate::sums::{Claims, Hasher, text};
 
-const COPY_SOURCE: &str = "x-amz-copy-source";
-/// Room for a list of 10,000 parts or 1,000 keys.
-const XML_BYTES_MAX: usize = 4 << 20;
-/// Parsed XML takes at most this many times its length.
-const XML_GROWTH: u64 = 16;
+/// Stands for an operation with XML, whose name is not known before that is read.
+const ANY_CHANGE: Operation = Operation { name: "change anything", changes: true };
 
 pub struct Handler {
+    verifier: Verifier,
     service: S3Service,
+    budget: Budget,
     pub callers: Callers,
     /// Gives requests their ids, from a random start.
     next_id: AtomicU64,
@@ -47,6 +46,8 @@ pub struct Handler {
 #[derive(Debug, Default)]
 struct Exchange {
     operation: OnceLock<&'static str>,
+    /// The region for which the client should sign again.
+    region: OnceLock<&'static str>,
     body: Outcome,
 }
 
@@ -54,33 +55,30 @@ impl Handler {
     pub fn new(gateway: Client, settings: &Settings) -> Handler {
         let callers = Callers::new(gateway);
         let budget = Budget::new(settings.memory, WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
-        let mut config = S3Config::default();
-        config.xml_max_body_size = XML_BYTES_MAX;
-        let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), &settings.region));
-        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), settings));
+        // This service sees no signatures, but `s3s` checks access only if it has keys.
         builder.set_auth(callers.clone());
-        builder.set_access(Access { callers: callers.clone(), budget });
+        builder.set_access(Access { callers: callers.clone() });
         builder.set_validation(Directories);
-        Handler { service: builder.build(), callers, next_id: eggs_wire::entropy().into() }
+        let verifier = Verifier::new(callers.clone(), Directories);
+        Handler { verifier, service: builder.build(), budget, callers, next_id: eggs_wire::entropy().into() }
     }
 
-    /// `s3s` refuses the source of a copy in a bucket whose name S3 would not allow, and only after it has
-    /// checked the signature. So it gets such a request twice: as it is, only to find the caller, and then
-    /// from that caller with another name.
     async fn call(&self, request: Request<Body>) -> S3Result<Response<Body>> {
-        let call = |request| self.service.call(request).map_err(|_| s3_error!(InternalError));
-        let Some((bucket, stand_in)) = odd_source(request.headers()) else { return call(request).await };
-        let (mut parts, body) = request.into_parts();
-        let verified = Verified::default();
-        parts.extensions.insert(verified.clone());
-        let refusal = Box::pin(call(Request::from_parts(parts.clone(), Body::empty()))).await;
-        if verified.0.get().is_none() {
-            return refusal;
+        let (mut parts, mut body) = match self.verifier.verify(request).await? {
+            Verdict::Verified(request) => request.into_parts(),
+            Verdict::Refused(response) => return Ok(response),
+        };
+        if parts.extensions.get().is_some_and(|query| rewrite::has_xml(&parts, query)) {
+            // A caller without rights must not take memory (S3-5).
+            let Signer(id) = parts.extensions.get().ok_or_else(|| s3_error!(AccessDenied))?;
+            permitted(&self.callers, id, ANY_CHANGE).await?;
+            let (xml, reserved) = rewrite::xml(&parts.headers, body, &self.budget).await?;
+            parts.extensions.insert(Arc::new(reserved));
+            body = xml;
         }
-        parts.headers.remove(AUTHORIZATION);
-        parts.headers.insert(COPY_SOURCE, stand_in);
-        parts.extensions.insert(bucket);
-        Box::pin(call(Request::from_parts(parts, body))).await
+        rewrite::head(&mut parts)?;
+        self.service.call(Request::from_parts(parts, body)).await.map_err(|_| s3_error!(InternalError))
     }
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
@@ -99,7 +97,7 @@ impl Handler {
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let operation = *exchange.operation.get().unwrap_or(&"other");
-        mend(&mut response, operation, id);
+        mend(&mut response, &exchange, id);
         let status = response.status().as_u16();
         tracing::debug!(id, operation, status, took = ?began.elapsed(), "answered");
         metrics::counter!("eggs_s3_requests_total", "operation" => operation, "status" => status.to_string())
@@ -109,22 +107,8 @@ impl Handler {
     }
 }
 
-/// The access key of a request whose signature was right in the first of two passes.
-#[derive(Debug, Clone, Default)]
-struct Verified(Arc<OnceLock<String>>);
-
-/// The bucket of a copy's source if `s3s` would refuse its name, and a header that it takes.
-fn odd_source(headers: &HeaderMap) -> Option<(SourceBucket, HeaderValue)> {
-    let source = text(headers, COPY_SOURCE)?.replace("%2F", "/");
-    let (bucket, rest) = source.strip_prefix('/').unwrap_or(&source).split_once('/')?;
-    if !key::is_bucket(key::bucket(bucket).0) || s3s::path::check_bucket_name(bucket) {
-        return None;
-    }
-    Some((SourceBucket(bucket.into()), format!("source/{rest}").parse().ok()?))
-}
-
 /// Changes what `s3s` writes otherwise than S3.
-fn mend(response: &mut Response<Body>, operation: &str, id: u64) {
+fn mend(response: &mut Response<Body>, exchange: &Exchange, id: u64) {
     response.headers_mut().insert("x-amz-request-id", id.into());
     // It does this for GET, but not for HEAD.
     if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
@@ -132,9 +116,10 @@ fn mend(response: &mut Response<Body>, operation: &str, id: u64) {
     }
     let xml = response.body().bytes().unwrap_or_default();
     if let Some(error) = xml.strip_suffix(b"</Error>") {
+        let region = exchange.region.get().map(|name| format!("<Region>{name}</Region>")).unwrap_or_default();
         *response.body_mut() =
-            [error, format!("<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
-    } else if operation == "GetObjectAttributes" {
+            [error, format!("{region}<RequestId>{id}</RequestId></Error>").as_bytes()].concat().into();
+    } else if exchange.operation.get() == Some(&"GetObjectAttributes") {
         let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>");
         *response.body_mut() = xml.into();
     }
@@ -162,6 +147,10 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
         form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
     let head = Head { headers: &as_text(&parts.headers)?, query: &query };
     let signing = head.signing(parts.method == Method::POST).s3()?;
+    if let Err(refusal) = head.check_region() {
+        let _ = exchange.region.set(FIRST_REGION);
+        return Err(refusal).s3();
+    }
     for (name, value) in Vec::from_iter(head.headers_in_url().map(|(name, value)| (name, value.to_owned()))) {
         let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
             return Err(s3_error!(InvalidArgument, "a parameter x-amz-* does not fit a header"));
@@ -188,10 +177,24 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
     Ok(Request::from_parts(parts, Body::http_body_unsync(body)))
 }
 
-/// `s3s` asks this after it has checked the signature, and before it reads XML.
+/// The caller, if its key allows such an operation. An open cluster ignores passes, so the gateway checks the
+/// role of a key itself.
+async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
+    let may =
+        |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };
+    let mut caller = callers.caller(id, FRESH).await?;
+    if !may(&caller) || operation.name == "ListBuckets" {
+        caller = callers.caller(id, VERY_FRESH).await?;
+    }
+    if !may(&caller) {
+        return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
+    }
+    Ok(caller)
+}
+
+/// `s3s` asks this when it knows the operation, and before it parses its input.
 struct Access {
     callers: Callers,
-    budget: Budget,
 }
 
 #[async_trait::async_trait]
@@ -208,33 +211,9 @@ impl S3Access for Access {
         {
             return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
         }
-        // An open cluster ignores passes, so the gateway checks the role of a key itself.
-        let may = |key: &eggs_client::OpenAccessKey| {
-            if operation.changes { key.may_write() } else { key.may_read() }
-        };
-        let verified = cx.extensions_mut().get::<Verified>().cloned();
-        let mut id = cx.credentials().map_or(ANONYMOUS, |credentials| &credentials.access_key);
-        if let Some(Verified(first)) = &verified {
-            if first.set(id.to_owned()).is_ok() {
-                return Err(s3_error!(InternalError, "the first pass ends here"));
-            }
-            id = first.get().map_or(id, String::as_str);
-        }
-        let mut caller = self.callers.caller(id, FRESH).await?;
-        if !may(&caller.key) || operation.name == "ListBuckets" {
-            caller = self.callers.caller(id, VERY_FRESH).await?;
-        }
-        if !may(&caller.key) {
-            return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
-        }
-        let key = KeyInUse { callers: self.callers.clone(), id: id.to_owned() };
-        if operation.changes && !matches!(operation.name, "PutObject" | "UploadPart") {
-            let length = text(cx.headers(), "content-length").and_then(|length| length.parse().ok());
-            let length =
-                length.unwrap_or(if cx.headers().contains_key("transfer-encoding") { u64::MAX } else { 0 });
-            let reserved = self.budget.reserve(length.min(XML_BYTES_MAX as u64) * XML_GROWTH).await.s3()?;
-            cx.extensions_mut().insert(Arc::new(reserved));
-        }
+        let Signer(id) = cx.extensions_mut().remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let caller = permitted(&self.callers, &id, operation).await?;
+        let key = KeyInUse { callers: self.callers.clone(), id };
         cx.extensions_mut().insert((caller, key));
         Ok(())
     }

@@ -1,8 +1,9 @@
 //! The S3 gateway: buckets are directories, and keys are paths (docs/internals/adr/0056). It stores and
 //! caches nothing, except access keys.
 //!
-//! A request passes `server` (connections, TLS), `handler` (the guard, then `s3s`) and one of `operations`,
-//! which works on a `bucket` with a client of its `caller`. `eggs_s3_core` decides what needs no cluster.
+//! A request passes `server` (connections, TLS), `handler` (the guard, `signature`, `rewrite`, the parser of
+//! `s3s`) and one of `operations`, which works on a `bucket` with a client of its `caller`. `eggs_s3_core`
+//! decides what needs no cluster.
 //!
 //! Invariants of this crate:
 //!
@@ -16,6 +17,9 @@
 //! - **S3-5** Memory is bounded, whatever clients send (`server`, `body`, `eggs_transfer`).
 //! - **S3-6** A multipart upload gives one whole object or none, and its space returns after that of the
 //!   object (`operations`).
+//! - **S3-7** No request replaces, moves or deletes a link or a special file (`bucket`).
+//! - **S3-8** An unsigned request reads a snapshot only with the pass of `anonymous-history` (`callers`).
+//! - **S3-9** Other contents have another ETag and a later time, and the permissions of the file that they replace (`bucket`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -26,7 +30,9 @@ mod callers;
 mod error;
 mod handler;
 mod operations;
+mod rewrite;
 mod server;
+mod signature;
 mod sums;
 
 pub use server::{Gateway, Running, StartError, join};

@@ -1,4 +1,4 @@
-//! The operations of S3. The guard has refused all others, and every header that these do not look at.
+//! The operations of S3. The guard has refused all others, and every promise that these do not keep.
 
 mod buckets;
 mod complete;
@@ -6,7 +6,9 @@ mod copy;
 mod delete;
 mod get;
 mod list;
+mod md5_note;
 mod put;
+mod room;
 mod tags;
 mod uploads;
 
@@ -20,13 +22,17 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::args::Settings;
 use crate::bucket::{Bucket, seconds};
 use crate::callers::{Caller, KeyInUse};
+use crate::rewrite::Hidden;
 use crate::sums::text;
 
 /// How long a request waits for memory, or for its turn to list. SDKs give up after a minute without an
 /// answer, and ask again after `SlowDown`.
 pub const WAIT_MAX: Duration = Duration::from_secs(45);
+/// In this region of S3, buckets have no location, and can be created again.
+pub const FIRST_REGION: &str = "us-east-1";
 /// Lists that are read at the same time. Each holds a few pages of entries, and must not wait for long
 /// transfers.
 const LISTS_MAX: usize = 32;
@@ -34,19 +40,21 @@ const LISTS_MAX: usize = 32;
 /// The decoded parameters of a request.
 pub type Query = Arc<[(String, String)]>;
 
-/// The bucket of a copy's source, if the header has another name in its place.
-#[derive(Debug, Clone)]
-pub struct SourceBucket(pub Box<str>);
-
 pub struct Operations {
     budget: Budget,
     lists: Arc<Semaphore>,
     region: Arc<str>,
+    has_tls: bool,
 }
 
 impl Operations {
-    pub fn new(budget: Budget, region: &str) -> Operations {
-        Operations { budget, lists: Arc::new(Semaphore::new(LISTS_MAX)), region: region.into() }
+    pub fn new(budget: Budget, settings: &Settings) -> Operations {
+        Operations {
+            budget,
+            lists: Arc::new(Semaphore::new(LISTS_MAX)),
+            region: settings.region.as_str().into(),
+            has_tls: settings.tls_certificate.is_some(),
+        }
     }
 
     /// Splits a request into the input of its operation and the rest.
@@ -54,6 +62,9 @@ impl Operations {
         let mut extensions = request.extensions;
         let (caller, key) = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
         let query = extensions.remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let hidden: Hidden = extensions.remove().unwrap_or_default();
+        let mut headers = request.headers;
+        headers.extend(hidden.headers);
         let call = Call {
             caller,
             key,
@@ -61,10 +72,11 @@ impl Operations {
             lists: Arc::clone(&self.lists),
             for_xml: extensions.remove(),
             region: Arc::clone(&self.region),
-            headers: request.headers,
+            has_tls: self.has_tls,
+            headers,
             query,
-            source_bucket: extensions.remove(),
-            trailers: request.trailing_headers,
+            source_bucket: hidden.source_bucket,
+            trailers: extensions.remove(),
             response_headers: HeaderMap::new(),
         };
         Ok((call, request.input))
@@ -81,9 +93,10 @@ struct Call {
     /// The memory of the input.
     for_xml: Option<Arc<Reserved>>,
     region: Arc<str>,
+    has_tls: bool,
     headers: HeaderMap,
     query: Query,
-    source_bucket: Option<SourceBucket>,
+    source_bucket: Option<Box<str>>,
     trailers: Option<TrailingHeaders>,
     /// Headers of the answer, beside those of the output.
     response_headers: HeaderMap,
@@ -91,7 +104,7 @@ struct Call {
 
 impl Call {
     async fn bucket(&self, name: &str) -> S3Result<Bucket> {
-        Bucket::new(&self.caller, name).await
+        Bucket::new(&self.key.callers, &self.caller, name).await
     }
 
     async fn turn_to_list(&self) -> S3Result<SemaphorePermit<'_>> {

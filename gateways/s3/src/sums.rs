@@ -4,15 +4,15 @@ use crc_fast::CrcAlgorithm;
 use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use eggs_s3_core::guard::Signing;
 use eggs_s3_core::record::{Algorithm, Sum};
+use http::HeaderMap;
 use http::request::Parts;
-use http::{HeaderMap, Method};
-use percent_encoding::percent_decode_str;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::{S3Result, s3_error};
 
 use crate::error::InS3 as _;
 use crate::operations::Query;
+use crate::rewrite::has_xml;
 
 pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
@@ -53,11 +53,10 @@ impl Claims {
     /// part of a signature.
     pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
         let has = |parameter| query.iter().any(|(name, _)| name == parameter);
-        let is_of_bucket = !percent_decode_str(request.uri.path().trim_matches('/')).any(|byte| byte == b'/');
         let mut all = Vec::new();
         if has("delete") || has("tagging") {
             all.push(Claims::of(&request.headers)?);
-        } else if request.method == Method::POST || is_of_bucket {
+        } else if has_xml(request, query) {
             // The other checksums of such a request are those of an object.
             all.push(Claims { md5: Claims::of(&request.headers)?.md5, ..Claims::default() });
         }
@@ -101,7 +100,7 @@ pub struct Hasher {
 
 #[derive(Debug)]
 pub struct Sums {
-    md5: [u8; 16],
+    pub md5: [u8; 16],
     pub sum: Option<Sum>,
 }
 

@@ -1,5 +1,8 @@
 //! Which requests the gateway takes. `s3s` 0.14.1 would obey headers that nobody has signed (S3-1), and
-//! ignore what it does not know.
+//! ignore all that it does not know.
+//!
+//! A header or parameter that an operation does not take is ignored, as in S3, unless it asks for a promise
+//! or for another operation.
 
 use std::collections::BTreeSet;
 
@@ -12,66 +15,67 @@ const MAY_BE_UNSIGNED: [&str; 2] = ["x-amz-content-sha256", "x-amz-user-agent"];
 /// The parameters of a presigned URL, in lower case.
 const PRESIGNING: &str = "x-amz-algorithm x-amz-credential x-amz-date x-amz-expires x-amz-signedheaders x-amz-signature x-amz-content-sha256";
 
-/// Headers that every operation takes. A name that ends in `*` is a prefix, and `=` gives the only value that
-/// is supported.
-const ANY: &str = "x-amz-content-sha256 x-amz-date x-amz-user-agent x-amz-api-version x-amz-te x-amz-request-payer \
-    x-amz-sdk-checksum-algorithm x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
+/// The checksums of no bytes. The SDK for JavaScript signs one into every URL for an upload, whose body it has
+/// not seen.
+const EMPTY_SUMS: &str = "x-amz-checksum-crc32=AAAAAA== x-amz-checksum-crc32c=AAAAAA== \
+    x-amz-checksum-crc64nvme=AAAAAAAAAAA= x-amz-checksum-sha1=2jmj7l5rSw0yVb/vlWAYkK/YBwk= \
+    x-amz-checksum-sha256=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
+
+/// Headers that no operation may ignore. In all these lists, a name that ends in `*` is a prefix, and `=` gives
+/// the only value that is meant.
+const PROMISES: &str = "x-amz-server-side-encryption* x-amz-expected-bucket-owner x-amz-security-token";
+/// Headers that a change may not ignore. Caches add conditions to any read, and may always get the whole answer.
+const PROMISES_OF_CHANGES: &str = "if-match if-none-match if-unmodified-since content-range x-amz-if-* \
+    x-amz-acl x-amz-grant-* x-amz-object-ownership x-amz-object-lock-* x-amz-bucket-* x-amz-mfa \
+    x-amz-storage-class x-amz-website-redirect-location x-amz-write-offset-bytes x-amz-rename-source* \
+    x-amz-copy-source-* x-amz-source-expected-bucket-owner x-amz-checksum-* x-amz-trailer \
+    x-amz-decoded-content-length";
+/// Parameters with which S3 selects an operation, or what that works on.
+const SELECTORS: &str = "abac accelerate acl analytics annotation attributes bucket-region cors \
+    default-storage-class delete encryption intelligent-tiering inventory legal-hold lifecycle location logging \
+    metadataAnnotationTable metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable \
+    metrics notification object-lock ownershipControls part partNumber policy policyStatus publicAccessBlock \
+    renameObject replication requestPayment restore retention select session tagging torrent uploadId uploads \
+    versionId versioning versions website";
+
+/// Every operation takes these.
+const CHECKSUMS: &str = "x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
     x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";
 /// Of a body in `aws-chunked`. Nothing would verify the trailer of XML.
 const CHUNKS: &str = "x-amz-trailer x-amz-decoded-content-length";
-const PRIVATE: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control";
-const NEW_OBJECT: &str = "x-amz-meta-* x-amz-tagging x-amz-storage-class=STANDARD";
+/// What every object and bucket is. Programs repeat these in all their requests.
+const DEFAULTS: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control x-amz-storage-class=STANDARD \
+    x-amz-object-lock-legal-hold=OFF x-amz-server-side-encryption-bucket-key-enabled=false \
+    x-amz-bucket-object-lock-enabled=false x-amz-bucket-namespace=global x-amz-object-ownership=BucketOwnerEnforced";
 const WRITE_IF: &str = "if-match if-none-match";
-const READ: &str = "if-* ?response-* ?partNumber";
-const SOURCE: &str = "x-amz-copy-source x-amz-copy-source-if-*";
-const LIST: &str = "?prefix ?delimiter ?encoding-type ?allow-unordered x-amz-optional-object-attributes";
+const SOURCE_IF: &str = "x-amz-copy-source-if-*";
 /// An object has one version.
 const VERSION: &str = "?versionId=null";
-/// No object is locked.
-const DELETE: &str = "x-amz-bypass-governance-retention";
-/// Programs repeat the headers of an object in all requests of its upload. They were checked when it began.
-const PART: &str = "?uploadId x-amz-meta-* x-amz-storage-class=STANDARD";
 
-/// The operations, whether they change something, and their headers and `?parameters`.
+/// The operations, whether they change something, and which of the promises and `?selectors` they take.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
-    ("GetObject", false, &[READ, VERSION]),
-    ("PutObject", true, &[PRIVATE, NEW_OBJECT, WRITE_IF, CHUNKS]),
-    ("HeadObject", false, &[READ, VERSION]),
-    (
-        "DeleteObject",
-        true,
-        &[DELETE, VERSION, "if-match x-amz-if-match-size x-amz-if-match-last-modified-time"],
-    ),
-    ("DeleteObjects", true, &[DELETE, "?delete"]),
-    (
-        "CopyObject",
-        true,
-        &[PRIVATE, NEW_OBJECT, WRITE_IF, SOURCE, "x-amz-metadata-directive x-amz-tagging-directive"],
-    ),
-    (
-        "GetObjectAttributes",
-        false,
-        &[VERSION, "?attributes x-amz-object-attributes x-amz-max-parts x-amz-part-number-marker"],
-    ),
+    ("GetObject", false, &[VERSION, "?partNumber"]),
+    ("PutObject", true, &[WRITE_IF, CHUNKS]),
+    ("HeadObject", false, &[VERSION, "?partNumber"]),
+    ("DeleteObject", true, &[VERSION, "if-match x-amz-if-match-size x-amz-if-match-last-modified-time"]),
+    ("DeleteObjects", true, &["?delete"]),
+    ("CopyObject", true, &[WRITE_IF, SOURCE_IF]),
+    ("GetObjectAttributes", false, &[VERSION, "?attributes"]),
     ("GetObjectTagging", false, &[VERSION, "?tagging"]),
     ("PutObjectTagging", true, &[VERSION, "?tagging"]),
     ("DeleteObjectTagging", true, &[VERSION, "?tagging"]),
-    ("ListObjects", false, &[LIST, "?marker ?max-keys"]),
-    ("ListObjectsV2", false, &[LIST, "?list-type ?continuation-token ?start-after ?max-keys ?fetch-owner"]),
-    ("ListObjectVersions", false, &[LIST, "?versions ?key-marker ?version-id-marker ?max-keys"]),
-    ("CreateMultipartUpload", true, &[PRIVATE, NEW_OBJECT, "?uploads"]),
-    ("UploadPart", true, &[PRIVATE, PART, CHUNKS, "?partNumber"]),
-    ("UploadPartCopy", true, &[PRIVATE, PART, SOURCE, "?partNumber x-amz-copy-source-range"]),
-    ("CompleteMultipartUpload", true, &[PRIVATE, PART, WRITE_IF, "x-amz-mp-object-size"]),
+    ("ListObjects", false, &[]),
+    ("ListObjectsV2", false, &[]),
+    ("ListObjectVersions", false, &["?versions"]),
+    ("CreateMultipartUpload", true, &["?uploads"]),
+    ("UploadPart", true, &[CHUNKS, "?uploadId ?partNumber"]),
+    ("UploadPartCopy", true, &[SOURCE_IF, "?uploadId ?partNumber x-amz-copy-source-range"]),
+    ("CompleteMultipartUpload", true, &[WRITE_IF, "?uploadId"]),
     ("AbortMultipartUpload", true, &["?uploadId"]),
-    ("ListParts", false, &["?uploadId ?max-parts ?part-number-marker ?encoding-type"]),
-    ("ListMultipartUploads", false, &[LIST, "?uploads ?key-marker ?upload-id-marker ?max-uploads"]),
-    ("ListBuckets", false, &["?prefix ?max-buckets ?continuation-token"]),
-    (
-        "CreateBucket",
-        true,
-        &[PRIVATE, "x-amz-bucket-object-lock-enabled=false x-amz-object-ownership=BucketOwnerEnforced"],
-    ),
+    ("ListParts", false, &["?uploadId"]),
+    ("ListMultipartUploads", false, &["?uploads"]),
+    ("ListBuckets", false, &[]),
+    ("CreateBucket", true, &[]),
     ("HeadBucket", false, &[]),
     ("DeleteBucket", true, &[]),
     ("GetBucketLocation", false, &["?location"]),
@@ -130,14 +134,18 @@ impl<'a> Head<'a> {
             refuse!(NotImplemented, "uploads by HTML form are not supported; use a presigned URL");
         }
         let authorization = self.header("authorization")?;
-        if self.parameter("Signature").is_some()
-            || authorization.is_some_and(|value| !value.starts_with("AWS4-HMAC-SHA256 "))
-        {
+        // `s3s` does not check the date of SigV2 in a header, so such a request could be repeated for ever.
+        if authorization.is_some_and(|value| !value.starts_with("AWS4-HMAC-SHA256 ")) {
             refuse!(InvalidRequest, "only AWS4-HMAC-SHA256 is supported; set signature_version = s3v4");
         }
         let payload = self.header("x-amz-content-sha256")?.unwrap_or_default();
         let is_presigned = self.parameter("X-Amz-Signature").or(self.parameter("X-Amz-Credential")).is_some();
         let (signing, signed) = match (authorization, is_presigned) {
+            (None, false) if self.is_v2_url() => {
+                self.check_v2_url()?;
+                (Signing::Url, None)
+            }
+            _ if self.is_v2_url() => refuse!(InvalidArgument, "a request has only one signature"),
             (None, false) => (Signing::Anonymous, None),
             (None, true) => (Signing::Url, Some(self.signed_in_url()?)),
             (Some(value), false) if payload.starts_with("STREAMING-") => (
@@ -173,6 +181,32 @@ impl<'a> Head<'a> {
         Ok(signing)
     }
 
+    fn is_v2_url(&self) -> bool {
+        self.parameter("Signature").is_some()
+    }
+
+    /// SigV2 covers all headers `x-amz-*`. But `s3s` leaves what else is repeated out of the signature.
+    fn check_v2_url(&self) -> Result<()> {
+        self.header("content-type")?;
+        self.header("content-md5")?;
+        let mut seen = BTreeSet::new();
+        if let Some((name, _)) = self.query.iter().find(|(name, _)| !seen.insert(name)) {
+            refuse!(InvalidRequest, "the parameter {name:?} is repeated");
+        }
+        Ok(())
+    }
+
+    /// Refuses a region that `s3s` would not take, such as the `US` of s3cmd. After this code, clients sign again
+    /// for the region that the answer names.
+    pub fn check_region(&self) -> Result<()> {
+        let scope = self.header("authorization")?.unwrap_or_default();
+        let region = scope.split('/').nth(2).unwrap_or_default();
+        if !region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+            refuse!(AuthorizationHeaderMalformed, "a region has only small letters, digits and dashes");
+        }
+        Ok(())
+    }
+
     fn signed_in_url(&self) -> Result<&'a str> {
         let expires = self.parameter("X-Amz-Expires").and_then(|seconds| seconds.parse::<u64>().ok());
         match (self.parameter("X-Amz-SignedHeaders"), self.parameter("X-Amz-Signature"), expires) {
@@ -187,45 +221,50 @@ impl<'a> Head<'a> {
     /// The headers that a presigned URL carries as parameters.
     pub fn headers_in_url(&self) -> impl Iterator<Item = (String, &'a str)> {
         let all = self.query.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.as_str()));
-        // The SDK for JavaScript signs the checksum of no bytes into every URL for an upload.
-        all.filter(|(name, value)| {
-            name.starts_with("x-amz-")
-                && !lists(PRESIGNING, name, value)
-                && (&name[..], *value) != ("x-amz-checksum-crc32", "AAAAAA==")
-        })
+        // Without this parameter, a checksum other than the SDK's default is the signer's own.
+        let is_sum_of_sdk = self.parameter("x-amz-sdk-checksum-algorithm").is_some()
+            || self.query.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-amz-checksum-crc32"));
+        all.filter(|(name, value)| name.starts_with("x-amz-") && !lists(PRESIGNING, name, value))
+            .filter(move |(name, value)| !(is_sum_of_sdk && lists(EMPTY_SUMS, name, value)))
     }
 
-    /// Checks that the gateway supports an operation, and everything that the request asks of it.
+    /// Checks that the gateway supports an operation, and keeps every promise that the request asks for.
     pub fn operation(&self, name: &str) -> Result<Operation> {
         let Some(&(name, changes, takes)) = OPERATIONS.iter().find(|(known, ..)| *known == name) else {
             refuse!(NotImplemented, "{name} is not supported");
         };
+        // A URL for one prefix would list the whole bucket.
+        if self.is_v2_url() && (name.starts_with("List") || name == "GetObjectAttributes") {
+            refuse!(
+                InvalidRequest,
+                "SigV2 does not sign the parameters of {name}; set signature_version = s3v4"
+            );
+        }
         let is_taken = |what: &str, value: &str| {
-            value.is_empty() && !what.starts_with('?')
-                || [ANY].iter().chain(takes).any(|list| lists(list, what, value))
+            [CHECKSUMS, DEFAULTS].iter().chain(takes).any(|list| lists(list, what, value))
         };
         for (header, value) in self.headers {
             // `s3s` would panic when it decodes this word.
             if header.starts_with("x-amz-meta-") && value.split_whitespace().any(|word| word == "=?=") {
                 refuse!(InvalidArgument, "the header {header} is not valid by RFC 2047");
             }
-            // Caches add conditions to any read, and may always get the whole answer.
-            let limits_change = changes && (header.starts_with("if-") || *header == "content-range");
-            if limits_change && value.is_empty() {
+            let is_promise =
+                lists(PROMISES, header, value) || changes && lists(PROMISES_OF_CHANGES, header, value);
+            if is_promise && value.is_empty() && !header.starts_with("x-amz-") {
                 refuse!(InvalidArgument, "the header {header} is empty");
             }
-            if (header.starts_with("x-amz-") || limits_change) && !is_taken(header, value) {
+            if is_promise && !value.is_empty() && !is_taken(header, value) {
                 refuse!(
                     NotImplemented,
                     "{name} does not support the header {header}, or not this value of it"
                 );
             }
         }
-        // S3 leaves parameters that begin with `x-` to its clients.
-        for (parameter, value) in
-            self.query.iter().filter(|(name, _)| !name.starts_with("x-") && !name.starts_with("X-"))
-        {
-            if !is_taken(&format!("?{parameter}"), value) {
+        for (parameter, value) in self.query {
+            // S3 gains operations, and `DELETE /bucket?new` must not delete the bucket. It leaves `x-` to clients.
+            let may_be_new = changes && value.is_empty() && !parameter.to_ascii_lowercase().starts_with("x-");
+            let selects = may_be_new || lists(SELECTORS, parameter, value);
+            if selects && !is_taken(&format!("?{parameter}"), value) {
                 refuse!(
                     NotImplemented,
                     "{name} does not support the parameter {parameter:?}, or not this value of it"
@@ -298,7 +337,12 @@ mod tests {
             (&[SIGNED], URL, Err("InvalidArgument")),
             (&[smuggled, ("x-amz-acl", "private")], "", Err("AuthorizationHeaderMalformed")),
             (&[("authorization", "AWS k:s")], "", Err("InvalidRequest")),
-            (&[], "AWSAccessKeyId=k&Signature=s", Err("InvalidRequest")),
+            (&[], "AWSAccessKeyId=k&Signature=s", Ok(Signing::Url)),
+            (&[], "Signature=s&tagging=&tagging=", Err("InvalidRequest")),
+            (&[("content-type", "a"), ("content-type", "a")], "Signature=s", Err("InvalidRequest")),
+            (&[chunked], "Signature=s", Err("NotImplemented")),
+            (&[SIGNED], "Signature=s", Err("InvalidArgument")),
+            (&[], &format!("{URL}&Signature=s"), Err("InvalidArgument")),
             (&[("content-type", "Multipart/Form-Data; boundary=x")], "", Err("NotImplemented")),
         ] {
             assert_eq!(with(headers, query, |head| head.signing(true)), expected, "{headers:?} {query}");
@@ -306,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_supported_is_refused() {
+    fn promises_are_refused_and_the_rest_is_ignored() {
         for (operation, header, query, is_taken) in [
             ("PutObject", ("x-amz-acl", "private"), "x-id=PutObject", true),
             ("PutObject", ("x-amz-acl", "public-read"), "", false),
@@ -316,6 +360,13 @@ mod tests {
             ("GetObject", ("if-match", "a"), "versionId=null&response-content-type=a", true),
             ("GetObject", ("range", "a"), "versionId=7", false),
             ("DeleteBucket", ("host", "a"), "metadataConfiguration=", false),
+            ("DeleteBucket", ("host", "a"), "ofTomorrow=", false),
+            ("DeleteObject", ("if-modified-since", "0"), "v=3", true),
+            ("GetObject", ("x-amz-acl", "public-read"), "v=3&1234=", true),
+            ("ListObjectsV2", ("x-amz-unknown", "a"), "metadata=true", true),
+            ("ListObjectsV2", ("host", "a"), "Signature=s", false),
+            ("CreateMultipartUpload", ("x-amz-metadata-directive", "REPLACE"), "uploads=", true),
+            ("CopyObject", ("x-amz-copy-source-range", "bytes=0-1"), "", false),
             ("PutBucketPolicy", ("host", "a"), "", false),
         ] {
             assert_eq!(

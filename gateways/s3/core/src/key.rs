@@ -62,6 +62,11 @@ pub fn beside(name: &[u8]) -> Option<Bytes> {
     (name.len() + BESIDE.len() <= NAME_BYTES_MAX).then(|| [name, BESIDE].concat().into())
 }
 
+/// Whether a name is one that [`beside`] gives.
+pub fn is_beside(name: &[u8]) -> bool {
+    name.ends_with(BESIDE)
+}
+
 /// What a name adds to the key of its directory. `None`: no key leads there.
 pub fn of_name(name: &[u8], is_file: bool) -> Option<&str> {
     let name = name.strip_suffix(BESIDE).filter(|_| is_file).unwrap_or(name);

@@ -11,8 +11,11 @@ pub mod conditions;
 pub mod guard;
 pub mod key;
 pub mod list;
+pub mod media_type;
 pub mod parts;
+pub mod permissions;
 pub mod record;
 mod refusal;
+pub mod xml;
 
 pub use refusal::{Refusal, Result};

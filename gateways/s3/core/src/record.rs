@@ -4,18 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use eggs_proto::properties::{self, NOTED};
+pub use eggs_proto::properties::{RECORD, TAGS, USER, Xattrs};
 use serde::{Deserialize, Serialize};
 
 use crate::refusal::{Result, refuse};
 
-/// The attribute with the [`Record`].
-pub const RECORD: &str = "eggs.s3";
-/// The tags have an attribute of their own, so that they are changed without a read.
-pub const TAGS: &str = "eggs.s3.tags";
 /// Marks a directory that exists only for the keys below it, and goes with the last of them.
 pub const IMPLIED: &str = "eggs.s3.implied";
-/// Begins the attributes that are `x-amz-meta-*`.
-pub const USER: &str = "user.";
 
 /// The headers that an object keeps.
 pub const HEADERS: [&str; 6] = [
@@ -35,7 +31,6 @@ const RUNS_MAX: usize = 1000;
 /// … and their checksums if there are more than this, since every list carries them.
 const PART_SUMS_MAX: usize = 100;
 
-pub type Xattrs = Vec<(Bytes, Bytes)>;
 pub type Tags = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +83,7 @@ impl Sum {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The size and CRC of the contents that it describes. Mounts pass attributes on to new versions.
+    /// The size and CRC of the contents that it describes. Mounts of 0.3.0 pass it on to other contents.
     pub of: (u64, u32),
     /// Without quotes.
     pub etag: String,
@@ -178,15 +173,32 @@ pub fn find<'a>(xattrs: &'a Xattrs, name: &str) -> Option<&'a Bytes> {
     xattrs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
+/// Removes the notes that a file with this size and CRC has from other contents. Its headers stay, since 0.3.0 served those.
+pub fn drop_outdated(xattrs: &mut Xattrs, of: (u64, u32)) {
+    let stored = find(xattrs, RECORD).and_then(|json| serde_json::from_slice::<Record>(json).ok());
+    let Some(Record { headers, .. }) = stored.filter(|stored| stored.of != of) else { return };
+    properties::drop_notes(xattrs);
+    if !headers.is_empty() {
+        xattrs.push(Record { of, headers, ..Record::default() }.to_xattr());
+        xattrs.sort();
+    }
+}
+
+/// Whether [`user_xattrs`] makes attributes of this name.
+pub fn is_metadata(name: &[u8]) -> bool {
+    name.starts_with(USER.as_bytes()) || name == NOTED.as_bytes()
+}
+
 /// The attributes for the `x-amz-meta-*` of a request, whose names come without that prefix.
 pub fn user_xattrs(metadata: impl IntoIterator<Item = (String, String)>) -> Result<Xattrs> {
-    let xattrs = Xattrs::from_iter(
+    let mut xattrs = Xattrs::from_iter(
         metadata.into_iter().map(|(name, value)| (format!("{USER}{name}").into(), value.into())),
     );
     let bytes: usize = xattrs.iter().map(|(name, value)| name.len() - USER.len() + value.len()).sum();
     if bytes > METADATA_BYTES_MAX || xattrs.iter().any(|(name, _)| name.len() > crate::key::NAME_BYTES_MAX) {
         refuse!(MetadataTooLarge, "metadata has at most {METADATA_BYTES_MAX} bytes, and its names 250");
     }
+    xattrs.extend(properties::noted(&xattrs));
     Ok(xattrs)
 }
 
@@ -195,7 +207,7 @@ pub fn metadata(xattrs: &Xattrs) -> (Vec<(String, String)>, usize) {
     let mut shown = Vec::new();
     let mut missing = 0;
     let mut room = METADATA_BYTES_MAX;
-    for (name, value) in xattrs {
+    for (name, value) in xattrs.iter().filter(|(name, _)| name != properties::SOURCE_ETAG) {
         let Some(name) = name.strip_prefix(USER.as_bytes()) else { continue };
         let is_token = !name.is_empty()
             && name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte));
@@ -253,6 +265,16 @@ mod tests {
             Record::read(&xattrs, 1, (12, 8)),
             Record { of: (12, 8), etag, headers: record.headers, ..Record::default() }
         );
+    }
+
+    #[test]
+    fn metadata_holds_only_for_its_contents() {
+        let mut xattrs = user_xattrs([("iv".to_owned(), "1".to_owned())]).unwrap();
+        xattrs.push(Record { of: (12, 7), ..Record::default() }.to_xattr());
+        drop_outdated(&mut xattrs, (12, 7));
+        assert_eq!(metadata(&xattrs).0.len(), 1);
+        drop_outdated(&mut xattrs, (12, 8));
+        assert_eq!(xattrs, []);
     }
 
     #[test]

@@ -1,12 +1,16 @@
 //! Reads the pages of directories that the core's [`Lister`] asks for.
 
-use eggs_client::{Entry, InodeId, ListOptions, Metadata};
+use std::collections::BTreeMap;
+
+use eggs_client::{Entry, InodeId, ListOptions, Metadata, Time};
 use eggs_s3_core::key;
 use eggs_s3_core::list::{Item, Lister, Node, Page, Query, Read, Shown};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
+use super::modified::dated;
 use super::{Bucket, shown};
 use crate::error::{InS3 as _, if_found};
 
@@ -21,6 +25,9 @@ fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata> {
     }
 }
 
+/// Since when the directories that a list has met have their paths.
+type NamedAt = Mutex<BTreeMap<InodeId, Time>>;
+
 impl Bucket {
     /// One page, and whether there is more.
     pub async fn list(&self, query: Query) -> S3Result<(Vec<Item<Metadata>>, bool)> {
@@ -29,22 +36,42 @@ impl Bucket {
             Err(_) => self.reach(&[], false).await.map(|_| None)?,
         };
         let descends = query.delimiter != "/";
+        let has_prefixes = !query.delimiter.is_empty();
         let first = top.as_ref().map(|top| top.inode.0);
+        let named_at = NamedAt::new(top.iter().map(|top| (top.inode, top.named_at)).collect());
         let mut lister = Lister::new(query, top.map_or(Node::Other, |top| node(top.inode, top.metadata)));
         loop {
             let reads = lister.reads();
             if reads.is_empty() {
                 return Ok(lister.finish());
             }
-            let pages = reads.iter().map(async |read| match self.read(read, descends).await {
+            let pages = reads.iter().map(async |read| match self.read(read, descends, &named_at).await {
                 Err(error) if Some(read.directory) != first && self.has_left(&error) => {
                     Ok(Page { entries: Vec::new(), has_more: false })
                 }
+                Ok(page) if has_prefixes => Ok(self.without_empty_prefixes(page).await),
                 page => page,
             });
             let pages = try_join_all(pages).await?;
             reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
         }
+    }
+
+    async fn without_empty_prefixes(&self, mut page: Page<Metadata>) -> Page<Metadata> {
+        let directories = page.entries.iter().filter_map(|(name, node)| match node {
+            Node::Directory(inode, Shown::Never | Shown::WhileEmpty(_)) => {
+                key::of_name(name, false).map(|_| InodeId(*inode))
+            }
+            _ => None,
+        });
+        let directories = directories.collect();
+        let empty = self.without_keys(directories).await;
+        for (_, node) in &mut page.entries {
+            if matches!(node, Node::Directory(inode, _) if empty.contains(&InodeId(*inode))) {
+                *node = Node::Other;
+            }
+        }
+        page
     }
 
     /// A snapshot may have entries that were moved out of the caller's area before it became one. Such a file
@@ -54,21 +81,37 @@ impl Bucket {
     }
 
     /// Only a list that `descends` needs the attributes of directories.
-    async fn read(&self, read: &Read, descends: bool) -> S3Result<Page<Metadata>> {
-        let directory = self.caller.client.names_in(InodeId(read.directory), "a directory").s3()?.at(self.at);
+    async fn read(&self, read: &Read, descends: bool, named_at: &NamedAt) -> S3Result<Page<Metadata>> {
+        let above = named_at.lock().get(&InodeId(read.directory)).copied().unwrap_or(Time::ZERO);
+        let dated_node = |name: &[u8], inode: InodeId, metadata: Option<Metadata>, created_at: Time| {
+            let since = if key::is_beside(name) { above } else { created_at.max(above) };
+            if inode.is_directory() {
+                named_at.lock().insert(inode, since);
+            }
+            node(inode, metadata.map(|found| dated(found, since)))
+        };
+        let present = self.caller.client.names_in(InodeId(read.directory), "a directory").s3()?;
+        let directory = present.at(self.at);
         let prefix = read.prefix.clone();
         let after = read.after.clone();
         let listing = directory.list(ListOptions {
             prefix,
             after,
             attributes: true,
-            page: read.limit as u32,
+            page: read.limit as u32 + 1,
             ..Default::default()
         });
         let mut listing = if descends { listing } else { listing.without_asking_others() };
         let earlier = try_join_all(read.earlier.iter().map(|name| async {
             let found = if_found(directory.lookup(&name[..]).await)?;
-            S3Result::<_>::Ok(found.map(|found| (name.clone(), node(found.inode, Some(found.metadata)))))
+            if let Some(found) = &found
+                && self.is_placeholder(&present, name, &found.metadata).await?
+            {
+                return Ok(None);
+            }
+            S3Result::<_>::Ok(found.map(|found| {
+                (name.clone(), dated_node(name, found.inode, Some(found.metadata), found.created_at))
+            }))
         }));
         let (earlier, listed) = tokio::join!(earlier, listing.next_page());
         let listed = if_found(listed)?.flatten();
@@ -77,6 +120,10 @@ impl Bucket {
             listing.check_whole().s3()?;
         }
         let mut listed = listed.unwrap_or_default();
+        // A page must not end between the two names of an object, which may move back to the first.
+        if has_more && listed.len() > 1 {
+            listed.pop_if(|last| !key::is_beside(&last.name));
+        }
         let then = &self.caller.client.at(self.at);
         let far = listed.iter_mut().filter(|entry| entry.metadata.is_none() && entry.target.is_file());
         let stats = Vec::from_iter(far.map(|entry| async move {
@@ -86,8 +133,13 @@ impl Bucket {
             }
         }));
         stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect::<()>().await?;
-        let listed =
-            listed.into_iter().map(|Entry { name, target, metadata, .. }| (name, node(target, metadata)));
+        for entry in listed.iter_mut().filter(|entry| listing.is_placeholder(entry.target)) {
+            entry.metadata = None;
+        }
+        let listed = listed.into_iter().map(|Entry { name, target, metadata, created_at, .. }| {
+            let node = dated_node(&name, target, metadata, created_at);
+            (name, node)
+        });
         Ok(Page { entries: earlier?.into_iter().flatten().chain(listed).collect(), has_more })
     }
 }

@@ -1,13 +1,13 @@
 //! Gives a file its key, in one step and only if the conditions of the request hold then (S3-2).
 
 use bytes::Bytes;
-use eggs_client::{Directory, FileWriter, InodeId, Replace};
+use eggs_client::{Directory, FileWriter, InodeId, Metadata, Replace};
 use eggs_s3_core::conditions::Conditions;
-use eggs_s3_core::key::{self, Key};
-use futures_util::future::OptionFuture;
+use eggs_s3_core::key::Key;
 use s3s::{S3Result, s3_error};
 
-use super::{Bucket, Found, TRIES_MAX};
+use super::second_name::{self, Destination};
+use super::{Bucket, Found, Prune, TRIES_MAX};
 use crate::error::{InS3 as _, failed, is_race};
 
 /// Where a new object goes.
@@ -20,12 +20,14 @@ pub struct Place {
     replace: Replace,
     /// What the name must lead to; null: anything.
     expected: InodeId,
+    /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must be looked up.
+    inherits_from: Option<Metadata>,
 }
 
 impl Bucket {
     /// Checks the conditions as they are now. Missing directories are made only if `makes`.
     pub async fn place(&self, key: &Key, conditions: &Conditions<'_>, makes: bool) -> S3Result<Place> {
-        let Some(mut name) = key.file.clone() else {
+        let Some(name) = key.file.clone() else {
             return Err(s3_error!(
                 InvalidArgument,
                 "a key that ends with a slash is a directory, and has no contents"
@@ -42,34 +44,34 @@ impl Bucket {
                     name,
                     replace,
                     expected: object.metadata.inode,
+                    inherits_from: Some(object.metadata),
                 });
             }
             replace = Replace::Refuse;
         }
-        let reach = async |name: Bytes| self.reach(&[&key.directories[..], &[name]].concat(), false).await;
-        let beside = key::beside(&name);
-        let (first, second) =
-            tokio::join!(reach(name.clone()), OptionFuture::from(beside.clone().map(reach)));
-        let mut reached = first?;
-        // An object keeps its second name when the directory goes. Otherwise its old version would stay
-        // there.
-        let has_second = reached.inode.is_directory()
-            && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == key.directories.len());
-        if reached.depth > key.directories.len() || has_second {
-            let too_long = || s3_error!(KeyTooLongError, "a directory has this name");
-            name = beside.ok_or_else(too_long)?;
-            reached = second.ok_or_else(too_long)??;
-        }
+        let Destination { name, reached, moving } = self.destination(&key.directories, name).await?;
+        let expected = moving.filter(|_| replace == Replace::File).unwrap_or(InodeId::NULL);
         let mut directory = reached.directory;
         let is_complete = reached.depth == key.directories.len();
+        let inherits_from = reached
+            .metadata
+            .clone()
+            .filter(|found| found.inode == directory.inode() || (is_complete && found.is_file()));
+        // The program in the mount was first, and may rely on `O_EXCL`.
+        if let Some(file) = reached.metadata.filter(|_| is_complete && replace == Replace::Refuse)
+            && self.is_placeholder(&directory, &name, &file).await?
+        {
+            return Err(s3_error!(ConditionalRequestConflict, "a mount is writing a file with this key"));
+        }
         if makes && !is_complete {
             directory = self.make_directories(&key.directories, None).await?;
         }
-        Ok(Place { directory, is_complete: is_complete || makes, name, replace, expected: InodeId::NULL })
+        Ok(Place { directory, is_complete: is_complete || makes, name, replace, expected, inherits_from })
     }
 
     pub async fn writer(&self, place: &Place, size: u64) -> S3Result<FileWriter> {
-        let mut writer = self.make(&place.directory, &place.name).size_hint(size).writer().await.s3()?;
+        let new = self.make_inheriting(&place.directory, &place.name, place.inherits_from.clone());
+        let mut writer = new.size_hint(size).writer().await.s3()?;
         writer.may_move();
         Ok(writer)
     }
@@ -84,7 +86,7 @@ impl Bucket {
     ) -> S3Result<()> {
         let published = async { self.link(key, conditions, place, &mut written?).await }.await;
         if published.is_err() {
-            self.prune(&key.directories).await;
+            self.prune(&key.directories, Prune::Implied).await;
         }
         published
     }
@@ -109,7 +111,13 @@ impl Bucket {
                 }
             }
             match writer.publish_as(place.replace, place.expected).await {
-                Ok(_) => return Ok(()),
+                Ok(_) => {
+                    // The directory with the first name may be gone. The object is published, whatever happens here.
+                    if let Some(first) = key.file.as_ref().filter(|first| **first != place.name) {
+                        let _ = second_name::settle(&place.directory, first).await;
+                    }
+                    return Ok(());
+                }
                 Err(error) if is_race(&error) && !writer.has_failed() => place.is_complete = false,
                 Err(error) => return Err(failed(error)),
             }

@@ -4,19 +4,20 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_client::{Directory, ListOptions, Refusal, Time};
+use eggs_proto::settings::Setting;
 use eggs_s3_core::key::{self, UPLOADS};
 use eggs_s3_core::list::Shown;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, page_size, uploads};
+use super::{Call, FIRST_REGION, page_size, uploads};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
-/// In this region of S3, buckets have no location, and can be created again.
-const FIRST_REGION: &str = "us-east-1";
 /// Buckets in a page, as in S3.
 const BUCKETS_MAX: usize = 10_000;
+/// Mostly the first entry shows that a bucket is not empty.
+const LEFTOVERS_PAGE: u32 = 16;
 
 pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBucketsOutput> {
     let count_max = page_size(input.max_buckets, BUCKETS_MAX)?.max(1);
@@ -84,7 +85,7 @@ pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<Creat
             "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"
         ));
     }
-    match bucket.make(&call.caller.root, &bucket.name).directory().await {
+    match bucket.make_inheriting(&call.caller.root, &bucket.name, None).directory().await {
         Ok(_) => Ok(made),
         // Programs make sure that a bucket exists by creating it, also those that may only write in it.
         Err(_) if bucket.reach(&[], false).await.is_ok() => match &*call.region {
@@ -117,12 +118,32 @@ pub async fn versioning(
 
 pub async fn delete(call: &mut Call, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    Box::pin(clear(bucket.reach(&[], false).await?.directory)).await?;
+    Box::pin(clear(call, bucket.reach(&[], false).await?.directory)).await?;
     remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
 }
 
 fn not_empty() -> S3Error {
-    s3_error!(BucketNotEmpty, "the bucket has objects, or files that are not objects, such as links")
+    s3_error!(
+        BucketNotEmpty,
+        "the bucket has objects, or files that are not objects, such as links and files that a mount has not finished"
+    )
+}
+
+/// Refuses to leave a setting without its directory. The servers decide who may end a quota or a retention.
+async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Result<()> {
+    let mut settings = call.caller.client.settings_of(directory.inode()).await.s3()?;
+    settings.retain(|setting| match setting {
+        Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Mount => true,
+        Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Keys => false,
+    });
+    if settings.is_empty() {
+        return Ok(());
+    }
+    let names = Vec::from_iter(settings.iter().map(|setting| setting.name())).join(", ");
+    Err(s3_error!(
+        BucketNotEmpty,
+        "the bucket or a directory in it has settings ({names}): remove it with eggsctl"
+    ))
 }
 
 async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
@@ -132,35 +153,44 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
     }
 }
 
-/// Removes the implied directories that a killed gateway has left, and at last the uploads. Stops at anything
-/// else.
-async fn clear(top: Directory) -> S3Result<()> {
-    // From the top down to the directory that is being emptied, each with its name.
-    let mut path = vec![(top, Bytes::new())];
-    while let Some((directory, _)) = path.last() {
-        if let Some(below) = first_implied(directory).await? {
-            path.push(below);
-        } else if let Some(((_, name), (parent, _))) = path.pop().zip(path.last()) {
-            remove(parent, &name).await?;
+/// Removes the directories that are no objects, and the uploads. A bucket that has anything else is left as it is.
+async fn clear(call: &Call, top: Directory) -> S3Result<()> {
+    for (parent, name) in leftovers(call, top).await? {
+        if name == UPLOADS
+            && let Some(uploads) = if_found(parent.directory(UPLOADS).await)?
+        {
+            uploads::end_while(&uploads, |_| true).await?;
         }
+        remove(&parent, &name).await?;
     }
     Ok(())
 }
 
-/// `None`: the directory is empty, now that its uploads are ended.
-async fn first_implied(directory: &Directory) -> S3Result<Option<(Directory, Bytes)>> {
-    let mut listing = directory.list(ListOptions { attributes: true, page: 2, ..Default::default() });
-    let mut uploads = None;
-    while let Some(entry) = listing.next().await.s3()? {
+/// The directories of a bucket without objects, each as its parent and its name, children first.
+async fn leftovers(call: &Call, top: Directory) -> S3Result<Vec<(Directory, Bytes)>> {
+    let options = || ListOptions { attributes: true, page: LEFTOVERS_PAGE, ..Default::default() };
+    let mut found = Vec::new();
+    // From the top down to the directory that is being searched.
+    let mut path = vec![(top.list(options()), top)];
+    while let Some((listing, directory)) = path.last_mut() {
+        let Some(entry) = listing.next().await.s3()? else {
+            check_nothing_depends_on(call, directory).await?;
+            path.pop();
+            continue;
+        };
         let metadata = entry.metadata.filter(eggs_client::Metadata::is_directory).ok_or_else(not_empty)?;
+        found.push((directory.clone(), entry.name.clone()));
+        if entry.name == UPLOADS {
+            continue;
+        }
         let below = directory.below(metadata.inode).await.s3()?;
         match shown(metadata) {
-            _ if entry.name == UPLOADS => uploads = Some(below),
-            Shown::Never => return Ok(Some((below, entry.name))),
+            Shown::Never => {}
+            Shown::WhileEmpty(_) if below.list(options()).next().await.s3()?.is_some() => {}
             _ => return Err(not_empty()),
         }
+        path.push((below.list(options()), below));
     }
-    let Some(uploads) = uploads else { return Ok(None) };
-    uploads::end_while(&uploads, |_| true).await?;
-    remove(directory, UPLOADS.as_bytes()).await.map(|()| None)
+    found.reverse();
+    Ok(found)
 }

@@ -10,12 +10,13 @@ use eggs_client::{FileReader, FileWriter, InodeId, PieceLimits, Replace};
 use eggs_proto::limits::LENDERS_MAX;
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
-use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, USER};
+use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, is_metadata};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, copy, list};
+use super::{Call, copy, list, room};
 use crate::bucket::{Bucket, Object};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{self, Claims, with_sum};
@@ -39,7 +40,7 @@ pub async fn complete(
     let key = Key::parse(&input.key).s3()?;
     let found = bucket.find(&key, false).await.ok().flatten();
     let done = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id));
-    done.map(|done| output(&input, &done.object.record)).ok_or(error)
+    done.map(|done| output(call, &input, &done.object.record)).ok_or(error)
 }
 
 async fn complete_once(
@@ -50,11 +51,12 @@ async fn complete_once(
     let key = Key::parse(&input.key).s3()?;
     let (upload, found) =
         tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
+    let replaced_bytes = found.as_ref().map_or(0, |found| found.object.metadata.size);
     if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
         if let Some(upload) = upload {
             upload.end(&bucket).await?;
         }
-        return Ok(output(input, &done.object.record));
+        return Ok(output(call, input, &done.object.record));
     }
     let upload = upload.ok_or_else(no_upload)?;
     let parts = chosen(
@@ -63,8 +65,9 @@ async fn complete_once(
     )
     .await?;
     let record = describe(call, input, &upload, &parts)?;
+    room::check_object(&upload, record.of.0.saturating_sub(replaced_bytes)).await?;
     let ranges = open(call, &parts).await?;
-    let answer = output(input, &record);
+    let answer = output(call, input, &record);
     let place = bucket.place(&key, &call.conditions(""), false).await?;
     let largest = ranges.iter().map(|(reader, _)| reader).max_by_key(|reader| reader.size());
     let borrows = copy::borrows(&place.directory, largest).await?;
@@ -85,7 +88,7 @@ async fn complete_once(
             if writer.sum().await.s3()? != record.of {
                 return Err(s3_error!(InvalidPart, "the parts do not have the bytes that their records say"));
             }
-            let is_given = |name: &[u8]| name.starts_with(USER.as_bytes()) || name == TAGS.as_bytes();
+            let is_given = |name: &[u8]| is_metadata(name) || name == TAGS.as_bytes();
             let given = upload.object.metadata.xattrs.iter().filter(|(name, _)| is_given(name)).cloned();
             writer.add_xattrs(given.chain([record.to_xattr()]).collect());
             Ok(writer)
@@ -101,13 +104,27 @@ async fn complete_once(
     }
 }
 
-fn output(input: &CompleteMultipartUploadInput, record: &Record) -> CompleteMultipartUploadOutput {
+/// The URL of an object, as the client has reached the gateway.
+fn location(call: &Call, bucket: &str, key: &str) -> String {
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    let is_encrypted = call.has_tls || call.header("x-forwarded-proto") == Some("https");
+    let scheme = if is_encrypted { "https" } else { "http" };
+    let origin = call.header("host").map(|host| format!("{scheme}://{host}")).unwrap_or_default();
+    format!("{origin}/{bucket}/{}", utf8_percent_encode(key, ESCAPED))
+}
+
+fn output(
+    call: &Call,
+    input: &CompleteMultipartUploadInput,
+    record: &Record,
+) -> CompleteMultipartUploadOutput {
     let key = list::shown(&Default::default(), &input.key);
     with_sum!(
         record.sum.as_ref(),
         CompleteMultipartUploadOutput {
             bucket: Some(input.bucket.clone()),
-            location: Some(format!("/{}/{key}", input.bucket)),
+            location: Some(location(call, &input.bucket, &input.key)),
             key: Some(key),
             e_tag: Some(ETag::Strong(record.etag.clone())),
             checksum_type: record.sum.as_ref().map(|sum| ChecksumType::from_static(sum.kind())),
@@ -270,8 +287,7 @@ async fn grouped(bucket: &Bucket, upload: &Upload, ranges: Ranges) -> S3Result<R
     for (number, group) in ranges.chunks(GROUP_MAX).enumerate() {
         let name = format!("group-{number}");
         let mut writer =
-            compose(bucket.make(&upload.directory, name.as_bytes()).writer().await.s3()?, upload, group)
-                .await?;
+            compose(bucket.make_part(&upload.directory, &name).writer().await.s3()?, upload, group).await?;
         let published =
             if_found(writer.publish_as(Replace::File, InodeId::NULL).await)?.ok_or_else(no_upload)?;
         groups.push((writer.reader(&published).await.s3()?, 0..published.size));

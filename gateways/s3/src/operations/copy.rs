@@ -7,22 +7,22 @@ use std::time::SystemTime;
 use eggs_client::{Directory, FileReader, PieceLimits};
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
-use eggs_s3_core::record::{self, Algorithm, Record, Sum, TAGS, USER};
+use eggs_s3_core::record::{self, Algorithm, Record, TAGS};
 use eggs_transfer::{Reserved, download};
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, put, tags};
+use super::{Call, put, room, tags};
 use crate::bucket::{Found, seconds};
 use crate::error::InS3 as _;
-use crate::sums::{self, Claims, Hasher, with_sum};
+use crate::sums::{self, Claims, Hasher, Sums, with_sum};
 
 /// What a writer reads at once when it copies, with the rest of its cells.
 const READ_BYTES: u64 = 16 << 20;
 
 fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
-    call.source_bucket.as_ref().map_or(named, |real| &real.0)
+    call.source_bucket.as_deref().unwrap_or(named)
 }
 
 /// The source, if the conditions about it hold.
@@ -65,22 +65,22 @@ pub(super) async fn reserve(
 }
 
 /// Reads a range for a checksum that the cluster does not keep.
-async fn read_sum(
+pub(super) async fn read_sums(
     call: &Call,
     source: Option<&FileReader>,
     range: Range<u64>,
-    algorithm: Algorithm,
-) -> S3Result<Option<Sum>> {
+    algorithm: Option<Algorithm>,
+) -> S3Result<Sums> {
     let memory = download::memory(range.end - range.start, READ_BYTES / 2, 0);
     let _reserved = call.budget.reserve(memory).await.s3()?;
-    let mut hasher = Hasher::new(Some(algorithm));
+    let mut hasher = Hasher::new(algorithm);
     if let Some(mut stream) = source.map(|source| source.stream_part(range)) {
         stream.set_read_ahead(READ_BYTES / 2);
         while let Some(bytes) = stream.next().await.s3()? {
             hasher.update(&bytes);
         }
     }
-    Ok(hasher.finish().sum)
+    Ok(hasher.finish())
 }
 
 fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
@@ -98,11 +98,10 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     let size = object.metadata.size;
     let conditions = call.conditions("");
     let mut record = Record { upload: None, ..object.record.clone() };
-    let kept = |is_kept: fn(&[u8]) -> bool| {
-        object.metadata.xattrs.iter().filter(move |(name, _)| is_kept(name)).cloned()
-    };
+    let kept =
+        |is_kept: fn(&[u8]) -> bool| object.xattrs().into_iter().filter(move |(name, _)| is_kept(name));
     let has_new_metadata = replaces(call, "x-amz-metadata-directive")?;
-    let mut xattrs = Vec::from_iter(kept(|name| name.starts_with(USER.as_bytes())));
+    let mut xattrs = Vec::from_iter(kept(record::is_metadata));
     if has_new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
         xattrs = record::user_xattrs(input.metadata.unwrap_or_default()).s3()?;
@@ -113,7 +112,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     }
     let algorithm = Claims::of(&call.headers)?.algorithm;
     if let Some(algorithm) = algorithm.filter(|algorithm| *algorithm != object.sum().0) {
-        record.sum = read_sum(call, reader.as_ref(), 0..size, algorithm).await?;
+        record.sum = read_sums(call, reader.as_ref(), 0..size, Some(algorithm)).await?.sum;
         record.part_sums = Vec::new();
     }
     xattrs.push(record.to_xattr());
@@ -172,19 +171,14 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     let upload = upload.ok_or_else(no_upload)?;
     let Found { object, reader, .. } = source;
     let range = parts::copied_range(input.copy_source_range.as_deref(), object.metadata.size).s3()?;
-    let algorithm = upload.object.record.sum.map(|sum| sum.0);
+    let algorithm = upload.object.record.sum.as_ref().map(|sum| sum.0);
     let mut sum = match algorithm.filter(|algorithm| *algorithm != Algorithm::Crc32) {
-        Some(algorithm) => read_sum(call, reader.as_ref(), range.clone(), algorithm).await?,
+        Some(algorithm) => read_sums(call, reader.as_ref(), range.clone(), Some(algorithm)).await?.sum,
         None => None,
     };
     let borrows = borrows(&upload.directory, reader.as_ref()).await?;
     let (_reserved, span_limit) = reserve(call, &upload.directory, borrows, range.end - range.start).await?;
-    let mut writer = bucket
-        .make(&upload.directory, name.as_bytes())
-        .size_hint(range.end - range.start)
-        .writer()
-        .await
-        .s3()?;
+    let mut writer = room::begin_part(&bucket, &upload, &name, range.end - range.start).await?;
     writer.limit_spans(span_limit);
     // A part does not last, so it may keep a source of any size.
     writer.borrow_within(PieceLimits {

@@ -12,8 +12,8 @@ use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::{Call, list};
-use crate::bucket::{Bucket, Found, Object, TRIES_MAX};
-use crate::error::{InS3 as _, is_race};
+use crate::bucket::{Bucket, Found, Object, Prune, TRIES_MAX, second_name};
+use crate::error::unless_race;
 
 /// Directories in which one request deletes at the same time.
 const IN_FLIGHT: usize = 16;
@@ -130,30 +130,15 @@ async fn delete(bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<()> {
         }
         let Some(name) = name else { return bucket.delete_directory(&key.directories).await };
         // An older object under the second name would show again.
-        if let Some(beside) = key::beside(&name).filter(|_| Some(&name) == key.file.as_ref())
-            && let Ok(older) = directory.lookup(&beside).await
-            && older.inode != object.metadata.inode
-        {
-            // It is newer if the object has lost the first name meanwhile.
-            if !directory.lookup(&name).await.is_ok_and(|first| first.inode == object.metadata.inode) {
-                continue;
-            }
-            unless_race(directory.unlink_expected(beside, older.inode).await)?;
+        if Some(&name) == key.file.as_ref() {
+            second_name::settle(&directory, &name).await?;
         }
         if unless_race(directory.unlink_expected(name, object.metadata.inode).await)? {
-            bucket.prune_from(&directory, &key.directories).await;
+            bucket.prune_from(&directory, &key.directories, Prune::Emptied).await;
             return Ok(());
         }
     }
     Err(s3_error!(SlowDown, "other clients keep changing this key"))
-}
-
-/// Whether the name was removed. It is no error if it is missing, or leads to something else.
-fn unless_race(unlinked: eggs_client::Result<()>) -> S3Result<bool> {
-    match unlinked {
-        Err(error) if is_race(&error) => Ok(false),
-        unlinked => unlinked.map(|()| true).s3(),
-    }
 }
 
 /// Removes both names of each of these objects.
@@ -164,7 +149,9 @@ async fn files(bucket: &Bucket, path: &[Bytes], names: &[Bytes]) -> S3Result<Vec
     // Where there is no second name, the first stands for it.
     let both =
         names.iter().flat_map(|name| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);
-    let mut unlinked = reached.directory.unlink_many(both.collect()).await.into_iter().map(unless_race);
-    bucket.prune_from(&reached.directory, path).await;
+    let unlinked = reached.directory.unlink_published(both.collect()).await;
+    let which = if unlinked.iter().any(Result::is_ok) { Prune::Emptied } else { Prune::Implied };
+    bucket.prune_from(&reached.directory, path, which).await;
+    let mut unlinked = unlinked.into_iter().map(unless_race);
     Ok(std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(drop))).collect())
 }

@@ -6,27 +6,44 @@ use eggs_client::FileReader;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::list::ITEMS_MAX;
 use eggs_s3_core::record::{self, HEADERS, Sum};
-use eggs_transfer::download;
+use eggs_transfer::{download, media_type, range_of};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use http::header::{CONTENT_RANGE, CONTENT_TYPE};
+use http::header::{CONTENT_RANGE, CONTENT_TYPE, IF_MODIFIED_SINCE, RANGE};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use s3s::dto::{self, *};
+use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, page_size};
-use crate::bucket::{Object, seconds};
+use super::{Call, md5_note, page_size};
+use crate::bucket::{Found, Object, seconds};
 use crate::error::InS3 as _;
 use crate::sums::with_sum;
 
 pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOutput> {
-    let found = call.bucket(&input.bucket).await?.get(&input.key, true).await?;
-    let (range, metadata) = describe(call, &found.object, input.range, input.part_number)?;
+    let found = find(call, &input.bucket, &input.key, true).await?;
+    let (range, metadata) = describe(call, &input.key, &found.object, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
         Some(reader) => Some(contents(call, reader, range).await?.into()),
         None => None,
     };
     Ok(GetObjectOutput { body, metadata, ..Default::default() })
+}
+
+/// Finds an object. If the request knows it only by a date that other contents have had too, it gets the whole object.
+async fn find(call: &mut Call, bucket: &str, key: &str, opens: bool) -> S3Result<Found> {
+    let bucket = call.bucket(bucket).await?;
+    let found = bucket.get(key, opens).await?;
+    let conditions = call.conditions("");
+    let cached = conditions.if_modified_since.filter(|_| conditions.if_none_match.is_none());
+    let resumed = call.header("if-range").and_then(|date| httpdate::parse_http_date(date).ok()).map(seconds);
+    for (date, header) in [(cached, IF_MODIFIED_SINCE), (resumed, RANGE)] {
+        if let Some(date) = date
+            && bucket.is_ambiguous(key, &found, date).await?
+        {
+            call.headers.remove(header);
+        }
+    }
+    Ok(found)
 }
 
 /// The body that has a range of a file. It is cut off when the access key is removed.
@@ -52,8 +69,9 @@ async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Resul
 }
 
 pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
-    let found = call.bucket(&input.bucket).await?.get(&input.key, false).await?;
-    let (_, metadata) = describe(call, &found.object, input.range, input.part_number)?;
+    let found = find(call, &input.bucket, &input.key, false).await?;
+    let (_, mut metadata) = describe(call, &input.key, &found.object, input.part_number)?;
+    md5_note::add(call, &found.object, metadata.get_or_insert_default()).await?;
     Ok(HeadObjectOutput { metadata, ..Default::default() })
 }
 
@@ -61,35 +79,33 @@ pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjec
 /// metadata.
 fn describe(
     call: &mut Call,
+    key: &str,
     object: &Object,
-    range: Option<dto::Range>,
     part: Option<i32>,
 ) -> S3Result<(Range<u64>, Option<Metadata>)> {
     let record = &object.record;
     let modified = httpdate::fmt_http_date(object.modified());
     call.set_header("etag", &format!("\"{}\"", record.etag));
     call.set_header("last-modified", &modified);
-    stored_headers(call, object)?;
+    stored_headers(call, key, object)?;
     if !call.conditions("").is_modified(&record.etag, seconds(object.modified())).s3()? {
         let mut error = s3_error!(NotModified);
         error.set_headers(std::mem::take(&mut call.response_headers));
         return Err(error);
     }
-    let range = range
-        .filter(|_| call.header("if-range").is_none_or(|seen| seen == modified || lists(seen, &record.etag)));
     let size = record.of.0;
+    let range = call
+        .header("range")
+        .and_then(|range| range_of(range, size))
+        .filter(|_| call.header("if-range").is_none_or(|seen| seen == modified || lists(seen, &record.etag)));
     let mut sum = Some(object.sum());
     let kind = object.sum().kind();
     let range = match (range, part) {
         (Some(_), Some(_)) => {
             return Err(s3_error!(InvalidRequest, "a request has either Range or partNumber"));
         }
+        (Some(range), None) if range.is_empty() => return Err(unsatisfiable(size)),
         (Some(range), None) => {
-            let range = range
-                .check(size)
-                .ok()
-                .filter(|range| !range.is_empty())
-                .ok_or_else(|| unsatisfiable(size))?;
             sum = None;
             Some(range)
         }
@@ -113,7 +129,7 @@ fn describe(
         call.set_header("x-amz-checksum-type", kind);
     }
     let range = range.unwrap_or(0..size);
-    let (metadata, missing) = record::metadata(&object.metadata.xattrs);
+    let (metadata, missing) = record::metadata(&object.xattrs());
     call.set_header("accept-ranges", "bytes");
     call.set_header("content-length", &(range.end - range.start).to_string());
     for (name, count) in [
@@ -128,9 +144,9 @@ fn describe(
 }
 
 /// Answers the headers that the object keeps, or those that the parameters `response-*` put in their place.
-fn stored_headers(call: &mut Call, object: &Object) -> S3Result<()> {
+fn stored_headers(call: &mut Call, key: &str, object: &Object) -> S3Result<()> {
     let query = call.query.clone();
-    call.set_header("content-type", "application/octet-stream");
+    call.set_header("content-type", media_type::of(key.as_bytes(), &object.record));
     for name in HEADERS {
         let asked = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
         // Otherwise a link could make any public object a web page.

@@ -10,11 +10,11 @@ use eggs_s3_core::record::{self, Record, Sum, Xattrs};
 use eggs_transfer::Reserved;
 use futures_util::StreamExt as _;
 use s3s::dto::*;
-use s3s::{S3Error, S3Result, StdError, TrailingHeaders, s3_error};
+use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, tags};
-use crate::error::{InS3 as _, if_found, with_code};
+use super::{Call, room, tags};
+use crate::error::{InS3 as _, damaged, if_found};
 use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
@@ -95,7 +95,7 @@ pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPar
         return Err(s3_error!(InvalidRequest, "the parts of this upload have {}", algorithm.header()));
     }
     let (_reserved, span_limit) = reserve(call, &upload.directory, size).await?;
-    let mut writer = bucket.make(&upload.directory, name.as_bytes()).size_hint(size).writer().await.s3()?;
+    let mut writer = room::begin_part(&bucket, &upload, &name, size).await?;
     writer.limit_spans(span_limit);
     let sums = receive(call, input.body, &claims, Some(&mut writer)).await?;
     let record =
@@ -190,18 +190,4 @@ impl Hashing {
 fn hash(mut hasher: Box<Hasher>, batch: &[Bytes]) -> Box<Hasher> {
     batch.iter().for_each(|bytes| hasher.update(bytes));
     hasher
-}
-
-/// `s3s` keeps the types of these errors to itself.
-fn damaged(error: StdError) -> S3Error {
-    match error.to_string() {
-        text if text.contains("Sha256Mismatch") => with_code(
-            "XAmzContentSHA256Mismatch",
-            "the body does not have its x-amz-content-sha256".to_owned(),
-        ),
-        text if text.contains("SignatureMismatch") => {
-            s3_error!(SignatureDoesNotMatch, "a chunk has a wrong signature")
-        }
-        _ => s3_error!(IncompleteBody, "the body is cut, or not in aws-chunked"),
-    }
 }

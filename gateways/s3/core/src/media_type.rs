@@ -1,0 +1,129 @@
+//! The `Content-Type` of a file: the one that was stored with it, or else that of its extension.
+//!
+//! The table is built in, so that all gateways agree, whatever their machines have installed.
+
+use crate::record::Record;
+
+/// The type of a file about which nothing is known.
+pub const UNKNOWN: &str = "application/octet-stream";
+
+/// Types with their extensions. `ts` is missing, because it means both TypeScript and video.
+const TYPES: &[(&str, &[&str])] = &[
+    ("application/epub+zip", &["epub"]),
+    ("application/gzip", &["gz", "tgz"]),
+    ("application/json", &["json", "map", "ipynb"]),
+    ("application/manifest+json", &["webmanifest"]),
+    ("application/pdf", &["pdf"]),
+    ("application/sql", &["sql"]),
+    ("application/toml", &["toml"]),
+    ("application/vnd.apache.parquet", &["parquet"]),
+    ("application/vnd.apple.mpegurl", &["m3u8"]),
+    ("application/vnd.openxmlformats-officedocument.presentationml.presentation", &["pptx"]),
+    ("application/vnd.openxmlformats-officedocument.spreadsheetml.sheet", &["xlsx"]),
+    ("application/vnd.openxmlformats-officedocument.wordprocessingml.document", &["docx"]),
+    ("application/wasm", &["wasm"]),
+    ("application/x-bzip2", &["bz2"]),
+    ("application/x-ndjson", &["jsonl", "ndjson"]),
+    ("application/x-tar", &["tar"]),
+    ("application/x-xz", &["xz"]),
+    ("application/xhtml+xml", &["xhtml"]),
+    ("application/xml", &["xml"]),
+    ("application/yaml", &["yaml", "yml"]),
+    ("application/zip", &["zip"]),
+    ("application/zstd", &["zst"]),
+    ("audio/flac", &["flac"]),
+    ("audio/mp4", &["m4a"]),
+    ("audio/mpeg", &["mp3"]),
+    ("audio/ogg", &["oga", "ogg", "opus"]),
+    ("audio/wav", &["wav"]),
+    ("font/otf", &["otf"]),
+    ("font/ttf", &["ttf"]),
+    ("font/woff", &["woff"]),
+    ("font/woff2", &["woff2"]),
+    ("image/avif", &["avif"]),
+    ("image/bmp", &["bmp"]),
+    ("image/gif", &["gif"]),
+    ("image/heic", &["heic"]),
+    ("image/jpeg", &["jpeg", "jpg"]),
+    ("image/png", &["png"]),
+    ("image/svg+xml", &["svg"]),
+    ("image/tiff", &["tif", "tiff"]),
+    ("image/vnd.microsoft.icon", &["ico"]),
+    ("image/webp", &["webp"]),
+    ("text/calendar", &["ics"]),
+    ("text/css", &["css"]),
+    ("text/csv", &["csv"]),
+    ("text/html", &["htm", "html"]),
+    ("text/javascript", &["cjs", "js", "mjs"]),
+    ("text/markdown", &["md"]),
+    ("text/plain", &["cfg", "conf", "diff", "ini", "log", "patch", "rst", "tex", "txt"]),
+    ("text/plain", &["c", "cc", "cpp", "go", "h", "java", "proto", "py", "r", "rs", "sh"]),
+    ("text/tab-separated-values", &["tsv"]),
+    ("text/vtt", &["vtt"]),
+    ("video/mp4", &["m4v", "mp4"]),
+    ("video/mpeg", &["mpeg", "mpg"]),
+    ("video/quicktime", &["mov"]),
+    ("video/webm", &["webm"]),
+    ("video/x-matroska", &["mkv"]),
+];
+
+/// The type that the extension of a name or path stands for.
+pub fn of_name(name: &[u8]) -> &'static str {
+    let Some(dot) = name.iter().rposition(|&byte| byte == b'.') else { return UNKNOWN };
+    let is_it = |extension: &&str| name[dot + 1..].eq_ignore_ascii_case(extension.as_bytes());
+    TYPES.iter().find(|(_, extensions)| extensions.iter().any(is_it)).map_or(UNKNOWN, |(known, _)| known)
+}
+
+/// Whether a type of [`of_name`] is text.
+pub fn is_text(media_type: &str) -> bool {
+    media_type.starts_with("text/")
+        || ["json", "sql", "toml", "xml", "yaml"].iter().any(|syntax| media_type.ends_with(syntax))
+}
+
+/// The type of the file with this name and record.
+pub fn of<'a>(name: &[u8], record: &'a Record) -> &'a str {
+    record.headers.get("content-type").map_or_else(|| of_name(name), String::as_str)
+}
+
+/// The type for a port that also has an API: [`UNKNOWN`] in place of one that a browser could load as a page, a
+/// script or a style of that origin (DB-4).
+pub fn passive(media_type: &str) -> &str {
+    // Of a list of types, browsers take the last one.
+    let is_one = media_type.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b',');
+    let essence = media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let is_active = essence.ends_with("xml")
+        || ["html", "script", "css", "xsl", "wasm", "multipart/"].iter().any(|word| essence.contains(word));
+    if is_one && essence.contains('/') && !is_active { media_type } else { UNKNOWN }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_extension_decides() {
+        for (name, expected) in [
+            ("a/i.HTML", "text/html"),
+            ("i.html.gz", "application/gzip"),
+            ("html", UNKNOWN),
+            ("a.html/", UNKNOWN),
+            ("a.html/b", UNKNOWN),
+            ("a.", UNKNOWN),
+        ] {
+            assert_eq!(of_name(name.as_bytes()), expected, "{name}");
+        }
+    }
+
+    /// DB-4.
+    #[test]
+    fn no_attachment_has_a_type_that_browsers_run() {
+        let by_name = [".html", ".xhtml", ".svg", ".xml", ".js", ".css", ".wasm"];
+        let stored = ["Text/HTML ;a=b", "text/jscript", "image/png;a, text/html", "text/plain\n", "png", ""];
+        for active in by_name.map(|name| of_name(name.as_bytes())).into_iter().chain(stored) {
+            assert_eq!(passive(active), UNKNOWN, "{active}");
+        }
+        for harmless in ["text/plain; charset=utf-8", "application/x-own", of_name(b"a.docx")] {
+            assert_eq!(passive(harmless), harmless);
+        }
+    }
+}

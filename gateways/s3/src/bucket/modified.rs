@@ -1,0 +1,80 @@
+//! `Last-Modified` is when a key got its contents (ADR 0059). The modification time would not do, because programs set it at will.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use eggs_client::{Entry, ListOptions, Metadata, Time};
+use eggs_proto::names::ANCHORED;
+use s3s::S3Result;
+
+use super::{Bucket, Found, Object, seconds};
+use crate::error::if_found;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// Only the first of the versions that have ended since a second began can be older than that second.
+const VERSIONS_READ: u32 = 2;
+
+/// For S3, a file was created when the names of its key began to lead to it.
+pub(super) fn dated(mut found: Metadata, named_at: Time) -> Metadata {
+    if found.is_file() {
+        found.created_at = found.created_at.max(named_at);
+    }
+    found
+}
+
+impl Object {
+    pub fn modified(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_at().0)
+    }
+
+    fn modified_at(&self) -> Time {
+        let &Metadata { created_at, changed_at, mtime, .. } = &self.metadata;
+        if self.metadata.is_directory() {
+            return created_at;
+        }
+        // The names of a file with hard links stay while it gets new versions.
+        if self.metadata.anchor().is_some() {
+            return created_at.max(changed_at);
+        }
+        // `touch` counts, and so does a copy onto itself. A time in the future does not: later contents could not pass it.
+        let touched_at = Time(mtime.0.cast_signed().max(0).cast_unsigned());
+        // The clock of the host that has set it may be a little ahead.
+        let is_future = touched_at.0 > changed_at.0.saturating_add(SECOND_NS);
+        if is_future { created_at } else { created_at.max(touched_at.min(changed_at)) }
+    }
+}
+
+impl Bucket {
+    /// Whether a client that knows the object by `date` may have other contents, because dates in HTTP have whole seconds. History
+    /// answers this, so versions that were collected do not count.
+    pub async fn is_ambiguous(&self, key: &str, found: &Found, date: i64) -> S3Result<bool> {
+        let Some(name) = found.name.as_ref().filter(|_| date == seconds(found.object.modified())) else {
+            return Ok(false);
+        };
+        let file = &found.object.metadata;
+        let modified_at = found.object.modified_at();
+        let since = Time(modified_at.0 - modified_at.0 % SECOND_NS);
+        let (directory, name) = match file.anchor() {
+            Some(anchor) => (anchor, Bytes::from_static(ANCHORED)),
+            None => (found.directory.inode(), name.clone()),
+        };
+        let ended = ListOptions {
+            dead: true,
+            prefix: name.clone(),
+            since,
+            until: modified_at.next(),
+            page: VERSIONS_READ,
+            ..ListOptions::default()
+        };
+        let mut listing = self.caller.client.list_inode(directory, ended);
+        let ended = if_found(listing.next_page().await)?.flatten().unwrap_or_default();
+        let is_other = |old: &Entry| old.name == name && old.target != file.inode && old.created_at >= since;
+        if ended.iter().any(is_other) {
+            return Ok(true);
+        }
+        // The key may have led through another directory.
+        let before = Bucket { at: Time(file.created_at.0.saturating_sub(1)), ..self.clone() };
+        let old = Box::pin(before.get(key, false)).await.map(|old| old.object);
+        Ok(old.is_ok_and(|old| old.metadata.inode != file.inode && old.modified_at() >= since))
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the directories that are no common prefixes, because no key is below them: a mount has emptied them, or they have only links.
+//!
+//! The stored totals clear most directories with one request to each of their shards. Only those without files are searched.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_client::{InodeId, ListOptions};
+use eggs_s3_core::key;
+use eggs_s3_core::list::Shown;
+use futures_util::{StreamExt as _, stream};
+use s3s::S3Result;
+use tokio::time::timeout;
+
+use super::{Bucket, shown};
+use crate::error::InS3 as _;
+
+/// A list must not fail for a shard that has none of its names. After this time, the directory in question is listed.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const SEARCHES_IN_FLIGHT: usize = 32;
+/// A directory is listed if this many entries below it do not decide.
+const ENTRIES_MAX: usize = 4096;
+const PAGE_ENTRIES: u32 = 64;
+
+impl Bucket {
+    /// Those of these directories that surely have neither a key nor a setting in their trees. Snapshots have no totals, and show all.
+    pub(super) async fn without_keys(&self, directories: Vec<InodeId>) -> BTreeSet<InodeId> {
+        if directories.is_empty() || !self.at.is_unset() {
+            return BTreeSet::new();
+        }
+        let Ok(Ok(doubtful)) = timeout(TIMEOUT, self.caller.client.counted_without_files(directories)).await
+        else {
+            return BTreeSet::new();
+        };
+        let searches = Vec::from_iter(doubtful.into_iter().map(|directory| async move {
+            let searched = timeout(TIMEOUT, self.is_prefix(directory)).await;
+            matches!(searched, Ok(Ok(false))).then_some(directory)
+        }));
+        let found: Vec<_> = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT).collect().await;
+        found.into_iter().flatten().collect()
+    }
+
+    async fn is_prefix(&self, top: InodeId) -> S3Result<bool> {
+        let client = &self.caller.client;
+        let mut waiting = vec![top];
+        let mut searched = Vec::new();
+        let mut entries = 0;
+        while let Some(directory) = waiting.pop() {
+            let entries_before = entries;
+            let mut listing =
+                client.list_inode(directory, ListOptions { page: PAGE_ENTRIES, ..Default::default() });
+            while let Some(entry) = listing.next().await.s3()? {
+                entries += 1;
+                let has_key = key::of_name(&entry.name, entry.target.is_file()).is_some();
+                if entries > ENTRIES_MAX || (has_key && entry.target.is_file()) {
+                    return Ok(true);
+                }
+                waiting.extend((has_key && entry.target.is_directory()).then_some(entry.target));
+            }
+            match shown(client.stat_inode(directory).await.s3()?) {
+                Shown::Always(_) => return Ok(true),
+                Shown::WhileEmpty(_) if entries == entries_before => return Ok(true),
+                _ => searched.push(directory),
+            }
+        }
+        for directory in searched {
+            if self.may_have_settings(directory).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,145 @@
+//! A directory goes with its last object, whichever door has made it. It stays if it was put as a key, or if settings or permissions would
+//! end with it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client::{AttributeChanges, Directory, InodeId, Metadata, Reached, Refusal};
+use eggs_proto::InodeType;
+use eggs_proto::acl::Creation;
+use eggs_s3_core::list::Shown;
+use eggs_s3_core::permissions;
+use s3s::S3Result;
+use tokio::time::timeout;
+
+use super::directories::implied;
+use super::{Bucket, second_name, shown};
+use crate::error::{InS3 as _, if_found, is_race};
+
+/// If the registry is silent for this long, an empty directory stays, and the deletion succeeds (WI-10).
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Which empty directories go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Prune {
+    /// The request has deleted nothing, so an empty directory of a mount was an object before, and stays.
+    Implied,
+    /// The request has emptied them.
+    Emptied,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    Done,
+    /// The directory must stay.
+    Kept,
+    /// Another client has filled, moved or removed it.
+    Overtaken,
+}
+
+impl Bucket {
+    /// Ends the object that a directory is, also if the directory stays.
+    pub async fn delete_directory(&self, names: &[Bytes]) -> S3Result<()> {
+        let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
+            return Ok(());
+        };
+        let is_empty = self.is_empty(&directory).await?;
+        if is_empty && self.remove(names, directory.inode()).await? == Removal::Done {
+            self.prune(&names[..names.len() - 1], Prune::Emptied).await;
+            return Ok(());
+        }
+        match shown(metadata) {
+            Shown::Always(object) => self.replace_xattrs(&object, implied()).await?,
+            Shown::WhileEmpty(_) if is_empty => self.mark_implied(&directory).await?,
+            _ => return Ok(()),
+        }
+        self.prune(names, Prune::Emptied).await;
+        Ok(())
+    }
+
+    /// As [`Bucket::prune`], after a deletion in this directory. Mostly one request shows that there is
+    /// nothing to do.
+    pub async fn prune_from(&self, directory: &Directory, names: &[Bytes], which: Prune) {
+        if !names.is_empty() && self.is_empty(directory).await.unwrap_or(false) {
+            self.prune(names, which).await;
+        }
+    }
+
+    /// Removes the empty directories at the end of this path. A failure only leaves them there.
+    pub(super) async fn prune(&self, mut names: &[Bytes], which: Prune) {
+        while let Some((_, above)) = names.split_last()
+            && self.prune_last(names, which).await.unwrap_or(false)
+        {
+            names = above;
+        }
+    }
+
+    /// Returns whether the directory is gone.
+    async fn prune_last(&self, names: &[Bytes], which: Prune) -> S3Result<bool> {
+        let Some(Reached { directory, metadata: Some(metadata), .. }) = self.directory(names).await? else {
+            return Ok(true);
+        };
+        let is_implied = match shown(metadata) {
+            Shown::Never => true,
+            Shown::WhileEmpty(_) if which == Prune::Emptied => false,
+            _ => return Ok(false),
+        };
+        if !self.is_empty(&directory).await? {
+            return Ok(false);
+        }
+        match self.remove(names, directory.inode()).await? {
+            Removal::Done => {}
+            Removal::Kept if !is_implied => return self.mark_implied(&directory).await.map(|()| false),
+            Removal::Kept | Removal::Overtaken => return Ok(false),
+        }
+        // A removal has no conditions, so the directory may have become an object after the look at it.
+        let removed = if_found(self.caller.client.stat_inode(directory.inode()).await)?;
+        if let Some(Shown::Always(object)) = removed.map(shown) {
+            return self.put_directory(names, object.stored_xattrs()).await.map(|()| false);
+        }
+        Ok(true)
+    }
+
+    /// From now on the directory is no object, even while it is empty.
+    async fn mark_implied(&self, directory: &Directory) -> S3Result<()> {
+        let changes = AttributeChanges { set_xattrs: implied(), ..AttributeChanges::default() };
+        if_found(self.caller.client.set_attributes_inode(directory.inode(), changes).await).map(drop)
+    }
+
+    /// True also if the registry does not answer.
+    pub(super) async fn may_have_settings(&self, directory: InodeId) -> S3Result<bool> {
+        let asked = timeout(SETTINGS_TIMEOUT, self.caller.client.settings_of(directory)).await;
+        let Ok(settings) = asked else { return Ok(true) };
+        Ok(if_found(settings)?.is_some_and(|settings| !settings.is_empty()))
+    }
+
+    fn has_own_permissions(&self, directory: &Metadata, parent: &Metadata) -> bool {
+        let key = &self.caller.key.key;
+        let parent = parent.permissions();
+        let again = parent.of_new(key.uid, Creation::asked(InodeType::Directory, None, key.umask, key.gid));
+        permissions::would_be_lost(&directory.permissions(), &parent, &again)
+    }
+
+    /// Removes an empty directory. An object that has stepped aside for it gets the name back.
+    async fn remove(&self, names: &[Bytes], meant: InodeId) -> S3Result<Removal> {
+        let Some((name, above)) = names.split_last() else { return Ok(Removal::Kept) };
+        if self.may_have_settings(meant).await? {
+            return Ok(Removal::Kept);
+        }
+        let (own, parent) = tokio::try_join!(self.directory(names), self.directory(above))?;
+        let Some((own, parent)) = own.zip(parent).filter(|(own, _)| own.inode == meant) else {
+            return Ok(Removal::Overtaken);
+        };
+        let both = own.metadata.zip(parent.metadata);
+        if both.is_none_or(|(own, parent)| self.has_own_permissions(&own, &parent)) {
+            return Ok(Removal::Kept);
+        }
+        match parent.directory.rmdir(name).await {
+            Err(error) if is_race(&error) || error.refusal() == Some(Refusal::NotEmpty) => {
+                Ok(Removal::Overtaken)
+            }
+            Err(error) => Err(error).s3(),
+            Ok(_) => second_name::settle(&parent.directory, name).await.map(|()| Removal::Done),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The object `a` has a second name while a directory has the name `a`. It moves there and back in one step each, so only a listing, which
+//! reads both names at once, can say that it does not exist.
+
+use bytes::Bytes;
+use eggs_client::{Directory, InodeId, ListOptions, Reached, Replace};
+use eggs_s3_core::key;
+use futures_util::future::OptionFuture;
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::Bucket;
+use crate::error::{if_found, unless_race};
+
+/// Only names that no key leads to can be between the two.
+const ENTRIES_READ: u32 = 4;
+
+/// What a name leads to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    Nothing,
+    Object(InodeId),
+    Directory,
+    Placeholder,
+    /// A symbolic link or a special file.
+    Other,
+}
+
+/// The name that a new version of an object gets, and the walk to that name.
+pub(super) struct Destination {
+    pub name: Bytes,
+    pub reached: Reached,
+    /// The old version, if it has the second name. The write must fail if it has moved back, since it would hide the new one.
+    pub moving: Option<InodeId>,
+}
+
+impl Bucket {
+    /// A new version goes where the old one is, and a new object takes the first name unless a directory has it.
+    pub(super) async fn destination(&self, directories: &[Bytes], name: Bytes) -> S3Result<Destination> {
+        let reach = async |name: Bytes| self.reach(&[directories, &[name]].concat(), false).await;
+        let beside = key::beside(&name);
+        let (first, second) =
+            tokio::join!(reach(name.clone()), OptionFuture::from(beside.clone().map(reach)));
+        let mut chosen = Destination { name, reached: first?, moving: None };
+        let has_second = !chosen.reached.inode.is_file()
+            && matches!(&second, Some(Ok(second)) if second.inode.is_file() && second.depth == directories.len());
+        if chosen.reached.depth > directories.len() || has_second {
+            let too_long = || s3_error!(KeyTooLongError, "a directory has this name");
+            let name = beside.ok_or_else(too_long)?;
+            let reached = second.ok_or_else(too_long)??;
+            match targets(&reached.directory, &chosen.name).await? {
+                _ if reached.depth != directories.len() => {
+                    chosen.reached = reach(chosen.name.clone()).await?;
+                }
+                (Target::Object(_), _) => chosen.reached = reach(chosen.name.clone()).await?,
+                (_, Target::Object(old)) => chosen = Destination { name, reached, moving: Some(old) },
+                _ => chosen = Destination { name, reached, moving: None },
+            }
+        }
+        let there = chosen.reached.inode;
+        if there.is_directory() || there.is_file() { Ok(chosen) } else { Err(in_the_way()) }
+    }
+}
+
+/// What both names of a key led to at one instant.
+pub(super) async fn targets(directory: &Directory, name: &Bytes) -> S3Result<(Target, Target)> {
+    let mut listing =
+        directory.list(ListOptions { prefix: name.clone(), page: ENTRIES_READ, ..Default::default() });
+    let page = if_found(listing.next_page().await)?.flatten().unwrap_or_default();
+    let target = |name: &Bytes| match page.iter().find(|entry| entry.name == *name).map(|entry| entry.target)
+    {
+        None => Target::Nothing,
+        Some(inode) if inode.is_directory() => Target::Directory,
+        Some(inode) if listing.is_placeholder(inode) => Target::Placeholder,
+        Some(inode) if inode.is_file() => Target::Object(inode),
+        Some(_) => Target::Other,
+    };
+    Ok((target(name), key::beside(name).as_ref().map_or(Target::Nothing, target)))
+}
+
+/// Refuses a key whose name, or a name on whose way, belongs to an entry that must stay as it is (S3-7).
+pub(super) fn in_the_way() -> S3Error {
+    s3_error!(InvalidArgument, "a link or another file is in the way of this key")
+}
+
+/// Moves an object to its second name, so that a directory can have the first. It does nothing if another client was faster.
+pub(super) async fn step_aside(directory: &Directory, name: &Bytes) -> S3Result<()> {
+    let beside = key::beside(name).ok_or_else(in_the_way)?;
+    match targets(directory, name).await? {
+        (Target::Nothing | Target::Directory, _) => return Ok(()),
+        (Target::Object(_), Target::Nothing) => {}
+        (Target::Object(_), Target::Object(older)) => {
+            unless_race(directory.unlink_expected(&beside, older).await)?;
+        }
+        // Another client is about to undo its move, as below.
+        (Target::Object(_), Target::Directory) => return Ok(()),
+        (Target::Placeholder, _) => {
+            return Err(s3_error!(
+                OperationAborted,
+                "a mount is writing a file that is in the way of this key"
+            ));
+        }
+        _ => return Err(in_the_way()),
+    }
+    // A move has no conditions: another client may have made the directory, and deleted the file.
+    if rename(directory, name, &beside).await? && targets(directory, name).await?.1 == Target::Directory {
+        rename(directory, &beside, name).await?;
+    }
+    Ok(())
+}
+
+/// Gives an object its first name back if that is free. If a newer object has it, the older one is deleted, or it would show again later.
+pub async fn settle(directory: &Directory, name: &Bytes) -> S3Result<()> {
+    let Some(beside) = key::beside(name) else { return Ok(()) };
+    match targets(directory, name).await? {
+        (Target::Nothing, Target::Object(_)) => rename(directory, &beside, name).await.map(drop),
+        (Target::Object(_), Target::Object(older)) => {
+            unless_race(directory.unlink_expected(&beside, older).await).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn rename(directory: &Directory, from: &Bytes, to: &Bytes) -> S3Result<bool> {
+    unless_race(directory.rename_to(from, directory, to, Replace::Refuse).await.map(drop))
+}

@@ -1,0 +1,39 @@
+//! rclone and s3cmd look for an MD5 in the metadata if the ETag is not one, and compare only sizes if they find none. They would miss
+//! changes that did not come through S3, so `HeadObject` computes it for them. Other clients do not pay for that read.
+
+use data_encoding::BASE64;
+use s3s::S3Result;
+use s3s::dto::Metadata;
+
+use super::{Call, copy};
+use crate::bucket::Object;
+use crate::error::InS3 as _;
+
+/// These clients ask for every object in every run, so the read must not cost much more than the request.
+const SIZE_MAX: u64 = 1 << 20;
+const OF_RCLONE: &str = "md5chksum";
+const OF_S3CMD: &str = "s3cmd-attrs";
+
+/// Adds the MD5 where the client would have noted it, if that is missing.
+pub(super) async fn add(call: &Call, object: &Object, metadata: &mut Metadata) -> S3Result<()> {
+    let name = match call.header("user-agent") {
+        Some(agent) if agent.starts_with("rclone/") => OF_RCLONE,
+        Some(_) => return Ok(()),
+        // s3cmd does not say who it is.
+        None => OF_S3CMD,
+    };
+    let file = &object.metadata;
+    let has_md5 = !object.record.etag.contains('-') || metadata.contains_key(name);
+    if has_md5 || !file.is_file() || file.size > SIZE_MAX {
+        return Ok(());
+    }
+    let reader = match call.caller.client.open_inode(file.inode).await {
+        // It was purged since, or only the grant for public snapshots covers it.
+        Err(error) if error.refusal().is_some() => return Ok(()),
+        opened => opened.s3()?,
+    };
+    let sums = copy::read_sums(call, Some(&reader), 0..file.size, None).await?;
+    let value = if name == OF_RCLONE { BASE64.encode(&sums.md5) } else { format!("md5:{}", sums.etag()) };
+    metadata.insert(name.to_owned(), value);
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Rewrites a verified request for the parser of `s3s`, which refuses or misreads some that S3 takes.
+
+use eggs_s3_core::{key, xml};
+use eggs_transfer::{Budget, Reserved};
+use futures_util::TryStreamExt as _;
+use http::header::{self, HeaderName};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Uri};
+use percent_encoding::percent_decode_str;
+use s3s::{Body, S3Result, s3_error};
+
+use crate::error::{InS3 as _, damaged};
+use crate::operations::Query;
+use crate::sums::text;
+
+const COPY_SOURCE: &str = "x-amz-copy-source";
+/// Room for a list of 10,000 parts or 1,000 keys.
+const XML_BYTES_MAX: u64 = 4 << 20;
+/// XML takes at most this many times its length while it is rewritten and parsed.
+const XML_GROWTH: u64 = 16;
+
+/// An object keeps these as they are, also `Expires: 0` and a file name in UTF-8.
+const KEPT_AS_TEXT: [HeaderName; 3] = [header::CACHE_CONTROL, header::CONTENT_DISPOSITION, header::EXPIRES];
+/// RFC 9110 allows lists in these, and a read ignores a date or range that it cannot use.
+const OF_READS: [HeaderName; 5] = [
+    header::IF_MATCH,
+    header::IF_NONE_MATCH,
+    header::IF_MODIFIED_SINCE,
+    header::IF_UNMODIFIED_SINCE,
+    header::RANGE,
+];
+/// The signatures are verified already, and operations read the last one from the [`Query`].
+const HIDDEN_PARAMETERS: [&str; 3] = ["Signature", "X-Amz-Signature", "response-expires"];
+
+/// What the operation gets, and the parser does not see.
+#[derive(Debug, Clone, Default)]
+pub struct Hidden {
+    pub headers: HeaderMap,
+    /// The bucket of a copy's source, if the header has another name in its place.
+    pub source_bucket: Option<Box<str>>,
+}
+
+/// Moves what the parser must not see into the extension [`Hidden`].
+pub fn head(request: &mut Parts) -> S3Result<()> {
+    let mut hidden = Hidden::default();
+    let is_read = matches!(request.method, Method::GET | Method::HEAD);
+    for name in KEPT_AS_TEXT.into_iter().chain(OF_READS.into_iter().filter(|_| is_read)) {
+        if let Some(value) = take_joined(&mut request.headers, &name) {
+            hidden.headers.insert(name, value);
+        }
+    }
+    if let Some((bucket, stand_in)) = odd_source(&request.headers) {
+        request.headers.insert(COPY_SOURCE, stand_in);
+        hidden.source_bucket = Some(bucket);
+    }
+    request.extensions.insert(hidden);
+    hide_parameters(&mut request.uri)
+}
+
+/// Removes a header. Several lines of it are one list.
+fn take_joined(headers: &mut HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
+    let lines = Vec::from_iter(headers.get_all(name).iter().map(HeaderValue::as_bytes));
+    let joined = lines.join(&b',');
+    headers.remove(name)?;
+    HeaderValue::try_from(joined).ok()
+}
+
+/// The bucket of a copy's source if `s3s` would refuse its name, and a header that it takes.
+fn odd_source(headers: &HeaderMap) -> Option<(Box<str>, HeaderValue)> {
+    let source = text(headers, COPY_SOURCE)?.replace("%2F", "/");
+    let (bucket, rest) = source.strip_prefix('/').unwrap_or(&source).split_once('/')?;
+    if !key::is_bucket(key::bucket(bucket).0) || s3s::path::check_bucket_name(bucket) {
+        return None;
+    }
+    Some((bucket.into(), format!("source/{rest}").parse().ok()?))
+}
+
+fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
+    let Some(query) = uri.query() else { return Ok(()) };
+    let is_shown = |pair: &&str| {
+        form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| !HIDDEN_PARAMETERS.contains(&&*name))
+    };
+    let shown = Vec::from_iter(query.split('&').filter(is_shown)).join("&");
+    *uri = Uri::try_from(format!("{}?{shown}", uri.path())).map_err(|_| s3_error!(InvalidURI))?;
+    Ok(())
+}
+
+/// Whether the body of a request is XML, if it has one. All such operations change something.
+pub fn has_xml(request: &Parts, query: &Query) -> bool {
+    let mut key = percent_decode_str(request.uri.path()).skip(1).skip_while(|&byte| byte != b'/').skip(1);
+    match request.method {
+        Method::POST => true,
+        Method::PUT => key.next().is_none() || query.iter().any(|(name, _)| name == "tagging"),
+        _ => false,
+    }
+}
+
+/// Reads a body of XML. Returns it in plain form, and the memory for parsing it.
+pub async fn xml(headers: &HeaderMap, mut body: Body, budget: &Budget) -> S3Result<(Body, Reserved)> {
+    let length_max = match headers.contains_key(header::TRANSFER_ENCODING) {
+        true => XML_BYTES_MAX,
+        false => text(headers, "content-length").and_then(|length| length.parse().ok()).unwrap_or(0),
+    };
+    let length_max = length_max.min(XML_BYTES_MAX);
+    let reserved = budget.reserve(length_max * XML_GROWTH).await.s3()?;
+    let mut sent = Vec::new();
+    while let Some(bytes) = body.try_next().await.map_err(damaged)? {
+        if (sent.len() + bytes.len()) as u64 > length_max {
+            return Err(s3_error!(MaxMessageLengthExceeded, "XML has at most {XML_BYTES_MAX} bytes"));
+        }
+        sent.extend_from_slice(&bytes);
+    }
+    Ok((xml::plain(&sent).s3()?.into(), reserved))
+}

@@ -1,0 +1,79 @@
+//! The first of a request's two passes through `s3s`: it verifies the signature, and parses nothing else.
+//!
+//! A signature covers the request as it was sent, so `rewrite` can only work after this.
+
+use http::header::AUTHORIZATION;
+use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
+use s3s::route::S3Route;
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::validation::NameValidation;
+use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
+
+use crate::callers::{ANONYMOUS, Callers};
+
+/// The id of the access key that has signed a request, or [`ANONYMOUS`].
+#[derive(Debug, Clone)]
+pub struct Signer(pub String);
+
+pub enum Verdict {
+    /// Its extensions have the [`Signer`], and the trailers if it has any. Its body is decoded, and fails if it
+    /// is not the signed one.
+    Verified(Request<Body>),
+    Refused(Response<Body>),
+}
+
+pub struct Verifier(S3Service);
+
+impl Verifier {
+    pub fn new(callers: Callers, names: impl NameValidation) -> Verifier {
+        let mut builder = S3ServiceBuilder::new(Echo);
+        builder.set_auth(callers);
+        builder.set_validation(names);
+        builder.set_route(Echo);
+        Verifier(builder.build())
+    }
+
+    pub async fn verify(&self, request: Request<Body>) -> S3Result<Verdict> {
+        let method = request.method().clone();
+        let uri = request.uri().clone();
+        let response = self.0.call(request).await.map_err(|_| s3_error!(InternalError))?;
+        if response.extensions().get::<Signer>().is_none() {
+            return Ok(Verdict::Refused(response));
+        }
+        let (echo, body) = response.into_parts();
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = echo.headers;
+        *request.extensions_mut() = echo.extensions;
+        Ok(Verdict::Verified(request))
+    }
+}
+
+/// Takes every request that has no wrong signature, and returns it as the response.
+struct Echo;
+
+impl S3 for Echo {}
+
+#[async_trait::async_trait]
+impl S3Route for Echo {
+    fn is_match(&self, _: &Method, _: &Uri, _: &HeaderMap, _: &mut Extensions) -> bool {
+        true
+    }
+
+    async fn check_access(&self, _: &mut S3Request<Body>) -> S3Result<()> {
+        Ok(())
+    }
+
+    async fn call(&self, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+        let id = request.credentials.map_or(ANONYMOUS.to_owned(), |credentials| credentials.access_key);
+        let mut echo = S3Response::with_headers(request.input, request.headers);
+        echo.headers.remove(AUTHORIZATION);
+        echo.extensions = request.extensions;
+        echo.extensions.insert(Signer(id));
+        if let Some(trailers) = request.trailing_headers {
+            echo.extensions.insert(trailers);
+        }
+        Ok(echo)
+    }
+}
