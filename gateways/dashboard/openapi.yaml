@@ -471,6 +471,7 @@ paths:
                 user: {type: string}
                 root: {$ref: '#/components/schemas/Path'}
                 read_only: {type: boolean}
+                umask: {type: integer, description: 'The permission bits that new files do not get. Default: 18, which is octal 022.'}
                 uid: {type: integer, description: The owner of new files.}
                 gid: {type: integer, description: Their group.}
       responses:
@@ -1031,6 +1032,7 @@ components:
         found: {$ref: '#/components/schemas/PathFound'}
         uid: {type: integer}
         gid: {type: integer}
+        umask: {type: integer}
         read_only: {type: boolean}
         added_at: {$ref: '#/components/schemas/Instant'}
     Series: {type: array, items: {type: [number, 'null']}, description: 'Point i begins at `start` + i * `step_seconds`. Null: nothing was recorded.'}
@@ -1380,6 +1382,13 @@ components:
         asked_at: {type: [string, 'null']}
         files_done: {type: integer}
         files_failed: {type: integer}
+        files_spared:
+          type: object
+          properties:
+            hard_link: {type: integer}
+            borrower: {type: integer}
+            snapshot: {type: integer}
+            old_name: {type: integer}
         bytes_done: {type: integer}
         done: {type: boolean}
     UnderSpread:

@@ -8,8 +8,8 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::IntoResponse;
-use eggs_client::{AtPeer, FileReader, NewAttributes, Refusal, Replace};
-use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, download, upload};
+use eggs_client::{AtPeer, FileReader, Refusal, Replace};
+use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, attachment_type, download, upload};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -
                 (Err(error), Some(file)) if error.refusal() == Some(Refusal::NotDirectory) => {
                     Ok(Json(json!({ "size": state.config.client.open(file).await?.size() })).into_response())
                 }
-                (file, _) => send(&state, file?, request.into_parts().0.headers, method).await,
+                (file, _) => send(&state, &path, file?, request.into_parts().0.headers, method).await,
             }
         }
         _ => Err(Failure(
@@ -53,15 +53,17 @@ pub(crate) async fn answer(State(state): State<Arc<Shared>>, request: Request) -
     }
 }
 
-async fn send(state: &Shared, file: FileReader, request: HeaderMap, method: Method) -> Answer {
+async fn send(state: &Shared, path: &[u8], file: FileReader, request: HeaderMap, method: Method) -> Answer {
     let Selection { range, status, headers } = match Selection::of(&file, &request) {
         Ok(selection) => selection,
         Err(Unsatisfiable { headers }) => {
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers).into_response());
         }
     };
-    let attachment =
-        [(header::CONTENT_TYPE, "application/octet-stream"), (header::CONTENT_DISPOSITION, "attachment")];
+    let attachment = [
+        (header::CONTENT_TYPE, attachment_type(path, &file)),
+        (header::CONTENT_DISPOSITION, "attachment".to_owned()),
+    ];
     if method == Method::HEAD {
         return Ok((status, headers, attachment).into_response());
     }
@@ -81,10 +83,9 @@ async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
     let above = &path[..path.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1)];
-    let attributes = NewAttributes { mode: 0o755, uid, gid, mtime: None };
-    client.mkdir_all_with(above, Some(attributes)).await?;
+    client.mkdir_all_inheriting(above, uid, gid, None).await?;
     let parent = client.directory(above).await?;
-    let entry = client.make(path).replace(Replace::File).owner(uid, gid);
+    let entry = client.make(path).replace(Replace::File).owner(uid, gid).inherit();
     let published = upload(&state.budget, &parent, entry, RequestBody::of(request)).await?;
     metrics::counter!("eggs_cache_stored_bytes_total").increment(published.size);
     metrics::counter!("eggs_cache_stored_files_total").increment(1);

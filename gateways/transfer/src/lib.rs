@@ -2,19 +2,23 @@
 //!
 //! [`Selection`] decides which bytes a request gets, and [`download`] reads them. [`RequestBody`] tells a
 //! whole body from a cut one, and [`upload()`] stores it. A [`Budget`] bounds the memory of both directions.
+//! [`media_type`] gives a file its `Content-Type`.
 //! Each gateway keeps its own port, authentication and error responses.
 //!
 //! This crate is internal.
 
+mod attachment;
 mod body;
 mod budget;
 pub mod download;
 mod range;
 mod upload;
 
+pub use attachment::attachment_type;
 pub use body::{RequestBody, SILENCE_MAX, Silence};
 pub use budget::{Budget, Reserved};
-pub use range::{Selection, Unsatisfiable};
+pub use eggs_s3_core::media_type;
+pub use range::{Selection, Unsatisfiable, range_of};
 pub use upload::upload;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;

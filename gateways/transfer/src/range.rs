@@ -61,13 +61,15 @@ fn ascii(text: String) -> HeaderValue {
 }
 
 /// The range of a header `Range`. `None`: the header is ignored, as RFC 9110 allows for what is not one range
-/// of bytes.
-fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
+/// of bytes. A range beyond the file is empty.
+pub fn range_of(header: &str, size: u64) -> Option<Range<u64>> {
     let number = |text: &str| {
         (!text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))
             .then(|| text.parse().unwrap_or(u64::MAX))
     };
     match header.strip_prefix("bytes=")?.split_once('-')? {
+        // The end of an empty file is all of it, which no `Content-Range` can say.
+        ("", last) if size == 0 && number(last)? > 0 => None,
         ("", last) => Some(size.saturating_sub(number(last)?)..size),
         (first, "") => Some(number(first)?..size),
         (first, last) => {
@@ -93,6 +95,7 @@ mod tests {
         ] {
             assert_eq!(range_of(header, 10), Some(range), "{header}");
         }
+        assert_eq!(range_of("bytes=-3", 0), None);
         assert!(
             ["bytes=10-", "bytes=11-12", "bytes=-0"]
                 .iter()

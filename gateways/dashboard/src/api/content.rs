@@ -16,7 +16,7 @@ use axum::routing::get;
 use eggs_client::{NewEntry, Replace};
 use eggs_proto::access::Role;
 use eggs_transfer::download::{self, Chunks};
-use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable};
+use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, attachment_type, media_type};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde::Deserialize;
@@ -38,16 +38,8 @@ const SMALL_UPLOAD_BYTES: u64 = 8 << 20;
 /// How long an upload waits for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-const IMAGES: [(&str, &str); 6] = [
-    ("png", "image/png"),
-    ("jpg", "image/jpeg"),
-    ("jpeg", "image/jpeg"),
-    ("gif", "image/gif"),
-    ("webp", "image/webp"),
-    ("avif", "image/avif"),
-];
-const TEXTS: &str = "c cc cfg conf cpp css csv diff go h htm html ini ipynb java js json jsonl log md patch proto py r rs rst sh \
-                     sql svg tex toml ts tsv txt xml yaml yml";
+/// The images that browsers show, and that cannot hold scripts.
+const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp", "image/avif"];
 
 /// A budget serves its callers in order. With only one, a large upload that waits would hold up all others.
 #[derive(Debug)]
@@ -96,18 +88,13 @@ struct UploadQuery {
     replace: bool,
 }
 
-fn has_extension(name: &[u8], extension: &str) -> bool {
-    let dot = name.iter().rposition(|&byte| byte == b'.');
-    dot.is_some_and(|dot| name[dot + 1..].eq_ignore_ascii_case(extension.as_bytes()))
-}
-
 fn image_type(name: &[u8]) -> Option<&'static str> {
-    IMAGES.iter().find(|(extension, _)| has_extension(name, extension)).map(|(_, kind)| *kind)
+    Some(media_type::of_name(name)).filter(|kind| IMAGES.contains(kind))
 }
 
 /// How the page can show a file of this name.
 pub(super) fn preview(name: &[u8]) -> Option<&'static str> {
-    let is_text = || TEXTS.split(' ').any(|extension| has_extension(name, extension));
+    let is_text = || media_type::is_text(media_type::of_name(name)) || name.ends_with(b".ts");
     image_type(name).map(|_| "image").or_else(|| is_text().then_some("text"))
 }
 
@@ -129,13 +116,13 @@ async fn download(
     };
     let name = path.name().unwrap_or_default();
     let (disposition, kind) = match inline {
-        true => ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8")),
-        false => ("attachment", "application/octet-stream"),
+        true => ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8").to_owned()),
+        false => ("attachment", attachment_type(name, &file)),
     };
     let name = String::from_utf8_lossy(name);
     let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
     let presentation = [
-        (header::CONTENT_TYPE, kind.to_owned()),
+        (header::CONTENT_TYPE, kind),
         (header::CONTENT_DISPOSITION, format!("{disposition}; filename*=UTF-8''{name}")),
     ];
     let chunks = download::on_demand(state.api.transfers.downloads.clone(), file, range);
@@ -155,11 +142,11 @@ fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Er
 }
 
 /// A new entry. It gets the owner of its directory, because a login has no user id, and mounts could not
-/// change what root owns.
+/// change what root owns. A file that is replaced keeps its own.
 pub(super) async fn new_entry<'a>(caller: &'a Caller, path: &Path) -> Result<NewEntry<'a>> {
     let above = caller.client.directory(path.0.parent()).await?;
     let above = caller.client.stat_inode(above.inode()).await?;
-    Ok(caller.client.make(&path.0).owner(above.uid, above.gid))
+    Ok(caller.client.make(&path.0).owner(above.uid, above.gid).inherit())
 }
 
 /// The file gets its name only if the whole body has come.

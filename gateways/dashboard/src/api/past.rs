@@ -132,13 +132,14 @@ fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
 
 /// The snapshots of a directory and of those above it, oldest first.
 async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<Snapshot>> {
-    let mut all = client.snapshots().await?;
+    let mut all = client.listed_snapshots().await?;
     let mut over = Vec::new();
     let mut path = path.clone();
     while !all.is_empty() {
         let directory = client.at(at).directory(&path).await?.inode();
-        let own = all.extract_if(.., |snapshot| snapshot.directory == directory);
-        over.extend(own.map(|snapshot| Snapshot { path: escape(path.as_bytes()), ..snapshot }));
+        let own =
+            all.extract_if(.., |(listed_at, snapshot)| [*listed_at, snapshot.directory].contains(&directory));
+        over.extend(own.map(|(_, snapshot)| Snapshot { path: escape(path.as_bytes()), ..snapshot }));
         if path.is_root() {
             break;
         }

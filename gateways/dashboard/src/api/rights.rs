@@ -41,6 +41,7 @@ struct NewKey {
     read_only: bool,
     uid: u32,
     gid: u32,
+    umask: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -91,6 +92,7 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
             "found": is_found,
             "uid": key.uid,
             "gid": key.gid,
+            "umask": key.umask,
             "read_only": key.read_only,
             "added_at": Instant(key.added_at),
         })
@@ -101,6 +103,7 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
 async fn add_key(caller: Caller, Input(new): Input<NewKey>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "making an access key")?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
+    let settings = settings.umask(new.umask.unwrap_or(eggs_proto::properties::USUAL_UMASK));
     let (key, secret) = caller.client.add_access_key(&new.user, &settings).await?;
     Ok(Json(json!({ "id": key.id, "secret": secret })))
 }

@@ -1,0 +1,12 @@
+//! How `cache serve` and the dashboard label a download.
+
+use eggs_client::FileReader;
+use eggs_s3_core::media_type;
+use eggs_s3_core::record::Record;
+
+/// The `Content-Type` that S3 gives this file, unless a browser could run that (DB-4).
+pub fn attachment_type(name: &[u8], file: &FileReader) -> String {
+    let metadata = file.metadata();
+    let record = Record::read(&metadata.xattrs, metadata.inode.0, (metadata.size, metadata.crc.unwrap_or(0)));
+    media_type::passive(media_type::of(name, &record)).to_owned()
+}
