@@ -193,6 +193,10 @@ tests:
       - { series: 'eggs_shard_request_seconds_bucket{op="x",le="1"}', values: 0+60x9 540x60 }
       - { series: 'eggs_shard_request_seconds_bucket{op="x",le="2.5"}', values: 0+60x70 }
       - { series: 'eggs_shard_request_seconds_bucket{op="x",le="+Inf"}', values: 0+60x70 }
+      # A long poll is not slow.
+      - { series: 'eggs_shard_request_seconds_bucket{op="await_change",le="1"}', values: 0x70 }
+      - { series: 'eggs_shard_request_seconds_bucket{op="await_change",le="2.5"}', values: 0+60x70 }
+      - { series: 'eggs_shard_request_seconds_bucket{op="await_change",le="+Inf"}', values: 0+60x70 }
     alert_rule_test:
       - { alertname: EggsMetadataSlow, eval_time: 24m }
       - alertname: EggsMetadataSlow

@@ -22,9 +22,9 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 /// Why a host's data cannot be read or changed. One line each.
 #[derive(Debug, thiserror::Error)]
 pub enum LastHostError {
-    #[error("there is no shuckle, shard or crossdir folder here: the data of one host is expected")]
+    #[error("there is no shuckle, shard or crossdir directory here: the data of one host is expected")]
     NoHost,
-    #[error("it has the data of several hosts: name the folder of one, {}", .0.display())]
+    #[error("it has the data of several hosts: name the directory of one, {}", .0.display())]
     Hosts(PathBuf),
     #[error("it belongs to another user: run this with `sudo -u '#{0}'`")]
     OtherOwner(u32),

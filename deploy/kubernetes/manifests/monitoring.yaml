@@ -100,7 +100,7 @@ spec:
           labels: { severity: warning }
           annotations: { summary: "Deleted files are not collected as fast as they become due" }
         - alert: EggsMetadataSlow
-          expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_shard_request_seconds_bucket[5m]))) > 1
+          expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_shard_request_seconds_bucket{op!="await_change"}[5m]))) > 1
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "One in a hundred {{ $labels.op }} requests takes more than a second" }

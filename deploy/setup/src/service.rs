@@ -59,3 +59,18 @@ impl Service {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_stops_before_every_service_of_its_host() {
+        let unit = include_str!("../../systemd/eggs-mount@.service");
+        let lists = unit.lines().filter_map(|line| line.strip_prefix("After="));
+        let after: Vec<&str> = lists.flat_map(str::split_whitespace).collect();
+        for service in Service::SEPARATE.into_iter().chain([Service::Host]) {
+            assert!(after.contains(&service.unit().as_str()), "{}", service.unit());
+        }
+    }
+}
