@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use eggs_client_core::needs::Need;
 use eggs_machine::table::prefix_end;
 use eggs_machine::{Machine, Outcome, Row, Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, TransactionId, pb};
 use eggs_shard_core::ShardMachine;
@@ -83,7 +84,7 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", caught by Daemons, seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 8;
+    DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 14;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", caught by Daemons, seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
@@ -163,7 +164,7 @@ bugs! {
     /// A shard alone collects a removed directory that still has dead entries.
     CollectFilled = "collect-filled", caught by Tree, seed 1;
     /// Blocks of what is dead are erased before the metadata has let go of them.
-    BlocksFirst = "blocks-first", caught by Blocks, seed 1;
+    BlocksFirst = "blocks-first", caught by Blocks, seed 2;
     /// What a replica says of the leader gets lost on its way to the client.
     LostHint = "lost-hint", caught by Routing, seed 1;
     /// Replicas that do not lead pass no request on.
@@ -211,7 +212,7 @@ bugs! {
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard alone removes a directory with entries.
-    RemoveFilled = "remove-filled", caught by Tree, seed 1;
+    RemoveFilled = "remove-filled", caught by Tree, seed 2;
     /// The names of a file that a shard alone has moved change an instant apart.
     MoveApart = "move-apart", caught by Tree, seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
@@ -230,6 +231,10 @@ bugs! {
     LateQueue = "late-queue", caught by Holds, seed 2 of Holds;
     /// A shard goes on with a queue after it has refused one of its operations.
     QueueGoesOn = "queue-goes-on", caught by Holds, seed 2 of Holds;
+    /// A holder gives files their names after an earlier change of its queue has failed.
+    ReplayGoesOn = "replay-goes-on", caught by Holds, seed 2 of Holds;
+    /// A holder sends a late rename without its condition.
+    LateRenameWins = "late-rename-wins", caught by Holds, seed 2 of Holds;
     /// A holder answers from memory without looking at its clock.
     HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
     /// A holder answers a sync before its queue is durable.
@@ -270,9 +275,40 @@ bugs! {
     ToldAtParent = "told-at-parent", caught by Totals, seed 1;
     /// A file that is moved within a shard is not counted in its new directory.
     MoveLosesBytes = "move-loses-bytes", caught by Totals, seed 1;
+    /// The purge of a name that a file was moved away from takes the file.
+    PurgeTakesMoved = "purge-takes-moved", caught by Needs, seed 1 of Needs;
+    /// The collector takes what only the retention of its directory keeps.
+    IgnoreRetention = "ignore-retention", caught by Needs, seed 1 of Needs;
+    /// A purge ends the retention of names that a file had in other directories.
+    PurgeCoversOldNames = "purge-covers-old-names", caught by Needs, seed 1 of Needs;
+    /// A purge counts only those hard links that have a living name.
+    OnlyLivingLinks = "only-living-links", caught by Needs, seed 1 of Needs;
+    /// A purged file that others borrow from does not stay without a name.
+    NoNamelessLenders = "no-nameless-lenders", caught by Needs, seed 1 of Needs;
+    /// A purge sees only the snapshots of its own directory.
+    OnlyOwnSnapshots = "only-own-snapshots", caught by Needs, seed 1 of Needs;
+    /// A shard does not record that a program has a file open.
+    ForgetUse = "forget-use", caught by Needs, seed 1 of Needs;
+    /// A purge does not see the old name of a file whose move has not ended.
+    OverlookMoves = "overlook-moves", caught by Needs, seed 1 of Needs;
+    /// The collector takes former attributes that a snapshot has.
+    UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 1 of Needs;
 }
 
 impl Bug {
+    /// The bug that destroys a version with this need.
+    pub fn against(need: Need) -> Bug {
+        match need {
+            Need::Name => Bug::PurgeTakesMoved,
+            Need::Retention => Bug::IgnoreRetention,
+            Need::OldName => Bug::PurgeCoversOldNames,
+            Need::HardLink => Bug::OnlyLivingLinks,
+            Need::Borrower => Bug::NoNamelessLenders,
+            Need::Snapshot => Bug::OnlyOwnSnapshots,
+            Need::InUse => Bug::ForgetUse,
+        }
+    }
+
     /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is slow, and clients
     /// set traps.
     pub(crate) fn is_of_directories(self) -> bool {
@@ -395,13 +431,17 @@ fn as_old_program<T: Table + ?Sized>(
     Ok(as_known_at(level, command))
 }
 
-/// Neither release knows placeholders. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning.
+/// Placeholders came with 0.3.0. To 0.1.0, `SetLevel` and what came with level 2 are operations without a meaning. No release knows
+/// the holders of files, or collects attributes.
 fn as_known_at(level: u32, command: &[u8]) -> Vec<u8> {
     let mut command = pb::ShardCommand::decode(command).unwrap_or_default();
     for op in command.ops.iter_mut().filter_map(|op| op.op.as_mut()) {
         op.op.take_if(|op| level < LEVEL_PAST && (is_local(op) || matches!(op, Op::SetLevel(_))));
-        if let Some(Op::PutSmall(put)) = &mut op.op {
-            put.placeholder = false;
+        match &mut op.op {
+            Some(Op::PutSmall(put)) => put.placeholder &= level >= LEVEL_PLACEHOLDERS,
+            Some(Op::HoldFiles(hold)) => hold.holder = 0,
+            Some(Op::CollectAttributes(_)) => op.op = None,
+            _ => {}
         }
     }
     command.encode_to_vec()
@@ -500,6 +540,13 @@ fn spoil_after<T: Table + ?Sized>(
             let end = prefix_end(&id_key(PAST_ATTRIBUTES, op.inode));
             for (key, _) in tx.page(&from, &end, ROWS_MAX)? {
                 tx.delete(key)?;
+            }
+        }
+        (Bug::PurgeTakesMoved, Op::Purge(op)) if !op.owned => tx.delete(file_key(InodeId(op.target)))?,
+        (Bug::NoNamelessLenders, Op::Purge(op)) if op.owned => tx.delete(file_key(InodeId(op.target)))?,
+        (Bug::ForgetUse, Op::HoldFiles(op)) => {
+            for &file in &op.files {
+                edit(tx, &file_key(InodeId(file)), |row: &mut pb::FileRow| row.uses.clear())?;
             }
         }
         // The eden file of a swap lists what was replaced.

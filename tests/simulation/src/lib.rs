@@ -58,16 +58,18 @@ pub enum WorkloadKind {
     Holds,
     /// Names and loans, with spans that move between the disks and a bucket
     Tiers,
+    /// Files that something needs, beside purges, garbage collection and restripes
+    Needs,
 }
 
 impl WorkloadKind {
     fn has_loans(self) -> bool {
-        matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers)
+        matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs)
     }
 
     /// Its clients do not record names in the history.
     fn has_own_checks(self) -> bool {
-        matches!(self, WorkloadKind::Links | WorkloadKind::Holds)
+        matches!(self, WorkloadKind::Links | WorkloadKind::Holds | WorkloadKind::Needs)
     }
 }
 

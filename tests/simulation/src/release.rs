@@ -4,15 +4,15 @@
 //! `bug::as_old_program`. Registries, coordinators, block services and clients always run today's version. The tests in
 //! `tests/system/tests/upgrade` run the real programs of each release.
 
-use eggs_proto::limits::{LEVEL, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 
-const _: () =
-    assert!(LEVEL == LEVEL_PLACEHOLDERS, "`as_old_program` must take out what came with the new level");
+const _: () = assert!(LEVEL == LEVEL_NEEDS, "`as_old_program` must take out what came with the new level");
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Release {
     V0_1,
     V0_2,
+    V0_3,
     Today,
 }
 
@@ -22,6 +22,7 @@ impl Release {
         match self {
             Release::V0_1 => 0,
             Release::V0_2 => LEVEL_PAST,
+            Release::V0_3 => LEVEL_PLACEHOLDERS,
             Release::Today => LEVEL,
         }
     }

@@ -61,6 +61,8 @@ pub enum Check {
     Past,
     /// Garbage collection takes nothing that a policy, a snapshot or a reader keeps.
     Kept,
+    /// A version that has a need can be read as that need reads it.
+    Needs,
     /// Garbage collection visits a directory when something in it is due.
     Looks,
     /// Stored totals agree with a recount (TO-2).

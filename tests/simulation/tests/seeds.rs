@@ -33,8 +33,8 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 
 #[test]
 fn seeds_run_and_nothing_is_wrong() {
-    use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Tiers};
-    for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers] {
+    use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
+    for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
         run_seeds(workload);
     }
 }
@@ -98,7 +98,10 @@ fn without_faults_every_client_is_answered() {
 fn planted_bugs_are_caught() {
     let missed = Mutex::new(BTreeSet::new());
     let stride = std::env::var("EGGS_TEST_STRIDE").map_or(BUG_STRIDE, |text| text.parse().unwrap());
-    on_all_cores(Bug::ALL.iter().copied().step_by(stride), |bug| match catch(bug) {
+    // The bugs against needs are caught early in their runs, so all of them are planted.
+    let of_needs = Bug::ALL.iter().filter(|bug| bug.workload() == WorkloadKind::Needs);
+    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(of_needs));
+    on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
         Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),
         Err(report) => _ = missed.lock().unwrap().insert(report),

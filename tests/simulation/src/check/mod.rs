@@ -15,7 +15,7 @@
 //! Operations on two edges (moves) are two writes to the search; that they have both effects or none is the witness's
 //! matter. [`past`] looks at what is kept of attributes, and at what was purged, [`kept`] at what was collected, [`tree`] at the rows as
 //! they are, [`replicas`] at all replicas, [`access`] at the passes of removed users, [`repaired`] at the blocks,
-//! [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
+//! [`needs`] at what is still needed, [`loans`] at shared contents, [`tiers`] at the bucket, [`totals`] at what directories say they hold,
 //! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
@@ -32,6 +32,7 @@ pub(crate) mod linear;
 pub(crate) mod links;
 pub(crate) mod loans;
 pub(crate) mod looks;
+pub(crate) mod needs;
 pub(crate) mod past;
 pub(crate) mod placeholders;
 pub(crate) mod registers;
@@ -63,6 +64,9 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     }
     if world.cluster.workload == crate::WorkloadKind::Holds {
         return of_rows(world, wrong);
+    }
+    if world.cluster.workload == crate::WorkloadKind::Needs {
+        return of_needs(world, wrong);
     }
     // As faults have left it: with what is lost and damaged, every file reads back.
     let facts = Facts::read(world).map_err(|why| Check::Rows.violated(why))?;
@@ -117,6 +121,15 @@ fn of_links(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violati
     }
     Check::Links.run(wrong, |found| links::check(world, true, found));
     Check::Totals.run(wrong, |found| totals::check(world, true, found));
+    of_rows(world, wrong)
+}
+
+/// The checks of the workload `needs`, once the collector has taken all that it ever will.
+fn of_needs(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violation> {
+    world.kernel.jump(3 * EDEN_DEADLINE.as_nanos() as u64);
+    wrong.extend(world.quiet().and_then(|()| repaired::work_off(world)).err());
+    wrong.extend(needs::check(world)?);
+    Check::Tree.run(wrong, |found| tree::fsck(world, found));
     of_rows(world, wrong)
 }
 

@@ -115,7 +115,7 @@ impl Keeper {
         if let Ok(Err(error)) = seen {
             self.fail(format!("a reader looked at the root, and was refused: {error}"));
         }
-        let unlink = pb::Unlink { directory: root.0, name: name.clone(), expected: 0 };
+        let unlink = pb::Unlink { directory: root.0, name: name.clone(), expected: 0, ..Default::default() };
         let unlinked = calls.write(root.shard(), vec![write_op::Op::Unlink(unlink)], until()).await;
         let mkdir = pb::Mkdir { parent: root.0, name, ..pb::Mkdir::default() };
         let made = calls.crossdir(crossdir_request::Op::Mkdir(mkdir), until()).await;

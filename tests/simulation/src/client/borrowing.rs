@@ -218,6 +218,16 @@ impl Workload {
         }
     }
 
+    /// Publishes one changed copy of `base`. Returns it, with the operation that has written it.
+    pub(super) async fn borrow_as(&self, base: (InodeId, u32), edge: &Edge) -> Option<(InodeId, u32)> {
+        let id = self.begin(format!("compose {edge:?} of {}", base.0), Self::born_unknown(edge));
+        let mut draft = self.draft(id, base, base);
+        self.common.history.borrow_mut().composed.insert(id, draft.contents.clone());
+        let link = self.publish(id, edge, &mut draft, &mut Catalog::default()).await.ok()?;
+        self.linked(id, edge, &link, link.created_at);
+        Some((InodeId(link.inode), id))
+    }
+
     /// The file with this name and the operation that has written it, if it is worth borrowing from.
     async fn source(&self, edge: &Edge) -> Option<(InodeId, u32)> {
         let file = self.find(edge).await.filter(|file| file.is_file())?;

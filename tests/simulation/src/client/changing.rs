@@ -284,5 +284,6 @@ pub(super) fn unlink_of(edge: &Edge, expected: Option<InodeId>) -> Op {
         directory: edge.directory.0,
         name: edge.name.clone(),
         expected: expected.map_or(0, |expected| expected.0),
+        ..Default::default()
     })
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use eggs_janitor_core::collect::{Verdict, Visit, has_to_wait, instants, takes_transaction};
 use eggs_janitor_core::descent::{Descent, Left};
 use eggs_janitor_core::effort::Effort;
-use eggs_janitor_core::places::Places;
+use eggs_janitor_core::needs::{DeadName, Destroyer, Version, older_name};
 use eggs_janitor_core::ways::Ways;
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
 use eggs_proto::pb::crossdir_request::Op as CrossdirOp;
@@ -18,11 +18,12 @@ use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as WriteAnswer;
-use eggs_proto::{InodeId, Time, pb};
+use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use super::calls::{Calls, GaveUp};
 use super::port::Port;
 use super::workload::{Common, Workload};
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::history::{Claim, Death, Outcome};
 use crate::kernel::SECOND;
@@ -57,6 +58,12 @@ struct Round {
     level: u32,
     effort: Effort,
     until: u64,
+}
+
+/// The work of one round.
+struct Due {
+    directories: BTreeSet<InodeId>,
+    attribute_shards: BTreeSet<ShardId>,
 }
 
 /// A look at one directory.
@@ -100,8 +107,8 @@ impl Collector {
         let grace_ns = self.client.calls.map.borrow().grace_ns;
         let Some(grace_ns) = grace_ns else { return Ok(0) };
         let all = self.client.common.look_at_all.replace(false) || thorough;
-        let directories = self.directories(all, grace_ns, until).await?;
-        if directories.is_empty() {
+        let Due { directories, attribute_shards } = self.due(all, grace_ns, until).await?;
+        if directories.is_empty() && attribute_shards.is_empty() {
             return Ok(0);
         }
         let round = self.begin(grace_ns, until).await?;
@@ -111,13 +118,25 @@ impl Collector {
             gone += look.gone;
             descent.looked(directory, look.left);
         }
+        for shard in attribute_shards {
+            self.collect_attributes(&round, shard).await?;
+        }
         Ok(gone)
     }
 
-    /// Those that are due, or all with dead entries, as for a job.
-    async fn directories(&self, all: bool, grace_ns: u64, until: u64) -> Result<BTreeSet<InodeId>, GaveUp> {
+    async fn collect_attributes(&self, round: &Round, shard: ShardId) -> Result<(), GaveUp> {
+        let is_unpinned = self.client.port().cluster.bug == Some(Bug::UnpinnedAttributes);
+        let pinned = instants(if is_unpinned { &[] } else { &round.pins });
+        let removal = Some(pb::Removal { pinned, pins_read_at: round.now.0, ..Default::default() });
+        let op = Op::CollectAttributes(pb::CollectAttributes { removal });
+        self.client.calls.write(shard, vec![op], round.until).await.map(drop)
+    }
+
+    /// With `all`, every directory with dead entries, as for a job.
+    async fn due(&self, all: bool, grace_ns: u64, until: u64) -> Result<Due, GaveUp> {
         let due_until = self.client.port().time().0.saturating_sub(grace_ns);
         let mut directories = BTreeSet::new();
+        let mut attribute_shards = BTreeSet::new();
         for shard in self.client.calls.port.cluster.shards() {
             let op = match all {
                 true => Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true }),
@@ -128,6 +147,7 @@ impl Collector {
             match self.client.calls.read(shard, op, until).await? {
                 Ok(ShardAnswer::ListDue(reply)) => {
                     directories.extend(reply.directories.iter().map(|&id| InodeId(id)));
+                    attribute_shards.extend(reply.attribute_shards.iter().map(|&shard| ShardId(shard as u8)));
                 }
                 Ok(ShardAnswer::ListPolicies(reply)) => {
                     directories.extend(reply.directories.iter().map(|place| InodeId(place.directory)));
@@ -135,15 +155,15 @@ impl Collector {
                 _ => return Err(GaveUp),
             }
         }
-        Ok(directories)
+        Ok(Due { directories, attribute_shards })
     }
 
     async fn begin(&self, grace_ns: u64, until: u64) -> Result<Round, GaveUp> {
         let calls = &self.client.calls;
         // What is made while it asks may be missing.
         let before = calls.port.time();
-        let answer = calls.registry(RegistryOp::ListPins(pb::ListPins {}), until).await?;
-        let RegistryAnswer::ListPins(pb::ListPinsReply { mut pins, read_at }) = answer else {
+        let answer = calls.registry(RegistryOp::ListPins(pb::ListPins::default()), until).await?;
+        let RegistryAnswer::ListPins(pb::ListPinsReply { mut pins, read_at, .. }) = answer else {
             return Err(GaveUp);
         };
         match calls.port.cluster.bug {
@@ -159,7 +179,7 @@ impl Collector {
         }
         let mut ways = Ways::new(if calls.port.cluster.bug == Some(Bug::ForgetWay) { &[] } else { &pins });
         while !ways.missing().is_empty() {
-            ways.learn(&self.places_of(&ways.missing(), until).await?);
+            ways.learn(&calls.places_of(&ways.missing(), until).await?);
         }
         let (level, effort) =
             (calls.map.borrow().level, if calls.port.chance(50) { Effort::LEAST } else { Effort::MOST });
@@ -167,7 +187,7 @@ impl Collector {
     }
 
     async fn look_at<'a>(&self, round: &'a Round, directory: InodeId) -> Result<Look<'a>, GaveUp> {
-        let mut places = self.places(directory, round.until).await?;
+        let mut places = self.client.calls.places(directory, round.until).await?;
         for (moved, over) in places.take_over(directory, &round.pins, &round.ways, round.now, round.grace_ns)
         {
             self.tell_visited(
@@ -176,9 +196,13 @@ impl Collector {
             )
             .await?;
         }
-        // Old versions of linked files go as early as they can.
-        places.longest = Some(Default::default());
-        let rule = places.rule(directory, &round.pins, round.grace_ns);
+        // Old versions of linked files go as early as they can. But some directories of the workload `needs` keep everything.
+        let cluster = &self.client.port().cluster;
+        places.longest = (cluster.workload != WorkloadKind::Needs).then(Default::default);
+        let mut rule = places.rule(directory, &round.pins, round.grace_ns);
+        if cluster.bug == Some(Bug::IgnoreRetention) {
+            rule.keep.iter_mut().for_each(|said| said.value = 0);
+        }
         let order = pb::Removal {
             pinned: instants(&round.pins),
             pins_read_at: round.now.0,
@@ -247,38 +271,6 @@ impl Collector {
         self.client.calls.write(shard, vec![Op::Visited(op)], until).await.map(drop)
     }
 
-    /// All that decides about a directory.
-    async fn places(&self, directory: InodeId, until: u64) -> Result<Places, GaveUp> {
-        let (calls, mut places) = (&self.client.calls, Places::default());
-        loop {
-            let missing = places.missing(directory);
-            if missing.is_empty() {
-                return Ok(places);
-            }
-            let mut known = self.places_of(&missing, until).await?;
-            if calls.port.cluster.bug == Some(Bug::OnlyTodaysPlace) {
-                known.iter_mut().filter(|place| place.owner != 0).for_each(|place| place.was_in.clear());
-            }
-            places.learn(&missing, known);
-        }
-    }
-
-    async fn places_of(
-        &self,
-        directories: &[InodeId],
-        until: u64,
-    ) -> Result<Vec<pb::DirectoryPlaces>, GaveUp> {
-        let mut places = Vec::new();
-        for directory in directories {
-            let op = Read::GetPlaces(pb::GetPlaces { directories: vec![directory.0] });
-            match self.client.calls.read(directory.shard(), op, until).await? {
-                Ok(ShardAnswer::GetPlaces(reply)) => places.extend(reply.directories),
-                _ => return Err(GaveUp),
-            }
-        }
-        Ok(places)
-    }
-
     async fn remove(
         &self,
         look: &mut Look<'_>,
@@ -288,18 +280,20 @@ impl Collector {
         due.sort_by_key(|entry| entry.died_at);
         let mut here = Vec::new();
         for entry in due {
-            if look.round.ways.pin(&entry).is_some() || self.has_older_name(look, &entry).await? {
+            let version = Version {
+                name: DeadName::expired(look.directory, &entry, look.round.ways.pin(&entry)),
+                older: Vec::from_iter(self.older_name_elsewhere(look, &entry).await?),
+                file: self.client.calls.owned_inode(&entry, look.round.until).await?,
+                other_links: 0,
+            };
+            if version.spared_from(Destroyer::Collection, self.client.port().time()).is_some() {
                 look.visit.postpone();
                 continue;
             }
-            let (id, claim, is_held) = self.note(look, &entry).await?;
-            if !takes_transaction(look.directory, &entry, look.round.level) {
-                here.push((id, claim, entry));
-            } else if is_held {
-                look.visit.postpone();
-                self.client.end(id, Outcome::Refused, Vec::new());
-            } else {
-                self.remove_inode(look, id, claim, entry).await?;
+            let (id, claim) = self.note(look, &entry, version.file.map(|file| file.uid));
+            match takes_transaction(look.directory, &entry, look.round.level) {
+                true => self.remove_inode(look, id, claim, entry).await?,
+                false => here.push((id, claim, entry)),
             }
         }
         let steps = here.chunks(look.round.effort.step_entries() / SHORTER);
@@ -311,50 +305,27 @@ impl Collector {
     }
 
     /// Of names on its own shard the directory's shard knows itself.
-    async fn has_older_name(&self, look: &Look<'_>, entry: &pb::Entry) -> Result<bool, GaveUp> {
+    async fn older_name_elsewhere(
+        &self,
+        look: &Look<'_>,
+        entry: &pb::Entry,
+    ) -> Result<Option<DeadName>, GaveUp> {
         let calls = &self.client.calls;
-        let Some(older) = &entry.came_from else { return Ok(false) };
-        let directory = InodeId(older.directory);
-        if directory.shard() == look.directory.shard() || calls.port.cluster.bug == Some(Bug::OwnerFirst) {
-            return Ok(false);
+        let is_here = |older: pb::DeadEntry| InodeId(older.directory).shard() == look.directory.shard();
+        if older_name(entry).is_none_or(is_here) || calls.port.cluster.bug == Some(Bug::OwnerFirst) {
+            return Ok(None);
         }
-        let died_at = if older.died_at == 0 { entry.created_at } else { older.died_at };
-        let op = pb::List {
-            directory: directory.0,
-            dead: true,
-            after_name: older.name.clone(),
-            after_died_at: died_at.saturating_sub(1),
-            limit: 1,
-            ..pb::List::default()
-        };
-        let answer = calls.read(directory.shard(), Read::List(op), look.round.until).await?;
-        let Ok(ShardAnswer::List(reply)) = answer else { return Ok(false) };
-        let is_it = |found: &pb::Entry| {
-            (&found.name, found.died_at, found.target) == (&older.name, died_at, entry.target)
-        };
-        Ok(reply.entries.iter().any(is_it))
+        let older = calls.older_entry(entry, look.round.until).await?;
+        Ok(older.map(|(directory, older)| DeadName::expired(directory, &older, None)))
     }
 
-    /// Records what is about to go, for the checkers. The flag says whether a reader holds it.
-    async fn note(&self, look: &Look<'_>, entry: &pb::Entry) -> Result<(u32, Claim, bool), GaveUp> {
-        let (client, target) = (&self.client, InodeId(entry.target));
+    /// Records what is about to go, for the checkers.
+    fn note(&self, look: &Look<'_>, entry: &pb::Entry, maker: Option<u32>) -> (u32, Claim) {
         let death = Death::listed(look.directory, entry);
-        let id = client.begin(format!("collect {death:?}"), Vec::new());
-        let mut attributes = entry.attributes.clone().filter(|_| entry.owned);
-        if entry.owned && target.shard() != look.directory.shard() {
-            let op = Read::Stat(pb::Stat { inode: target.0, at: 0 });
-            if let Ok(ShardAnswer::Stat(reply)) =
-                client.calls.read(target.shard(), op, look.round.until).await?
-            {
-                attributes = reply.attributes;
-            }
-        }
-        let is_held = attributes.as_ref().is_some_and(|found| found.held_until > client.port().time().0);
-        let maker = attributes.map(|attributes| attributes.uid);
+        let what = format!("collect {death:?}");
         let collected = Some(Time(look.order.pins_read_at));
         let claim = Claim::Purged { death, maker, noted: true, collected };
-        client.common.history.borrow_mut().begun(id).claims = vec![claim.clone()];
-        Ok((id, claim, is_held))
+        (self.client.begin(what, vec![claim.clone()]), claim)
     }
 
     /// A directory, or a file of another shard, with the entry that owns it.

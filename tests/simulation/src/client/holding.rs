@@ -5,6 +5,8 @@
 //! a bad one: it stands still for longer than its lease, and goes away with a full queue. Contents that need
 //! blocks are left to the tests with real processes.
 
+mod conflict;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -113,7 +115,8 @@ impl Workload {
     /// Repeats a write while its directory is held by another client.
     async fn send(&self, at: InodeId, op: Op, token: u64) -> Option<Written> {
         loop {
-            let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], token, queue: None };
+            let write =
+                pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], token, ..Default::default() };
             match self
                 .calls
                 .write_as_is(at.shard(), write, self.port().now() + PATIENCE)
@@ -135,7 +138,7 @@ impl Workload {
 
     async fn perform(&self, at: InodeId, work: Work, seen: &RefCell<Seen>) -> Done {
         let write = match work {
-            Work::Write(write, _) => write,
+            Work::Write(write, _) => conflict::with_bug(write, self.port().cluster.bug),
             Work::Read(request) => {
                 return self
                     .ask_shard(at, request)
@@ -183,6 +186,7 @@ impl Session<'_> {
                 17 if port.chance(30) => self.rival_lists(false).await?,
                 18 if port.chance(30) => self.rival_puts(false).await?,
                 19 if port.chance(20) => return self.rival_lists(false).await,
+                19 if port.chance(40) => return self.conflict().await,
                 _ => {}
             }
         }
@@ -320,6 +324,10 @@ impl Session<'_> {
     /// Makes a file or its next version, as a mount does.
     async fn save(&mut self) -> Option<()> {
         let name = self.some_name("h");
+        self.save_as(name).await
+    }
+
+    async fn save_as(&mut self, name: Bytes) -> Option<()> {
         let mut put = self.put(&name);
         if let Some(old) = self.find(&name).await? {
             let identity = if old.identity == 0 { old.inode } else { old.identity };
@@ -338,7 +346,9 @@ impl Session<'_> {
         let directory = self.directory.0;
         let Some(&size) = self.told().get(&name) else { return Some(()) };
         let op = match name == new_name {
-            true => Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0 }),
+            true => {
+                Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0, ..Default::default() })
+            }
             false => {
                 let old_name = name.clone();
                 let new_name = new_name.clone();
@@ -394,7 +404,8 @@ impl Session<'_> {
         self.check_name(&name).await
     }
 
-    async fn rival_lists(&mut self, holder_runs: bool) -> Option<()> {
+    /// The holder's names, as the rival finds them.
+    async fn listed(&mut self, holder_runs: bool) -> Option<Names> {
         let list = Request::List(pb::List {
             directory: self.directory.0,
             want_attributes: true,
@@ -406,8 +417,11 @@ impl Session<'_> {
             return None;
         };
         let entries = page.entries.into_iter().filter(|entry| entry.name.starts_with(b"h"));
-        let found: Names =
-            entries.map(|entry| (entry.name, entry.attributes.unwrap_or_default().size)).collect();
+        Some(entries.map(|entry| (entry.name, entry.attributes.unwrap_or_default().size)).collect())
+    }
+
+    async fn rival_lists(&mut self, holder_runs: bool) -> Option<()> {
+        let found = self.listed(holder_runs).await?;
         if !self.holds.take_failures().is_empty() || found == self.told() {
             return Some(());
         }

@@ -104,7 +104,7 @@ impl Workload {
         let made = vec![Claim::Pinned { directory, name: name.clone(), at }];
         let id = self.begin(format!("snapshot {name} of {directory} at {at:?}"), made.clone());
         let pin = pb::Pin { name: name.clone(), directory: directory.0, instant: at.0, ..pb::Pin::default() };
-        let op = RegistryOp::PutPin(pb::PutPin { pin: Some(pin) });
+        let op = RegistryOp::PutPin(pb::PutPin { pin: Some(pin), is_of_now: false });
         match self.calls.registry(op, self.calls.patience()).await {
             Ok(RegistryAnswer::Pin(_)) => {
                 self.common.snapshots.borrow_mut().push((directory, name));
@@ -128,7 +128,7 @@ impl Workload {
         let (directory, name) = snapshot;
         let removed = vec![Claim::Unpinned { directory, name: name.clone() }];
         let id = self.begin(format!("remove snapshot {name} of {directory}"), removed.clone());
-        let op = RegistryOp::DeletePin(pb::DeletePin { name, directory: directory.0 });
+        let op = RegistryOp::DeletePin(pb::DeletePin { name, directory: directory.0, is_by_grant: false });
         let is_remembered = self.calls.registry_remembers();
         let answer = self.calls.registry(op, self.calls.patience()).await;
         self.common.look_at_all.set(true);
@@ -150,7 +150,7 @@ impl Workload {
         let edge = self.used_edge();
         let Some(file) = self.find(&edge).await.filter(|inode| !inode.is_directory()) else { return };
         let id = self.begin(format!("hold {file}"), Vec::new());
-        let op = Op::HoldFiles(pb::HoldFiles { files: vec![file.0] });
+        let op = Op::HoldFiles(pb::HoldFiles { files: vec![file.0], ..Default::default() });
         let written = self.calls.write(file.shard(), vec![op], self.calls.patience()).await;
         let Ok(Ok(result)) = written.map(one) else { return self.gave_up(id) };
         match refusal(&result) {

@@ -41,11 +41,11 @@ impl Workload {
         Edge { directory: self.directory(), name: SHARED_NAMES[self.port().below(SHARED_NAMES.len())].into() }
     }
 
-    async fn read_at(&self, inode: InodeId, op: Read) -> Option<ShardAnswer> {
+    pub(super) async fn read_at(&self, inode: InodeId, op: Read) -> Option<ShardAnswer> {
         self.calls.read(inode.shard(), op, self.calls.patience()).await.ok()?.ok()
     }
 
-    async fn write_at(&self, inode: u64, op: Op) -> Option<pb::WriteResult> {
+    pub(super) async fn write_at(&self, inode: u64, op: Op) -> Option<pb::WriteResult> {
         self.calls.write(InodeId(inode).shard(), vec![op], self.calls.patience()).await.ok()?.pop()
     }
 
@@ -90,7 +90,7 @@ impl Workload {
         self.unlink_and_mark(new).await
     }
 
-    async fn hard_link(&self, (old, found): (Edge, pb::Attributes), new: Edge) -> Option<()> {
+    pub(super) async fn hard_link(&self, (old, found): (Edge, pb::Attributes), new: Edge) -> Option<()> {
         let (file, new_directory, new_name) = (found.inode, new.directory.0, new.name);
         let link = pb::HardLink {
             file,
@@ -142,9 +142,12 @@ impl Workload {
         self.unlink_and_mark(self.some_file().await?.0).await
     }
 
-    async fn unlink_and_mark(&self, Edge { directory, name }: Edge) -> Option<()> {
+    pub(super) async fn unlink_and_mark(&self, Edge { directory, name }: Edge) -> Option<()> {
         let result = self
-            .write_at(directory.0, Op::Unlink(pb::Unlink { directory: directory.0, name, expected: 0 }))
+            .write_at(
+                directory.0,
+                Op::Unlink(pb::Unlink { directory: directory.0, name, expected: 0, ..Default::default() }),
+            )
             .await?;
         let WriteAnswer::Link(pb::LinkReply { replaced: link, .. }) = result.result? else { return None };
         self.write_at(link, Op::MarkLink(pb::MarkLink { link, named: false, at: result.time }))

@@ -182,7 +182,7 @@ impl Mount {
         }
     }
 
-    /// Returns whether the call has succeeded. Some are interrupted.
+    /// Returns whether the call has succeeded. Some callers are killed.
     async fn call(self: &Rc<Self>, key: Key, call: LockCall) -> bool {
         let (port, id) = (self.workload.port(), RequestId(call.owner.0));
         let patience = if port.chance(15) { port.below(50) as u64 * MILLISECOND } else { HANGS_AFTER };
@@ -194,7 +194,7 @@ impl Mount {
                 if patience == HANGS_AFTER {
                     self.fail(format!("{call:?} on {key:?} hangs"));
                 }
-                self.step(key, Event::Interrupted(id));
+                self.step(key, Event::Killed(id));
             }
             self.answers.borrow_mut().remove(&id).map_or(Poll::Pending, Poll::Ready)
         })

@@ -74,6 +74,9 @@ pub(crate) struct Common {
     pub traps: RefCell<Vec<Trap>>,
     /// By anchor: the last save that was acknowledged.
     pub saved: RefCell<BTreeMap<u64, u32>>,
+    /// The workload `needs`: what must stay readable, and the directories that any client may purge.
+    pub promises: RefCell<Vec<crate::check::needs::Promise>>,
+    pub purgeable: RefCell<Vec<InodeId>>,
     /// How many names traps have used.
     pub trap_names: Cell<u32>,
     /// Passes of users that were removed.
@@ -136,6 +139,9 @@ impl Workload {
         }
         if self.port().cluster.workload == WorkloadKind::Holds {
             return self.one_of_holds().await;
+        }
+        if self.port().cluster.workload == WorkloadKind::Needs {
+            return self.one_of_needs().await;
         }
         if super::mounting::is_due(self) {
             return super::mounting::run(self.clone()).await;

@@ -113,12 +113,13 @@ impl World {
         } else if !host.go_back() {
             return;
         }
-        self.report.fault(match (goes_back, self.cluster.founder == Release::V0_1) {
-            (true, true) => "return to 0.1.0",
-            (true, false) => "return to 0.2.0",
-            (false, true) => "upgrade from 0.1.0",
-            (false, false) => "upgrade from 0.2.0",
-        });
+        let [upgrade, back] = match self.cluster.founder {
+            Release::V0_1 => ["upgrade from 0.1.0", "return to 0.1.0"],
+            Release::V0_2 => ["upgrade from 0.2.0", "return to 0.2.0"],
+            Release::V0_3 => ["upgrade from 0.3.0", "return to 0.3.0"],
+            Release::Today => ["reinstallation"; 2],
+        };
+        self.report.fault(if goes_back { back } else { upgrade });
         self.kernel.note(format_args!("{id} gets another version; back: {goes_back}"));
         if self.up[id.0] {
             self.crash_for(id);

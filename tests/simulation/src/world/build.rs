@@ -43,11 +43,14 @@ fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
         return at_once;
     }
     // These need today's level, so most of their runs have it from the start.
-    if options.workload != WorkloadKind::Names && kernel.chance(800) {
+    if options.workload == WorkloadKind::Needs
+        || (options.workload != WorkloadKind::Names && kernel.chance(800))
+    {
         return (Release::Today, Release::Today);
     }
     match kernel.rng.random_range(0..4) {
-        0 | 1 => (Release::V0_1, Release::V0_1),
+        0 => (Release::V0_1, Release::V0_1),
+        1 => (Release::V0_3, Release::V0_3),
         2 => (Release::V0_2, Release::V0_2),
         _ => at_once,
     }
@@ -70,7 +73,7 @@ impl World {
         let keep = [0, 2 * SECOND, 10 * SECOND, 30 * SECOND].choose(&mut kernel.rng).copied().unwrap_or(0);
         let steps_lost = if options.bug.is_some_and(Bug::is_of_directories) {
             300
-        } else if options.faults && kernel.chance(200) {
+        } else if options.faults && (options.workload == WorkloadKind::Needs || kernel.chance(200)) {
             150
         } else {
             0
