@@ -11,7 +11,7 @@ use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, Directory, KeptPast, ListOptions, Options, Replace, SmallFile, Snapshot};
 use eggs_janitor_core::effort::Effort;
-use eggs_proto::limits::LEVEL;
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
 use eggs_proto::{Time, pb};
 
 use super::Setup;
@@ -45,7 +45,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     if setup.wants("create") {
         create(setup, report, &client).await?;
     }
-    if client.cluster_map().await?.level < LEVEL {
+    if client.cluster_map().await?.level < LEVEL_PLACEHOLDERS {
         ensure!(setup.takes_turns, "the new cluster does not use all that its version can do");
         eprintln!("left out: the past, which this cluster cannot read");
         client.close().await;

@@ -138,15 +138,23 @@ pub fn runtime() -> tokio::runtime::Runtime {
 /// # Panics
 /// When it takes too long.
 pub async fn until_upgraded(client: &Client) {
+    until_level(client, LEVEL).await;
+}
+
+/// The same for a cluster of a release, which reaches only `level`.
+///
+/// # Panics
+/// When it takes too long.
+pub async fn until_level(client: &Client, level: u32) {
     let began = Instant::now();
-    while client.cluster_map().await.expect("a map").level < LEVEL {
-        assert!(began.elapsed() < TOO_LONG, "the cluster has not switched to level {LEVEL}");
+    while client.cluster_map().await.expect("a map").level < level {
+        assert!(began.elapsed() < TOO_LONG, "the cluster has not switched to level {level}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // Each leader raises its shard when it has the new map. Until then it refuses holds, even of a file that does not exist.
     for shard in ShardId::all() {
         while let Err(error) = client.hold_files(&[InodeId::new(InodeType::File, shard, 1 << 39)]).await {
-            assert!(began.elapsed() < TOO_LONG, "shard {shard} has not switched to level {LEVEL}: {error}");
+            assert!(began.elapsed() < TOO_LONG, "shard {shard} has not switched to level {level}: {error}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

@@ -78,6 +78,15 @@ impl SlowDisk {
         self.cycle = Some(shell.spawn().expect("a shell"));
     }
 
+    /// From now on its device fails every request. The page cache still takes writes for a while.
+    ///
+    /// # Panics
+    /// When the device cannot be changed.
+    pub fn kill(&self) {
+        let script = r#"truncate -s 0 "$1" && losetup --set-capacity "$(findmnt -no SOURCE -M "$2")""#;
+        must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
+    }
+
     /// As fast as memory again.
     pub fn speed_up(&mut self) {
         let Some(mut cycle) = self.cycle.take() else { return };

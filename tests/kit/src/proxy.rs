@@ -11,12 +11,14 @@ const PIECE_BYTES: usize = 256 << 10;
 /// A connection that has been idle may send at once what the rate allows in this time. So threads that wake late lose nothing.
 const BURST: Duration = Duration::from_millis(10);
 
-/// The first line of a request.
+/// What a rule knows of a request.
 #[derive(Debug, Clone)]
 pub struct Asked {
     pub method: String,
     /// With the query.
     pub target: String,
+    pub accepts_gzip: bool,
+    pub has_md5: bool,
 }
 
 impl Asked {
@@ -31,6 +33,8 @@ pub enum Fault {
     None,
     /// It is answered with this status, and the server does not see it.
     Status(u16),
+    /// It gets this text as its whole answer, and the connection ends. The server does not see it.
+    Answer(&'static str),
     /// The connection ends, and the server does not see it.
     Dropped,
     /// The server does it, and the connection ends without the answer.
@@ -180,13 +184,20 @@ impl Shared {
         let (mut from_near, mut far) = (BufReader::new(to_near.try_clone()?), None);
         loop {
             let request = Head::read(&mut from_near)?;
-            let asked = Asked { method: request.word(0).to_owned(), target: request.word(1).to_owned() };
+            let accepts_gzip = request.value("accept-encoding") == Some("gzip");
+            let asked = Asked {
+                method: request.word(0).to_owned(),
+                target: request.word(1).to_owned(),
+                accepts_gzip,
+                has_md5: request.value("content-md5").is_some(),
+            };
             if request.value("expect").is_some() {
                 to_near.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
             }
             let fault = self.rule.lock().map_or(Fault::Dropped, |mut rule| rule(&asked));
             match fault {
                 Fault::Dropped => return Ok(()),
+                Fault::Answer(text) => return to_near.write_all(text.as_bytes()),
                 Fault::Status(status) => {
                     io::copy(&mut (&mut from_near).take(request.length()), &mut io::sink())?;
                     write!(to_near, "HTTP/1.1 {status} Fault\r\ncontent-length: 0\r\n\r\n")?;

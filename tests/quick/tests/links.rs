@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use eggs_client::MoreAttributes;
 use eggs_proto::names::ANCHORED;
@@ -46,6 +47,7 @@ fn names_come_and_go_and_the_last_purge_leaves_no_block() {
     let folder = scratch();
     let up = Up::start_to_collect(&folder.path().join("data"));
     let (ctl, first, second) = (prepare(&up), bytes(300_000, 1), bytes(200_000, 2));
+    drop(ctl.run(["policy", "set", "/other", "span=64M:mirror1"]).code(0));
     put(&ctl, "/other/a", &first);
     for command in ["mv /other/a /one/a", "ln /one/a /one/b", "ln /one/b /other", "chmod 600 /other/b"] {
         ctl.ok(command);
@@ -58,6 +60,7 @@ fn names_come_and_go_and_the_last_purge_leaves_no_block() {
     let then = now(&up);
     save(&up, "/one/a", &second);
     assert!(ctl.ok("cat /other/b").stdout == second);
+    assert!(ctl.ok("stat /other/b").text().contains("layout=4+2"), "the strongest of all names (JA-14)");
     assert_eq!(ctl.ok(&format!("stat --json /other/b --at {then}")).json()["size"], first.len());
     assert_eq!(ctl.ok("log --json /other/b").json().as_array().unwrap().len(), 2);
 
@@ -88,16 +91,16 @@ fn old_versions_of_a_living_file_are_purged() {
     ctl.ok("ln /one/a /other/b");
     let first = now(&up);
     save(&up, "/one/a", b"old");
-    ctl.ok("purge /other --yes");
+    assert!(ctl.run(["purge", "/other/b", "--yes"]).code(1).stderr.contains("another hard link keeps"));
     assert!(is_kept(first));
-    ctl.ok("purge /other/b --yes");
+    ctl.ok("purge / --yes");
     assert!(!is_kept(first));
 
     let second = ctl.ok("snapshot create --json before /one").json()["at_ns"].as_u64().unwrap();
     save(&up, "/one/a", b"new");
-    assert!(ctl.run(["purge", "/other/b", "--yes"]).stderr.contains("the snapshot before keeps it"));
+    assert!(ctl.run(["purge", "/", "--yes"]).stderr.contains("the snapshot before keeps it"));
     assert!(is_kept(second));
-    for command in ["snapshot rm before /one", "rm /other/b", "purge /one --yes"] {
+    for command in ["snapshot rm before /one", "rm /other/b", "purge /other --yes", "purge /one/a --yes"] {
         ctl.ok(command);
     }
     assert!(!is_kept(second));
@@ -220,5 +223,60 @@ fn copies_keep_hard_links() {
     ctl.run(["sync", "--delete", "tree", "eggs:/plain"]).code(0).says(&["not kept", "hard links of 8 files"]);
     ctl.refused("ln /plain/large /one/large", &["/plain", "share"]);
     ctl.assert_clean();
+    up.stop();
+}
+
+/// Ways to link four equal files. Names with the same digit are one file.
+const LINKINGS: [&str; 5] = ["0123", "0023", "0022", "0101", "0000"];
+const LINKED_NAMES: [&str; 4] = ["a", "b", "c", "below/d"];
+
+fn make_linked(tree: &Path, linking: &str) {
+    fs::create_dir_all(tree.join("below")).unwrap();
+    for (name, digit) in LINKED_NAMES.into_iter().zip(linking.bytes()) {
+        let first = LINKED_NAMES[usize::from(digit - b'0')];
+        if first == name {
+            fs::write(tree.join(name), "equal").unwrap();
+            fs::File::open(tree.join(name)).unwrap().set_modified(UNIX_EPOCH + TOO_LONG).unwrap();
+        } else {
+            fs::hard_link(tree.join(first), tree.join(name)).unwrap();
+        }
+    }
+}
+
+fn linking_of(tree: &Path) -> String {
+    let files = LINKED_NAMES.map(|name| tree.join(name).metadata().unwrap().ino());
+    files.iter().map(|file| files.iter().position(|first| first == file).unwrap().to_string()).collect()
+}
+
+#[test]
+fn sync_and_rollback_turn_any_hard_links_into_those_of_the_source() {
+    let folder = scratch();
+    let pairs = || LINKINGS.into_iter().flat_map(|old| LINKINGS.map(|new| [old, new]));
+    for pair in pairs() {
+        make_linked(&folder.path().join("old").join(pair.concat()), pair[0]);
+        make_linked(&folder.path().join("new").join(pair.concat()), pair[1]);
+    }
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = prepare(&up).in_folder(folder.path());
+    let sync = |ends: &str| {
+        ctl.ok(&format!("sync --delete {ends}"));
+        assert_eq!(ctl.ok(&format!("sync --json {ends}")).json()["copied_files"], 0, "{ends}");
+    };
+    let assert_back_is = |side: usize| {
+        sync("eggs:/one back");
+        let found = |pair: [&str; 2]| linking_of(&folder.path().join("back").join(pair.concat()));
+        let wrong = Vec::from_iter(pairs().filter(|&pair| found(pair) != pair[side]));
+        assert!(wrong.is_empty(), "side {side} of {wrong:?}");
+    };
+    sync("old eggs:/one");
+    assert_back_is(0);
+    ctl.ok("snapshot create before /one");
+    ctl.ok("ln /one/01230123/a /other/outside");
+    sync("new eggs:/one");
+    assert_back_is(1);
+    assert_eq!(links(&ctl, "/one/01230123/a"), 2);
+    sync("--at before eggs:/one eggs:/one");
+    assert_back_is(0);
+    assert_eq!(links(&ctl, "/one/01230123/a"), 1);
     up.stop();
 }

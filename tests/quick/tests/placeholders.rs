@@ -1,6 +1,6 @@
 //! Placeholders: empty files that hold a name for their writer, and that the past never has (SH-23).
 
-use eggs_client::{Client, CreateOptions, Directory, ListOptions, NewAttributes, Replace};
+use eggs_client::{Client, CreateOptions, Directory, ListOptions, Replace};
 use eggs_proto::{InodeId, Time};
 use eggs_tests::{Up, runtime, scratch, until_upgraded};
 
@@ -64,8 +64,7 @@ fn it_is_a_file_of_the_present_only() {
         assert_eq!(listed_at(&directory, made.created_at).await, []);
         assert!(client.resolve_at("/d/f", made.created_at).await.unwrap_err().is_not_found());
         ctl.refused("rmdir /d", &["not empty"]);
-        ctl.ok("cp -r /d /copy");
-        assert_eq!(ctl.ok("cat /copy/f").text(), "");
+        assert_eq!(ctl.ok("cat /d/f").text(), "");
         ctl.assert_clean();
         ctl.ok("rm -r /d");
         assert!(client.stat_inode(made.inode).await.unwrap_err().is_not_found());
@@ -101,53 +100,38 @@ fn it_is_moved_exchanged_and_replaced_between_shards() {
 }
 
 #[test]
-fn a_copy_has_the_files_that_are_finished_while_it_runs() {
-    const FILES: usize = 300;
+fn copies_of_a_tree_leave_it_out_and_keep_an_earlier_copy() {
     with_cluster(async |up, _, directory| {
-        let local = scratch();
-        let (get, ctl) = (format!("get -r /d {}/copy", local.path().display()), up.ctl());
-        for (round, command) in ["cp -r /d /copy".to_owned(), get].into_iter().enumerate() {
-            let names: Vec<String> = (0..FILES).map(|n| format!("{round}-{n}")).collect();
-            for name in &names {
-                directory.put_placeholder(name, &exclusive()).await.unwrap();
-            }
-            let ctl = ctl.clone();
-            let copy = std::thread::spawn(move || drop(ctl.ok(&command)));
-            let again = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
-            for name in names.iter().cycle().take_while(|_| !copy.is_finished()) {
-                directory.put_placeholder(name, &again).await.unwrap();
-            }
-            copy.join().unwrap();
-        }
-        assert_eq!(ctl.ok("ls /copy").text().lines().count(), FILES);
-        assert_eq!(std::fs::read_dir(local.path().join("copy")).unwrap().count(), 2 * FILES);
-    });
-}
-
-#[test]
-fn a_copy_has_the_attributes_of_the_file_that_it_has_read() {
-    const FILES: usize = 300;
-    with_cluster(async |up, client, directory| {
-        let with_mode = |mode| {
-            let attributes = Some(NewAttributes { mode, uid: 0, gid: 0, mtime: None });
-            CreateOptions { attributes, ..CreateOptions::default() }
-        };
-        let names: Vec<String> = (0..FILES).map(|n| format!("{n:03}")).collect();
-        let mut finished = Vec::new();
-        for name in &names {
-            let placeholder = directory.put_placeholder(name, &with_mode(0o644)).await.unwrap();
-            let mut writer = directory.create(name, &with_mode(0o600)).await.unwrap();
-            writer.write(b"secret").await.unwrap();
-            finished.push(async move { writer.publish(placeholder.inode).await.unwrap() });
-        }
         let ctl = up.ctl();
-        let copy = std::thread::spawn(move || drop(ctl.ok("cp -r /d /copy")));
-        while client.resolve("/copy/000").await.is_err() && !copy.is_finished() {}
-        finished.into_iter().rev().collect::<tokio::task::JoinSet<_>>().join_all().await;
-        copy.join().unwrap();
-        for name in &names {
-            let found = client.stat(format!("/copy/{name}")).await.unwrap();
-            assert!(found.size == 0 || found.mode & 0o777 == 0o600, "{found:?}");
+        let folder = scratch();
+        let local = folder.path().display();
+        write_new(&directory, "again", b"earlier").await;
+        ctl.ok("mkdir /cp");
+        let commands = [
+            "cp -r /d /cp/".to_owned(),
+            "sync --delete eggs:/d eggs:/sync".to_owned(),
+            format!("get -r /d {local}/get"),
+            format!("sync --delete eggs:/d {local}/sync"),
+        ];
+        for command in &commands {
+            ctl.ok(command);
+        }
+        directory.unlink("again").await.unwrap();
+        write_new(&directory, "empty", b"").await;
+        for name in ["again", "new"] {
+            directory.put_placeholder(name, &exclusive()).await.unwrap();
+        }
+        for command in &commands {
+            let copied = ctl.run(command.split(' ')).code(0);
+            assert!(copied.stderr.contains("/d/new: it is left out"), "{command}: {}", copied.stderr);
+        }
+        for copy in ["/cp/d", "/sync"] {
+            assert_eq!(ctl.names(copy), ["again", "empty"]);
+            assert_eq!(ctl.ok(&format!("cat {copy}/again")).text(), "earlier");
+        }
+        for copy in ["get", "sync"].map(|name| folder.path().join(name)) {
+            assert_eq!(["empty", "new"].map(|name| copy.join(name).exists()), [true, false]);
+            assert_eq!(std::fs::read(copy.join("again")).unwrap(), b"earlier");
         }
     });
 }

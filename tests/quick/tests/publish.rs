@@ -155,13 +155,14 @@ fn policies_stay_with_their_paths() {
     assert_eq!(paths, ["/site/gone", "/site/own"]);
     assert!(ran.stderr.contains("/site/gone: the policy stripe is dropped"), "{}", ran.stderr);
 
-    // A writer publishes all the same, and is told what only an admin can set.
+    // A writer publishes all the same, and what only an admin can set stays, too.
     let login = folder.path().join("login");
     write_private(&login, &ctl.add_user("walt", "writer"));
-    ctl.ok("mkdir /next");
-    let ran = ctl.with_login(&login).run(["publish", "/next", "/site"]).code(0);
-    assert!(ran.stderr.contains("/site: the policy keep is dropped: permission denied"), "{}", ran.stderr);
-    assert_eq!(own("/site")["span"], before[0]["span"]);
+    ctl.ok("mkdir -p /next/own");
+    ctl.with_login(&login).refused("publish /next /site", &["/site/below", "would end its retention"]);
+    ctl.ok("mkdir /next/below");
+    ctl.with_login(&login).ok("publish /next /site");
+    assert_eq!([own("/site"), own("/site/below"), own("/site/own")], before);
     up.stop();
 }
 

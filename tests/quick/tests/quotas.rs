@@ -144,9 +144,9 @@ fn publish_keeps_the_quota_of_the_destination() {
     let login = folder.path().join("login");
     write_private(&login, &ctl.add_user("walt", "writer"));
     let writer = ctl.with_login(&login);
-    writer.ok("mkdir /next");
+    writer.ok("cp -r /q /next");
     writer.refused("quota remove /q", &["permission denied"]);
-    writer.refused("publish /next /q", &["permission denied", "the quota of /q would be lost"]);
+    writer.ok("publish /next /q");
     assert_eq!(ctl.ok("quota ls --json").json(), json!([quota]));
 }
 

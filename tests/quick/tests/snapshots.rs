@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use eggs_client::AttributeChanges;
+use eggs_proto::Time;
 use eggs_tests::{Ctl, Up, scratch, until};
 
 /// Of the collector, on a busy machine.
@@ -237,5 +239,57 @@ fn a_number_without_a_unit_says_what_it_means() {
     ctl.ok("touch -d 1700000000 /f");
     assert_eq!(ctl.ok("stat --json /f").json()["mtime_ns"], 1_700_000_000_000_000_000_u64);
     ctl.run(["purge", "/", "--before", "1700000000000", "--yes"]).code(2).says(&["@SECONDS"]);
+    up.stop();
+}
+
+/// SH-20
+#[test]
+fn a_rollback_restores_attributes_however_often_they_have_changed() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let runtime = eggs_tests::runtime();
+    let client = runtime.block_on(up.client());
+    ctl.ok("mkdir -p /d/below");
+    put(&ctl, "/d/f", "contents");
+    ctl.ok("ln -s f /d/link");
+    let paths = ["/d", "/d/below", "/d/f", "/d/link"];
+    let change = |turn: u32| {
+        let changes = AttributeChanges {
+            mode: Some(0o700 + turn),
+            uid: Some(turn),
+            gid: Some(turn),
+            set_xattrs: vec![
+                ("user.turn".into(), turn.to_string().into()),
+                (format!("user.{turn}").into(), "new".into()),
+            ],
+            ..AttributeChanges::default()
+        };
+        for path in paths {
+            let inode = runtime.block_on(client.stat(path)).unwrap().inode;
+            runtime.block_on(client.set_attributes_inode(inode, changes.clone())).unwrap();
+        }
+    };
+    let stat = |at| paths.map(|path| runtime.block_on(client.at(at).stat(path)).unwrap());
+    let attributes = || stat(Time::ZERO).map(|found| (found.mode, found.uid, found.gid, found.xattrs));
+    change(1);
+    let before = attributes();
+    ctl.ok("snapshot create before /d");
+    (2..4).for_each(change);
+    let unpinned = stat(Time::ZERO)[2].changed_at;
+    (4..24).for_each(change);
+    until("attributes that no snapshot has are collected", LIMIT, || {
+        stat(unpinned).iter().all(|found| found.is_later).then_some(())
+    });
+    ctl.ok("sync --delete --at before eggs:/d eggs:/d");
+    assert_eq!(attributes(), before);
+    for copy in ["sync eggs:/d eggs:/synced", "cp -rp /d /copied"] {
+        let said = ctl.run(format!("{copy} --at {}", unpinned.0).split(' ')).code(0).stderr;
+        assert!(
+            said.contains("/d/f: not kept: the former permissions") && said.ends_with(" files\n"),
+            "{said}"
+        );
+    }
+    ctl.assert_clean();
     up.stop();
 }

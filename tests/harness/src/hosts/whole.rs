@@ -16,7 +16,7 @@ const IMPATIENT: Duration = Duration::from_secs(3);
 const BEHIND_MAX: u64 = 5000;
 
 impl Hosts {
-    /// Every group led and with all the replicas it is to have, all of them caught up; every disk there.
+    /// Every group has a leader and all its replicas, these have caught up, and every disk is up.
     ///
     /// # Panics
     /// When it does not become so.
@@ -35,7 +35,7 @@ impl Hosts {
         if outcome.code != Some(0) && !self.only_lacks_a_janitor() {
             return false;
         }
-        // The registry believes for a while in what was heard of before a fault: its stores must be those of now.
+        // The registry reports the state from before a fault for a while, so its stores must be the current ones.
         match self.on_client(|| runtime().block_on(self.what_is_old())) {
             Some(what) => {
                 last.push_str(&what);
@@ -78,7 +78,7 @@ impl Hosts {
             map.stores.iter().any(|store| store.id == *id && store.alive && fresh(store.last_seen))
         };
         if let Some(silent) = now.iter().find(|id| !is_heard_of(id)) {
-            return Some(format!("store {silent:016x} is not heard of"));
+            return Some(format!("store {silent:016x} sends no heartbeats"));
         }
         let behind = |place: &eggs_proto::pb::GroupPlace| {
             let reached = |progress: &eggs_proto::pb::ReplicaProgress| {

@@ -1,0 +1,166 @@
+//! The janitor hands settings over for users: also for one that was killed, and never beyond the user's rights (SE-1, SE-2).
+//!
+//! The table of all settings is in `tests/system`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use eggs_client::upkeep::Handover;
+use eggs_client::{Client, ClusterSecret, KeyChange, Options};
+use eggs_daemon::Secret;
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, until_level, write_private};
+
+const DENIED: &str = "permission denied";
+
+fn user(up: &Up, folder: &Path, name: &str, role: &str) -> Ctl {
+    write_private(&folder.join(name), &up.ctl().add_user(name, role));
+    up.ctl().with_login(folder.join(name))
+}
+
+async fn with_secret(up: &Up) -> Client {
+    let secret = ClusterSecret::new(Secret::load(&up.data().join("secret")).unwrap().to_bytes());
+    Client::connect(Options { secret: Some(secret), ..Options::new(up.address().to_string()) }).await.unwrap()
+}
+
+/// The test stands in for a janitor that ends after each of its steps.
+#[test]
+fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
+    let folder = scratch();
+    let data = folder.path().join("data");
+    let up = Up::start_with(&data, &["--no-janitor"]);
+    let runtime = runtime();
+    let client = runtime.block_on(with_secret(&up));
+    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    let writer = user(&up, folder.path(), "walt", "writer");
+    let file_request = |new: &str, old: &str, earlier: usize| {
+        let mut publish = writer.command(["publish", new, old]).spawn().unwrap();
+        let request = until("the request is filed", TOO_LONG, || {
+            runtime.block_on(Handover::unfinished(&client)).unwrap().get(earlier).cloned()
+        });
+        publish.kill().unwrap();
+        publish.wait().unwrap();
+        request
+    };
+    for steps in 0..4 {
+        up.ctl().ok(&format!("mkdir -p /site{steps}/d /next{steps}/d/new"));
+        up.ctl().ok(&format!("quota set /site{steps}/d --files 9"));
+        up.ctl().ok(&format!("snapshot create s /site{steps}/d"));
+        up.ctl().ok(&format!("key put /site{steps}/d/k early"));
+        let request = file_request(&format!("/next{steps}"), &format!("/site{steps}"), steps);
+        runtime.block_on(async {
+            let mut handover = Handover::plan(&client, request.clone()).await.unwrap();
+            if steps >= 1 {
+                handover.report_running().await.unwrap();
+                handover.copy().await.unwrap();
+            }
+            client.key(format!("/site{steps}/d/k")).await.unwrap().put("late").await.unwrap();
+            if steps >= 2 {
+                handover.switch().await.unwrap();
+            }
+            if steps >= 3 {
+                handover.finish().await.unwrap();
+            }
+        });
+    }
+    writer.refused("publish /next2 /site2", &["the janitor has not finished"]);
+
+    // This one is interrupted twice, and then refused because its target has moved.
+    for command in [
+        "mkdir -p /live/d /staged/d",
+        "quota set /live/d --files 9",
+        "policy set /live/d keep=90d stripe=1M",
+        "policy set /staged/d stripe=1M",
+        "key put /live/d/k 1",
+        "key put /staged/d/own 1",
+    ] {
+        let _ = up.ctl().run(command.split(' ')).code(0);
+    }
+    let request = file_request("/staged", "/live", 4);
+    runtime.block_on(async {
+        for _ in 0..2 {
+            let mut handover = Handover::plan(&client, request.clone()).await.unwrap();
+            handover.report_running().await.unwrap();
+            handover.copy().await.unwrap();
+        }
+    });
+    up.ctl().ok("mv /live /elsewhere");
+    up.kill();
+
+    let up = Up::start(&data);
+    let client = runtime.block_on(with_secret(&up));
+    until("all are done", TOO_LONG, || {
+        runtime.block_on(Handover::unfinished(&client)).unwrap().is_empty().then_some(())
+    });
+    let ctl = up.ctl();
+    let writer = ctl.with_login(folder.path().join("walt"));
+    for steps in 0..4 {
+        assert_eq!(ctl.names(&format!("/site{steps}/d")), ["new"]);
+        assert_eq!(ctl.ok(&format!("key get /site{steps}/d/k")).text().trim(), "late");
+        ctl.ok(&format!("snapshot rm s /site{steps}/d"));
+        writer.refused(&format!("publish /next{steps} /site{steps}"), &["interrupted"]);
+        writer.ok(&format!("rm -r /next{steps}"));
+        writer.refused(&format!("rm -r /site{steps}"), &["its quota"]);
+    }
+    assert!(!runtime.block_on(client.cluster_map()).unwrap().has_unfinished_handovers);
+    assert!(runtime.block_on(client.stat("/staged/d")).unwrap().policies.unwrap().stripe.is_some());
+    ctl.ok("key get /staged/d/own");
+    ctl.refused("key get /staged/d/k", &["no such key"]);
+    writer.ok("rm -r /staged");
+    up.stop();
+}
+
+#[test]
+fn a_handover_gives_its_user_no_more_rights() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    let writer = user(&up, folder.path(), "walt", "writer");
+    let ann = user(&up, folder.path(), "ann", "none");
+    ctl.ok("mkdir -p /q/site/d /empty /own/d /large/d/1/2 /wide/d /wide/1/2/3/4 /home/next/d /walts /short /next/d");
+    for command in [
+        "quota set /q --files 4",
+        "quota set /q/site/d --files 1",
+        "quota set /own/d --files 100",
+        "key put /q/site/k 1",
+        "grant ann /home writer",
+        "grant ann /q/site reader",
+        "grant walt /walts admin",
+        "policy set /short keep=0s",
+    ] {
+        let _ = ctl.run(command.split(' ')).code(0);
+    }
+    writer.refused("publish /empty /q/site", &["/q/site/d", DENIED, "its quota", "no such directory"]);
+    writer.refused("publish /own /q/site", &["/q/site/d", DENIED, "has its own"]);
+    writer.refused("publish /large /q/site", &["disk quota exceeded"]);
+    writer.refused("publish /empty /walts", &[DENIED, "make you an admin"]);
+    ctl.ok("snapshot create s /large");
+    for protected in ["/large", "/short"] {
+        writer.refused(&format!("publish /walts {protected}"), &[DENIED, "its snapshots or policies"]);
+    }
+    ctl.refused("publish /walts /home", &["so has the new directory"]);
+    ann.refused("publish /home/next /q/site", &[DENIED, "no such grant"]);
+    // Only the exchange finds this one too large, so all that was copied is taken back.
+    writer.refused("publish /wide /q/site", &["disk quota exceeded"]);
+    ann.refused("ls /wide", &[DENIED]);
+    ctl.refused("key get /wide/k", &["no such key"]);
+    writer.ok("rm -r /wide");
+
+    // The history of the new tree lasts as long as it would have in `/`.
+    writer.ok("publish /empty /short");
+    let retention = runtime.block_on(client.stat("/short")).unwrap().policies.unwrap().retention.unwrap();
+    let in_four_weeks = client.now().saturating_add(Duration::from_secs(28 * 24 * 3600));
+    assert!(retention.before.iter().any(|former| former.until > in_four_weeks.0), "{retention:?}");
+
+    // A watch follows the keys, and sees none of them removed.
+    let mut watch = runtime.block_on(client.directory("/q/site")).unwrap().watch_keys();
+    runtime.block_on(watch.changes()).unwrap();
+    writer.ok("publish /next /q/site");
+    assert!(matches!(runtime.block_on(watch.changes()).unwrap()[..], [KeyChange::Put(_)]));
+    ctl.refused("undelete -r --replace /next.replaced-by-publish --to /q/site", &["would end the grants"]);
+    ctl.assert_clean();
+    up.stop();
+}
