@@ -28,6 +28,7 @@ pub const ALL: &[Need] = &[
             "^hosts::dashboard::access::a_link_logs_in_once",
             "^hosts::disks::a_full_disk",
             "^foreign::cloud::rest::neither_a_web_page",
+            "^foreign::s3::(doors::|sdk::objects_are_files)",
             "^store::tests::full::",
             "^thread::refused::(a_damaged_state_is_not_kept|a_full_disk|a_read_only_disk|a_store_whose_log)",
         ],
@@ -41,7 +42,8 @@ pub const ALL: &[Need] = &[
             "^root::access::areas::a_mount",
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_are_copied",
-            "^foreign::s3::sdk::objects_are_files",
+            "^foreign::cloud::others::.*s3fs",
+            "^foreign::s3::(clients::s3fs|doors::|sdk::objects_are_files)",
         ],
     },
     Need {
@@ -73,7 +75,7 @@ pub const ALL: &[Need] = &[
         what: "process namespaces and overlay mounts",
         probe: "mkdir upper work merged; unshare --mount --uts --pid --fork --mount-proc \
                 mount -t overlay -o lowerdir=/etc,upperdir=upper,workdir=work probe merged",
-        tests: &["^root::(containers|setup)::"],
+        tests: &["^root::(containers|mount::overlay|setup)::"],
     },
     Need {
         what: "Linux 6.16",
@@ -100,7 +102,7 @@ pub const ALL: &[Need] = &[
         probe: "python3 -c 'import sqlite3'",
         tests: &[
             "^hosts::leases::.*terminals",
-            "^root::(chaos::hunts|setup)::",
+            "^root::(chaos::hunts|mount::acls|setup)::",
             "^root::mount::(following|locks|restarts|stopped|writing)::",
         ],
     },
@@ -140,7 +142,11 @@ pub const ALL: &[Need] = &[
     Need {
         what: "MinIO, Garage, Azurite and rclone",
         probe: "minio --version; garage --version; command -v azurite-blob; rclone version",
-        tests: &["^foreign::cloud::(compat|export|peers|sync|tiers)::", "^foreign::manual::cloud"],
+        tests: &[
+            "^foreign::cloud::(attributes|compat|copies|export|holds|others|peers|reach|sync|tiers|versions)::",
+            "^foreign::s3::(beside_minio|doors)::",
+            "^foreign::manual::cloud",
+        ],
     },
     Need {
         what: "rclone and restic",
@@ -150,7 +156,27 @@ pub const ALL: &[Need] = &[
     Need {
         what: "the AWS CLI 1.29 or 2.13",
         probe: r"aws --version | grep -E '^aws-cli/(1\.(29|[3-9][0-9])|2\.(1[3-9]|[2-9][0-9]))'",
-        tests: &["^foreign::manual::s3"],
+        tests: &["^foreign::manual::s3", "^foreign::s3::clients::command_lines"],
+    },
+    Need {
+        what: "MinIO's mc, and s3cmd",
+        probe: "mc --version | grep MinIO; s3cmd --version",
+        tests: &["^foreign::cloud::versions::", "^foreign::s3::clients::command_lines"],
+    },
+    Need {
+        what: "s3fs",
+        probe: "s3fs --version",
+        tests: &["^foreign::cloud::others::.*s3fs", "^foreign::s3::clients::s3fs"],
+    },
+    Need {
+        what: "ACLs in the temporary directory, setfattr and rsync",
+        probe: "setfacl -m u:0:r .; setfattr -n user.probe .; rsync --version",
+        tests: &["^root::mount::(acls|overlay)::", "^foreign::s3::doors::"],
+    },
+    Need {
+        what: "Node.js, and the AWS SDK in EGGS_TEST_NODE_MODULES",
+        probe: r#"node --version; ls "${EGGS_TEST_NODE_MODULES?}/@aws-sdk/lib-storage""#,
+        tests: &["^foreign::s3::clients::javascript"],
     },
     Need {
         what: "the JSON format of rustdoc 1.95",
@@ -162,7 +188,9 @@ pub const ALL: &[Need] = &[
     Need {
         what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
-        tests: &["^foreign::s3::(crowd::|guard::|sdk::|suites::s3tests)"],
+        tests: &[
+            "^foreign::s3::(beside_minio::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
+        ],
     },
     Need {
         what: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",

@@ -1,11 +1,18 @@
 //! Buckets and the caches of peers, against real servers behind a proxy that delays and fails.
 
+mod attributes;
 mod compat;
+mod copies;
 mod export;
+mod holds;
+mod needs;
+mod others;
 mod peers;
+mod reach;
 mod rest;
 mod sync;
 mod tiers;
+mod versions;
 
 use std::fs;
 use std::path::{Path, PathBuf};

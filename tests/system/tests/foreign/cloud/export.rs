@@ -1,15 +1,16 @@
 //! Exports: a finished one equals the tree at its instant (TI-4).
 
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use eggs_testkit::{Fault, Software};
-use eggs_tests::{Ctl, TOO_LONG, bytes, remove_folder, rng, rounds, until};
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, remove_folder, rng, rounds, until};
 use rand::Rng as _;
+use serde_json::{Value, json};
 
 use super::{Cloud, make_files, write};
 
-fn until_complete(ctl: &Ctl) {
+pub(super) fn until_complete(ctl: &Ctl) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
     until("the export is complete", TOO_LONG, || {
         ctl.ok("export ls --json").json()[0]["complete_at_ns"].as_u64().filter(|&at| at > now)
@@ -92,14 +93,118 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
     until_complete(&ctl);
     assert_eq!(cloud.keys("mirror"), ["foreign", "ours"]);
     ctl.refused("sync eggs:/data az://eggs/mirror/below", &["az://eggs/mirror"]);
-    // Only the round that meets such a name reports it, so each round gets a new version.
-    until("the name is reported", TOO_LONG, || {
-        ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
-        ctl.ok("export ls").text().contains("left out").then_some(())
-    });
-    until("the name is a note of the doctor", TOO_LONG, || {
-        ctl.run_with(["put", "-", "/data/line\nbreak"], b"x").ok();
-        ctl.run(["doctor", "--json"]).json()["notes"].to_string().contains("left out").then_some(())
-    });
+    assert_lists_what_it_leaves_out(&ctl);
+    assert_eq!(cloud.keys("mirror"), ["foreign", "link", "ours", "plain"]);
+    up.stop();
+}
+
+/// The export after two more rounds, the last of which has found no change.
+fn when_idle(ctl: &Ctl) -> Value {
+    until_complete(ctl);
+    until_complete(ctl);
+    ctl.ok("export ls --json").json()[0].take()
+}
+
+fn assert_lists_what_it_leaves_out(ctl: &Ctl) {
+    let is_noted = || ctl.run(["doctor", "--json"]).json()["notes"].to_string().contains("left out");
+    ctl.ok("mkdir /data/many /data/one");
+    for n in 0..11 {
+        ctl.run_with(["put", "-", &format!("/data/many/{n}\x01")], b"x").ok();
+    }
+    until_complete(ctl);
+    ctl.run_with(["put", "-", "/data/one/odd\x01name"], b"x").ok();
+    let export = when_idle(ctl);
+    assert_eq!(export["names_left_out"]["count"], 12);
+    assert_eq!(export["names_left_out"]["paths"].as_array().unwrap().len(), 10);
+    assert_eq!(export["links_left_out"], json!({"count": 1, "paths": ["/link"]}));
+    assert!(is_noted());
+
+    // The last name was only counted so far, and its directory does not change.
+    ctl.ok("rm -r /data/many");
+    assert_eq!(when_idle(ctl)["names_left_out"], json!({"count": 1, "paths": ["/one/odd\\x01name"]}));
+    assert!(ctl.ok("export ls").text().contains("/data/one/odd\\x01name"));
+
+    ctl.run(["mv", "/data/one/odd\x01name", "/data/plain"]).ok();
+    ctl.ok("rm /data/link");
+    ctl.run_with(["put", "-", "/data/link"], b"x").ok();
+    let export = when_idle(ctl);
+    for kind in ["names_left_out", "links_left_out"] {
+        assert_eq!(export[kind], json!({"count": 0, "paths": []}));
+    }
+    assert!(export["problem"].is_null() && !is_noted());
+}
+
+const FILES: usize = 60;
+
+/// Removes `/a/data` as `rm -r` in a mount does, over the time of many rounds. Returns false if the machine has stalled for so long
+/// that the removal may have seemed to be over.
+async fn remove_slowly(up: &Up) -> bool {
+    let client = up.client().await;
+    let mut times = vec![Instant::now()];
+    for n in 0..FILES {
+        client.unlink(format!("/a/data/{n}")).await.unwrap();
+        times.push(Instant::now());
+        tokio::time::sleep(Duration::from_millis(80)).await;
+    }
+    client.rmdir("/a/data").await.unwrap();
+    times.push(Instant::now());
+    times.windows(3).all(|three| three[2] - three[0] < Duration::from_secs(2))
+}
+
+#[test]
+fn an_export_that_loses_its_directory_deletes_nothing() {
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    let is_lost = || ctl.run(["status", "--json"]).json()["reasons"].to_string().contains("directory_lost");
+    let until_lost = || until("the loss is a finding", TOO_LONG, || is_lost().then_some(()));
+    let mend = |command: &str| {
+        ctl.ok(command);
+        until_complete(&ctl);
+        assert!(!is_lost());
+        cloud.assert_has("mirror", "tree");
+    };
+    let follow_advice = |path: &str| {
+        let doctor = ctl.run(["doctor"]).text();
+        let command = doctor.split('`').find(|part| part.starts_with("eggsctl undelete")).unwrap();
+        mend(&command.replace("eggsctl ", "").replace("PATH", path));
+    };
+    (0..FILES).for_each(|n| write(&cloud.path(&format!("tree/{n}")), "x"));
+    ctl.ok("mkdir /a /next");
+    ctl.ok("sync tree eggs:/data");
+    ctl.ok("export add /data s3://eggs/mirror");
+    ctl.ok("mv /data /a/data");
+    assert_eq!(when_idle(&ctl)["path"], "/a/data");
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    while !runtime.block_on(remove_slowly(&up)) {
+        mend("undelete -r /a/data");
+    }
+    until_lost();
+    cloud.assert_has("mirror", "tree");
+
+    ctl.ok("undelete /a/data");
+    let failures = || {
+        let metrics = eggs_tests::get(up.address(), "/metrics").body;
+        let value = metrics.lines().find_map(|line| line.strip_prefix("eggs_janitor_export_failures_total "));
+        value.unwrap().parse::<u64>().unwrap()
+    };
+    let before = failures();
+    until("a round refuses the empty directory", TOO_LONG, || (failures() > before + 1).then_some(()));
+    cloud.assert_has("mirror", "tree");
+    follow_advice("/a/data");
+
+    ctl.ok("rm -r /a");
+    until_lost();
+    cloud.assert_has("mirror", "tree");
+    ctl.ok("mkdir -p /a/data");
+    follow_advice("/a/back");
+    ctl.ok("rm -r /a/data");
+    ctl.ok("mv /a/back /a/data");
+    assert_eq!(when_idle(&ctl)["path"], "/a/data");
+
+    // The new tree has no directory that could take the export over.
+    ctl.run(["publish", "/next", "/a"]).code(0).says(&["/a/data", "export"]);
+    until_lost();
+    cloud.assert_has("mirror", "tree");
     up.stop();
 }

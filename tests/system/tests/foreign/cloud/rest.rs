@@ -49,6 +49,12 @@ fn files_are_stored_served_in_ranges_and_deleted() {
         "{head}"
     );
 
+    for (name, kind) in [("a.png", "image/png"), ("a.html", "application/octet-stream")] {
+        assert_eq!(ask(&["-X", "PUT", "-H", "Content-Type:", "-d", "<p>"], name).0, 201);
+        let head = String::from_utf8(ask(&["-I"], name).1).unwrap();
+        assert!(head.contains(&format!("content-type: {kind}")), "{head}");
+    }
+
     // An upload that breaks off replaces nothing.
     let broken = format!(
         "PUT /api/files/{name} HTTP/1.1\r\nhost: {}\r\ncontent-length: 100\r\n\r\nshort",
@@ -76,7 +82,7 @@ fn files_are_stored_served_in_ranges_and_deleted() {
         json(host.address, "/api/cache/stats")["origin"]["read_bytes"].as_u64().unwrap()
             >= contents.len() as u64
     );
-    assert!(get(host.address, "/metrics").body.contains("eggs_cache_stored_files_total 2"));
+    assert!(get(host.address, "/metrics").body.contains("eggs_cache_stored_files_total 4"));
     up.stop();
 }
 

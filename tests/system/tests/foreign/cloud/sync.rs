@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
+use eggs_client::CreateOptions;
 use eggs_testkit::{Fault, Software};
-use eggs_tests::{files_below, reserve_port};
+use eggs_tests::{files_below, reserve_port, runtime, until_upgraded};
 
 use super::{Cloud, assert_no_secret, make_files, write};
 
@@ -104,11 +105,34 @@ fn a_listing_has_pages_may_lag_and_erases_nothing() {
 }
 
 #[test]
+fn a_file_that_a_mount_has_not_published_makes_and_changes_no_object() {
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    write(&cloud.path("tree/again"), "earlier");
+    ctl.ok("sync tree eggs:/a");
+    let sync = format!("sync --delete eggs:/a {}", cloud.server.url("p"));
+    ctl.ok(&sync);
+    ctl.ok("rm /a/again");
+    runtime().block_on(async {
+        let client = up.client().await;
+        until_upgraded(&client).await;
+        let directory = client.directory("/a").await.unwrap();
+        for name in ["again", "new"] {
+            directory.put_placeholder(name, &CreateOptions::default()).await.unwrap();
+        }
+    });
+    let synced = ctl.run(sync.split(' ')).code(0);
+    assert!(synced.stderr.contains("/a/new: it is left out"), "{}", synced.stderr);
+    cloud.assert_has("p", "tree");
+    up.stop();
+}
+
+#[test]
 fn keys_that_are_not_paths_are_reported_and_the_rest_is_copied() {
     let cloud = Cloud::start(Software::Garage);
     let ((up, ctl), variables) = (cloud.up_with(&[], &[]), cloud.variables());
     let (user, long) = (format!("{}:{}", variables[0].1, variables[1].1), "x".repeat(300));
-    for key in ["good", "d/good", "d//twice", "marker/", "line%0Abreak", &long] {
+    for key in ["good", "d/good", "d//twice", "marker/", "odd%7Fname", &long] {
         let mut curl = std::process::Command::new("curl");
         curl.args([
             "-sSf",

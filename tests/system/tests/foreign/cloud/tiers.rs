@@ -73,7 +73,7 @@ fn files_live_in_the_bucket(software: Software) {
     ctl.ok("rm -r /c/d0 /c/d1");
     ctl.ok("purge /c --yes");
     until("the objects are erased", TOO_LONG, || {
-        (cloud.keys("flat") == ["blocks/00000000000000aa", "identity"]).then_some(())
+        (cloud.keys("flat") == ["blocks/00000000000000aa", "identity", "owner"]).then_some(())
     });
     let report = ctl.run(["fsck", "--buckets"]).code(1).text();
     assert!(report.contains("00000000000000aa") && report.contains("belongs to no file"), "{report}");
@@ -130,6 +130,56 @@ fn spans_are_copied_leave_the_disks_and_come_back() {
     until_all_in("both", &ctl, &large);
     cloud.proxy.set_rule(|_| Fault::Dropped);
     assert_reads(&cloud, &ctl, "/a");
+    ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn draining_the_last_bucket_brings_every_span_back() {
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up();
+    let contents = bytes(2 * MIB + 5000, 1);
+    let policies = [
+        ("direct", "block=CLOUD span=1M:2+1"),
+        ("aged", "cloud=1s local=1s"),
+        ("copied", "cloud=1s"),
+        ("safe", "span=64M:2+3"),
+    ];
+    for (directory, policy) in policies {
+        ctl.ok(&format!("mkdir /{directory}"));
+        drop(ctl.run(format!("policy set /{directory} {policy}").split(' ')).code(0));
+    }
+    for path in ["/direct/f", "/direct/deleted", "/direct/lender", "/aged/f", "/copied/f"] {
+        put(&ctl, path, &contents);
+    }
+    until_all_in("bucket", &ctl, "/aged/f");
+    until_all_in("both", &ctl, "/copied/f");
+    for words in [
+        "ln /aged/f /safe/link",
+        "cp /direct/lender /direct/borrower",
+        "rm /direct/lender",
+        "purge /direct --yes",
+        "rm /direct/deleted",
+    ] {
+        ctl.ok(words);
+    }
+    // The janitor finds the directories of files by the totals.
+    ctl.ok("du /");
+    drop(ctl.run(["disk", "drain", "--wait", &cloud.server.url("flat")]).code(0));
+    until("the objects are erased", TOO_LONG, || cloud.keys("flat/blocks").is_empty().then_some(()));
+    ctl.ok("undelete /direct/deleted");
+    for (path, parities) in [
+        ("/direct/f", &[1, 1, 1][..]),
+        ("/direct/deleted", &[1, 1, 1]),
+        ("/direct/borrower", &[]),
+        ("/aged/f", &[3]),
+        ("/copied/f", &[2]),
+    ] {
+        let stat = ctl.ok(&format!("stat --json {path}")).json();
+        let found = stat["spans"].as_array().unwrap().iter().map(|span| span["parity"].as_u64().unwrap());
+        assert_eq!(Vec::from_iter(found), parities, "{path}");
+        assert!(ctl.ok(&format!("cat {path}")).stdout == contents, "{path}");
+    }
     ctl.assert_clean();
     up.stop();
 }

@@ -16,10 +16,20 @@ MIB = 1 << 20
 bucket_numbers = itertools.count()
 
 
-def connect(id=None, secret=None, **settings):
+def connect(id=None, secret=None, endpoint=None, **settings):
     """A client that sends each request once, so that no error is hidden."""
     config = Config(**{"signature_version": "s3v4", "retries": {"total_max_attempts": 1}, **settings})
-    return boto3.client("s3", aws_access_key_id=id, aws_secret_access_key=secret, config=config)
+    return boto3.client("s3", aws_access_key_id=id, aws_secret_access_key=secret, endpoint_url=endpoint, config=config)
+
+
+def minio_variables():
+    """Those with which a program reaches MinIO, if the test has one."""
+    return {name.removeprefix("MINIO_"): value for name, value in os.environ.items() if name.startswith("MINIO_AWS_")}
+
+
+def connect_to_minio():
+    variables = minio_variables()
+    return connect(variables["AWS_ACCESS_KEY_ID"], variables["AWS_SECRET_ACCESS_KEY"], variables["AWS_ENDPOINT_URL_S3"])
 
 
 def eggsctl(words, input=b""):

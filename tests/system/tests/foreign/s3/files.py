@@ -53,6 +53,45 @@ def test_a_file_is_an_object(s3):
     assert eggsctl("cat /made-by-mount/written") == b"replaced"
 
 
+def test_no_request_changes_what_is_no_object(s3):
+    top = Path("mount/hidden")
+    top.mkdir()
+    (top / "link").symlink_to("source")
+    os.mkfifo(top / "pipe")
+    os.mkfifo(top / "linked-pipe")
+    os.link(top / "linked-pipe", top / "linked-too")
+    names, bucket = os.listdir(top), Bucket(s3, top.name)
+    bucket.put("source", b"x")
+    uploads = {name: bucket.start_upload(name, [b"x"]) for name in names}
+    paths = " ".join(f"/hidden/{name}" for name in names)
+    before = eggsctl(f"ls -l {paths}")
+    for name, (upload, parts) in uploads.items():
+        for attempt in (
+            lambda: bucket.put(name, b"x"),
+            lambda: bucket.put(name, b"x", IfNoneMatch="*"),
+            lambda: bucket.put(f"{name}/"),
+            lambda: bucket.put(f"{name}/below"),
+            lambda: bucket.copy_object(Key=name, CopySource="hidden/source"),
+            lambda: bucket.complete_multipart_upload(MultipartUpload=parts, **upload),
+        ):
+            with refused("InvalidArgument"):
+                attempt()
+        bucket.delete_object(Key=name)
+        bucket.delete_object(Key=name, IfMatch="*")
+        bucket.delete_objects(Delete={"Objects": [{"Key": name}, {"Key": f"{name}/"}]})
+    assert (bucket.keys(), eggsctl(f"ls -l {paths}")) == (["source"], before)
+    (top / "folder/below").mkdir(parents=True)
+    os.setxattr(top / "folder", "user.binary", b"\0")
+    bucket.put("folder/")
+    bucket.delete_object(Key="folder/")
+    assert b"user.binary".hex().encode() in eggsctl("stat --json /hidden/folder")
+    with open(top / "unfinished", "wb") as file:
+        file.write(b"kept")
+        with refused("OperationAborted"):
+            bucket.put("unfinished/below")
+    assert eggsctl("cat /hidden/unfinished") == b"kept"
+
+
 def test_copies_and_completions_write_no_block(s3, bucket):
     at_first = blocks_written()
     upload, parts = bucket.start_upload("key", [DATA[: 6 * MIB], DATA[6 * MIB :]])

@@ -13,10 +13,11 @@ import zlib
 from urllib.parse import urlsplit
 
 import pytest
-from botocore.auth import SigV4Auth
+import requests
+from botocore.auth import S3SigV4QueryAuth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import MIB, eggsctl, until
+from conftest import MIB, connect, eggsctl, until
 
 ENDPOINT = urlsplit(os.environ["AWS_ENDPOINT_URL"])
 SIGNER = SigV4Auth(Credentials(os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"]), "s3", "us-east-1")
@@ -63,6 +64,13 @@ def sign(method, target, payload=UNSIGNED, headers=()):
 def presign(s3, bucket, seconds=60):
     url = urlsplit(s3.generate_presigned_url("put_object", {"Bucket": bucket.name, "Key": "new"}, seconds))
     return f"{url.path}?{url.query}"
+
+
+def fetch(method, target, headers=(), body=b""):
+    """The whole response to a request in which everything is signed."""
+    signed = sign(method, target, hashlib.sha256(body).hexdigest(), headers)
+    encoded = {name: value.encode() for name, value in signed.headers.items()}
+    return requests.request(method, signed.url, headers=encoded, data=body, verify=os.environ["AWS_CA_BUNDLE"])
 
 
 def crc32(body):
@@ -262,6 +270,116 @@ def test_what_s3s_would_ignore_or_fail_on_is_refused(bucket):
     directory = f"/{bucket.name}/directory/"
     assert send("PUT", directory, sign("PUT", directory, headers={"If-None-Match": "*"}).headers) == "NotImplemented"
     assert bucket.get("old") == b"old"
+
+
+def test_what_s3_ignores_is_ignored(bucket):
+    target = f"/{bucket.name}/s.css"
+    kept = {"Expires": "0", "Content-Disposition": "attachment; filename=ü"}
+    idle = {"x-amz-unknown": "1", "x-amz-metadata-directive": "REPLACE", "If-Modified-Since": "0"}
+    assert fetch("PUT", f"{target}?v=3", {**kept, **idle}, b"whole").status_code == 200
+    stored = fetch("HEAD", target).headers
+    assert {name: stored[name].encode("latin-1").decode() for name in kept} == kept
+    for query, headers in [
+        ("?v=3", {}),
+        ("?1700000000=&id=7&prefix=a", {}),
+        ("?response-expires=0", {}),
+        ("", idle),
+        ("", {"If-Unmodified-Since": "yesterday"}),
+        ("", {"If-None-Match": "a, b"}),
+        ("", {"Range": "bytes=0-1,3-4"}),
+        ("", {"Range": "bytes=3-2"}),
+        ("", {"Range": "lines=0-1"}),
+    ]:
+        assert fetch("GET", target + query, headers).content == b"whole", (query, headers)
+        assert fetch("HEAD", target + query, headers).status_code == 200, (query, headers)
+    assert fetch("GET", target, {"If-None-Match": f"a, {stored['ETag']}"}).status_code == 304
+    assert fetch("GET", target, {"If-Modified-Since": "Fri Jan  1 00:00:00 2100"}).status_code == 304
+
+
+def test_every_header_of_a_change_in_s3_is_obeyed_or_refused(s3, bucket):
+    """A newer botocore shows here which promises S3 has gained."""
+    obeyed = r"meta-|tagging|.*-directive|copy-source(-if-.*)?|(sdk-)?checksum-(algorithm|type|crc.*|sha1|sha256)|if-match-(size|last.*)"
+    without_effect = "request-payer|bypass-governance-retention"
+    for operation, method, target, more in [
+        ("PutObject", "PUT", f"/{bucket.name}/new", {}),
+        ("CopyObject", "PUT", f"/{bucket.name}/new", {"x-amz-copy-source": f"{bucket.name}/old"}),
+        ("CreateMultipartUpload", "POST", f"/{bucket.name}/new?uploads=", {}),
+        ("AbortMultipartUpload", "DELETE", f"/{bucket.name}/new?uploadId=1", {}),
+        ("DeleteObject", "DELETE", f"/{bucket.name}/new", {}),
+        ("CreateBucket", "PUT", "/new", {}),
+    ]:
+        for member in s3.meta.service_model.operation_model(operation).input_shape.members.values():
+            name = member.serialization.get("name", "")
+            if name.startswith("x-amz-") and not re.fullmatch(f"x-amz-({obeyed}|{without_effect})", name):
+                headers = sign(method, target, headers={name: "1", **more}).headers
+                assert send(method, target, headers) == "NotImplemented", (operation, name)
+
+
+def test_no_operation_of_s3_is_taken_for_another(s3, bucket):
+    supported = {"", "attributes", "delete", "list-type=2", "location", "tagging", "uploads", "versioning", "versions"}
+    model = s3.meta.service_model
+    for route in (model.operation_model(name).http for name in model.operation_names):
+        path, _, selector = route["requestUri"].partition("?")
+        if selector not in supported:
+            target = path.replace("{Bucket}", bucket.name).replace("{Key+}", "key") + f"?{selector}"
+            assert send(route["method"], target, sign(route["method"], target).headers) == "NotImplemented", route
+
+
+def test_cdata_is_text_in_all_xml(bucket):
+    for key in ("x", "x&z", "🥚"):
+        bucket.put(key)
+    upload, parts = bucket.start_upload("whole", [b"part"])
+    keys = "<Object><Key>x<![CDATA[&z]]></Key></Object><Object><Key>&#x1F95A;</Key></Object>"
+    part = f"<Part><PartNumber><![CDATA[1]]></PartNumber><ETag><![CDATA[{parts['Parts'][0]['ETag']}]]></ETag></Part>"
+    tags = "<Tagging><TagSet><Tag><Key>k</Key><Value>a<![CDATA[b]]></Value></Tag></TagSet></Tagging>"
+    for method, target, xml in [
+        ("POST", "?delete=", f"<Delete>{keys}</Delete>"),
+        ("POST", f"/whole?uploadId={upload['UploadId']}", f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"),
+        ("PUT", "/x?tagging=", tags),
+        ("PUT", "?tagging=", tags),
+    ]:
+        assert fetch(method, f"/{bucket.name}{target}", body=xml.encode()).ok, target
+    assert bucket.keys() == ["whole", "x"]
+    assert bucket.get_object_tagging(Key="x")["TagSet"] == bucket.get_bucket_tagging()["TagSet"] == [{"Key": "k", "Value": "ab"}]
+    bucket.put("contents.xml", tags)
+    assert bucket.get("contents.xml").decode() == tags
+
+
+def test_a_url_of_sigv2_allows_only_what_it_signs(bucket):
+    client = connect(signature_version="s3")
+
+    def url(operation, seconds=600, **arguments):
+        return client.generate_presigned_url(operation, {"Bucket": bucket.name, **arguments}, seconds).removeprefix(ENDPOINT.geturl())
+
+    bucket.put("secret", b"secret")
+    put = url("put_object", Key="new", Metadata={"a": "1"})
+    for target, headers, code in [
+        (put, {"x-amz-copy-source": f"{bucket.name}/secret"}, "SignatureDoesNotMatch"),
+        (f"{put}&X-Amz-Copy-Source={bucket.name}/secret", {}, "SignatureDoesNotMatch"),
+        (put, {"Content-Type": "text/html"}, "SignatureDoesNotMatch"),
+        (put.replace("/new", "/secret"), {}, "SignatureDoesNotMatch"),
+        (f"{put}&tagging", {}, "SignatureDoesNotMatch"),
+        (f"{put}&tagging&tagging", {}, "InvalidRequest"),
+        (url("put_object", -10, Key="new"), {}, "AccessDenied"),
+    ]:
+        assert send("PUT", target, headers) == code, (target, headers)
+    assert send("GET", url("list_objects", Prefix="new").replace("?", "/?"), {}) == "InvalidRequest"
+    assert bucket.keys() == ["secret"]
+    assert send("PUT", put, {}, b"right") == 200
+    assert bucket.head_object(Key="new")["Metadata"] == {"a": "1"}
+    assert send("GET", url("get_object", Key="new", ResponseContentType="text/plain"), {}) == 200
+
+
+def test_a_checksum_that_the_signer_put_into_a_url_holds(bucket):
+    def put(query, body):
+        request = AWSRequest("PUT", f"{ENDPOINT.geturl()}/{bucket.name}/new", params=query)
+        S3SigV4QueryAuth(SIGNER.credentials, "s3", "us-east-1").add_auth(request)
+        return send("PUT", request.url.removeprefix(ENDPOINT.geturl()), {}, body)
+
+    for body, more in [(b"", {}), (b"right", {"x-amz-sdk-checksum-algorithm": "SHA256"})]:
+        query = {"x-amz-checksum-sha256": base64.b64encode(hashlib.sha256(body).digest()).decode(), **more}
+        assert put(query, b"wrong") == "BadDigest"
+        assert put(query, body) == 200
 
 
 def test_of_two_creations_one_wins_while_a_directory_of_that_name_goes(s3, bucket):

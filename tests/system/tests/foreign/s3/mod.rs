@@ -1,10 +1,13 @@
 //! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no other settings.
 //!
-//! Needs `rclone`, `restic`, `s3s-e2e`, `openssl`, `faketime`, and in `EGGS_TEST_PYTHON` a Python that has the modules of
-//! `requirements.txt`.
+//! `xtask/src/test/needs.rs` lists the programs. `EGGS_TEST_PYTHON` names a Python that has the modules of `requirements.txt`,
+//! and `EGGS_TEST_NODE_MODULES` a directory with those of `javascript/package.json`.
 
+mod beside_minio;
+mod clients;
 mod compat;
 mod crowd;
+mod doors;
 mod guard;
 mod programs;
 mod sdk;
@@ -55,10 +58,17 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Cluster {
+        Cluster::start_with(&QUICK, &[])
+    }
+
+    /// The options and variables are for `up`.
+    fn start_with(options: &[&str], variables: &[(&str, String)]) -> Cluster {
         let (folder, address) = (scratch(), reserve_port());
         let s3 = format!("--s3={address}");
-        let options = [["--closed", &s3], QUICK].concat();
-        let up = Up::start_to_collect_with(&folder.path().join("data"), 10, &options);
+        let data = folder.path().join("data");
+        let mut command = Up::command(&data, &["--closed", &s3]);
+        command.args(options).env("EGGS_TEST_GRACE_SECONDS", "10").envs(variables.iter().cloned());
+        let up = Up::ready(Process::spawn("up", &mut command), &data);
         let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());
         let key = Key::add(&ctl, "tester --role writer");
         Cluster { up, ctl, address, key, folder }

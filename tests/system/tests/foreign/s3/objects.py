@@ -10,7 +10,7 @@ import zlib
 import pytest
 import requests
 from boto3.s3.transfer import TransferConfig
-from conftest import MIB, Bucket, connect, refused
+from conftest import MIB, Bucket, connect, eggsctl, refused
 
 DATA = random.Random(1).randbytes(12 * MIB)
 SUMS = {
@@ -195,6 +195,21 @@ def test_keys_that_are_no_paths_are_refused(bucket, key):
     with refused("InvalidArgument", "KeyTooLongError"):
         bucket.put(key, b"body")
     assert bucket.keys(Delimiter="/") == []
+
+
+def test_a_type_that_was_not_given_comes_from_the_extension(bucket):
+    eggsctl(f"put - /{bucket.name}/i.html", b"<p>")
+    bucket.put("given.html", ContentType="text/x-own")
+    bucket.put("none")
+    bucket.copy_object(Key="copy.CSS", CopySource=f"{bucket.name}/i.html")
+    types = {key: bucket.head_object(Key=key)["ContentType"] for key in bucket.keys()}
+    assert types == {"i.html": "text/html", "given.html": "text/x-own", "none": "application/octet-stream", "copy.CSS": "text/css"}
+
+
+def test_a_completed_upload_has_a_whole_url(s3, bucket):
+    upload, parts = bucket.start_upload("a/b c+%.txt", [b"part"])
+    location = bucket.complete_multipart_upload(MultipartUpload=parts, **upload)["Location"]
+    assert location == f"{s3.meta.endpoint_url}/{bucket.name}/a/b%20c%2B%25.txt"
 
 
 UNSUPPORTED = [

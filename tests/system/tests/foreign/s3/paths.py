@@ -4,7 +4,7 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 
-from conftest import MIB, Bucket, connect, eggsctl, refused
+from conftest import MIB, Bucket, connect, eggsctl, refused, until
 
 CLIENTS = 8
 
@@ -42,12 +42,93 @@ def test_an_object_stays_when_directories_take_its_name(bucket):
     assert bucket.keys(Prefix="a") == []
 
 
-def test_no_old_version_stays_under_a_second_name(bucket):
+def names_in(bucket):
+    return [entry["name"] for entry in json.loads(eggsctl(f"ls --json /{bucket.name}"))]
+
+
+def delete_all(bucket):
+    """One recursive delete."""
+    assert "Errors" not in bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in bucket.keys()]})
+
+
+def test_a_file_gets_its_name_back_when_the_directory_goes(bucket):
+    eggsctl(f"put - /{bucket.name}/a", b"old")
+    etag = bucket.head_object(Key="a")["ETag"]
+    for key in "a/b/c", "a/":
+        bucket.put(key)
+        bucket.delete_object(Key=key)
+        assert (names_in(bucket), bucket.get("a", IfMatch=etag)) == (["a"], b"old")
     bucket.put("a/b")
-    bucket.put("a", b"old")
-    bucket.delete_object(Key="a/b")
+    eggsctl(f"rm -r /{bucket.name}/a")
     bucket.put("a", b"new")
-    assert (bucket.get("a"), len(json.loads(eggsctl(f"ls --json /{bucket.name}")))) == (b"new", 1)
+    assert (names_in(bucket), eggsctl(f"cat /{bucket.name}/a")) == (["a"], b"new")
+
+
+def test_an_object_is_always_there_while_it_changes_its_name(bucket):
+    bucket.put("a", b"first")
+
+    def work(client, number):
+        for turn in range(15):
+            if number == 0:
+                client.put("a", b"%d" % turn)
+                assert client.get("a") == b"%d" % turn
+            elif number < 3:
+                client.put(f"a/{number}")
+                client.delete_object(Key=f"a/{number}")
+            else:
+                assert client.get("a") and "a" in client.keys(MaxKeys=1)
+
+    together(bucket, work)
+    assert (names_in(bucket), bucket.get("a")) == (["a"], b"14")
+
+
+def test_a_tree_of_another_door_is_gone_after_one_delete(bucket):
+    top = f"/{bucket.name}"
+    eggsctl(f"mkdir -p {top}/a/b/c {top}/a/empty/too {top}/d")
+    for path in "a/b/c/f", "a/f", "d/f":
+        eggsctl(f"put - {top}/{path}", b"x")
+    bucket.delete_object(Key="a/empty/too/missing")
+    with refused("BadDigest"):
+        bucket.put("a/empty/too/wrong", b"x", ContentMD5="A" * 22 + "==")
+    assert bucket.keys() == ["a/b/c/f", "a/empty/too/", "a/f", "d/f"]
+    bucket.delete_object(Key="d/f", IfMatch=bucket.head_object(Key="d/f")["ETag"])
+    delete_all(bucket)
+    assert names_in(bucket) == []
+
+
+def test_a_prefix_that_another_door_has_emptied_is_not_listed(bucket):
+    for key in "flat/f", "deep/er/f", "full/er/f":
+        bucket.put(key)
+    eggsctl(f"mkdir -p /{bucket.name}/made/empty")
+    eggsctl(f"rm /{bucket.name}/flat/f /{bucket.name}/deep/er/f")
+    until(lambda: bucket.keys(Delimiter="/", MaxKeys=1) == ["full/", "made/"])
+
+
+def test_an_emptied_directory_keeps_its_permissions(bucket):
+    top = f"/{bucket.name}"
+    modes = {"implied": "700", "made/below": "2775", "put": "750"}
+    bucket.put("put/")
+    eggsctl(f"mkdir -p {top}/made/below")
+    for name, mode in modes.items():
+        bucket.put(f"{name}/deep/f")
+        eggsctl(f"chmod {mode} {top}/{name}")
+
+    def directories():
+        found = [json.loads(eggsctl(f"stat --json {top}/{name}")) for name in modes]
+        return [(directory["inode"], directory["mode"]) for directory in found]
+
+    before = directories()
+    delete_all(bucket)
+    assert bucket.keys() == []
+    until(lambda: bucket.keys(Delimiter="/") == [])
+    bucket.put("z")
+    with refused("BucketNotEmpty"):
+        bucket.delete_bucket()
+    for name in modes:
+        bucket.put(f"{name}/f")
+    assert directories() == before
+    delete_all(bucket)
+    bucket.delete_bucket()
 
 
 def test_a_snapshot_is_a_bucket_after_the_root_of_its_key_has_moved(bucket):
@@ -60,14 +141,41 @@ def test_a_snapshot_is_a_bucket_after_the_root_of_its_key_has_moved(bucket):
     assert Bucket(connect(key["access_key_id"], key["secret_access_key"]), "data--at--first").get("f") == b"then"
 
 
-def test_a_directory_with_a_grant_or_a_policy_outlives_its_objects(bucket):
-    for name in ("granted", "limited", "plain"):
+def test_a_key_and_its_snapshots_stay_at_a_published_path(bucket):
+    top = f"/{bucket.name}"
+    bucket.put("site/data/f", b"old")
+    bucket.put("next/data/f", b"new")
+    key = json.loads(eggsctl(f"s3 key add --json tester --root {top}/site"))
+    client = connect(key["access_key_id"], key["secret_access_key"])
+    eggsctl(f"snapshot create unpublished {top}/site/data")
+    assert Bucket(client, "data").get("f") == b"old"
+    eggsctl(f"publish {top}/next {top}/site")
+    assert Bucket(client, "data").get("f") == b"new"
+    assert Bucket(client, "data--at--unpublished").get("f") == b"old"
+
+
+def test_a_directory_with_a_setting_outlives_its_objects_and_its_own_key(bucket):
+    names = ("granted", "implied", "made", "plain", "put")
+    bucket.put("put/", b"")
+    eggsctl(f"mkdir /{bucket.name}/made")
+    for name in names:
         bucket.put(f"{name}/x")
     eggsctl(f"grant anonymous /{bucket.name}/granted reader")
-    eggsctl(f"quota set /{bucket.name}/limited --bytes 1G")
-    for name in ("granted", "limited", "plain"):
-        bucket.delete_object(Key=f"{name}/x")
-    assert bucket.keys(Delimiter="/") == ["granted/", "limited/"]
+    for name in ("implied", "made", "put"):
+        eggsctl(f"quota set /{bucket.name}/{name} --bytes 1G")
+    for name in names:
+        for key in (f"{name}/x", f"{name}/", f"{name}/"):
+            bucket.delete_object(Key=key)
+    assert bucket.keys() == []
+    with refused("BucketNotEmpty"):
+        bucket.delete_bucket()
+    assert bucket.keys(Delimiter="/") == ["granted/", "implied/", "made/", "put/"]
+
+
+def test_a_snapshot_or_a_layout_does_not_keep_a_bucket(bucket):
+    eggsctl(f"snapshot create last /{bucket.name}")
+    eggsctl(f"policy set /{bucket.name} stripe=4M")
+    bucket.delete_bucket()
 
 
 def test_more_parts_than_a_file_has_lenders(bucket):
@@ -146,3 +254,39 @@ def test_an_upload_counts_once_under_each_quota(bucket):
     assert bucket.get("new/f") == b"".join(bodies)
     with refused("QuotaExceeded"):
         bucket.start_upload("more", bodies)
+
+
+def test_parts_may_use_the_room_of_what_they_replace(bucket):
+    eggsctl(f"quota set /{bucket.name} --bytes 30K")
+
+    def start(key, kib):
+        upload, parts = bucket.start_upload(key, [bytes(kib << 10)])
+        return {"MultipartUpload": parts, **upload}
+
+    for key in "ab":
+        bucket.put(key, bytes(12 << 10))
+    for upload in [start("a", 12), start("b", 14)]:
+        bucket.complete_multipart_upload(**upload)
+    upload, _ = bucket.start_upload("a", [])
+    with refused("QuotaExceeded"):
+        bucket.upload_part(PartNumber=1, Body=bytes(17 << 10), **upload)
+    bucket.upload_part_copy(PartNumber=1, CopySource=f"{bucket.name}/a", **upload)
+    bucket.abort_multipart_upload(**upload)
+    # An upload that is never completed makes no room for other objects.
+    bucket.start_upload("b", [])
+    with refused("QuotaExceeded"):
+        bucket.complete_multipart_upload(**start("c", 10))
+    assert bucket.keys() == ["a", "b"]
+
+
+def test_parts_are_no_history(bucket):
+    bodies = [os.urandom(5 * MIB), b"last"]
+    upload, parts = bucket.start_upload("f", bodies)
+    bucket.upload_part(PartNumber=2, Body=bodies[1], **upload)
+    aborted, _ = bucket.start_upload("g", [bytes(70_000)])
+    eggsctl(f"snapshot create meanwhile /{bucket.name}")
+    bucket.abort_multipart_upload(**aborted)
+    bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    assert eggsctl(f"ls --at meanwhile /{bucket.name}/.eggs-uploads/{upload['UploadId']}") == b""
+    [usage] = json.loads(eggsctl(f"du -s --past --json /{bucket.name}"))
+    assert (usage["past_files"], usage["past_bytes"], bucket.get("f")) == (0, 0, b"".join(bodies))

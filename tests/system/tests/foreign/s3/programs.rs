@@ -56,6 +56,13 @@ fn rclone_syncs_checks_moves_and_purges() {
     rclone("copy :s3:bucket/second back --multi-thread-cutoff=1M");
     assert_same_contents(&source, &cluster.path("back"));
 
+    // These have the same size, and no MD5 as their ETag.
+    for contents in ["limit=100", "limit=999"] {
+        std::fs::write(cluster.path("conf"), contents).unwrap();
+        cluster.ctl.ok(&format!("put {} /bucket/conf", cluster.path("conf").display()));
+        rclone("copyto --checksum :s3:bucket/conf backup");
+        assert_eq!(std::fs::read_to_string(cluster.path("backup")).unwrap(), contents);
+    }
     rclone("purge :s3:bucket");
     assert_eq!(cluster.ctl.names("/"), [""; 0]);
     cluster.ctl.assert_clean();

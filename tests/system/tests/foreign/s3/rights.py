@@ -109,6 +109,39 @@ def test_unsigned_requests_act_as_anonymous(s3, bucket):
     assert_cannot_write(anonymous, "key")
 
 
+def test_history_is_public_only_by_a_grant_of_its_own(bucket):
+    unsigned = connect(signature_version=UNSIGNED)
+    present, past = Bucket(unsigned, bucket.name), Bucket(unsigned, f"{bucket.name}--at--public")
+    bucket.put("key", b"deleted")
+    eggsctl(f"grant anonymous /{bucket.name} writer")
+    eggsctl(f"snapshot create public /{bucket.name}")
+    until(lambda: can_get(present))
+    bucket.delete_object(Key="key")
+    upload, _ = present.start_upload("copy", [])
+
+    def assert_is_private():
+        for attempt in (
+            lambda: past.get("key"),
+            past.keys,
+            past.list_object_versions,
+            lambda: past.get_object_tagging(Key="key"),
+            lambda: present.copy_object(Key="copy", CopySource=f"{past.name}/key"),
+            lambda: present.upload_part_copy(PartNumber=1, CopySource=f"{past.name}/key", **upload),
+        ):
+            with refused("AccessDenied", "NoSuchBucket"):
+                attempt()
+
+    assert_is_private()
+    eggsctl("mkdir /archive")
+    eggsctl("grant anonymous-history /archive reader")
+    assert_is_private()
+    eggsctl(f"grant anonymous-history /{bucket.name} reader")
+    until(lambda: can_get(past, (403, 404)))
+    assert past.get("key") == b"deleted"
+    eggsctl(f"revoke anonymous-history /{bucket.name}")
+    until(lambda: not can_get(past, (403, 404)))
+
+
 def test_wrong_and_removed_keys(bucket):
     bucket.put("key")
     id, secret = add_key("tester")
@@ -163,10 +196,10 @@ def test_a_snapshot_is_listed_without_what_left_before_the_grant(bucket):
         old.keys(Prefix="directory/")
 
 
-def can_get(bucket):
+def can_get(bucket, refusals=(403,)):
     try:
         bucket.get("key")
     except ClientError as error:
-        assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 403
+        assert error.response["ResponseMetadata"]["HTTPStatusCode"] in refusals
         return False
     return True

@@ -39,7 +39,8 @@ fn a_key_has_the_rights_of_its_user() {
 fn objects_are_files() {
     let cluster = Cluster::start();
     let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
-    run_tests(&cluster, "files.py");
+    passes(cluster.pytest().args(["files.py", "replacements.py"].map(beside)));
+    cluster.ctl.assert_clean();
     mount.stop();
 }
 

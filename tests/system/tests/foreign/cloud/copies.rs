@@ -1,0 +1,127 @@
+//! A copy of a cluster changes nothing in the buckets of its original (BL-4, BL-13, TI-4).
+
+use std::fs;
+use std::process::Command;
+
+use eggs_testkit::Software;
+use eggs_tests::{Ctl, TOO_LONG, Up, bytes, run, until};
+
+use super::export::until_complete;
+use super::{Cloud, MIB};
+
+const SMALL: usize = 100_000;
+const ADD_EXPORT: &str = "export add /e s3://eggs/mirror";
+
+fn put(ctl: &Ctl, path: &str, contents: &[u8]) -> eggs_tests::Outcome {
+    ctl.run_with(["put", "-", path], contents)
+}
+
+/// Lets `data` and `other` change places.
+fn swap_clusters(cloud: &Cloud) {
+    for (from, to) in [("data", "aside"), ("other", "data"), ("aside", "other")] {
+        fs::rename(cloud.path(from), cloud.path(to)).unwrap();
+    }
+}
+
+/// Makes a stopped cluster with `/c/old` in the bucket, and its copy in `other`.
+fn make_twins(cloud: &Cloud, prepare: impl Fn(&Ctl)) {
+    let (up, ctl) = cloud.up();
+    ctl.ok("mkdir /c");
+    ctl.ok("policy set /c block=CLOUD");
+    put(&ctl, "/c/old", &bytes(SMALL, 1)).ok();
+    prepare(&ctl);
+    up.stop();
+    run(Command::new("cp").arg("-a").args(["data", "other"].map(|name| cloud.path(name))), b"", TOO_LONG)
+        .ok();
+}
+
+/// Purges `/c/old`, and stops the cluster when its garbage collection has met the blocks.
+fn purge_in_vain(mut up: Up, ctl: &Ctl) {
+    until("the status explains", TOO_LONG, || {
+        ctl.run(["status"]).text().contains("another copy of this cluster").then_some(())
+    });
+    assert!(ctl.ok("cat /c/old").stdout == bytes(SMALL, 1));
+    ctl.ok("rm /c/old");
+    ctl.ok("purge /c --yes");
+    let log = up.data().join("log/eggsctl.log");
+    until("the garbage waits", TOO_LONG, || {
+        fs::read_to_string(&log).unwrap().contains("unneeded blocks on read-only disks").then_some(())
+    });
+    assert!(up.process().said().contains("bucket is read-only"));
+    up.stop();
+}
+
+#[test]
+fn a_copy_that_starts_first_only_reads() {
+    let cloud = Cloud::start(Software::Minio);
+    make_twins(&cloud, |ctl| {
+        ctl.ok("mkdir /e");
+        put(ctl, "/e/old", b"old").ok();
+        ctl.ok(ADD_EXPORT);
+        until_complete(ctl);
+    });
+    let before = cloud.keys("flat");
+    swap_clusters(&cloud);
+    let (copy, ctl) = cloud.up();
+    drop(put(&ctl, "/c/new", &bytes(SMALL, 2)).code(1));
+    ctl.ok("mv /e/old /e/new");
+    until("the export explains", TOO_LONG, || {
+        ctl.ok("export ls").text().contains("was copied").then_some(())
+    });
+    assert_eq!(cloud.keys("mirror"), ["old"]);
+    ctl.ok(ADD_EXPORT);
+    until_complete(&ctl);
+    assert_eq!(cloud.keys("mirror"), ["new"]);
+    purge_in_vain(copy, &ctl);
+    assert_eq!(cloud.keys("flat"), before);
+
+    swap_clusters(&cloud);
+    let (original, ctl) = cloud.up();
+    put(&ctl, "/c/new", &bytes(SMALL, 3)).ok();
+    until_complete(&ctl);
+    ctl.refused(ADD_EXPORT, &["already"]);
+    ctl.ok("verify -r /c");
+    original.stop();
+}
+
+/// The copy takes itself for the owner, as the image of a machine does, and gives out the id of a block of the original.
+fn a_block_that_both_write_stays(software: Software, size: usize) {
+    let cloud = Cloud::start(software);
+    make_twins(&cloud, |_| ());
+    let (original, ctl) = cloud.up();
+    put(&ctl, "/c/new", &bytes(size, 2)).ok();
+    original.stop();
+
+    let give_bucket_to_other = || {
+        swap_clusters(&cloud);
+        drop(cloud.rclone("deletefile :flat/owner").code(0));
+        cloud.up()
+    };
+    let (copy, ctl) = give_bucket_to_other();
+    drop(put(&ctl, "/c/new", &bytes(size, 3)).code(1));
+    // The conflict holds although `owner` names the copy, as after a late claim by another of its hosts.
+    assert!(cloud.rclone("cat :flat/owner").text().contains("registry"));
+    purge_in_vain(copy, &ctl);
+
+    drop(cloud.rclone("deletefile :flat/conflict").code(0));
+    let (original, ctl) = give_bucket_to_other();
+    assert!(ctl.ok("cat /c/new").stdout == bytes(size, 2));
+    put(&ctl, "/c/later", &bytes(SMALL, 4)).ok();
+    ctl.ok("verify -r /c");
+    original.stop();
+}
+
+#[test]
+fn a_block_stays_with_conditional_puts() {
+    a_block_that_both_write_stays(Software::Azurite, SMALL);
+}
+
+#[test]
+fn a_block_stays_without_conditional_puts() {
+    a_block_that_both_write_stays(Software::Garage, SMALL);
+}
+
+#[test]
+fn a_block_of_several_parts_stays() {
+    a_block_that_both_write_stays(Software::Garage, 9 * MIB);
+}

@@ -1,0 +1,158 @@
+//! Buckets that other programs have filled, and objects and names that a server treats differently.
+
+use std::fs;
+use std::process::Command;
+
+use eggs_testkit::{BucketServer, Fault, Software};
+use eggs_tests::{Ctl, MountedDirectory, Readiness, TOO_LONG, run};
+
+use super::{Cloud, write};
+
+impl Cloud {
+    fn shell(&self, script: &str) -> String {
+        run(Command::new("sh").args(["-ec", script]).current_dir(&self.folder), b"", TOO_LONG).code(0).text()
+    }
+}
+
+fn assert_nothing_to_do(ctl: &Ctl, ends: &str) {
+    let plan = ctl.run(format!("sync --dry-run --delete {ends}").split(' ')).code(0).text();
+    assert!(!plan.lines().any(|line| line.starts_with(['+', '~', '-'])), "{ends}: {plan}");
+}
+
+#[test]
+fn what_s3fs_and_rclone_have_stored_is_imported_as_it_was() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    cloud.shell(
+        "mkdir -p mount tree/closed tree/hollow; cd tree; : >empty; echo icon >'Icon\r'
+         for mode in 400 600 644 664 755; do echo $mode >closed/$mode; chmod $mode closed/$mode; done
+         ln -s closed/600 link; chmod 700 closed; touch -h -d @1500000000 * closed/*",
+    );
+    let mountpoint = cloud.path("mount").canonicalize().unwrap();
+    let options = format!("url=http://{},use_path_request_style", cloud.server.address());
+    let mut s3fs = Command::new("s3fs");
+    s3fs.arg(BucketServer::BUCKET).arg(&mountpoint).args(["-f", "-o", &options]).envs(cloud.variables());
+    s3fs.env("AWSACCESSKEYID", &cloud.variables()[0].1).env("AWSSECRETACCESSKEY", BucketServer::SECRET);
+    let mount = MountedDirectory::start_program(&mut s3fs, &mountpoint, Readiness::Answers, TOO_LONG);
+    cloud.shell("cp -a tree mount/s3fs");
+    drop(mount);
+    drop(cloud.rclone("copy --metadata --skip-links tree :rclone").code(0));
+
+    // rclone stores only files.
+    for (program, kinds) in [("s3fs", "f,d,l"), ("rclone", "f")] {
+        let ends = format!("s3://eggs/{program} eggs:/{program}");
+        ctl.ok(&format!("sync {ends}"));
+        assert_nothing_to_do(&ctl, &ends);
+        ctl.ok(&format!("sync eggs:/{program} {program}"));
+        let described = |folder| {
+            cloud.shell(&format!(
+                "cd {folder}; find * -type {kinds} -printf '%p %M %l\\n' -type f -printf '%p %Ts\\n' -exec cksum {{}} + | sort"
+            ))
+        };
+        assert_eq!(described(program), described("tree"), "{program}");
+    }
+    up.stop();
+}
+
+#[test]
+fn an_odd_object_fails_alone_and_by_name() {
+    const UNPACKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n";
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    for name in [
+        "both/below",
+        "damaged",
+        "denied",
+        "dropped",
+        "garbled",
+        "gzip",
+        "hidden/below",
+        "line\nbreak/Icon\r",
+        "z",
+    ] {
+        write(&cloud.path("tree").join(name), name);
+    }
+    ctl.ok("sync tree eggs:/a");
+    cloud
+        .proxy
+        .set_rule(|asked| if asked.target.ends_with("/denied") { Fault::Status(403) } else { Fault::None });
+    let said = ctl.run(["sync", "eggs:/a", "s3://eggs/p"]).code(1).stderr;
+    assert!(said.contains("s3://eggs/p/denied: "), "{said}");
+    assert_eq!(cloud.keys("p").len(), 8);
+    cloud.behave();
+    ctl.ok("sync eggs:/a s3://eggs/p");
+    assert_nothing_to_do(&ctl, "eggs:/a s3://eggs/p");
+    drop(cloud.rclone("copyto --no-check-dest tree/z :p/both").code(0));
+
+    cloud.proxy.set_rule(|asked| match asked.target.rsplit('/').next().unwrap() {
+        "damaged" => Fault::Status(500),
+        "denied" => Fault::Status(403),
+        "dropped" => Fault::Dropped,
+        "garbled" => Fault::Answer(UNPACKED),
+        "gzip" if !asked.accepts_gzip => Fault::Answer(UNPACKED),
+        _ if asked.is_listing() && asked.target.contains("hidden") => Fault::Status(403),
+        _ => Fault::None,
+    });
+    let said = ctl.run(["sync", "--cloud-timeout=4s", "s3://eggs/p", "eggs:/b"]).code(1).stderr;
+    for name in ["damaged", "denied", "dropped", "garbled", "hidden/"] {
+        assert!(said.contains(&format!("s3://eggs/p/{name}: ")), "{name}: {said}");
+    }
+    for name in ["both/below", "gzip", "line\nbreak/Icon\r", "z"] {
+        assert_eq!(ctl.run(["cat", &format!("/b/{name}")]).code(0).text(), name);
+    }
+
+    cloud.behave();
+    ctl.run(["rm", "-r", "/a/line\nbreak"]).ok();
+    ctl.ok("sync --delete eggs:/a s3://eggs/p");
+    assert_eq!(
+        cloud.keys("p"),
+        ["both/below", "damaged", "denied", "dropped", "garbled", "gzip", "hidden/below", "z"]
+    );
+    up.stop();
+}
+
+#[test]
+fn azure_has_its_own_names_order_and_folders() {
+    let cloud = Cloud::start(Software::Azurite);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    let kept = ["a", "aＡ", "a😀", "b", "Ａ", "😀", "😀Ａ", "😀😀"];
+    let left_out = ["final.", "my\\x2ddata.mount"];
+    for name in kept.iter().chain(&left_out) {
+        write(&cloud.path("tree").join(name), name);
+    }
+    ctl.ok("sync tree eggs:/a");
+    let said = ctl.run(["sync", "--delete", "eggs:/a", "az://eggs/p"]).code(0).stderr;
+    assert_eq!(said.matches("it is left out").count(), left_out.len(), "{said}");
+    assert_eq!(cloud.keys("p"), kept);
+    assert_nothing_to_do(&ctl, "eggs:/a az://eggs/p");
+    ctl.ok("sync az://eggs/p eggs:/b");
+    assert_eq!(ctl.names("/b"), kept);
+    assert_nothing_to_do(&ctl, "az://eggs/p eggs:/b");
+
+    // The layout of blobfuse.
+    for (key, contents, mark) in [
+        ("d", "", "hdi_isfolder"),
+        ("d.txt", "", "other"),
+        ("d/f", "f", "other"),
+        ("hollow", "", "hdi_isfolder"),
+        ("link", "d/f", "is_symlink"),
+    ] {
+        write(&cloud.path("blob"), contents);
+        let copy =
+            format!("copyto --no-check-dest --retries=1 -M --metadata-set={mark}=true blob :fuse/{key}");
+        // rclone stores a folder, and then complains that it is not a file.
+        drop(cloud.rclone(&copy));
+    }
+    // An earlier release has taken the folder for a file.
+    ctl.ok("mkdir /fuse");
+    ctl.run_with(["put", "-", "/fuse/d"], b"").ok();
+    ctl.ok("sync --delete az://eggs/fuse eggs:/fuse");
+    ctl.ok("sync --delete az://eggs/fuse eggs:/fuse");
+    ctl.ok("sync eggs:/fuse fuse");
+    let found = cloud.shell("cd fuse; find * -printf '%y %p\\n' | LC_ALL=C sort");
+    assert_eq!(found, "d d\nd hollow\nf d.txt\nf d/f\nl link\n");
+    assert_eq!(fs::read(cloud.path("fuse/link")).unwrap(), b"f");
+    let plan = ctl.run("sync --dry-run --delete eggs:/fuse az://eggs/fuse".split(' ')).code(0).text();
+    assert!(!plan.lines().any(|line| line.starts_with('-')), "{plan}");
+    up.stop();
+}

@@ -1,0 +1,82 @@
+//! Buckets with versioning and Object Lock.
+
+use std::process::Command;
+use std::sync::mpsc;
+
+use eggs_testkit::{Fault, Software};
+use eggs_tests::{TOO_LONG, bytes, run, until};
+
+use super::{Cloud, MIB, write};
+
+/// Runs MinIO's client, which knows the server as `server`.
+fn mc(cloud: &Cloud, words: &str) {
+    let [(_, id), (_, secret), ..] = &cloud.variables()[..] else { panic!("no keys") };
+    let mut command = Command::new("mc");
+    command.env("MC_HOST_server", format!("http://{id}:{secret}@{}", cloud.server.address()));
+    command.env("MC_UPDATE", "off").arg("--config-dir").arg(cloud.path("mc"));
+    drop(run(command.args(words.split(' ')), b"", TOO_LONG).code(0));
+}
+
+#[test]
+fn a_bucket_that_keeps_erased_blocks_is_a_finding_until_it_is_mended() {
+    let cloud = Cloud::start(Software::Minio);
+    mc(&cloud, "version enable server/eggs");
+    mc(&cloud, "ilm rule add --prefix other/ --noncurrent-expire-days 1 server/eggs");
+    let (up, ctl) = cloud.up();
+    let until_doctor_says = |expected: &[&str]| {
+        until(&format!("doctor says {expected:?}"), TOO_LONG, || {
+            let said = ctl.run(["doctor"]).text();
+            let found = ["keeping erased", "may keep erased"].into_iter().filter(|text| said.contains(text));
+            (Vec::from_iter(found) == expected).then_some(())
+        });
+    };
+    ctl.ok("mkdir /c");
+    ctl.ok("policy set /c block=CLOUD");
+    ctl.run_with(["put", "-", "/c/f"], &bytes(5000, 1)).ok();
+    ctl.ok("rm /c/f");
+    ctl.ok("purge /c --yes");
+    until_doctor_says(&["keeping erased"]);
+    assert!(ctl.run(["doctor", "--json"]).code(1).text().contains("erased_blocks_kept"));
+
+    mc(&cloud, "ilm rule add --prefix flat/ --noncurrent-expire-days 1 server/eggs");
+    until_doctor_says(&[]);
+
+    // A key that may only read, write, list and delete objects.
+    cloud.proxy.set_rule(|asked| {
+        let is_denied = asked.target.contains("?version") || asked.target.contains("?lifecycle");
+        if is_denied { Fault::Status(403) } else { Fault::None }
+    });
+    until_doctor_says(&["may keep erased"]);
+    mc(&cloud, "ilm rule rm --all --force server/eggs");
+    cloud.behave();
+    until_doctor_says(&["keeping erased"]);
+
+    mc(&cloud, "version suspend server/eggs");
+    mc(&cloud, "rm --recursive --force --versions --non-current server/eggs/flat/blocks/");
+    until_doctor_says(&[]);
+    up.stop();
+}
+
+/// MinIO checks a digest but requires none, so the proxy refuses as AWS does.
+#[test]
+fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
+    let cloud = Cloud::start(Software::Minio);
+    mc(&cloud, "rb server/eggs");
+    mc(&cloud, "mb --with-lock server/eggs");
+    mc(&cloud, "retention set --default governance 1d server/eggs");
+    let (sender, refused) = mpsc::channel();
+    cloud.proxy.set_rule(move |asked| {
+        let is_refused = asked.method == "PUT" && !asked.has_md5 && sender.send(()).is_ok();
+        if is_refused { Fault::Status(400) } else { Fault::None }
+    });
+    let (up, ctl) = cloud.up();
+    write(&cloud.path("tree/empty"), "");
+    write(&cloud.path("tree/parts"), bytes(9 * MIB, 1));
+    ctl.ok("mkdir /c");
+    ctl.ok("policy set /c block=CLOUD");
+    ctl.ok("sync tree eggs:/c");
+    assert_eq!(refused.try_iter().count(), 1, "the block service learns from its first refusal");
+    ctl.ok(&format!("sync eggs:/c {}", cloud.server.url("copy")));
+    cloud.assert_has("copy", "tree");
+    up.stop();
+}

@@ -1,0 +1,78 @@
+//! A file is the same through every door: a mount, `eggsctl`, S3, the REST API of a cache, and the dashboard (ADR 0059).
+//!
+//! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the tables.
+
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::properties::Property;
+use eggs_testkit::{BucketServer, Software};
+use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, runtime, scratch, until_level};
+
+use super::beside_minio::add_minio;
+use super::{Cluster, SUITE_TOO_LONG, beside, passes};
+
+/// Lists the rows of all properties. The `match` does not compile while one is missing.
+macro_rules! rows {
+    ($($property:ident => $rows:literal,)*) => {
+        [$(Property::$property),*].map(|property| match property {
+            $(Property::$property => $rows),*
+        })
+    };
+}
+
+/// The rows that `properties.py` must have.
+fn property_rows() -> String {
+    let rows = rows! {
+        Owner => "owner,group",
+        Mode => "mode,setuid,setgid",
+        Acl => "acl,default acl",
+        Label => "label",
+        Xattr => "xattrs",
+        Tags => "tags",
+        Times => "mtime,last modified",
+        Note => "etag,checksum,type,headers,metadata,source etag",
+        Capabilities => "capabilities",
+        Internal => "internal",
+    };
+    rows.join(",")
+}
+
+/// The mount caches no attributes, so it shows at once what another door has done.
+fn mount(cluster: &Cluster) -> MountedDirectory {
+    std::fs::create_dir(cluster.path("mount")).unwrap();
+    let mountpoint = cluster.path("mount").canonicalize().unwrap();
+    let mut command = cluster.ctl.command(["mount", "--foreground", "--meta-ttl=0", "--cache-dir"]);
+    command.arg(cluster.path("mount.cache")).arg(&mountpoint);
+    MountedDirectory::start_program(&mut command, &mountpoint, Readiness::Printed, SUITE_TOO_LONG)
+}
+
+fn run_table(file: &str) {
+    let folder = scratch();
+    let minio = BucketServer::start(Software::Minio, folder.path());
+    let cluster = Cluster::start_with(&["--export-interval=1s"], &minio.variables(minio.address()));
+    runtime().block_on(async { until_level(&cluster.up.client().await, LEVEL_NEEDS).await });
+    let mount = mount(&cluster);
+
+    let mut serve = cluster.ctl.command(["cache", "serve", "--listen=127.0.0.1:0"]);
+    let cache = Process::spawn("cache", serve.env("EGGS_CACHE_DIR", cluster.path("rest.cache")));
+    let url = cache.wait_for("its address", TOO_LONG, |line| {
+        Some(format!("http://{}", line.strip_prefix("serving the cache at ")?))
+    });
+
+    let mut pytest = cluster.pytest();
+    add_minio(&mut pytest, &minio);
+    pytest.env("REST_URL", url).env("PROPERTY_ROWS", property_rows());
+    pytest.env("EGGS_CACHE_DIR", cluster.path("no-cache"));
+    passes(pytest.arg("--disable-warnings").arg(beside(file)));
+    mount.stop();
+    cluster.ctl.assert_clean();
+}
+
+#[test]
+fn a_file_is_written_changed_and_read_through_any_door() {
+    run_table("versions.py");
+}
+
+#[test]
+fn every_way_to_copy_carries_every_property() {
+    run_table("copies.py");
+}
