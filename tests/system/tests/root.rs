@@ -15,5 +15,6 @@ mod mount;
 mod mounts;
 mod partition;
 mod pid_namespace;
+mod settings;
 mod setup;
 mod sync;

@@ -102,14 +102,14 @@ fn an_earlier_version_is_refused(hosts: &mut Hosts, old: &Path) {
     hosts.stop_host(0);
     hosts.install(0, Some(old));
     for part in REPLICATED {
-        hosts.run(0, part, &[]).refused(&["has format 4", "newer build"]);
+        hosts.run(0, part, &[]).refused(&["has format 5", "newer build"]);
     }
     hosts.install(0, None);
     hosts.launch_host(0);
     hosts.wait_until_whole();
 }
 
-/// Whether the shard of the root has today's level: a placeholder is not in its past.
+/// Whether the shard of the root has level 3 or more: a placeholder is not in its past.
 fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
     runtime.block_on(async {
         let root = hosts.client().await.directory("/").await.unwrap();
@@ -121,7 +121,7 @@ fn placeholders_work(hosts: &Hosts, runtime: &Runtime) -> bool {
 
 fn until_placeholders_work(hosts: &Hosts, runtime: &Runtime) {
     until("the switch to today's level", TOO_LONG, || placeholders_work(hosts, runtime).then_some(()));
-    assert_eq!(formats(hosts), ["eggsfs 4"; 9]);
+    assert_eq!(formats(hosts), ["eggsfs 5"; 9]);
 }
 
 impl Upgrade {

@@ -339,6 +339,21 @@ fn a_snapshot_without_a_path_can_be_removed_after_its_directory() {
     let command = kept.stderr.split('`').nth(1).unwrap();
     ctl.ok(command.strip_prefix("eggsctl ").unwrap());
     ctl.ok("purge /d --yes");
+
+    // The command has the path, unless another directory has taken that.
+    for (top, is_taken) in [("/stays", false), ("/taken", true)] {
+        ctl.ok(&format!("mkdir -p {top}/p/below"));
+        ctl.ok(&format!("snapshot create s {top}/p"));
+        ctl.ok(&format!("rm -r {top}/p/below"));
+        if is_taken {
+            ctl.ok("mv /taken/p /taken/old");
+            ctl.ok("mkdir /taken/p");
+        }
+        let shown = if is_taken { "snapshot rm s 0x" } else { "snapshot rm s /stays/p`" };
+        let kept = ctl.run(["purge", top, "--yes"]).code(1);
+        assert!(kept.stderr.contains(shown), "{}", kept.stderr);
+        ctl.ok(kept.stderr.split('`').nth(1).unwrap().strip_prefix("eggsctl ").unwrap());
+    }
     up.stop();
 }
 

@@ -68,10 +68,11 @@ fn every_command_walks_a_tree_deeper_than_paths() {
     let up = Up::start(&folder.path().join("data"));
     let ctl = up.ctl();
     let above = chain(&ctl, "/a");
-    let below = chain(&ctl, "/b");
+    // Its history stays below `/a`, so no other policy keeps the restripe from lowering its redundancy.
+    let below = chain(&ctl, "/a/b");
     let all = 2 * depth() + 2;
     ctl.run_with(["put", "-", &format!("{below}/file")], &[b'x'; BYTES]).ok();
-    ctl.run(["mv", "/b", &format!("{above}/b")]).ok();
+    ctl.run(["mv", "/a/b", &format!("{above}/b")]).ok();
     let verified = |path: &str| done(&up, &format!("verify -r {path} --json")).json();
     let directories = |path: &str| {
         let listed = done(&up, &format!("ls -R {path}")).stdout;

@@ -292,7 +292,7 @@ fn the_folder_of_a_disk_that_is_not_mounted_is_left_alone() {
     remove_folder(&disk);
     let _running = start(&daemons);
     until("the third is missed", TOO_LONG, || {
-        said(&daemons).contains("there is no such folder, and disk").then_some(())
+        said(&daemons).contains("there is no such directory, and disk").then_some(())
     });
     assert!(!disk.exists());
 }

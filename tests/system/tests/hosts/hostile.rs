@@ -392,7 +392,7 @@ type Operations = [&'static [u32]; 4];
 const OPEN: Operations = [
     &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
-    &[2, 3, 4, 15, 16, 17, 19, 20, 170, 172, 174, 175, 176, 190, 191, 192, 193, 194],
+    &[2, 3, 4, 15, 16, 17, 19, 20, 170, 172, 174, 175, 176, 190, 191, 192, 193, 194, 220, 235],
     &[
         1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63, 71, 80, 81, 82, 83, 90,
         91, 92, 94, 95, 96, 110, 111, 150, 151, 153, 170, 180,
@@ -404,7 +404,7 @@ const CLOSED: Operations = [
     OPEN[1],
     &[
         2, 3, 4, 5, 9, 10, 13, 14, 15, 16, 17, 18, 19, 20, 22, 23, 24, 25, 27, 170, 171, 172, 173, 174, 175,
-        176, 190, 191, 192, 193, 194, 200, 201, 204, 205, 206,
+        176, 190, 191, 192, 193, 194, 200, 201, 204, 205, 206, 220, 235,
     ],
     OPEN[3],
 ];
@@ -435,7 +435,7 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
         });
         let refused = |code: Option<u32>, unauthorized: u32| code == Some(unauthorized);
         let mut found = [const { Vec::new() }; 4];
-        for number in 1..=220 {
+        for number in 1..=1000 {
             let request = pb::ShardRequest { header: header.clone(), shard: 1, op: None };
             let is_known = |request: pb::ShardRequest| {
                 !matches!(request.op, None | Some(pb::shard_request::Op::Write(_)))

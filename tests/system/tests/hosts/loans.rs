@@ -175,7 +175,10 @@ fn copies_and_changes_outlive_their_sources_and_leave_no_block() {
     // It is both a borrower and a lender.
     ctl.ok("policy set /b span=4K:inline,1M:2+1");
     let job = ctl.run(["restripe", "/b", "--wait", "--json"]).json();
-    assert!(job[0]["files_failed"] == 1 && cluster.has_pieces("/b/copy"), "/c would lose parity: {job}");
+    assert!(
+        job[0]["files_spared"]["borrower"] == 1 && cluster.has_pieces("/b/copy"),
+        "/c would lose parity: {job}"
+    );
     ctl.ok("policy set /b span=4K:inline,1M:2+2");
     assert_eq!((cluster.restripe("/b"), cluster.has_pieces("/b/copy")), (1, false));
     cluster.purge("/b/copy");

@@ -52,7 +52,7 @@ fn what_cannot_be_meant_is_refused_before_a_folder_is_made() {
         ("eggs-blockd", r#"disk = "a, b""#, "PATH:CLASS"),
         ("eggs-blockd", "disk = []", "the list is empty"),
         ("eggs-shard", "shuckle = []", "the list is empty"),
-        ("eggs-shuckle", r#"data = "~/eggs""#, "the whole path"),
+        ("eggs-shuckle", r#"data = "$HOME/eggs""#, "the whole path"),
         ("eggs-shuckle", r#"log = "info debug""#, "not a log filter"),
     ] {
         fs::write(&config, setting).unwrap();

@@ -11,6 +11,7 @@ mod invited;
 mod languages;
 mod local_ports;
 mod local_user;
+mod needs;
 mod operations;
 mod passes;
 mod plain;

@@ -1,11 +1,13 @@
 //! Mounts: what programs see in them, what they may change, and how mounts begin and end.
 
+mod acls;
 mod cache;
 mod costs;
 mod crowd;
 mod ends;
 mod following;
 mod holds;
+mod in_use;
 mod kills;
 mod large;
 mod links;
@@ -15,6 +17,7 @@ mod model;
 mod naming;
 mod others;
 mod outages;
+mod overlay;
 mod past;
 mod quotas;
 mod replaced;

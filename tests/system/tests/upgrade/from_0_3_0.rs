@@ -1,9 +1,10 @@
-//! The upgrade from 0.3.0. It has today's level and format, so everything works while versions are mixed.
+//! The upgrade from 0.3.0. All that it can do works while versions are mixed, and its clients work after the switch to level 4.
 
 use eggs_daemon::VERSION;
-use eggs_tests::{Ctl, bytes, runtime, until_upgraded};
+use eggs_proto::limits::LEVEL_PLACEHOLDERS;
+use eggs_tests::{Ctl, bytes, runtime, until_level, until_upgraded};
 
-use super::{Upgrade, create_closed, formats, with_release};
+use super::{Upgrade, an_earlier_version_is_refused, create_closed, formats, with_release};
 
 /// Large enough for a copy to share its contents.
 const SIZE: usize = 2 << 20;
@@ -31,7 +32,7 @@ fn assert_filled(ctl: &Ctl, directory: &str) {
 fn hosts_are_upgraded_one_by_one_under_load() {
     with_release("0.3.0", |network, old, folder| {
         let (hosts, login) = create_closed(folder, network, old);
-        runtime().block_on(async { until_upgraded(&hosts.client().await).await });
+        runtime().block_on(async { until_level(&hosts.client().await, LEVEL_PLACEHOLDERS).await });
         let ctl = hosts.ctl();
         let old_ctl = ctl.with_programs(old);
         fill(&old_ctl, "/before");
@@ -40,14 +41,19 @@ fn hosts_are_upgraded_one_by_one_under_load() {
         upgrade.install(0, None);
         let said = ctl.run(["doctor"]).code(1).text();
         assert!(said.contains("0.3.0") && said.contains(VERSION), "{said}");
+        assert!(said.contains("hosts that run an earlier version") && said.contains("in use"), "{said}");
         fill(&ctl, "/mixed");
         upgrade.install(1, None);
         upgrade.compare_replicas();
+        assert_eq!(formats(&upgrade.hosts), ["eggsfs 4"; 9], "until here every host can go back");
         upgrade.install(2, None);
+        upgrade.runtime.block_on(async { until_upgraded(&upgrade.hosts.client().await).await });
+        upgrade.goes_on();
         fill(&old_ctl, "/after");
 
-        let hosts = upgrade.finish();
-        assert_eq!(formats(&hosts), ["eggsfs 4"; 9]);
+        let mut hosts = upgrade.finish();
+        assert_eq!(formats(&hosts), ["eggsfs 5"; 9]);
+        an_earlier_version_is_refused(&mut hosts, old);
         for directory in ["/before", "/mixed", "/after"] {
             assert_filled(&ctl, directory);
             assert_filled(&old_ctl, directory);

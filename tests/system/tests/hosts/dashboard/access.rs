@@ -22,12 +22,15 @@ fn a_link_logs_in_once() {
     let owner = OtherUser::new();
     let (up, folder) = (Up::start_by(&owner), scratch());
     write_private(&folder.path().join("ann"), &up.ctl().run_by(&owner).add_user("ann", "writer"));
+    // What is public in S3 needs a login here.
+    up.ctl().run_by(&owner).ok("grant anonymous / reader");
+    up.ctl().refused("ls --deleted /", &["closed"]);
     up.ctl().refused("dashboard", &["closed"]);
     let (origin, token) = link(&up.ctl().with_login(folder.path().join("ann")), "");
     assert_eq!(origin, format!("https://{}", up.address()));
     let stranger = Browser::at(origin);
     assert_eq!(stranger.open("GET", "/", None).status, 200);
-    for route in ["/session", "/answer", "/files?path=/", "/cluster"] {
+    for route in ["/session", "/answer", "/files?path=/", "/files/timeline?path=/", "/cluster"] {
         assert_eq!(stranger.get(route).json(401)["code"], "login", "{route}");
     }
     stranger.post("/session", json!({ "token": "0".repeat(64) })).json(401);
@@ -254,6 +257,10 @@ fn browsers_get_a_certificate_that_stays_or_the_operators() {
     let up = Up::start_with(&data, &options);
     let (fingerprint, is_self_signed) = shown(&up);
     assert!(fingerprint != first.0 && is_self_signed == false);
+    // wget and Node name no protocol.
+    let script = "openssl s_client -servername eggs -connect $0 | openssl x509 -noout -fingerprint -sha256";
+    let seen = run(Command::new("sh").args(["-c", script, &up.address().to_string()]), b"", TOO_LONG).text();
+    assert_eq!(fingerprint, seen.trim().split_once('=').unwrap().1);
     // Programs still recognise their cluster.
     user(&up.ctl(), folder.path(), "ann", "reader").ok("ls /");
     up.stop();

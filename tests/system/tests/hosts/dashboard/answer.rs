@@ -43,7 +43,7 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     let card = problem(&lost, "disks_lost").unwrap();
     assert!(text(&card["where"][0]["path"]).ends_with("disks/02"), "{card}");
     let host = text(&card["where"][0]["host"]);
-    assert_eq!(card["title"], format!("a disk of {host} is lost: there is no such folder"));
+    assert_eq!(card["title"], format!("a disk of {host} is lost: there is no such directory"));
     let disk = text(&card["action"]["target"]);
     let effect = browser.get(&format!("/actions/effect?action=remove_disk&target={disk}")).ok();
     assert!(effect["warning"].is_null() && effect["refusal"].is_null(), "{effect}");
@@ -97,6 +97,7 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
         let mut command = Up::command(&data, &["--disks", "8", "--lost-after", "1s", "--lost-max", "0"]);
         // Without credentials the export fails before it sends a request.
         command.env_remove("AWS_ACCESS_KEY_ID").env_remove("AWS_SECRET_ACCESS_KEY");
+        command.envs(["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"].map(|name| (name, "/dev/null")));
         Up::ready(Process::spawn("up", &mut command), &data)
     };
     let up = start();
@@ -123,6 +124,42 @@ fn a_failing_export_and_a_stuck_repair_beside_a_lost_disk_show_everywhere() {
     until_shown_everywhere(&up, &browser, &["disks_lost", "repair_stuck", "export_behind"]);
     ctl.ok("export rm s3://bucket/out");
     until_counted(&up, "export_behind", 0);
+    up.stop();
+}
+
+#[test]
+fn settings_without_their_directory_show_everywhere_until_it_is_back() {
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--closed"]);
+    let ctl = up.ctl().with_secret(up.data().join("secret"));
+    ctl.ok("mkdir -p /top/granted /top/root /stays");
+    for command in [
+        "s3 key add ann --role none --root /top/root",
+        "grant ann /top/granted reader",
+        "grant ann /stays reader",
+    ] {
+        drop(ctl.run(command.split(' ')).code(0));
+    }
+    ctl.ok("mv /stays /moved");
+    ctl.ok("rm -r /top");
+    until_counted(&up, "directory_lost", 2);
+    let status = ctl.ok("status").text();
+    let doctor = ctl.run(["doctor"]).text();
+    for text in
+        ["grants refer to removed directories: /top/granted", "keys refer to removed directories: /top/root"]
+    {
+        assert!(status.contains(text) && doctor.contains(text), "{status}{doctor}");
+    }
+    until("an event", TOO_LONG, || ctl.ok("events --json").text().contains("directory_lost").then_some(()));
+    let browser = Browser::logged_in(&up.ctl(), "");
+    answer_with(&browser, "it has a card", |answer| problem(answer, "directory_lost").is_some());
+    ctl.ok("mkdir -p /top/granted");
+    for path in ["/top/granted", "/top/root"] {
+        let (_, rest) = doctor.split_once(&format!("{path} (inode ")).unwrap();
+        let (inode, _) = rest.split_once(')').unwrap();
+        ctl.ok(&format!("undelete -r --inode {inode} {path}-again"));
+    }
+    until_counted(&up, "directory_lost", 0);
     up.stop();
 }
 

@@ -83,9 +83,8 @@ fn stored_files_are_no_pages() {
         [("/a.html", plain), ("/a.svg", plain), ("/a.js", plain), ("/a", plain), ("/a.PNG", "image/png")]
     {
         put(&browser, path, b"<!doctype html><script>alert(1)</script>");
-        for (inline, kind, disposition) in
-            [(true, shown_as, "inline;"), (false, "application/octet-stream", "attachment;")]
-        {
+        let saved_as = if shown_as == plain { "application/octet-stream" } else { shown_as };
+        for (inline, kind, disposition) in [(true, shown_as, "inline;"), (false, saved_as, "attachment;")] {
             let answer = browser.get(&format!("/files/content?path={path}&inline={inline}"));
             assert_eq!(
                 (answer.header("content-type"), answer.header("x-content-type-options")),

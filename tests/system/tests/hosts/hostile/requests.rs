@@ -118,6 +118,7 @@ impl Requests {
             xattrs: this.xattrs(),
             identity: this.u64(),
             scratch: false,
+            inheritance: (this.u64() % 4) as i32,
         })
     }
 

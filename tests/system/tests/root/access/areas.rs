@@ -149,8 +149,6 @@ fn between_areas_mv_copies_and_nothing_is_borrowed_until_the_last_grant_is_gone(
             .unwrap()
             .is_empty()
     );
-    ctl.ok("mkdir /team/staged");
-    ctl.refused("publish /team/staged /team/x", &["its grants would end"]);
     for paths in [["/team/x/deep", "/team/y"], ["/team/y/theirs", "/team/x/copy"]] {
         assert!(ctl.run(["mv", paths[0], paths[1]]).code(0).stderr.contains("copying, because"));
     }
@@ -245,5 +243,24 @@ fn a_mount_works_in_its_areas_and_passes_through_the_rest() {
     mount.stop();
     assert_eq!(ann.ok("cat /team/x/57").text(), "small!");
     ctl.assert_clean();
+    up.stop();
+}
+
+/// JA-14.
+#[test]
+fn a_hard_link_outside_the_grants_keeps_its_layout() {
+    let folder = scratch();
+    let (up, ann) = start(folder.path());
+    let ctl = up.ctl();
+    eggs_tests::until_hard_links_are_allowed(&up);
+    drop(ctl.run(["policy", "set", "/team/x", "span=64M:mirror1"]).code(0));
+    ctl.ok("ln /team/y/theirs /team/x/link");
+    ctl.ok("grant ann /team/x writer");
+    let mount = MountedDirectory::start_by(&ann, &folder.path().join("mnt"), "/team/x", &[]);
+    fs::write(mount.path().join("link"), contents(1)).unwrap();
+    mount.stop();
+    assert_has(&ctl, "/team/y/theirs", 1);
+    let stat = ctl.ok("stat /team/y/theirs").text();
+    assert!(stat.contains("layout=4+2"), "{stat}");
     up.stop();
 }

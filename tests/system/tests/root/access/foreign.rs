@@ -63,10 +63,13 @@ async fn plant(client: &Client, operator: &Plain, top: &str, word: &str) -> (Tre
     client.hard_link(path("linked"), path("link")).await.unwrap();
     let (top, dead, past) = (inode(top).await, inode(&path("dead")).await, client.now().0);
     let name = |name| Bytes::from(format!("{word}-{name}"));
-    let died_at =
-        write(operator, top, Op::Unlink(pb::Unlink { directory: top, name: name("dead"), expected: 0 }))
-            .await
-            .time;
+    let died_at = write(
+        operator,
+        top,
+        Op::Unlink(pb::Unlink { directory: top, name: name("dead"), expected: 0, ..Default::default() }),
+    )
+    .await
+    .time;
     let set_xattrs = vec![pb::ExtendedAttribute { name: "user.x".into(), value: name("value") }];
     write(
         operator,
@@ -210,7 +213,7 @@ fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
             other_name: tree.below_name.clone(),
             ..Default::default()
         }),
-        Op::Unlink(pb::Unlink { directory, name: name(), expected: 0 }),
+        Op::Unlink(pb::Unlink { directory, name: name(), expected: 0, ..Default::default() }),
         Op::HardLink(pb::HardLink {
             file,
             directory,
@@ -286,7 +289,7 @@ fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
             other_name: other.name.clone(),
             other_target: other.file,
         }),
-        Op::HoldFiles(pb::HoldFiles { files: vec![dead] }),
+        Op::HoldFiles(pb::HoldFiles { files: vec![dead], ..Default::default() }),
         Op::TakeHold(pb::TakeHold { lease, directory }),
         Op::SetLock(pb::SetLock { lease, sequence: 9, action: 1, lock: lock_of(file) }),
         Op::PutKey(pb::PutKey { directory, name: new(), ..Default::default() }),

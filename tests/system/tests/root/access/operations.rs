@@ -24,7 +24,7 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
         [
             &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182],
             &[5, 6],
-            &[3, 4, 17, 19, 20, 170, 172, 174, 175, 190, 191, 192],
+            &[3, 4, 17, 19, 20, 170, 172, 174, 175, 190, 191, 192, 220, 235],
             &[14],
         ],
     ),
@@ -51,7 +51,7 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
     ),
 ];
 /// No operation has a higher number.
-pub const NUMBER_MAX: u32 = 220;
+pub const NUMBER_MAX: u32 = 1000;
 
 /// A message with an empty operation of that number, or without one if there is none.
 pub fn with_operation<M: Message + Default>(number: u32) -> M {

@@ -63,6 +63,49 @@ fn the_login_of_a_gateway_wins_over_a_secret_in_its_environment() {
 }
 
 /// RG-37.
+/// RG-37, GC-14.
+#[test]
+fn snapshots_hold_against_the_admin_of_their_directory() {
+    use pb::registry_request::Op;
+
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    runtime.block_on(eggs_tests::until_upgraded(&client));
+    let directory = runtime.block_on(client.make("/own").directory()).unwrap().inode();
+    let daily = eggs_client::Snapshot {
+        name: "daily".into(),
+        directory,
+        made_by: "daily=7".into(),
+        ..Default::default()
+    };
+    let early = runtime.block_on(client.create_snapshot(daily)).unwrap().instant;
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    for command in ["grant ann /own admin", "touch /own/f", "snapshot create theirs /own"] {
+        ctl.ok(command);
+    }
+    for command in
+        ["snapshot create mine /own", "snapshot rm mine /own", "snapshot rm daily /own", "rm /own/f"]
+    {
+        ann.ok(command);
+    }
+    ann.refused("snapshot rm theirs /own", &["permission denied", "admin of the cluster"]);
+    drop(ann.run(["purge", "/own/f", "--yes"]).code(1));
+    ctl.ok("cat --at theirs /own/f");
+    ctl.ok("snapshot rm theirs /own");
+    ann.ok("purge /own/f --yes");
+
+    // The purge has overtaken this request. At its instant, the directory can no longer be listed.
+    let pin = pb::Pin { name: "slow".into(), directory: directory.0, instant: early.0, ..Default::default() };
+    let plain = runtime.block_on(Plain::connect(up.address()));
+    let writer = plain.in_role(&up, Role::Writer);
+    runtime.block_on(writer.registry(Op::PutPin(pb::PutPin { pin: Some(pin), is_of_now: true }))).unwrap();
+    ctl.ok("ls --at slow /own");
+    up.stop();
+}
+
 #[test]
 fn the_registry_shows_a_limited_user_nothing_of_others() {
     let folder = scratch();
@@ -103,9 +146,12 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
     };
     let grant = |area, role: pb::UserRole| [pb::Grant { area, role: role.into() }];
     assert_eq!(answers(&[]), [2, 3, 174, 175]);
-    assert_eq!(answers(&grant(1, pb::UserRole::Admin)), [2, 3, 4, 17, 19, 170, 172, 174, 175]);
+    assert_eq!(answers(&grant(1, pb::UserRole::Admin)), [2, 3, 4, 17, 19, 170, 172, 174, 175, 220, 235]);
     // That of an admin's access key.
-    assert_eq!(answers(&grant(0, pb::UserRole::Admin)), [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175]);
+    assert_eq!(
+        answers(&grant(0, pb::UserRole::Admin)),
+        [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175, 220, 235]
+    );
     let map = stranger.in_role(&up, Role::Reader);
     let map = runtime.block_on(map.registry(registry_request::Op::Map(pb::ClusterMap::default())));
     assert!(format!("{map:?}").contains("/secret"), "a reader sees the job");

@@ -239,6 +239,13 @@ fn commands_warm_list_drop_and_prune() {
     run("cache ls").refused(&["there is no cache"]);
     run("cache warm /d").code(0).says(&["--cache all"]);
     assert_eq!(json("cache set --cache all --cache-size 1G --cache-ttl 1h")["size_bytes"], 1 << 30);
+    ctl.ok("mkdir /links");
+    ctl.ok("ln -s ../d/1 /links/file");
+    ctl.ok("ln -s /d /links/directory");
+    ctl.ok("ln -s circle /links/circle");
+    assert_eq!(json("cache warm /links")["cached_bytes"], SIZES[1]);
+    let said = run("cache warm /links").code(0).stderr;
+    assert!(said.contains("/links/directory: it is left out") && said.contains("/links/circle"), "{said}");
     assert_eq!(json("cache warm /d")["cached_bytes"], SIZES.iter().sum::<usize>());
     assert_eq!(json("cache ls")["used_bytes"], room(&directory));
     assert_eq!(json("why /d/1")["read"]["cached_bytes"], SIZES[1]);

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::PathBuf;
 
 use eggs_tests::{Ctl, MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, scratch, until};
@@ -142,6 +142,43 @@ fn holes_beside_data_are_not_stored() {
             (seek(&file, SeekFrom::Hole(0)), seek(&file, SeekFrom::Data(4096))),
             (Ok(4096), Ok(2 << 20))
         );
+    });
+}
+
+#[test]
+fn du_does_not_count_holes() {
+    const PART: usize = 128 << 10;
+    const GIB: u64 = 1 << 30;
+    Hosts::run(|hosts| {
+        hosts.ctl.ok("mkdir /on /off");
+        hosts.ctl.ok("policy set /off share=off");
+        let assert_parts = |name: &str, parts: usize| {
+            let used = |file: File| file.metadata().unwrap().blocks() as usize * 512;
+            assert_eq!(used(File::open(hosts.there.join(name)).unwrap()), parts * PART, "{name}");
+        };
+        for share in ["on", "off"] {
+            let name = &format!("{share}/image");
+            let write = |offset: u64| hosts.open(name).write_all_at(&bytes(PART, offset), offset).unwrap();
+            hosts.open(name).set_len(GIB).unwrap();
+            assert_parts(name, 0);
+            for n in 0..5 {
+                write(n * GIB / 8);
+                assert_parts(name, n as usize + 1);
+            }
+            write(GIB / 8);
+            assert_parts(name, 5);
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            fallocate(hosts.open(name), punch, GIB / 16, GIB / 8).unwrap();
+            assert_parts(name, 4);
+            hosts.ctl.ok(&format!("cp /{name} /{name}.copy"));
+            assert_parts(&format!("{name}.copy"), 4);
+            hosts.open(name).set_len(GIB / 3).unwrap();
+            assert_parts(name, 2);
+        }
+        // `tar --sparse` would not read a file without blocks.
+        let open = hosts.open("unpublished");
+        open.write_all_at(b"x", GIB).unwrap();
+        assert_eq!(open.metadata().unwrap().blocks(), 1);
     });
 }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use eggs_client::{ListOptions, Replace};
+use eggs_proto::lease::HOLD_PAUSE;
 use eggs_tests::{MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, runtime, scratch, until};
 use rustix::process::Signal;
 
@@ -102,9 +103,10 @@ fn another_host_finds_what_was_closed_and_takes_part() {
                 let [near, far] = [&here, &there].map(|mount| mount.path().join(format!("d/{round}")));
                 fs::create_dir(&near).unwrap();
                 (0..20).for_each(|n| fs::write(near.join(n.to_string()), contents(n)).unwrap());
-                match round % 3 {
+                match round % 4 {
                     0 => assert!(fs::read(far.join("19")).unwrap() == contents(19)),
                     1 => assert_eq!(names(&far).len(), 20),
+                    2 => _ = up.ctl().ok(&format!("mkdir /d/{round}/x")),
                     _ => assert!(File::create_new(far.join("19")).is_err()),
                 }
                 fs::write(far.join("theirs"), "theirs").unwrap();
@@ -165,11 +167,12 @@ fn a_killed_holder_leaves_a_prefix_of_whole_files_with_all_that_was_promised() {
 
 /// Lets `queue` change a held directory that has the files `0` to `4`, and stops the mount until its lease
 /// has ended and another client has written the file `theirs` there. Returns the directory's path in the
-/// cluster.
+/// cluster. `may_be_sent`: how many of its first new names need not be late.
 fn outlive_the_lease<T>(
     up: &Up,
     mount: &mut MountedDirectory,
     theirs: &str,
+    may_be_sent: usize,
     queue: impl Fn(&Path) -> T,
 ) -> (String, T) {
     // A new process would close the files that are open here, and wait for the stopped mount.
@@ -188,15 +191,25 @@ fn outlive_the_lease<T>(
             let listing = client.list(&top, ListOptions::default()).await.unwrap();
             let count = listing.all().await.unwrap().len();
             client.make(format!("{top}/{theirs}")).replace(Replace::File).file("theirs").await.unwrap();
-            count == 5
+            (5..=5 + may_be_sent).contains(&count)
         });
         mount.process().signal(Signal::CONT);
         if is_queued {
             return (top, queued);
         }
         let _ = sync(&mounted);
+        // Until then, the mount queues nothing.
+        thread::sleep(HOLD_PAUSE);
     }
     panic!("no queue has outlived its lease");
+}
+
+/// Returns the contents that a queue has left in the dead map of a directory.
+fn undelete_unfinished(up: &Up, top: &str) -> Vec<u8> {
+    let dead = up.ctl().ok(&format!("ls --dead {top}")).text();
+    let buried = dead.split_whitespace().find(|word| word.ends_with(".unfinished")).expect(&dead);
+    up.ctl().ok(&format!("undelete {top}/{buried}"));
+    up.ctl().ok(&format!("cat {top}/{buried}")).stdout
 }
 
 fn reports_one_failure(mount: &MountedDirectory) {
@@ -205,21 +218,23 @@ fn reports_one_failure(mount: &MountedDirectory) {
 }
 
 #[test]
-fn a_late_rename_does_not_move_the_file_of_another() {
-    with_cluster(|up, folder| {
-        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
-        let rename = |top: &Path| fs::rename(top.join("0"), top.join("1")).unwrap();
-        let (top, ()) = outlive_the_lease(up, &mut mount, "0", rename);
-        reports_one_failure(&mount);
-        assert_eq!(up.ctl().ok(&format!("cat {top}/0 {top}/1")).text(), "theirswarm");
-    });
+fn a_late_rename_neither_moves_nor_replaces_the_file_of_another() {
+    for (theirs, both) in [("0", "theirswarm"), ("1", "warmtheirs")] {
+        with_cluster(|up, folder| {
+            let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+            let rename = |top: &Path| fs::rename(top.join("0"), top.join("1")).unwrap();
+            let (top, ()) = outlive_the_lease(up, &mut mount, theirs, 0, rename);
+            reports_one_failure(&mount);
+            assert_eq!(up.ctl().ok(&format!("cat {top}/0 {top}/1")).text(), both);
+        });
+    }
 }
 
 #[test]
 fn a_file_that_is_open_in_a_late_directory_is_saved() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
-        let (top, file) = outlive_the_lease(up, &mut mount, "other", |top| {
+        let (top, file) = outlive_the_lease(up, &mut mount, "other", 0, |top| {
             fs::create_dir(top.join("sub")).unwrap();
             File::create(top.join("sub/open")).unwrap()
         });
@@ -233,18 +248,30 @@ fn a_file_that_is_open_in_a_late_directory_is_saved() {
 }
 
 #[test]
-fn a_file_that_cannot_be_stored_replaces_nothing() {
+fn a_file_that_cannot_be_stored_stops_its_queue_and_can_be_undeleted() {
     with_cluster(|up, folder| {
         up.ctl().ok("policy set /d span=64K:mirror3,1M:10+4");
         let mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let top = mount.path().join("d");
         (0..5).for_each(|n| fs::write(top.join(n.to_string()), "warm").unwrap());
+        // As a rule it is on another shard, and so has another queue.
+        let beside = mount.path().join("e");
+        fs::create_dir(&beside).unwrap();
+        (0..5).for_each(|n| fs::write(beside.join(n.to_string()), "warm").unwrap());
+        sync(&top).unwrap();
         fs::write(top.join("new"), contents(3)).unwrap();
-        // It fails if the refusal has come already.
+        // These fail if the refusal has come already.
+        let _ = fs::remove_file(top.join("1"));
         let _ = fs::rename(top.join("new"), top.join("0"));
+        let _ = fs::remove_file(beside.join("0"));
+        // A listing waits for the queue, so this removal comes after the refusal, as in `tar c && rm -r`.
+        names(&top);
+        assert_eq!(fs::remove_file(top.join("2")).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         reports_one_failure(&mount);
-        assert_eq!(up.ctl().ok("cat /d/0").text(), "warm");
+        assert_eq!(up.ctl().ok("cat /d/0 /d/1 /d/2 /e/0").text(), "warm".repeat(4));
         assert_eq!(up.ctl().names("/d").len(), 5);
+        assert!(undelete_unfinished(up, "/d") == contents(3));
+        fs::remove_file(top.join("2")).unwrap();
     });
 }
 
@@ -253,7 +280,7 @@ fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
     with_cluster(|up, folder| {
         let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
         let ctl = up.ctl();
-        let (top, ()) = outlive_the_lease(up, &mut mount, "contested", |top| {
+        let (top, ()) = outlive_the_lease(up, &mut mount, "contested", 1, |top| {
             fs::create_dir(top.join("sub")).unwrap();
             fs::write(top.join("sub/large"), contents(3)).unwrap();
             fs::write(top.join("contested"), "ours").unwrap();
@@ -265,10 +292,7 @@ fn a_queue_is_applied_after_its_lease_and_undoes_nothing() {
         sync(mount.path()).unwrap();
         assert_eq!(ctl.ok(&format!("cat {top}/contested")).text(), "theirs");
         assert!(fs::read(mount.path().join(format!("{}/sub/large", &top[1..]))).unwrap() == contents(3));
-        let dead = ctl.ok(&format!("ls --dead {top}")).text().to_owned();
-        let buried = dead.split_whitespace().find(|word| word.ends_with(".unfinished")).expect(&dead);
-        ctl.ok(&format!("undelete {top}/{buried}"));
-        assert_eq!(ctl.ok(&format!("cat {top}/{buried}")).text(), "ours");
+        assert_eq!(undelete_unfinished(up, &top), b"ours");
         ctl.refused(
             &format!("umount {}", mount.path().display()),
             &[&format!("not stored: {top}/contested")],

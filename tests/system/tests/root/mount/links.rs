@@ -174,3 +174,26 @@ fn a_lock_covers_the_family_of_a_linked_file() {
         }
     });
 }
+
+/// JA-14.
+#[test]
+fn a_version_gets_the_strongest_layout_of_all_names() {
+    in_two_mounts(|ctl, here, _| {
+        drop(ctl.run(["policy", "set", "/other", "span=64M:mirror1"]).code(0));
+        for (original, link, size, appends, layout) in [
+            ("one/appended", "other/a", 200_000, true, "layout=4+2"),
+            ("one/replaced", "other/b", 200_000, false, "layout=4+2"),
+            ("one/empty", "other/c", 0, true, "layout=4+2"),
+            ("other/weak", "other/d", 200_000, false, "layout=mirror1"),
+        ] {
+            ctl.run_with(["put", "-", &format!("/{original}")], &bytes(size, 1)).ok();
+            ctl.ok(&format!("ln /{original} /{link}"));
+            let mut file =
+                File::options().write(true).append(appends).truncate(!appends).open(here.join(link)).unwrap();
+            file.write_all(&bytes(100_000, 2)).unwrap();
+            file.sync_all().unwrap();
+            let stat = ctl.ok(&format!("stat /{original}")).text();
+            assert!(stat.contains(layout), "{original}: {stat}");
+        }
+    });
+}

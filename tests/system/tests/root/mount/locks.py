@@ -1,12 +1,15 @@
 """Programs that lock. Usage: locks.py FUNCTION DIRECTORY..., with the same directory in each mount."""
 
+import ctypes
 import errno
 import fcntl
+import mmap
 import os
 import signal
 import sqlite3
 import struct
 import sys
+import tempfile
 import time
 import traceback
 from fcntl import F_GETLK, F_OFD_SETLK, F_RDLCK, F_SETLK, F_SETLKW, F_UNLCK, F_WRLCK, LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
@@ -260,6 +263,84 @@ def wal(one, other):
     b.close()
     join(*[start(insert, host, 2) for host in (one, one, other, other)])
     assert connect(one).execute("select count(*), integrity_check from t, pragma_integrity_check").fetchall() == [(11, "ok")]
+
+
+# More than any file of `ways_to_read` has, and less than a pipe takes.
+PLENTY = 60_000
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def by_read(fd, _directory, _size):
+    return os.read(fd, PLENTY)
+
+
+def by_copy_file_range(fd, directory, _size):
+    with tempfile.TemporaryFile(dir=directory) as copy:
+        return os.pread(copy.fileno(), os.copy_file_range(fd, copy.fileno(), PLENTY), 0)
+
+
+def by_sendfile(fd, _directory, _size):
+    copy = os.memfd_create("copy")
+    return os.pread(copy, os.sendfile(copy, fd, 0, PLENTY), 0)
+
+
+def by_splice(fd, _directory, _size):
+    out, into = os.pipe()
+    return os.read(out, os.splice(fd, into, PLENTY))
+
+
+def by_mapping(fd, _directory, size):
+    # Python's own mmap calls fstat first. A write from beyond the file's end is short, where a load would be killed.
+    LIBC.mmap.restype = ctypes.c_void_p
+    address = LIBC.mmap(None, ctypes.c_size_t(size), mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+    copy = os.memfd_create("copy")
+    return os.pread(copy, os.write(copy, (ctypes.c_char * size).from_address(address)), 0)
+
+
+def by_seek_to_the_end(fd, _directory, _size):
+    size = os.lseek(fd, 0, os.SEEK_END)
+    return os.pread(fd, size, 0).ljust(size)
+
+
+def ways_to_read(one, other):
+    old = "o" * 10_000
+    changes = {"appended": ("a", "n" * 10_000), "longer": ("w", "n" * 20_000), "shorter": ("w", "n" * 5_000)}
+    wrong = []
+    for way in by_read, by_copy_file_range, by_sendfile, by_splice, by_mapping, by_seek_to_the_end:
+        for change, (mode, new) in changes.items():
+            for flags in os.O_RDONLY, os.O_RDWR:
+                name = f"{way.__name__}-{change}-{flags}"
+                save(f"{other}/{name}", old)
+                fd = os.open(f"{one}/{name}", flags)
+                os.pread(fd, PLENTY, 0)
+                with open(f"{other}/{name}", mode) as file:
+                    file.write(new)
+                expected = (old + new if mode == "a" else new).encode()
+                fcntl.flock(fd, LOCK_EX)
+                found = way(fd, one, len(expected))
+                if found != expected:
+                    wrong.append((name, len(found)))
+                os.close(fd)
+    assert not wrong, wrong
+
+
+def signals(one):
+    files = [create(f"{one}/{number}") for number in range(20)]
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+    # Python's own flock tries again after EINTR.
+    results = [LIBC.flock(fd, LOCK_EX | flags) for fd, flags in zip(files, [0, LOCK_NB] * 10)]
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    assert not any(results), (results, ctypes.get_errno())
+
+
+def killed_while_trying(one):
+    fd = os.open(f"{one}/0", os.O_RDONLY)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+    print("ready", flush=True)
+    signal.sigwait([signal.SIGUSR1])
+    signal.alarm(1)
+    lock(fd, F_SETLK, F_RDLCK)
 
 
 globals()[sys.argv[1]](*sys.argv[2:])

@@ -63,6 +63,27 @@ fn a_holder_sees_what_the_one_before_has_changed() {
 }
 
 #[test]
+fn every_way_to_read_sees_the_whole_file_under_a_lock() {
+    passes::<2>("ways_to_read");
+}
+
+#[test]
+fn a_call_for_a_free_lock_ends_early_only_if_its_program_is_killed() {
+    let folder = scratch();
+    let mut up = Up::start(&folder.path().join("data"));
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "10min"]);
+    run(&mut python("signals", [&mount]), b"", TOO_LONG).ok();
+    let mut program = Process::spawn("program", &mut python("killed_while_trying", [&mount]));
+    program.wait_for("the open", TOO_LONG, |line| (line == "ready").then_some(()));
+    up.process().hold();
+    program.signal(Signal::USR1);
+    assert_eq!(program.wait(TOO_LONG).code(), None);
+    up.process().signal(Signal::CONT);
+    mount.stop();
+    up.stop();
+}
+
+#[test]
 fn three_mounts_count_under_a_lock() {
     passes::<3>("counters");
 }

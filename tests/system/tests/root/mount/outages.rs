@@ -1,13 +1,17 @@
 //! What programs get while the cluster or the disk of `--cache-dir` does not answer, and afterwards.
 
 use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use eggs_client::Client;
-use eggs_tests::{Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, run, runtime, scratch, until};
+use eggs_tests::{
+    Daemons, MountedDirectory, SlowDisk, TOO_LONG, Up, bytes, get, reserve_port, run, runtime, scratch, until,
+};
+use rustix::fs::{AtFlags, CWD, linkat};
 use rustix::io::Errno;
 use rustix::process::Signal;
 
@@ -80,43 +84,109 @@ impl Drop for Frozen<'_> {
     }
 }
 
+/// Writes a file that needs a stage on disk, and reads it past the mount.
+fn assert_stores(up: &Up, mount: &MountedDirectory, name: &str) {
+    let contents = bytes(STAGED, 1);
+    fs::write(mount.path().join(name), &contents).unwrap_or_else(|error| panic!("{name}: {error}"));
+    assert!(up.ctl().ok(&format!("cat /{name}")).stdout == contents, "{name}");
+}
+
 #[test]
-fn a_dead_cache_directory_fails_only_the_writes_that_need_it() {
+fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
     let folder = scratch();
     let cache = folder.path().join("m.cache");
-    let _disk = SlowDisk::mount(&cache, 64 << 20);
+    let disk = SlowDisk::mount(&cache, 64 << 20);
     let up = Up::start(&folder.path().join("data"));
-    let ctl = up.ctl();
-    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "2s"]);
-    let contents = bytes(STAGED, 1);
-    let write = |name: &str| {
-        fs::write(mount.path().join(name), &contents).map_err(|error| Errno::from_io_error(&error))
-    };
-    let small_files_work = || {
-        fs::write(mount.path().join("small"), "small").unwrap();
-        assert_eq!(fs::read(mount.path().join("small")).unwrap(), b"small");
-    };
+    let start = || MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "10s"]);
+    let remount =
+        |options: &str| run(Command::new("mount").args(["-o", options]).arg(&cache), b"", TOO_LONG).ok();
 
+    remount("remount,ro");
+    let mount = start();
+    assert_stores(&up, &mount, "read-only");
+    mount.stop();
+    remount("remount,rw");
+
+    let mount = start();
+    disk.fill("filler", 256 << 10);
+    assert_stores(&up, &mount, "full");
+    mount.stop();
+    fs::remove_file(cache.join("filler")).unwrap();
+
+    let mut mount = start();
     // People clear their caches.
     fs::remove_dir(cache.join("staging")).unwrap();
-    write("cleared").unwrap();
-    assert!(ctl.ok("cat /cleared").stdout == contents);
-
-    // As a disk does after errors.
-    let remount = |options: &str| {
-        run(Command::new("mount").args(["-o", options]).arg(&cache), b"", TOO_LONG).code == Some(0)
-    };
-    until("a read-only disk", TOO_LONG, || remount("remount,ro").then_some(()));
-    assert_eq!(write("refused"), Err(Some(Errno::IO)));
-    small_files_work();
-    assert!(remount("remount,rw"));
-
+    let file = File::create(mount.path().join("late")).unwrap();
+    file.write_all_at(&vec![b'a'; STAGED], 0).unwrap();
+    assert!(cache.join("staging").exists());
     let frozen = Frozen::new(&cache);
-    assert_eq!(write("frozen"), Err(Some(Errno::TIMEDOUT)));
-    small_files_work();
+    // This reaches the disk only after the next write to the same place.
+    file.write_all_at(b"bb", 1).unwrap();
+    file.write_all_at(b"c", 2).unwrap();
+    assert_stores(&up, &mount, "frozen");
     drop(frozen);
-    write("frozen").unwrap();
-    assert!(ctl.ok("cat /frozen").stdout == contents);
+    until("the disk is used again", TOO_LONG, || {
+        std::thread::sleep(Duration::from_secs(1));
+        assert_stores(&up, &mount, "thawed");
+        mount.process().said().contains("works again").then_some(())
+    });
+    file.sync_all().unwrap();
+    assert_eq!(up.ctl().ok("cat /late").stdout[..4], *b"abca");
+    drop(file);
     mount.stop();
+    up.stop();
+}
+
+#[test]
+fn a_dead_cache_disk_fails_only_the_files_whose_bytes_it_had() {
+    let folder = scratch();
+    let disk = SlowDisk::mount(&folder.path().join("m.cache"), 64 << 20);
+    let up = Up::start(&folder.path().join("data"));
+    let metrics = reserve_port();
+    let start = || {
+        MountedDirectory::start(up.address(), &folder.path().join("m"), &["--metrics", &metrics.to_string()])
+    };
+    let mut mount = start();
+    assert_stores(&up, &mount, "kept");
+    let doomed = File::create(mount.path().join("kept")).unwrap();
+    doomed.write_all_at(&bytes(STAGED, 2), 0).unwrap();
+    disk.kill();
+    // The kernel may have written the other pages in time.
+    doomed.write_all_at(b"dirty", 0).unwrap();
+    drop(run(Command::new("sync").arg("-f").arg(folder.path().join("m.cache")), b"", TOO_LONG).code(1));
+    assert_eq!(Errno::from_io_error(&doomed.sync_all().unwrap_err()), Some(Errno::IO));
+    drop(doomed);
+    until("the log says why", TOO_LONG, || {
+        mount.process().said().contains("--cache-dir has lost").then_some(())
+    });
+    assert!(up.ctl().ok("cat /kept").stdout == bytes(STAGED, 1));
+
+    // One program writes more files in turn than there are streams. The last one has no name, and is written backwards.
+    let contents = bytes(19 * STAGED, 3);
+    let parts = Vec::from_iter((0..).step_by(STAGED).zip(contents.chunks(STAGED)));
+    let names = ["a", "b", "c", "d"];
+    let files = names.map(|name| File::create(mount.path().join(name)).unwrap());
+    let unnamed = tempfile::tempfile_in(mount.path()).unwrap();
+    for (&(at, part), &(back_at, back_part)) in parts.iter().zip(parts.iter().rev()) {
+        files.iter().for_each(|file| file.write_all_at(part, at).unwrap());
+        unnamed.write_all_at(back_part, back_at).unwrap();
+        let page = get(metrics, "/metrics").body;
+        let in_memory =
+            page.lines().find_map(|line| line.strip_prefix(r#"eggs_mount_staged_bytes{medium="memory"} "#));
+        assert!(in_memory.unwrap().parse::<f64>().unwrap() <= f64::from(64 << 20), "{in_memory:?}");
+    }
+    let link = format!("/proc/self/fd/{}", unnamed.as_raw_fd());
+    linkat(CWD, link, CWD, mount.path().join("named"), AtFlags::SYMLINK_FOLLOW).unwrap();
+    drop(unnamed);
+    files.into_iter().for_each(|file| file.sync_all().unwrap());
+    for name in names.into_iter().chain(["named"]) {
+        assert!(up.ctl().ok(&format!("cat /{name}")).stdout == contents, "{name}");
+    }
+    mount.stop();
+
+    let mount = start();
+    assert_stores(&up, &mount, "restarted");
+    mount.stop();
+    up.ctl().assert_clean();
     up.stop();
 }

@@ -53,7 +53,29 @@ fn a_mount_follows_its_path() {
         assert_eq!(fs::metadata(at("below/f")).unwrap().len(), command.len() as u64);
         assert!(shows(command), "{command}");
     }
-    for command in ["mv /a/site /renamed", "mv /a /above", "rm -r /a/site", "rm -r /a"] {
+    // It goes along with its directory, until another one has its path.
+    for (command, moved) in [("mv /a/site /renamed", "/renamed"), ("mv /a /above", "/above/site")] {
+        ctl.ok(command);
+        std::thread::sleep(super::BELIEVED);
+        fs::write(at("along"), command).unwrap();
+        assert_eq!(ctl.ok(&format!("cat {moved}/along")).text(), command);
+        let then = ctl.ok(&format!("stat --json {moved}/along")).json()["created_at_ns"].to_string();
+        assert!(at(".eggs/at").join(then).join("along").exists(), "{command}");
+        let mut orphan = File::create(at("below/orphan")).unwrap();
+        io::Write::write_all(&mut orphan, b"accepted").unwrap();
+        ctl.ok(&format!("rm -r {moved}/below"));
+        drop(orphan);
+        until("the bytes can be undeleted at the new path", TOO_LONG, || {
+            ctl.ok("mounts --json").text().contains(&format!("{moved}/orphan")).then_some(())
+        });
+        tree(&ctl, "/next", moved);
+        ctl.ok(&format!("publish /next {moved}"));
+        assert!(shows(moved), "{command}");
+        tree(&ctl, "/a/site", command);
+        until(command, TOO_LONG, || shows(command).then_some(()));
+    }
+    let is_reported = || ctl.ok("status").text().contains("mounts refer to removed directories");
+    for command in ["rm -r /a/site", "rm -r /a"] {
         let then = ctl.ok("stat --json /a/site/below/f").json()["created_at_ns"].to_string();
         ctl.ok(command);
         until("an error", TOO_LONG, || {
@@ -63,8 +85,9 @@ fn a_mount_follows_its_path() {
         });
         assert!(is_stale(File::create(at("new"))) && is_stale(fs::metadata(at("missing"))), "{command}");
         assert!(root.is_dir() && at(".eggs/at").join(then).join("below/f").exists(), "{command}");
+        until("the loss is a finding", TOO_LONG, || is_reported().then_some(()));
         tree(&ctl, "/a/site", command);
-        until(command, TOO_LONG, || shows(command).then_some(()));
+        until(command, TOO_LONG, || (shows(command) && !is_reported()).then_some(()));
     }
     tree(&ctl, "/other", "exchanged");
     ctl.ok("mv --exchange /other /a/site");

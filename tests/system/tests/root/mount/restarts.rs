@@ -184,10 +184,13 @@ fn a_process_takes_over_while_the_mounted_path_leads_nowhere() {
     let volume = Bound::new(&root.join("volume"), folder.path().join("volume"));
     ctl.ok("mv /site /renamed");
     mount.kill();
-    assert!(is_stale(fs::read_dir(root)) && is_stale(File::create(root.join("f"))) && root.is_dir());
+    assert_eq!(names(root), ["volume"]);
     fs::write(volume.0.join("f"), "f").unwrap();
     assert_eq!(ctl.names("/renamed/volume"), ["f"]);
-    ctl.ok("mv /renamed /site");
+    ctl.ok("rm -r /renamed");
+    mount.kill();
+    assert!(is_stale(fs::read_dir(root)) && is_stale(File::create(root.join("f"))) && root.is_dir());
+    ctl.ok("undelete -r /renamed");
     assert_eq!(names(root), ["volume"]);
     assert_eq!(fs::read(root.join("volume/f")).unwrap(), b"f");
     up.stop();

@@ -39,7 +39,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..39) {
+        let op = match self.rng.random_range(0..42) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -82,6 +82,7 @@ impl Requests {
                 clock_lead: self.rng.random(),
                 level: self.u32(),
                 closed_below: self.u32(),
+                birthmark: self.rng.random(),
                 full: self.rng.random(),
                 boot: self.u64(),
                 slow_transactions: self.many(|this| pb::TransactionInfo {
@@ -126,9 +127,13 @@ impl Requests {
             12 => Op::ListUsers(pb::ListUsers {}),
             13 => Op::Invite(pb::Invite { number_hash: self.hash() }),
             14 => Op::Join(pb::Join { number: self.hash() }),
-            15 => Op::PutPin(pb::PutPin { pin: self.some(Self::pin) }),
-            16 => Op::DeletePin(pb::DeletePin { directory: self.inode(), name: self.user() }),
-            17 => Op::ListPins(pb::ListPins {}),
+            15 => Op::PutPin(pb::PutPin { pin: self.some(Self::pin), is_of_now: false }),
+            16 => Op::DeletePin(pb::DeletePin {
+                directory: self.inode(),
+                name: self.user(),
+                is_by_grant: false,
+            }),
+            17 => Op::ListPins(pb::ListPins::default()),
             18 => Op::ListExports(pb::ListExports {}),
             19 => Op::ChangeExport(pb::ChangeExport {
                 change: self.some(|this| {
@@ -198,6 +203,18 @@ impl Requests {
                 id: self.key_id(),
                 login: self.some(|this| pb::GetPass { name: this.user(), secret: this.hash() }),
             }),
+            38 => Op::FindSettings(pb::FindSettings { directories: self.many(Self::inode) }),
+            39 => Op::ListHandovers(pb::ListHandovers { id: self.u64(), user: self.user() }),
+            40 => {
+                let [old, new] = [(); 2].map(|()| {
+                    Some(pb::NamedDirectory { parent: self.inode(), name: self.name(), inode: self.inode() })
+                });
+                let handover =
+                    pb::Handover { old, new, state: self.rng.random_range(-1..4), ..Default::default() };
+                Op::ChangeHandover(pb::ChangeHandover {
+                    change: Some(pb::change_handover::Change::Add(handover)),
+                })
+            }
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,
                 failure_domain: "h".repeat(self.rng.random_range(0..200)),

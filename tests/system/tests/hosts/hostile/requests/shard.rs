@@ -176,7 +176,7 @@ impl Requests {
                 ..Default::default()
             }),
             6 => WriteOp::Rename(pb::Rename { directory, old_name: name, new_name: self.name(), replace }),
-            7 => WriteOp::Unlink(pb::Unlink { directory, name, expected: self.u64() }),
+            7 => WriteOp::Unlink(pb::Unlink { directory, name, expected: self.u64(), ..Default::default() }),
             8 => WriteOp::SetAttributes(pb::SetAttributes {
                 inode: file,
                 mode: self.some(Self::u32),
@@ -328,7 +328,7 @@ impl Requests {
                 unset: self.many(Self::u32),
                 now: self.u64().is_multiple_of(2),
             }),
-            38 => WriteOp::HoldFiles(pb::HoldFiles { files: self.many(Self::inode) }),
+            38 => WriteOp::HoldFiles(pb::HoldFiles { files: self.many(Self::inode), ..Default::default() }),
             39 => WriteOp::Collect(pb::Collect {
                 directory,
                 removal: self.removal(),
@@ -372,13 +372,18 @@ impl Requests {
             46 => WriteOp::SwapSpan(pb::SwapSpan {
                 file,
                 offset: self.u64(),
-                change: self.some(|this| match this.rng.random_range(0..3) {
+                change: self.some(|this| match this.rng.random_range(0..4) {
                     0 => pb::swap_span::Change::Add(pb::AddCopy {
                         eden: owner,
                         cookie,
                         certify: this.certify(),
                     }),
                     1 => pb::swap_span::Change::DropDisks(this.u64()),
+                    2 => pb::swap_span::Change::ToDisks(pb::AddCopy {
+                        eden: owner,
+                        cookie,
+                        certify: this.certify(),
+                    }),
                     _ => pb::swap_span::Change::DropCopy(this.u64()),
                 }),
             }),

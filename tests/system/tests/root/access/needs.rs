@@ -1,0 +1,331 @@
+//! Every need against every destroyer, through every door, on one shard and across two (ADR 0057).
+//!
+//! Each cell has a directory `work`, on which the destroyer runs, and a directory `data` outside the area of the user with a grant.
+
+use std::time::Duration;
+
+use eggs_client::{
+    Client, Death, FileReader, InUse, KeptPast, ListOptions, MoreAttributes, Replace, Snapshot,
+};
+use eggs_client_core::needs::{Destroyer, Duty, Need};
+use eggs_proto::access::Role;
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::names::ANCHORED;
+use eggs_proto::pass::Pass;
+use eggs_proto::{InodeId, Time, pb};
+use eggs_tests::{
+    Ctl, TOO_LONG, Up, bytes, runtime, scratch, until, until_hard_links_are_allowed, until_level,
+};
+use serde_json::json;
+
+use super::plain::{Plain, key};
+use super::rights::limited;
+
+/// A copy of a file of this size borrows.
+const SIZE: usize = 70_000;
+/// In the names of all snapshots, and of all that is outside the areas.
+const HIDDEN: &str = "hidden";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Door {
+    Command,
+    Library,
+    CommandWithGrant,
+    /// Without any check by the client, as from one of 0.3.0.
+    RequestWithGrant,
+    Janitor,
+}
+
+fn doors(destroyer: Destroyer) -> &'static [Door] {
+    match destroyer {
+        Destroyer::Purge => &[Door::Command, Door::Library, Door::CommandWithGrant, Door::RequestWithGrant],
+        Destroyer::Collection => &[Door::Janitor],
+        // These columns need a bucket, and are in `foreign/cloud/needs.rs`.
+        Destroyer::Restripe | Destroyer::Tiering => &[],
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Case {
+    Renamed,
+    Retained,
+    Moved,
+    LivingLink,
+    DeletedLink,
+    Copied,
+    SnapshotOfRoot,
+    SnapshotOfOldName,
+    Reader,
+    /// As a mount has for what it writes or follows.
+    Guard,
+}
+
+fn cases(need: Need) -> &'static [Case] {
+    match need {
+        Need::Name => &[Case::Renamed],
+        Need::Retention => &[Case::Retained],
+        Need::OldName => &[Case::Moved],
+        Need::HardLink => &[Case::LivingLink, Case::DeletedLink],
+        Need::Borrower => &[Case::Copied],
+        Need::Snapshot => &[Case::SnapshotOfRoot, Case::SnapshotOfOldName],
+        Need::InUse => &[Case::Reader, Case::Guard],
+    }
+}
+
+/// An admin of the cluster may purge the history of the former directory, too.
+fn overrides_old_name(need: Need, door: Door) -> bool {
+    need == Need::OldName && matches!(door, Door::Command | Door::Library)
+}
+
+struct Cell {
+    need: Need,
+    duty: Duty,
+    door: Door,
+    work: String,
+    planted: Planted,
+}
+
+/// A version that something needs.
+#[derive(Default)]
+struct Planted {
+    version: InodeId,
+    anchor: Option<InodeId>,
+    /// Where and when the need reads it, if not by its inode.
+    seen: Option<(String, Time)>,
+    reader: Option<FileReader>,
+    guard: Option<InUse>,
+}
+
+async fn keep(client: &Client, directory: &str, days: u64) {
+    let kept = KeptPast { time: Some(Duration::from_secs(days * 24 * 3600)), ..KeptPast::default() };
+    client.set_retention(directory, kept, &[], true).await.unwrap();
+}
+
+async fn snapshot(client: &Client, path: &str) -> Time {
+    let directory = client.resolve(path).await.unwrap();
+    let instant = client.now();
+    let name = format!("{HIDDEN}-{}", instant.0);
+    client
+        .create_snapshot(Snapshot { name, directory, instant, ..Snapshot::default() })
+        .await
+        .unwrap()
+        .instant
+}
+
+/// Writes a file through all its names, as a mount does.
+async fn save(client: &Client, path: &str, contents: &[u8]) {
+    let found = client.stat(path).await.unwrap();
+    let anchor = client.directory_inode(found.anchor().unwrap()).await.unwrap();
+    let more = MoreAttributes { identity: found.identity, ..MoreAttributes::default() };
+    let mut writer = anchor.make(ANCHORED).more_attributes(more).writer().await.unwrap();
+    writer.write(contents).await.unwrap();
+    writer.publish(found.inode).await.unwrap();
+}
+
+/// The version is the second one, because the first has an old name, too.
+async fn plant_link(client: &Client, case: Case, old: &str, new: &str) -> Planted {
+    client.make(old).file("first").await.unwrap();
+    client.hard_link(old, new).await.unwrap();
+    save(client, old, &bytes(SIZE, 1)).await;
+    let found = client.stat(old).await.unwrap();
+    let seen = Some((old.to_owned(), client.now()));
+    save(client, old, b"third").await;
+    if case == Case::DeletedLink {
+        client.unlink(old).await.unwrap();
+    }
+    Planted { version: found.inode, anchor: found.anchor(), seen, ..Planted::default() }
+}
+
+/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`. `program` is the client that opens files.
+async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: &str) -> Planted {
+    let [old, new, other] = [format!("{data}/f"), format!("{work}/f"), format!("{work}/other")];
+    if matches!(case, Case::LivingLink | Case::DeletedLink) {
+        return plant_link(client, case, &old, &new).await;
+    }
+    client.make(&old).file(bytes(SIZE, 1)).await.unwrap();
+    let mut planted = Planted { version: client.resolve(&old).await.unwrap(), ..Planted::default() };
+    let before = if case == Case::SnapshotOfOldName { snapshot(client, data).await } else { client.now() };
+    client.rename(&old, &new, Replace::Refuse).await.unwrap();
+    if matches!(case, Case::Moved | Case::SnapshotOfOldName) {
+        planted.seen = Some((old, before));
+    } else {
+        client.purge(&deaths(client, client.resolve(data).await.unwrap()).await[0]).await.unwrap();
+    }
+    match case {
+        Case::Renamed => {
+            client.rename(&new, &other, Replace::Refuse).await.unwrap();
+            return Planted { seen: Some((other, Time::ZERO)), ..planted };
+        }
+        Case::Copied => {
+            client.make(&other).copy_of(&client.open(&new).await.unwrap()).await.unwrap();
+            assert!(!client.pieces(client.resolve(&other).await.unwrap()).await.unwrap().is_empty());
+            planted.seen = Some((other, Time::ZERO));
+        }
+        Case::Retained => keep(client, work, 1).await,
+        Case::SnapshotOfRoot => planted.seen = Some((new.clone(), snapshot(client, "/").await)),
+        Case::SnapshotOfOldName => keep(client, data, 0).await,
+        Case::Reader => planted.reader = Some(program.open(&new).await.unwrap()),
+        Case::Guard => planted.guard = Some(program.use_file(planted.version)),
+        Case::Moved | Case::LivingLink | Case::DeletedLink => {}
+    }
+    client.unlink(&new).await.unwrap();
+    planted
+}
+
+/// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
+async fn plant_column(client: &Client, program: &Client, destroyer: Destroyer, door: Door) -> Vec<Cell> {
+    let mut cells = Vec::new();
+    for (need, &case) in
+        Need::ALL.into_iter().flat_map(|need| cases(need).iter().map(move |case| (need, case)))
+    {
+        for place in ["near", "far"] {
+            let work = format!("/near/area/{door:?}/{case:?}-{place}");
+            let data = format!("/{place}/{HIDDEN}/{door:?}-{case:?}");
+            client.mkdir_all(&work).await.unwrap();
+            client.mkdir_all(&data).await.unwrap();
+            let planted = plant(client, program, case, &data, &work).await;
+            let is_near = planted.version.shard() == client.resolve(&work).await.unwrap().shard();
+            assert_eq!(is_near, place == "near", "{work}");
+            client.make(format!("{work}/waste")).file("waste").await.unwrap();
+            client.unlink(format!("{work}/waste")).await.unwrap();
+            let duty = if overrides_old_name(need, door) { Duty::Nothing } else { destroyer.owes(need) };
+            cells.push(Cell { need, duty, door, work, planted });
+        }
+    }
+    cells
+}
+
+async fn deaths(client: &Client, directory: InodeId) -> Vec<Death> {
+    let listing = client.list_inode(directory, ListOptions { dead: true, ..ListOptions::default() });
+    listing.all().await.unwrap().iter().filter_map(|entry| Death::of(directory, entry)).collect()
+}
+
+async fn request_purge(caller: &Plain, death: Death) {
+    let [directory, died_at, target] = [death.directory.0, death.died_at.0, death.target.0];
+    let Death { name, owned, .. } = death;
+    if owned && death.target.shard() != death.directory.shard() {
+        let op = pb::PurgeInode { directory, name, died_at, target, removal: None };
+        caller.crossdir(pb::crossdir_request::Op::PurgeInode(op)).await.unwrap();
+    } else {
+        let op =
+            pb::write_op::Op::Purge(pb::Purge { directory, name, died_at, target, owned, removal: None });
+        let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..pb::Write::default() };
+        caller.about(directory, pb::shard_request::Op::Write(write)).await;
+    }
+}
+
+impl Cell {
+    async fn deaths(&self, client: &Client) -> Vec<Death> {
+        let mut all = deaths(client, client.resolve(&self.work).await.unwrap()).await;
+        if let Some(anchor) = self.planted.anchor {
+            all.extend(deaths(client, anchor).await);
+        }
+        all
+    }
+
+    /// Runs `purge`, dry and for real. Returns what is wrong with its reports.
+    fn command(&self, ctl: &Ctl) -> Option<String> {
+        let dry = ctl.run(["purge", "--json", &self.work]);
+        let real = ctl.run(["purge", "--yes", &self.work]);
+        let said = [dry.text(), dry.stderr.clone(), real.text(), real.stderr.clone()].concat();
+        let is_spared = self.duty == Duty::Spare;
+        let entries = if self.need == Need::HardLink { 2 } else { 1 };
+        let spared = if is_spared { json!({ self.need.name(): entries }) } else { json!({}) };
+        let names_keeper = self.door == Door::Command && self.need == Need::Snapshot;
+        let is_right = !dry.stdout.is_empty()
+            && dry.json()["spared"] == spared
+            && real.text().contains(self.need.keeper()) == is_spared
+            && said.contains(HIDDEN) == names_keeper;
+        (!is_right).then(|| format!("{}: {said}", self.work))
+    }
+
+    async fn has_waste(&self, client: &Client) -> bool {
+        let is_retained = self.door == Door::Janitor && self.need == Need::Retention;
+        !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
+    }
+
+    /// What is wrong after the destroyer has run.
+    async fn fault(&self, client: &Client) -> Option<String> {
+        let opened = match &self.planted.seen {
+            Some((path, at)) => client.at(*at).open(path).await,
+            None => client.open_inode(self.planted.version).await,
+        };
+        let read = async { opened?.read_all(u64::MAX).await }.await.map(|read| read == bytes(SIZE, 1));
+        let has_entry = self.deaths(client).await.iter().any(|death| death.target == self.planted.version);
+        let has_waste = self.has_waste(client).await;
+        // This does not come from the product's table, which could be wrong.
+        let ends_retention = self.need == Need::Retention && self.door != Door::Janitor;
+        let must_stay = !ends_retention && !overrides_old_name(self.need, self.door);
+        let is_right =
+            matches!(read, Ok(true)) == must_stay && has_entry == (self.duty == Duty::Spare) && !has_waste;
+        (!is_right).then(|| format!("{}: read {read:?}, entry {has_entry}, waste {has_waste}", self.work))
+    }
+}
+
+#[test]
+fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let runtime = runtime();
+    until_hard_links_are_allowed(&up);
+    runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    let [client, program] = [(); 2].map(|()| runtime.block_on(up.client()));
+    let mut cells = Vec::new();
+    for destroyer in Destroyer::ALL {
+        for &door in doors(destroyer) {
+            cells.extend(runtime.block_on(plant_column(&client, &program, destroyer, door)));
+        }
+    }
+    let upkeep = eggs_client::upkeep::Upkeep::new(&client);
+    for cell in cells.iter().filter(|cell| cell.need == Need::InUse) {
+        until("the use is reported", TOO_LONG, || {
+            runtime
+                .block_on(upkeep.attributes_of(cell.planted.version))
+                .unwrap()
+                .filter(|file| file.in_use_until > 0)
+        });
+    }
+    let ann = limited(&ctl, folder.path(), "ann");
+    ctl.ok("grant ann /near/area admin");
+    let stranger = runtime.block_on(Plain::connect(up.address()));
+    let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Admin.into() }];
+    let plain = stranger.with_pass(&Pass { grants, ..stranger.pass(&up, Role::Stranger) }.sign(&key(&up)));
+    // A shorter retention is the other way in which an admin of a directory removes history.
+    ann.ok("policy set /near/area/Janitor keep=0s --now");
+    ctl.ok("gc run /near/area/Janitor");
+
+    let mut faults = Vec::new();
+    for cell in &cells {
+        let dead = runtime.block_on(cell.deaths(&client));
+        match cell.door {
+            Door::Command => faults.extend(cell.command(&ctl)),
+            Door::CommandWithGrant => faults.extend(cell.command(&ann)),
+            Door::Library => dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death)))),
+            Door::RequestWithGrant => {
+                dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));
+            }
+            Door::Janitor => {
+                until(&cell.work, TOO_LONG, || (!runtime.block_on(cell.has_waste(&client))).then_some(()));
+            }
+        }
+    }
+    faults.extend(cells.iter().filter_map(|cell| runtime.block_on(cell.fault(&client))));
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+
+    for cell in &mut cells {
+        drop((cell.planted.reader.take(), cell.planted.guard.take()));
+    }
+    runtime.block_on(async {
+        for snapshot in client.snapshots().await.unwrap() {
+            client.remove_snapshot(snapshot.directory, &snapshot.name).await.unwrap();
+        }
+        tokio::join!(client.close(), program.close());
+    });
+    assert_eq!(ctl.ok("purge --yes --json /").json()["spared"], json!({}));
+    for cell in &cells {
+        assert!(runtime.block_on(cell.deaths(&client)).is_empty(), "{}", cell.work);
+    }
+    ctl.assert_clean();
+    up.stop();
+}

@@ -1,0 +1,229 @@
+//! Nothing destroys what programs in a mount read or write (MT-21, MT-22). The programs are in `in_use.py`.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::Command;
+
+use eggs_tests::{
+    Ctl, MountedDirectory, Process, TOO_LONG, Up, bytes, checkout, reserve_port, runtime, scratch, until,
+    until_upgraded, write_private,
+};
+use rustix::process::Signal;
+
+use super::two_mounts;
+
+/// Files are streamed from 1 MiB on.
+const EARLY_STREAMS: &[&str] = &["--staging-size", "4MiB"];
+const STREAMED_BYTES: usize = 2_200_000;
+/// The files of `writers`: the name, the bytes that are written, and the zeros behind them.
+const WRITTEN: [(&str, usize, usize); 4] = [
+    ("staged", 10_000, 0),
+    ("parked", STREAMED_BYTES, 0),
+    ("streamed", STREAMED_BYTES, 0),
+    ("extended", STREAMED_BYTES, 100_000),
+];
+
+/// What happens to a directory in which files are being written.
+struct Fate {
+    directory: &'static str,
+    commands: &'static [&'static str],
+    /// Where the files can be undeleted.
+    kept_in: &'static str,
+}
+
+/// `/unshared` has `share=off`, and the mount that writes in `/ann` has only a grant for that.
+const FATES: [Fate; 5] = [
+    Fate { directory: "/removed", commands: &["rm -r /removed"], kept_in: "" },
+    Fate { directory: "/a/b/purged", commands: &["rm -r /a/b", "purge /a --yes"], kept_in: "/a" },
+    Fate { directory: "/site", commands: &["mkdir /next", "publish /next /site"], kept_in: "/site" },
+    Fate { directory: "/unshared/copied", commands: &["rm -r /unshared/copied"], kept_in: "/unshared" },
+    Fate {
+        directory: "/ann/granted",
+        commands: &["rm -r /ann/granted", "purge /ann --yes"],
+        kept_in: "/ann",
+    },
+];
+
+fn cluster(folder: &Path, options: &[&str]) -> Up {
+    let up = Up::start_with(&folder.join("data"), options);
+    runtime().block_on(async { until_upgraded(&up.client().await).await });
+    up
+}
+
+/// Returns when the program has its files open.
+fn begin(function: &str, arguments: [&Path; 2]) -> Process {
+    let script = checkout().join("tests/system/tests/root/mount/in_use.py");
+    let program = Process::spawn(function, Command::new("python3").arg(script).arg(function).args(arguments));
+    program.wait_for("open files", TOO_LONG, |line| (line == "ready").then_some(()));
+    program
+}
+
+fn finish(mut program: Process) {
+    program.signal(Signal::USR1);
+    assert!(program.wait(TOO_LONG).success(), "{}", program.said());
+}
+
+fn assert_undeleted(ctl: &Ctl, path: &str, original: &Path) {
+    ctl.ok(&format!("undelete {path}"));
+    assert!(ctl.ok(&format!("cat {path}")).stdout == fs::read(original).unwrap(), "{path}");
+}
+
+#[test]
+fn a_purge_leaves_what_programs_use_until_they_close_it() {
+    let folder = scratch();
+    let up = cluster(folder.path(), &[]);
+    let ctl = up.ctl();
+    ctl.ok("mkdir /d");
+    let [one, other] = two_mounts(up.address(), folder.path(), &[]);
+    let users = begin("users", [&one.path().join("d"), &other.path().join("d")]);
+    let purged = ctl.run(["purge", "/d", "--yes"]);
+    finish(users);
+    assert!(purged.stderr.contains("a program has it open"), "{}", purged.stderr);
+    ctl.ok("rm -r /d");
+    until("nothing is in use", TOO_LONG, || (ctl.run(["purge", "/", "--yes"]).code == Some(0)).then_some(()));
+    assert_eq!(ctl.ok("ls --dead /").text(), "");
+    one.stop();
+    other.stop();
+    assert_eq!(ctl.assert_clean()["nameless_files"], 0);
+    up.stop();
+}
+
+/// `folder` has the originals.
+fn write_through(fate: &Fate, admin: &Ctl, user: &Ctl, folder: &Path) {
+    let (_, case) = fate.directory.rsplit_once('/').unwrap();
+    admin.ok(&format!("mkdir -p {}", fate.directory));
+    let mount = MountedDirectory::start_by(user, &folder.join(case), "/", EARLY_STREAMS);
+    let writers =
+        begin("writers", [&mount.path().join(&fate.directory[1..]).join(format!("{case}-")), folder]);
+    for command in fate.commands {
+        drop(admin.run(command.split(' ')).code(0));
+    }
+    finish(writers);
+    mount.stop();
+    for (name, ..) in WRITTEN {
+        assert_undeleted(user, &format!("{}/{case}-{name}", fate.kept_in), &folder.join(name));
+    }
+}
+
+/// The move is refused while a new file is open. It cannot see the writer of an older file.
+fn move_to_another_area(ctl: &Ctl, folder: &Path) {
+    ctl.ok("mkdir -p /moved/below");
+    for (name, ..) in WRITTEN {
+        ctl.run_with(["put", "-", &format!("/moved/older-{name}")], b"older").ok();
+    }
+    let mount = MountedDirectory::start_by(ctl, &folder.join("moved"), "/", EARLY_STREAMS);
+    let original = folder.join("staged");
+    let writer = begin("writer", [&mount.path().join("moved/below/new"), &original]);
+    for source in ["/moved", "/moved/below/new"] {
+        let refused = ctl.run(["mv", source, "/area/moved"]).code(1);
+        assert!(refused.stderr.contains("/moved/below/new: a mount has not finished"), "{}", refused.stderr);
+    }
+    assert_eq!(ctl.ok("ls /area").text(), "");
+    finish(writer);
+
+    let writers = begin("writers", [&mount.path().join("moved/older-"), folder]);
+    drop(ctl.run(["mv", "/moved", "/area/moved"]).code(0));
+    finish(writers);
+    mount.stop();
+    assert!(ctl.ok("cat /area/moved/below/new").stdout == fs::read(original).unwrap());
+    for (name, ..) in WRITTEN {
+        assert_undeleted(ctl, &format!("/older-{name}"), &folder.join(name));
+    }
+}
+
+/// Its stream is for the file's anchor, into which no path leads.
+fn kill_the_writer_of_a_linked_file(ctl: &Ctl, folder: &Path) {
+    ctl.run_with(["put", "-", "/linked"], b"older").ok();
+    ctl.ok("ln /linked /link");
+    let mount = MountedDirectory::start_by(ctl, &folder.join("linked"), "/", EARLY_STREAMS);
+    let original = folder.join("streamed");
+    begin("writer", [&mount.path().join("linked"), &original]).kill();
+    mount.stop();
+    assert_undeleted(ctl, "/linked.unfinished", &original);
+}
+
+#[test]
+fn written_bytes_can_be_undeleted_whatever_has_happened_to_their_directory() {
+    let folder = scratch();
+    let folder = folder.path();
+    for (seed, (name, written, zeros)) in (1..).zip(WRITTEN) {
+        fs::write(folder.join(name), [bytes(written, seed), vec![1], vec![0; zeros]].concat()).unwrap();
+    }
+    let up = cluster(folder, &["--closed"]);
+    let admin = &up.ctl();
+    write_private(&folder.join("login"), &admin.add_user("ann", "none"));
+    let ann = &admin.with_login(folder.join("login"));
+    for command in [
+        "mkdir /ann /area /unshared",
+        "grant ann /ann writer",
+        "grant ann /area reader",
+        "policy set /unshared share=off",
+    ] {
+        drop(admin.run(command.split(' ')).code(0));
+    }
+    std::thread::scope(|scope| {
+        for fate in &FATES {
+            let user = if fate.kept_in == "/ann" { ann } else { admin };
+            scope.spawn(move || write_through(fate, admin, user, folder));
+        }
+        scope.spawn(move || move_to_another_area(admin, folder));
+        kill_the_writer_of_a_linked_file(admin, folder);
+    });
+    admin.assert_clean();
+    up.stop();
+}
+
+/// Returns the whole response to a request without a signature. Each of the `headers` ends its line.
+fn ask_s3(gateway: SocketAddr, request: &str, headers: &str) -> String {
+    let head = format!(
+        "{request} HTTP/1.1\r\nHost: {gateway}\r\nConnection: close\r\nContent-Length: 0\r\n{headers}\r\n"
+    );
+    let mut stream = TcpStream::connect(gateway).unwrap();
+    stream.set_read_timeout(Some(TOO_LONG)).unwrap();
+    stream.write_all(head.as_bytes()).unwrap();
+    io::read_to_string(stream).unwrap()
+}
+
+#[test]
+fn a_new_file_is_no_object_before_its_first_publication() {
+    let folder = scratch();
+    let gateway = reserve_port();
+    let up = cluster(folder.path(), &["--closed", &format!("--s3={gateway}")]);
+    up.ctl().ok("mkdir /bucket");
+    drop(up.ctl().run("grant anonymous /bucket writer".split(' ')).code(0));
+    until("an object", TOO_LONG, || {
+        ask_s3(gateway, "PUT /bucket/in/first", "").starts_with("HTTP/1.1 200").then_some(())
+    });
+    let mount = MountedDirectory::start_by(&up.ctl(), &folder.path().join("m"), "/bucket", &[]);
+    fs::write(mount.path().join("empty"), "").unwrap();
+    let original = folder.path().join("original");
+    let contents = "x".repeat(500_000);
+    fs::write(&original, &contents).unwrap();
+    let writer = begin("writer", [&mount.path().join("in/scan"), &original]);
+
+    for query in ["", "&prefix=in/&delimiter=/"] {
+        let listed = ask_s3(gateway, &format!("GET /bucket?list-type=2{query}"), "");
+        assert!(listed.contains("in/first") && !listed.contains("in/scan"), "{listed}");
+    }
+    for (request, headers, status) in [
+        ("GET /bucket/empty", "", 200),
+        ("GET /bucket/in/scan", "", 404),
+        ("HEAD /bucket/in/scan", "", 404),
+        ("GET /bucket/in/scan?tagging", "", 404),
+        ("PUT /bucket/copy", "x-amz-copy-source: /bucket/in/scan\r\n", 404),
+        ("PUT /bucket/in/scan", "If-None-Match: *\r\n", 409),
+        ("DELETE /bucket/in/scan", "If-Match: *\r\n", 204),
+        ("DELETE /bucket/in/scan", "", 204),
+        ("DELETE /bucket/in/first", "", 204),
+        ("DELETE /bucket/in/", "", 204),
+    ] {
+        let response = ask_s3(gateway, request, headers);
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {response}");
+    }
+    finish(writer);
+    assert!(ask_s3(gateway, "GET /bucket/in/scan", "").ends_with(&contents));
+    mount.stop();
+    up.stop();
+}
