@@ -98,29 +98,41 @@ impl BucketServer {
         let log = File::create(folder.join("log")).expect("a log");
         command.current_dir(folder).stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
         let child = command.spawn().unwrap_or_else(|error| panic!("{software:?}: {error}"));
-        let server = BucketServer { software, address, folder: folder.to_owned(), child };
-        server.make_bucket();
+        let mut server = BucketServer { software, address, folder: folder.to_owned(), child };
+        let began = Instant::now();
+        server.wait_until_it_listens(began);
+        server.make_bucket(began);
         server
     }
 
-    fn make_bucket(&self) {
-        let began = Instant::now();
-        let pause = |what: &str| {
-            let log = || std::fs::read_to_string(self.folder.join("log")).unwrap_or_default();
-            assert!(began.elapsed() < START_MAX, "{:?} has not started: {what}\n{}", self.software, log());
-            std::thread::sleep(Duration::from_millis(50));
-        };
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+    }
+
+    /// Waits before the next try of a step of the start, which has failed with `error`.
+    fn pause(&self, began: Instant, error: &str) {
+        assert!(began.elapsed() < START_MAX, "{:?} has not started: {error}\n{}", self.software, self.log());
+        std::thread::sleep(Duration::from_millis(50));
+    }
+
+    fn wait_until_it_listens(&mut self, began: Instant) {
+        while let Err(error) = TcpStream::connect(self.address) {
+            if let Some(status) = self.child.try_wait().expect("the server's status") {
+                panic!("{:?} at {} has ended with {status}\n{}", self.software, self.address, self.log());
+            }
+            self.pause(began, &error.to_string());
+        }
+    }
+
+    fn make_bucket(&self, began: Instant) {
         let until_done = |command: &mut Command| loop {
             match command.output().expect("a program") {
                 output if output.status.success() => {
                     return String::from_utf8_lossy(&output.stdout).into_owned();
                 }
-                output => pause(&String::from_utf8_lossy(&output.stderr)),
+                output => self.pause(began, &String::from_utf8_lossy(&output.stderr)),
             }
         };
-        while let Err(error) = TcpStream::connect(self.address) {
-            pause(&error.to_string());
-        }
         if self.software != Software::Garage {
             until_done(self.rclone().args(["mkdir", &Self::remote("")]));
             return;

@@ -11,8 +11,9 @@ use std::os::fd::OwnedFd;
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-/// Reserved ports are below those that Linux gives to connections.
-const PORTS: Range<u16> = 10_000..32_000;
+/// Reserved ports are below those that Linux gives to connections, and above those that programs refuse: browsers do not connect to
+/// 10080, and MinIO keeps 13333 for its console, also when that is off.
+const PORTS: Range<u16> = 14_000..32_000;
 const TRIES: usize = 1000;
 
 thread_local! {
