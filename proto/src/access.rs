@@ -53,7 +53,7 @@ pub(crate) mod purpose {
     pub const SET_QUOTAS: &str = "setting quotas";
     pub const LOCK: &str = "locking files";
     pub const CHANGE_KEYS: &str = "changing keys";
-    pub const KEEP_PAST: &str = "changing how long the past is kept";
+    pub const KEEP_PAST: &str = "changing retention";
     pub const CHANGE_CLUSTER: &str = "changing the cluster";
     pub const MAINTAIN: &str = "the cluster's own work";
 }

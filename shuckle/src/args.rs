@@ -38,7 +38,7 @@ impl FoundingArgs {
         let is_alone = self.peers.iter().all(|peer| peer == advertised);
         match self.founded && is_alone && !directory.join("FORMAT").exists() {
             true => Err(format!(
-                "{} is empty, but the cluster was founded: restore it, or run `eggsctl host replace {host}`",
+                "{} is empty, but the cluster already exists: restore it, or run `eggsctl host replace {host}`",
                 directory.display()
             )),
             false => Ok(()),

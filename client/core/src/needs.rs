@@ -61,7 +61,7 @@ impl Need {
     /// Completes "kept by".
     pub fn keeper(self) -> &'static str {
         match self {
-            Need::Name => "a living name",
+            Need::Name => "a current name",
             Need::Retention => "retention",
             Need::OldName => "the retention of a former name",
             Need::HardLink => "another hard link",

@@ -221,7 +221,7 @@ impl Client {
     /// The directory above `directory`. Shards may have forgotten where it was at an earlier instant.
     async fn parent_start(&self, directory: InodeId, at: Time, what: &str) -> Result<Start> {
         if !at.is_unset() {
-            let reason = "in the past, a link that leaves its directory needs the full path";
+            let reason = "in history, a link that leaves its directory needs the full path";
             return Err(ClientError::refused(Refusal::Invalid, reason, what));
         }
         let parent = self.stat_inode(directory).await?.parent.filter(|parent| !parent.is_null());

@@ -9,7 +9,7 @@ use eggs_proto::limits::REPLICAS;
 use serde::{Deserialize, Serialize};
 
 const FILE: &str = "cluster.toml";
-const TEXT: &str = "# An EggsFS cluster in one process, made by `eggsctl up`. Its parts are in the folders beside this file.\n";
+const TEXT: &str = "# An EggsFS cluster in one process, made by `eggsctl up`. Its parts are in the directories beside this file.\n";
 /// Version of this file.
 const FORMAT: u32 = 2;
 
@@ -21,7 +21,7 @@ pub(crate) const fn disks_default(hosts: u32) -> usize {
         hosts => 2 * hosts as usize,
     }
 }
-/// Two digits name a disk's folder.
+/// Two digits name a disk's directory.
 pub(crate) const DISKS_MAX: usize = 100;
 
 /// What the file says.

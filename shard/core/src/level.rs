@@ -254,7 +254,7 @@ fn take_level_2(op: &mut Op) -> Addition {
         }
         Op::PurgeDeadEdge(op) => {
             let collects = op.removal.take().is_some_and(|removal| removal.pins_read_at != 0);
-            collects.then_some("collecting the past")
+            collects.then_some("garbage collection")
         }
         Op::Purge(op) => ignore(&mut op.removal),
         Op::LinkEdge(op) => ignore(&mut op.came_from),
@@ -263,9 +263,9 @@ fn take_level_2(op: &mut Op) -> Addition {
         Op::SettleEdge(op) => ignore(&mut op.other),
         Op::SetPolicy(op) => op.value.as_mut().and_then(|value| ignore(&mut value.retention)),
         Op::TakeNumbers(_) => return Addition::All("taking numbers"),
-        Op::SetRetention(_) => return Addition::All("a policy on how long the past is kept"),
+        Op::SetRetention(_) => return Addition::All("a retention policy"),
         Op::HoldFiles(_) => return Addition::All("holding files"),
-        Op::Collect(_) | Op::Visited(_) => return Addition::All("collecting the past"),
+        Op::Collect(_) | Op::Visited(_) => return Addition::All("garbage collection"),
         Op::LocalMkdir(_) | Op::LocalRmdir(_) | Op::LocalMove(_) | Op::LocalExchange(_) => {
             return Addition::All("changing two directories without the coordinator");
         }

@@ -252,7 +252,7 @@ sections! {
         Counter "eggs_janitor_export_failures_total" [] "rounds":
             "Rounds of exports that have failed";
         Counter "eggs_janitor_collected_entries_total" [] "names":
-            "Deleted names that were removed for good, because no policy and no snapshot keeps them any more";
+            "Deleted names that were removed permanently, because no policy and no snapshot keeps them any more";
         Counter "eggs_janitor_collected_bytes_total" [] "bytes":
             "Bytes of the files that were removed with these names";
     }

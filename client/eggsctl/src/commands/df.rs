@@ -95,11 +95,11 @@ impl Df {
             out.line("")?;
             if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
                 out.line(format_args!(
-                    "living files:  {} in {}",
+                    "live data:     {} in {}",
                     size(usage.bytes),
                     count(usage.files, "file", "files")
                 ))?;
-                out.line(format_args!("the past:      {}", past_line(&usage, freed_by, client.now())))?;
+                out.line(format_args!("history:       {}", past_line(&usage, freed_by, client.now())))?;
             }
             out.line(format_args!("deleted files: {}", collection_line(&collection)))
         }
@@ -116,7 +116,7 @@ fn past_line(usage: &Usage, freed_by: Option<Time>, now: Time) -> String {
         bytes => format!(", {} of it only for snapshots", size(bytes)),
     };
     let when = match freed_by {
-        None => "the policy of / keeps it for ever".to_owned(),
+        None => "the policy of / keeps it forever".to_owned(),
         Some(at) if at > now => {
             format!("the policy of / frees it by {}", times::local(at, &TimeZone::system()))
         }

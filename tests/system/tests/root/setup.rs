@@ -81,7 +81,7 @@ impl Machine {
     fn init(&self, options: &str) -> Vec<String> {
         let said = self.ok(&format!("eggsctl host init {options}"));
         said.lines()
-            .filter_map(|line| Some(line.strip_prefix("  ")?.replace("--disk FOLDER…", options)))
+            .filter_map(|line| Some(line.strip_prefix("  ")?.replace("--disk PATH…", options)))
             .collect()
     }
 
@@ -170,7 +170,7 @@ fn disks_are_added_and_replaced_and_a_host_without_data_founds_nothing() {
     host.ok("eggsctl status --wait --timeout 60s");
 
     host.ok("systemctl stop eggs-shuckle.service && rm -r /var/lib/eggsfs/shuckle");
-    host.refused("systemctl start eggs-shuckle.service", "the cluster was founded");
+    host.refused("systemctl start eggs-shuckle.service", "the cluster already exists");
     host.refused(&format!("eggsctl host init {DISKS}"), "host replace");
 }
 

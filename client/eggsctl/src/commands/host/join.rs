@@ -135,7 +135,7 @@ impl HostInvite {
         }
         if io::stdout().is_terminal() {
             complain(
-                "This line lets one host in, within an hour. Type there: eggsctl host join LINE --disk FOLDER…",
+                "This line lets one host in, within an hour. Type there: eggsctl host join LINE --disk PATH…",
             );
         }
         Ok(())
@@ -189,7 +189,7 @@ fn what_comes_next(joined: &Joined) -> String {
                 .to_owned(),
         );
         lines.push(format!("next, on {hosts}, with their own disks; each line works once, within an hour:"));
-        let join = |line: &Invitation| format!("  eggsctl host join {} --disk FOLDER…", line.to_line());
+        let join = |line: &Invitation| format!("  eggsctl host join {} --disk PATH…", line.to_line());
         lines.extend(joined.invitations.iter().map(join));
     } else if joined.hosts_missing > 0 {
         lines.push(format!(
@@ -197,7 +197,7 @@ fn what_comes_next(joined: &Joined) -> String {
         ));
     } else if joined.disks < needed {
         lines.push(format!(
-            "next: large files need {needed} disks, and there are {}: `eggsctl disk add FOLDER`",
+            "next: large files need {needed} disks, and there are {}: `eggsctl disk add PATH`",
             joined.disks
         ));
     } else {
