@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn files_are_not_safe_while_their_bucket_is_away() {
         let mut map = map();
-        let (flags, path) = (flags::BUCKET | flags::LOST, "s3://cold".to_owned());
+        let flags = flags::BUCKET | flags::LOST;
+        let path = "s3://cold".to_owned();
         map.block_services.push(BlockServiceInfo { id: 13, flags, path, ..BlockServiceInfo::default() });
         assert_eq!(judge(&map, None, &[]).1, "All files are safe.", "the bucket has no blocks");
         map.block_services[12].blocks = 1;
