@@ -206,7 +206,7 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /files/restore:
     post:
-      summary: Brings back a deleted name, a tree or an old version. What it replaces stays in the past.
+      summary: Brings back a deleted name, a tree or an old version. What it replaces stays in history.
       x-role: writer
       x-grant: true
       requestBody:
@@ -833,7 +833,7 @@ components:
         id: {type: string, description: Stays the same while the problem lasts.}
         kind: {type: string, description: 'As in `eggsctl doctor --json`.'}
         severity: {type: string, enum: [critical, warning, note]}
-        title: {type: string, description: Short. It leaves the ids and folders of disks to `where`.}
+        title: {type: string, description: Short. It leaves the ids and directories of disks to `where`.}
         what: {type: string, description: As `eggsctl doctor` says it.}
         where: {type: array, items: {$ref: '#/components/schemas/Place'}}
         since: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
@@ -848,7 +848,7 @@ components:
       properties:
         host: {type: string}
         disk: {type: [string, 'null'], description: Its id.}
-        path: {type: [string, 'null'], description: Its folder.}
+        path: {type: [string, 'null'], description: Its directory.}
     Progress:
       type: object
       required: [bytes_done, bytes_total, seconds_left]
@@ -912,7 +912,7 @@ components:
       required: [now, oldest, changes, complete, snapshots]
       properties:
         now: {$ref: '#/components/schemas/Instant'}
-        oldest: {$ref: '#/components/schemas/Instant', description: 'The left end of a slider. The directory is not older, or its past is not kept longer.'}
+        oldest: {$ref: '#/components/schemas/Instant', description: 'The left end of a slider. The directory is not older, or its history is not kept longer.'}
         changes: {type: array, items: {$ref: '#/components/schemas/Moment'}, description: 'Of the names directly in the directory, oldest first.'}
         complete: {type: boolean, description: 'False: the directory has too many names, and `changes` covers only the first ones.'}
         snapshots: {type: array, items: {$ref: '#/components/schemas/Snapshot'}, description: 'Of this directory and of those above it, oldest first. Some
@@ -986,13 +986,13 @@ components:
         path: {$ref: '#/components/schemas/Path'}
         files: {type: integer}
         directories: {type: integer}
-        deleted: {type: boolean, description: 'The directory was deleted, so it has only past and cannot be opened here.'}
+        deleted: {type: boolean, description: 'The directory was deleted, so it has only history and cannot be opened here.'}
         entries: {type: integer, description: 'Files, links and directories: what a quota of files counts.'}
-        bytes: {type: integer, description: Living.}
+        bytes: {type: integer, description: Live data.}
         past_files: {type: integer}
         past_bytes: {type: integer, description: Includes `snapshot_bytes`.}
         snapshot_bytes: {type: integer, description: What only snapshots keep.}
-        next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When its policy frees the past. Null for children.}
+        next_freed_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: When its policy frees its history. Null for children.}
         quota: {oneOf: [{$ref: '#/components/schemas/Quota'}, {type: 'null'}]}
     DirectorySpace:
       type: object

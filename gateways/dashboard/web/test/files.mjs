@@ -1,4 +1,4 @@
-// The files and their past, as three people with different roles see them.
+// The files and their history, as three people with different roles see them.
 
 import assert from "node:assert/strict";
 import { mkdirSync, writeFileSync } from "node:fs";
@@ -85,7 +85,7 @@ await run(browser, faults, {
 
   async "the keyboard and the pins move the slider"() {
     await slider.press("Home");
-    await page.getByText("This folder was empty.").waitFor();
+    await page.getByText("This directory was empty.").waitFor();
     await button("Snapshot draft").click();
     await until(async () => assert.deepEqual(await names(), [HOSTILE, "large", "notes.txt"]));
     assert.match(await row("notes.txt").innerText(), /changed later by ann/);
@@ -130,7 +130,7 @@ await run(browser, faults, {
     await assertAccessible(page);
   },
 
-  async "a deleted folder comes back with its files"() {
+  async "a deleted directory comes back with its files"() {
     ann(["mkdir", "-p", "/old/inner"]);
     ann(["put", "-", "/old/inner/kept"], "kept");
     bob(["rm", "-r", "/old"]);
@@ -142,7 +142,7 @@ await run(browser, faults, {
     await row("old").locator("a:focus").waitFor();
   },
 
-  async "a file whose folder was moved is not taken for the one that has its path now"() {
+  async "a file whose directory was moved is not taken for the one that has its path now"() {
     ann(["mkdir", "/run"]);
     ann(["put", "-", "/run/model.txt"], "old model");
     const { at } = await api(page, "/files?path=/run");
@@ -151,7 +151,7 @@ await run(browser, faults, {
     ann(["put", "-", "/run/model.txt"], "new model");
     await open(page, `#/files?path=/run&at=${at}&open=/run/model.txt`);
     assert.equal(await page.locator("pre").innerText(), "old model");
-    assert.match(await page.locator(".versions").innerText(), /its folder was moved later/);
+    assert.match(await page.locator(".versions").innerText(), /its directory was moved later/);
     assert.equal(await button("Delete").count(), 0);
     const [download] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Download" }).click()]);
     assert.equal(await text(await download.createReadStream()), "old model");
@@ -183,7 +183,7 @@ await run(browser, faults, {
     await until(async () => {
       const { directory } = await api(page, "/space?path=/docs");
       assert(directory.past_bytes >= 1_000_000);
-      const shown = [await figure(page, "Living"), await figure(page, "Past"), await figure(page, "Snapshots")];
+      const shown = [await figure(page, "Live data"), await figure(page, "History"), await figure(page, "Snapshots")];
       assert.deepEqual(shown, [directory.bytes, directory.past_bytes - directory.snapshot_bytes, directory.snapshot_bytes].map(size));
     });
     await button("Set quota").click();
@@ -192,17 +192,17 @@ await run(browser, faults, {
     await until(async () => assert.equal(await figure(page, "Quota"), "2.0 GiB"));
     assert.equal((await api(page, "/space?path=/docs")).directory.quota.bytes, 2 * 1024 ** 3);
     await open(page, "#/space");
-    await page.getByText(/ living:\s0 % of 2\.0 GiB/).waitFor();
+    await page.getByText(/ live data:\s0 % of 2\.0 GiB/).waitFor();
     await assertAccessible(page);
   },
 
-  async "an admin grants a folder and makes a key, and the user starts at that folder"() {
+  async "an admin grants a directory and makes a key, and the user starts at that directory"() {
     const tom = addUser("tom", "none");
     await open(page, "#/users");
-    await button("Grant a folder").click();
+    await button("Grant a directory").click();
     assert.equal(await dialog.getByLabel("User").inputValue(), "");
     await dialog.getByLabel("User").selectOption("tom");
-    await dialog.getByLabel("Folder").fill("/docs");
+    await dialog.getByLabel("Directory").fill("/docs");
     await button("Grant", dialog).click();
     const [grants, keys] = ["Grants", "Access keys"].map((name) => page.getByRole("table", { name }));
     await grants.getByText("ready").waitFor();
@@ -227,7 +227,7 @@ await run(browser, faults, {
 
     const own = [];
     const limited = await visit(browser, tom(["dashboard"]), own);
-    await limited.getByRole("heading", { name: "Your folders" }).waitFor();
+    await limited.getByRole("heading", { name: "Your directories" }).waitFor();
     assert.deepEqual(await limited.getByRole("navigation", { name: "Tabs" }).getByRole("link").allInnerTexts(), ["Files", "Space"]);
     await assertAccessible(limited);
     await limited.getByRole("link", { name: "/docs" }).click();
@@ -250,7 +250,7 @@ await run(browser, faults, {
     for (const tab of ["space", "activity", "hosts", "events", "users", "files?path=/docs"]) {
       await open(reader, `#/${tab}`);
       assert.deepEqual(
-        await reader.getByRole("button", { name: /Restore|Upload|New folder|quota|Drain|Add a user/ }).allInnerTexts(),
+        await reader.getByRole("button", { name: /Restore|Upload|New directory|quota|Drain|Add a user/ }).allInnerTexts(),
         [],
         tab,
       );

@@ -58,7 +58,7 @@ export function Changes({ path, between: [from, to], restore }: { path: string; 
                 ["Undo", undo, "number"],
               ]}
             />
-            <p class="counts quiet">{joined([...summary(changes), more && "and more: choose a shorter time or a folder below"])}</p>
+            <p class="counts quiet">{joined([...summary(changes), more && "and more: choose a shorter time or a subdirectory"])}</p>
           </>
         )}
       </Await>

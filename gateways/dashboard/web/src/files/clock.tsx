@@ -27,7 +27,7 @@ function words({ at, from }: When, timeline?: Timeline): [string, string] {
       `${moment(toMs(first))} to ${last ? moment(toMs(last)) : "now"}`,
     ];
   }
-  if (!at) return ["Now", "Drag the slider to see this folder as it was."];
+  if (!at) return ["Now", "Drag the slider to see this directory as it was."];
   const snapshot = timeline?.snapshots.find(({ instant }) => instant === at);
   return [moment(toMs(at)), joined([snapshot && `Snapshot ${snapshot.name}`, since(at)])];
 }
@@ -111,7 +111,7 @@ export function Clock({ timeline, when, onMove }: Props) {
         </div>
       </div>
       {timeline ? <Slider timeline={timeline} when={when} onMove={onMove} /> : <div class="slider" />}
-      {timeline?.complete === false && <small>This folder is large: the slider marks the changes of its first names only.</small>}
+      {timeline?.complete === false && <small>This directory is large: the slider marks the changes of its first names only.</small>}
       {isJumping && timeline && <Jump timeline={timeline} at={when.at} onPick={go} onClose={() => setJumping(false)} />}
     </div>
   );

@@ -76,7 +76,7 @@ function DeleteButton({ path }: { path: string }) {
       </button>
       {isAsking && (
         <Ask title={`Delete ${nameOf(path)}`} verb="Delete" isRisky act={remove} onClose={() => setAsking(false)}>
-          <p>You can restore it for as long as the folder keeps its past.</p>
+          <p>You can restore it for as long as the directory keeps its history.</p>
         </Ask>
       )}
     </>
@@ -95,13 +95,13 @@ function Versions({ path, at, here, restore, of, isCurrent }: Props & { of: Repl
   const can = useCan();
   // The current version is read in the present: the instant of its creation may no longer be kept.
   const ownInstant = (version: Version) => (version.died_at || isFormer ? version.at : undefined);
-  // At any instant but the slider's, the path may lead through another folder.
+  // At any instant but the slider's, the path may lead through another directory.
   const instantOf = (version: Version) => (at && livesAt(version, at) ? at : ownInstant(version));
   // A name that was deleted by then shows its last version.
   const shown = versions.find((version) => !at || !isBefore(at, version.created_at));
   const isTaken = !isFormer && versions[0]?.died_at === null;
   const mayDelete = can.write && !at && isCurrent && !isFormer && shown?.died_at === null;
-  const living = isFormer ? "its folder was moved later" : "current";
+  const living = isFormer ? "its directory was moved later" : "current";
   const fate = ({ went, by }: Version) => (went ? joined([went === "moved" ? "moved away" : went, by && `by ${by}`], " ") : living);
   return (
     <>
@@ -146,7 +146,7 @@ function Versions({ path, at, here, restore, of, isCurrent }: Props & { of: Repl
 export function Details(props: Props) {
   const { path, at, here } = props;
   const [openedAt] = useState(at);
-  // The folder of that path may be another one at each instant, or there may be none.
+  // The directory of that path may be another one at each instant, or there may be none.
   const load = () =>
     get("/files/versions", { path, at }).catch((error) =>
       at !== openedAt && ["not_found", "not_kept"].includes(failure(error).code)

@@ -48,16 +48,18 @@ const timelineOf = (path: string, at?: Instant) =>
     at && ["not_found", "not_kept"].includes(failure(error).code) ? get("/files/timeline", { path }) : Promise.reject(error),
   );
 
-function Make({ what, path, onClose }: { what: "folder" | "snapshot"; path: string; onClose: () => void }) {
+function Make({ what, path, onClose }: { what: "directory" | "snapshot"; path: string; onClose: () => void }) {
   const act = async (field: (name: string) => string) => {
     const name = field("name");
-    if (what === "folder") await send("post", "/files/directory", { body: { path: child(path, name) } });
+    if (what === "directory") await send("post", "/files/directory", { body: { path: child(path, name) } });
     else await send("post", "/snapshots", { body: { path, name } });
     return `Made the ${what} ${name}.`;
   };
   return (
     <Ask title={`New ${what}`} verb={`Make ${what}`} act={act} onClose={onClose}>
-      {what === "snapshot" && <p>Keeps {nameOf(path)} with all in it as it is now, until the snapshot is removed. Nothing is copied.</p>}
+      {what === "snapshot" && (
+        <p>Keeps {nameOf(path)} and everything in it as it is now, until the snapshot is removed. Nothing is copied.</p>
+      )}
       <label>
         Name
         <input name="name" required pattern="[^\/]+" title="A name without a slash" autocomplete="off" />
@@ -78,7 +80,7 @@ export function Files({ params }: { params: Params }) {
   const { from } = settled;
   const [typed, setTyped] = useState("");
   const prefix = useThrottled(typed);
-  const [making, setMaking] = useState<"folder" | "snapshot">();
+  const [making, setMaking] = useState<"directory" | "snapshot">();
   const [openedAt] = useState(when.at);
   const isLarge = useRef(false);
   const timeline = useLoad(path, () => timelineOf(path, openedAt), isLarge.current ? LARGE_TIMELINE_MS : TIMELINE_MS);
@@ -111,9 +113,9 @@ export function Files({ params }: { params: Params }) {
                   <Icon name="pin" />
                   Snapshot
                 </button>
-                <button type="button" aria-label="New folder" onClick={() => setMaking("folder")}>
+                <button type="button" aria-label="New directory" onClick={() => setMaking("directory")}>
                   <Icon name="plus" />
-                  Folder
+                  Directory
                 </button>
                 <UploadButton onFiles={uploads.add} />
               </>

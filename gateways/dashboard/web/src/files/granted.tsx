@@ -1,4 +1,4 @@
-// A user without a role in the cluster starts at the folders that were granted, and cannot list those above them.
+// A user without a role in the cluster starts at the directories that were granted, and cannot list those above them.
 
 import type { ComponentChildren } from "preact";
 import { useLoad } from "../api/load";
@@ -14,13 +14,13 @@ import { pathText } from "./paths";
 
 const REFRESH_MS = 10 * SECOND;
 
-/** The state of a grant's folder, or of a key's. */
-export function FolderState({ found, ready = true }: { found: Grant["found"]; ready?: boolean }) {
+/** The state of a grant's directory, or of a key's. */
+export function DirectoryState({ found, ready = true }: { found: Grant["found"]; ready?: boolean }) {
   if (!found) return <Tag mark={["warn", found === null ? "path not checked" : "moved or deleted"]} />;
   return <Tag mark={ready ? ["good", "ready"] : ["warn", "being marked"]} />;
 }
 
-/** A folder that was not found can be anywhere below the root, so the server decides. */
+/** A directory that was not found can be anywhere below the root, so the server decides. */
 const mayCover = (grant: Grant, path: string) =>
   path === "/" ? grant.path === "/" : !grant.found || `${path}/`.startsWith(grant.path.replace(/\/?$/, "/"));
 
@@ -30,25 +30,25 @@ async function load() {
   return grants;
 }
 
-/** Shows `children` if a grant may cover the path, and else the granted folders. */
+/** Shows `children` if a grant may cover the path, and else the granted directories. */
 export function Granted({ tab, path, children }: { tab: string; path: string; children: ComponentChildren }) {
-  const folder = (grant: Grant) => {
+  const directory = (grant: Grant) => {
     const name = <bdi>{pathText(grant.path)}</bdi>;
     return grant.found !== false ? <a href={link(tab, { path: grant.path })}>{name}</a> : name;
   };
   const list = (grants: Grant[]) => (
-    <Card title="Your folders" note="A grant that is newer than this session needs a new link from eggsctl dashboard.">
+    <Card title="Your directories" note="A grant that is newer than this session needs a new link from eggsctl dashboard.">
       <Table
-        label="Your folders"
+        label="Your directories"
         rows={grants}
         first={50}
         isPlain
         id={(_, index) => index}
-        empty="No folder was granted to you yet."
+        empty="No directory was granted to you yet."
         columns={[
-          ["Folder", folder, "wide"],
+          ["Directory", directory, "wide"],
           ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
-          ["State", (grant) => <FolderState found={grant.found} ready={grant.ready} />],
+          ["State", (grant) => <DirectoryState found={grant.found} ready={grant.ready} />],
         ]}
       />
     </Card>

@@ -44,18 +44,18 @@ function Fate({ entry }: { entry: Name }) {
 
 function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> & { entry: Name; index: number; total: number }) {
   const { name, path, kind, size, deleted, died_at, at } = entry;
-  const isFolder = kind === "directory";
-  const href = isFolder ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
+  const isDirectory = kind === "directory";
+  const href = isDirectory ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
   return (
     <li
       class={joined(["row", deleted ? "deleted" : died_at && "later", path === open && "open"], " ")}
       aria-posinset={index + 1}
       aria-setsize={total}
     >
-      <Icon name={isFolder ? "folder" : kind === "symlink" ? "link" : "file"} />
+      <Icon name={isDirectory ? "directory" : kind === "symlink" ? "link" : "file"} />
       <a class="name" href={href} title={visible(name)} aria-current={path === open}>
         <bdi>{visible(name)}</bdi>
-        {isFolder && <span class="unseen">, folder</span>}
+        {isDirectory && <span class="unseen">, directory</span>}
       </a>
       <span class="fate">
         <Fate entry={entry} />
@@ -96,7 +96,7 @@ function Rows({ first, ...props }: Props & { first: Page }) {
   const dead = entries.reduce((number, entry) => number + Number(entry.deleted), 0);
   const counts = joined([counted(entries.length - dead, "name"), dead && `${counted(dead, "deleted name")}`], " and ");
   if (entries.length === 0 && next === null) {
-    return <Empty>{query.prefix ? `No name begins with “${query.prefix}”.` : `This folder ${query.at ? "was" : "is"} empty.`}</Empty>;
+    return <Empty>{query.prefix ? `No name begins with “${query.prefix}”.` : `This directory ${query.at ? "was" : "is"} empty.`}</Empty>;
   }
   return (
     <>
@@ -126,7 +126,9 @@ export function Listing(props: Props) {
   const code = first.error?.code;
   return (
     <div class="listing" aria-busy={!first.isCurrent}>
-      {code === "not_found" && <Empty>{query.at ? "This folder did not exist at that time." : "This folder does not exist now."}</Empty>}
+      {code === "not_found" && (
+        <Empty>{query.at ? "This directory did not exist at that time." : "This directory does not exist now."}</Empty>
+      )}
       {code === "not_kept" && <Empty>This instant is no longer kept. Choose a later one, or a snapshot.</Empty>}
       {code !== "not_found" && code !== "not_kept" && <Await of={first}>{(first) => <Rows first={first} {...props} />}</Await>}
     </div>

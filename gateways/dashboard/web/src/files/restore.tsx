@@ -45,7 +45,7 @@ export function useRestore(): [Restore, ComponentChildren] {
       run(field("name") ? { ...wish, to: child(parent(wish.path), field("name")) } : { ...wish, replace: true });
     return (
       <Ask title={`Restore ${nameOf(wish.path)}`} verb="Restore" act={act} onClose={() => setTaken(undefined)}>
-        <p>This name is in use. What has it now is replaced, and stays in the past, from where you can restore it in turn.</p>
+        <p>This name is in use. The current entry is replaced. It stays in history, so you can restore it later.</p>
         <label>
           Or keep both, and restore it under this name
           <input name="name" pattern="[^\/]+" title="A name without a slash" autocomplete="off" />

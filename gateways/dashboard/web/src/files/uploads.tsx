@@ -72,7 +72,7 @@ export function useUploads(directory: string) {
       setOver(false);
       const items = [...(event.dataTransfer?.items ?? [])];
       const files = items.filter((item) => !item.webkitGetAsEntry()?.isDirectory);
-      if (files.length < items.length) say("Folders are left out. Copy them with eggsctl put -r.");
+      if (files.length < items.length) say("Directories are left out. Copy them with eggsctl put -r.");
       add(files.flatMap((item) => item.getAsFile() ?? []));
     },
   };

@@ -14,7 +14,7 @@ const WORDS: Record<Action["action"], [verb: string, done: string]> = {
   undrain_host: ["Use host again", "The host is in use again."],
   drain_disk: ["Drain disk", "The disk is being drained."],
   undrain_disk: ["Use disk again", "The disk is in use again."],
-  remove_disk: ["Replace disk", "The disk is given up, and its blocks are being rebuilt. You can put a new one in."],
+  remove_disk: ["Replace disk", "The disk was removed, and its blocks are being rebuilt. You can put a new one in."],
   forget_disk: ["Forget disk", "The disk is off the list."],
 };
 

@@ -102,7 +102,7 @@ function HostBox({ box, isWanted, onOpen }: { box: Box; isWanted: (disk: Disk) =
   );
 }
 
-/** A disk that works is drained first. It can be given up if the drain takes too long. */
+/** A disk that works is drained first. It can be removed if the drain takes too long. */
 function actionsFor(disk: Disk): Action["action"][] {
   if (!disk.flags.includes("DECOMMISSIONED")) return isAway(disk) ? ["remove_disk"] : ["drain_disk"];
   if (isAway(disk)) return disk.emptying === "empty" ? ["forget_disk"] : [];

@@ -63,5 +63,6 @@ export function room(disks: Disk[]): Room {
   return { capacity, used, free, closed: Math.max(0, capacity - used - free), why, level };
 }
 
-export const roomWords = ({ used, free, closed }: Room) =>
-  joined([`${bytes(used)} used`, `${bytes(free)} free`, closed > 0 && `${bytes(closed)} not available`]);
+export const unusedWords = ({ free, closed }: Room) => joined([`${bytes(free)} free`, closed > 0 && `${bytes(closed)} not available`]);
+
+export const roomWords = (space: Room) => joined([`${bytes(space.used)} used`, unusedWords(space)]);

@@ -1,7 +1,7 @@
 // The tab for those who operate or build EggsFS: shards, replicas, stores, the coordinator and the janitor.
 
 import type { Cluster } from "../api/types";
-import { isOver, room, roomWords } from "../hosts/room";
+import { isOver, room, unusedWords } from "../hosts/room";
 import { Card, Facts, Figure } from "../ui/parts";
 import { Table } from "../ui/table";
 import { bytes, count, counted, duration, joined } from "../words";
@@ -51,7 +51,7 @@ function Glance({ cluster }: { cluster: Cluster }) {
         note={joined([lost && `${count(lost)} lost`, down && `${count(down)} down`, over && `${count(over)} removed`]) || "all of them"}
         level={lost ? "bad" : down ? "warn" : "plain"}
       />
-      <Figure label="Space used" value={bytes(space.used)} note={roomWords(space).replace(/^.*? used, /, "")} level={space.level} />
+      <Figure label="Space used" value={bytes(space.used)} note={unusedWords(space)} level={space.level} />
       <Figure
         label="Blocks stored"
         value={count(cluster.total.blocks)}

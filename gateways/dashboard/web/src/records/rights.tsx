@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { useGet } from "../api/load";
 import { send } from "../api/request";
 import type { AccessKey, Grant, User } from "../api/types";
-import { FolderState } from "../files/granted";
+import { DirectoryState } from "../files/granted";
 import { escaped, pathText } from "../files/paths";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
@@ -84,7 +84,11 @@ export function Grants({ users }: { users: User[] }) {
   };
   const what = (grant: Grant) => `${pathText(grant.path)} from ${grant.user}`;
   return (
-    <Card title="Grants" note="A grant holds for a folder and all in it." tools={<Add onClick={() => setStep("add")}>Grant a folder</Add>}>
+    <Card
+      title="Grants"
+      note="A grant applies to a directory and everything in it."
+      tools={<Add onClick={() => setStep("add")}>Grant a directory</Add>}
+    >
       <Await of={grants}>
         {({ grants }) => (
           <Table
@@ -96,18 +100,18 @@ export function Grants({ users }: { users: User[] }) {
             empty="There are no grants."
             columns={[
               ["User", (grant) => <b>{grant.user}</b>],
-              ["Folder", (grant) => <bdi>{pathText(grant.path)}</bdi>, "wide"],
+              ["Directory", (grant) => <bdi>{pathText(grant.path)}</bdi>, "wide"],
               ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
-              ["State", (grant) => <FolderState found={grant.found} ready={grant.ready} />],
+              ["State", (grant) => <DirectoryState found={grant.found} ready={grant.ready} />],
               ["Actions", (grant) => <End verb="Revoke" what={what(grant)} onClick={() => setStep(grant)} />, "number"],
             ]}
           />
         )}
       </Await>
       {step === "add" && (
-        <Ask title="Grant a folder" verb="Grant" act={add} onClose={close}>
+        <Ask title="Grant a directory" verb="Grant" act={add} onClose={close}>
           <Select label="User" name="user" of={new Set([...namesOf(users), ANONYMOUS])} />
-          <PathInput label="Folder" />
+          <PathInput label="Directory" />
           <Select label="Role" name="role" of={["reader", "writer", "admin"]} />
           <p class="quiet">What is granted to {ANONYMOUS} is open to everybody who reaches an S3 gateway.</p>
         </Ask>
@@ -153,7 +157,7 @@ export function AccessKeys({ users }: { users: User[] }) {
               ["Buckets in", (key) => <bdi>{pathText(key.root)}</bdi>, "wide"],
               ["Access", (key) => (key.read_only ? "read-only" : "as the user")],
               ["Owner", (key) => `${key.uid}:${key.gid}`],
-              ["State", (key) => <FolderState found={key.found} />],
+              ["State", (key) => <DirectoryState found={key.found} />],
               ["Added", (key) => <Since at={key.added_at} />],
               ["Actions", (key) => <End verb="Remove" what={key.id} onClick={() => setStep(key)} />, "number"],
             ]}
@@ -163,14 +167,14 @@ export function AccessKeys({ users }: { users: User[] }) {
       {step === "add" && (
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
           <Select label="User" name="user" of={namesOf(users)} />
-          <PathInput label="The folder whose subfolders are the buckets" first="/" />
+          <PathInput label="The directory whose subdirectories are the buckets" first="/" />
           <IdInput label="Owner of new files (uid)" name="uid" />
           <IdInput label="Group of new files (gid)" name="gid" />
           <label class="check">
             <input type="checkbox" name="read_only" />
             Read-only
           </label>
-          <p class="quiet">Deleted and replaced objects take space for as long as their folder keeps its past.</p>
+          <p class="quiet">Deleted and replaced objects use space for as long as their directory keeps its history.</p>
         </Ask>
       )}
       {step && step !== "add" && (

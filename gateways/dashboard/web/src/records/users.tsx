@@ -16,8 +16,8 @@ import { AccessKeys, Grants } from "./rights";
 const REFRESH_MS = 10 * SECOND;
 
 const ROLES: Record<Role, string> = {
-  none: "has only the folders that are granted",
-  reader: "reads all files and their past",
+  none: "has only the directories that are granted",
+  reader: "reads all files and their history",
   writer: "also writes, deletes and restores",
   admin: "also manages users, hosts, disks and quotas",
 };

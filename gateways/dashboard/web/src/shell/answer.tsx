@@ -96,7 +96,7 @@ export function TheAnswer({ of }: { of: Loaded<Answer> }) {
   const [showsAll, setShowsAll] = useState(false);
   const [level, title, detail] = headline(of);
   const all = of.data?.problems ?? [];
-  // A note says that nothing is wrong, and may stay for good. So it is shown only on request.
+  // A note says that nothing is wrong, and may stay permanently. So it is shown only on request.
   const first = all.filter((problem) => problem.severity !== "note").slice(0, PROBLEMS_FIRST);
   const rest = all.length - first.length;
   const shown = showsAll ? all : first;
@@ -145,7 +145,7 @@ export function OpenCluster() {
 }
 
 const STEPS = [
-  ["Store something", "Upload a file below, or copy a folder:", "eggsctl put -r photos /photos"],
+  ["Store something", "Upload a file below, or copy a directory:", "eggsctl put -r photos /photos"],
   ["Mount it", "Then every program can use its files:", "mkdir eggs && eggsctl mount eggs"],
   ["Delete it, and get it back", "Then drag the slider below to the time before:", "eggsctl rm -r /photos"],
 ] as const;

@@ -44,7 +44,7 @@ const TABS: Record<string, (params: Params) => ComponentChildren> = {
 const MAP_TABS = ["hosts", "internals"];
 
 /** The tabs of a user who has only grants. */
-const FOLDER_TABS = ["files", "space"];
+const DIRECTORY_TABS = ["files", "space"];
 const neverAnswered = () => new Promise<never>(() => {});
 
 /** A fault in one tab leaves the answer and the other tabs working. */
@@ -78,7 +78,7 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
 export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; wasLinkRefused: boolean; onLogOut: () => void }) {
   const route = useRoute();
   const isLimited = session.role === "none";
-  const tabs = isLimited ? FOLDER_TABS : Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
+  const tabs = isLimited ? DIRECTORY_TABS : Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
   const tab = tabs.includes(route.tab) ? route.tab : "files";
   const whyNot = !MAP_TABS.includes(tab) && session.why_no_files;
   const ask = async () => {

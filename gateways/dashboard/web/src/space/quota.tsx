@@ -25,8 +25,8 @@ export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => v
   return (
     <Ask title={`Quota of ${nameOf(path)}`} verb="Save" act={act} onClose={onClose}>
       <p>
-        It holds {bytes(usage.bytes)} in {counted(usage.entries, "file or folder", "files and folders")}. Above a limit, programs cannot
-        write, but can always delete. An empty field is no limit.
+        It holds {bytes(usage.bytes)} in {counted(usage.entries, "file or directory", "files and directories")}. Above a limit, programs
+        cannot write, but can always delete. An empty field is no limit.
       </p>
       <div class="tools">
         <label>
@@ -45,7 +45,7 @@ export function QuotaDialog({ usage, onClose }: { usage: Usage; onClose: () => v
         </label>
       </div>
       <label>
-        Files and folders
+        Files and directories
         <input name="files" type="number" min="0" defaultValue={`${quota?.files ?? ""}`} />
       </label>
     </Ask>

@@ -17,7 +17,7 @@ import { QuotaDialog } from "./quota";
 import "./space.css";
 
 const REFRESH_MS = 5 * SECOND;
-/** The totals of many folders cost the cluster much, so an answer that is slow or leaves folders out is asked for less often. */
+/** The totals of many directories cost the cluster much, so an answer that is slow or leaves directories out is asked for less often. */
 const LARGE_REFRESH_MS = MINUTE;
 const SLOW_MS = SECOND;
 const NEARLY_FULL_PERCENT = 90;
@@ -27,7 +27,7 @@ type Amounts = Pick<Usage, "bytes" | "past_bytes" | "snapshot_bytes">;
 const total = (usage: Amounts) => usage.bytes + usage.past_bytes;
 const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapshot_bytes);
 
-/** How much of the quota is used, by the limit that is nearer. Only what lives counts. */
+/** How much of the quota is used, by the limit that is nearer. Only live data counts. */
 function quotaMark({ quota, bytes: size, entries }: Usage): Mark | undefined {
   const limits: [number, number | null | undefined, (amount: number) => string][] = [
     [size, quota?.bytes, bytes],
@@ -39,10 +39,10 @@ function quotaMark({ quota, bytes: size, entries }: Usage): Mark | undefined {
   const [nearest] = shares.sort(([a], [b]) => b - a);
   if (!nearest) return undefined;
   const [share, used, limit] = nearest;
-  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${used} living:\n${Math.floor(share)} % of ${limit}`];
+  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${used} live data:\n${Math.floor(share)} % of ${limit}`];
 }
 
-/** What a folder may still grow by, as far as there is room for it in a bar of the length `whole`. */
+/** What a directory may still grow by, as far as there is room for it in a bar of the length `whole`. */
 const headroom = (usage: Amounts, limit: number | null | undefined, whole: number) =>
   Math.max(0, Math.min((limit ?? 0) - usage.bytes, whole - total(usage)));
 
@@ -54,9 +54,9 @@ function Amount({ usage, limit, whole }: { usage: Amounts; limit?: number | null
     ["pinned", usage.snapshot_bytes],
   ];
   const words = joined([
-    `${bytes(usage.bytes)} living`,
+    `${bytes(usage.bytes)} live data`,
     limit != null && limit > usage.bytes && `${bytes(limit - usage.bytes)} left of its quota`,
-    pastOnly(usage) > 0 && `${bytes(pastOnly(usage))} past`,
+    pastOnly(usage) > 0 && `${bytes(pastOnly(usage))} history`,
     usage.snapshot_bytes > 0 && `${bytes(usage.snapshot_bytes)} in snapshots`,
   ]);
   return (
@@ -67,20 +67,20 @@ function Amount({ usage, limit, whole }: { usage: Amounts; limit?: number | null
   );
 }
 
-function Folders({ space: { directory, children, more } }: { space: Reply<"/space"> }) {
+function Directories({ space: { directory, children, more } }: { space: Reply<"/space"> }) {
   const rest = (field: keyof Amounts) => Math.max(0, directory[field] - sum(children, (child) => child[field]));
   const own = { bytes: rest("bytes"), past_bytes: rest("past_bytes"), snapshot_bytes: rest("snapshot_bytes") };
   const largest = Math.max(total(own), ...children.map(total));
-  // A quota far above all folders would leave only slivers of their bars.
+  // A quota far above all directories would leave only slivers of their bars.
   const whole = Math.max(largest, ...children.map((child) => total(child) + headroom(child, child.quota?.bytes, 2 * largest)));
-  if (children.length === 0 && total(own) === 0) return <Empty>Nothing takes space here.</Empty>;
+  if (children.length === 0 && total(own) === 0) return <Empty>Nothing uses space here.</Empty>;
   return (
-    <ul class="folders" aria-label="Folders">
+    <ul class="directories" aria-label="Directories">
       {children.map((child, index) => {
         const mark = quotaMark(child);
         return (
           <li key={child.deleted ? `${index}` : child.path} class={child.deleted ? "deleted" : ""}>
-            <Icon name="folder" />
+            <Icon name="directory" />
             <a class="name" href={child.deleted ? link("files", { path: directory.path }) : link("space", { path: child.path })}>
               <bdi>{visible(child.name)}</bdi>
               <small>{child.deleted ? "deleted" : counted(child.files, "file")}</small>
@@ -96,7 +96,7 @@ function Folders({ space: { directory, children, more } }: { space: Reply<"/spac
       {total(own) > 0 && (
         <li>
           <Icon name="file" />
-          <span class="name quiet">{more > 0 ? `Files here, and ${count(more)} more folders` : "Files in this folder"}</span>
+          <span class="name quiet">{more > 0 ? `Files here, and ${count(more)} more directories` : "Files in this directory"}</span>
           <Amount usage={own} whole={whole} />
           <span class="total">
             <b>{bytes(total(own))}</b>
@@ -118,12 +118,12 @@ function Totals({ usage }: { usage: Usage }) {
   return (
     <dl class="figures">
       <Figure
-        label="Living"
+        label="Live data"
         colour="living"
         value={bytes(usage.bytes)}
-        note={`${counted(usage.files, "file")} in ${counted(usage.directories, "folder")}`}
+        note={`${counted(usage.files, "file")} in ${counted(usage.directories, "directory", "directories")}`}
       />
-      <Figure label="Past" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
+      <Figure label="History" colour="past" value={bytes(pastOnly(usage))} note={freed || "deleted and replaced files"} />
       <Figure label="Snapshots" colour="pinned" value={bytes(usage.snapshot_bytes)} note="kept only by them" />
       <Figure label="Quota" value={limits || "None"} note={mark ? mark[1] : "no limit is set here"} level={mark?.[0]} />
     </dl>
@@ -148,7 +148,7 @@ export function Space({ params }: { params: Params }) {
   const [isSetting, setSetting] = useState(false);
   return (
     <>
-      <section class="card" aria-label="Space of folders" aria-busy={!space.isCurrent}>
+      <section class="card" aria-label="Space of directories" aria-busy={!space.isCurrent}>
         <div class="card-head">
           <Crumbs path={path} to={(path) => link("space", { path })} />
           <div class="tools">
@@ -166,7 +166,7 @@ export function Space({ params }: { params: Params }) {
           {(space) => (
             <>
               <Totals usage={space.directory} />
-              <Folders space={space} />
+              <Directories space={space} />
               <small>
                 {space.current_to ? "Includes all changes up to " : "The totals are still being counted."}
                 {space.current_to && <Since at={space.current_to} />}

@@ -4,7 +4,7 @@ const PAGE = "M5.5 2.5h6l4 4v10a1 1 0 0 1-1 1h-9a1 1 0 0 1-1-1v-13a1 1 0 0 1 1-1
 const RING = "M10 2.5a7.5 7.5 0 1 0 0 15 7.5 7.5 0 0 0 0-15z";
 
 const PATHS = {
-  folder: "M2.5 5a1 1 0 0 1 1-1h4l2 2h7a1 1 0 0 1 1 1v8a1 1 0 0 1-1 1h-13a1 1 0 0 1-1-1z",
+  directory: "M2.5 5a1 1 0 0 1 1-1h4l2 2h7a1 1 0 0 1 1 1v8a1 1 0 0 1-1 1h-13a1 1 0 0 1-1-1z",
   file: PAGE,
   link: `${PAGE}M7.5 14.5l4.5-4.5M9 10h3v3`,
   check: "M4.5 10.5l3.5 3.5 7.5-8",
