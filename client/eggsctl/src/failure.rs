@@ -202,6 +202,7 @@ fn advice(hint: &Hint) -> Option<&'static str> {
         }
         Hint::CopyMoved => "--copy puts a copy here",
         Hint::UndeleteRecursively => "-r copies what was in it",
+        Hint::UndeleteAt => "-r with --at TIME restores what was deleted in this directory since then",
         Hint::UndeleteParent => {
             "undelete it first, or name a time at which everything was there (--at) and a new path (--to)"
         }

@@ -53,6 +53,8 @@ pub enum Hint {
     CopyMoved,
     /// Use [`UndeleteOptions::recursive`](crate::UndeleteOptions::recursive).
     UndeleteRecursively,
+    /// The directory exists. [`UndeleteOptions::at`](crate::UndeleteOptions::at) restores what was deleted in it.
+    UndeleteAt,
     /// Undelete the directory first. Or give an instant at which it was there, and a new path.
     UndeleteParent,
     /// The source is a directory. Use [`CopyOptions::recursive`](crate::CopyOptions::recursive).

@@ -206,7 +206,7 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
     let (inode, mut directory, death) = match client.death_of(path, at).await {
         Ok(death) => (death.target, death.directory, Some(death)),
         Err(error) if error.is_not_found() && at.is_unset() => {
-            return Err(not_found(client, path, error).await);
+            return Err(not_found(client, path, options, error).await);
         }
         Err(error) if error.refusal() == Some(Refusal::NotOwned) && !at.is_unset() => {
             let there = client.resolve_at(path, at).await.about(path)?;
@@ -254,7 +254,15 @@ async fn undelete_name(tree: &UndeleteTree, path: &ClusterPath, options: &Undele
 }
 
 /// Why nothing of that path is found now.
-async fn not_found(client: &Client, path: &ClusterPath, error: ClientError) -> Error {
+async fn not_found(
+    client: &Client,
+    path: &ClusterPath,
+    options: &UndeleteOptions,
+    error: ClientError,
+) -> Error {
+    if options.recursive && client.resolve(path).await.is_ok_and(InodeId::is_directory) {
+        return Error::of(path, error).with_hint(Hint::UndeleteAt);
+    }
     let above = path.parent();
     match client.resolve(&above).await {
         Err(gone) if gone.is_not_found() => {

@@ -454,6 +454,7 @@ fn an_undelete_that_was_cut_short_goes_on() {
         ctl.run_with(["put", "-", name], name.as_bytes()).ok();
     }
     ctl.ok("rm /d/old");
+    ctl.refused("undelete -r /d", &["nothing of that name", "--at TIME"]);
     ctl.ok("rm -r /d");
     // As far as it came: some directories, and a file.
     for name in ["/d", "/d/a", "/d/1"] {
