@@ -15,6 +15,9 @@ use crate::{Capacity, Kind, State};
 /// A host with fewer disks is not taken for a replaced one: it may have lost only a disk.
 const REPLACED_DISKS_MIN: usize = 2;
 
+/// Local addresses most likely mean `eggsctl up`, but the daemons can listen there, too.
+const RESTART_LOCAL: &str = "restart `eggsctl up` (or eggs-blockd, if you run that)";
+
 pub(super) fn find(map: &ClusterMapReply) -> Vec<Finding> {
     let mut found = Vec::from_iter(none_usable(map));
     let mut rule = |select: fn(&BlockServiceInfo) -> bool, describe: fn(&[&BlockServiceInfo]) -> Finding| {
@@ -57,15 +60,19 @@ fn is_lost(info: &BlockServiceInfo) -> bool {
 
 fn none_usable(map: &ClusterMapReply) -> Option<Finding> {
     let total = Capacity::of_disks(map);
+    let is_one_machine = map.stores.iter().all(|store| is_local(&store.address));
+    let restore = format!("restore the disks' directories, and {RESTART_LOCAL}");
     if map.block_services.is_empty() {
         let text = "no disk has registered: only small files can be stored";
-        Some(Finding::degraded(Kind::NoDisks, text, "start eggs-blockd on the hosts that have disks"))
+        let advice = if is_one_machine { &restore } else { "start eggs-blockd on the hosts that have disks" };
+        Some(Finding::degraded(Kind::NoDisks, text, advice))
     } else if total.disks == 0 || total.disks_writable > 0 {
         // Without disks, all contents are in buckets.
         None
     } else if total.disks_alive == 0 {
         let text = "all disks are down: no data can be read or written";
-        let advice = "mount the disks, and start eggs-blockd on their hosts";
+        let advice =
+            if is_one_machine { &restore } else { "mount the disks, and start eggs-blockd on their hosts" };
         Some(Finding::critical(Kind::NoDisks, State::Unavailable, text, advice))
     } else {
         let command = "eggsctl disk ls";
@@ -79,9 +86,11 @@ fn missing(kind: Kind, disks: &[&BlockServiceInfo], state: &str) -> Finding {
     let ids = ids(disks);
     let yes = if disks.len() > 1 { " --yes" } else { "" };
     let remove = format!("eggsctl disk remove{yes} --wait {ids}");
-    let mut advice =
-        "if the disks are intact, mount them and start eggs-blockd on their host: nothing else is needed\n"
-            .to_owned();
+    let restore = match disks.iter().all(|info| is_local(&info.address)) {
+        true => &format!("restore their directories and {RESTART_LOCAL}"),
+        false => "mount them and start eggs-blockd on their host",
+    };
+    let mut advice = format!("if the disks are intact, {restore}: nothing else is needed\n");
     // `disk replace` changes the services of a running host. A cluster on one machine has none installed.
     if disks.iter().all(|info| is_lost(info) && !is_local(&info.address)) {
         let id = if disks.len() > 1 { "ID" } else { &ids };

@@ -243,6 +243,19 @@ fn the_advice_for_a_missing_disk_fits_its_case() {
     assert!(!advice(LOST, "127.0.0.1:1").contains("disk replace"), "no services are installed");
     assert!(!advice(STALE, "b:1").contains("disk replace"), "its host is down");
     assert!(!advice(STALE | BUCKET, "b:1").contains("disk remove"), "files may be only there");
+    assert!(advice(LOST, "127.0.0.1:1").contains("restart `eggsctl up`"));
+    assert!(!lost.contains("eggsctl up"), "{lost}");
+}
+
+#[test]
+fn a_cluster_without_disks_is_told_to_restart_up_only_if_it_is_local() {
+    for (address, is_up) in [("127.0.0.1:1", true), ("b:1", false)] {
+        let mut map = healthy();
+        map.stores.iter_mut().for_each(|store| store.address = address.into());
+        map.block_services.clear();
+        let advice = found(&map, Kind::NoDisks).unwrap().advice;
+        assert_eq!(advice.contains("restart `eggsctl up`"), is_up, "{advice}");
+    }
 }
 
 #[test]
