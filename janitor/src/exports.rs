@@ -3,14 +3,14 @@
 //! A round makes a snapshot, sends what differs from the last one that was finished, records its instant, and removes the older one. A
 //! round that was interrupted is repeated with the same snapshot, since the bucket has a part of exactly that difference.
 //!
-//! No snapshot is made of a directory that is removed or being removed, so its bucket stays as it is. When another directory has taken
-//! the export over, the round compares that with the bucket.
+//! A round waits while its directory is being removed, and fails if that is gone or has lost all its files. The bucket then stays as it is.
+//! When another directory has taken the export over, the round compares that with the bucket.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::{ClientError, RemovalState};
+use eggs_client::{ClientError, ListOptions, RemovalState, Usage, View};
 use eggs_cloud::Bucket;
 use eggs_janitor_core::exports::{Entries, WAIT_MAX, WATCHED_FOR, is_foreign, is_in_transition, watched_for};
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
@@ -34,6 +34,11 @@ const PROBLEM_BYTES_MAX: usize = 500;
 enum Unfinished {
     #[error("its directory was removed; the bucket stays as it is")]
     NoDirectory,
+    #[error(
+        "all its files are gone; the bucket stays as it is. `eggsctl undelete -r --at {complete_at} PATH` brings them back. \
+         Or put any file into the directory, and the export deletes the old objects"
+    )]
+    Emptied { complete_at: u64 },
     #[error(
         "it belongs to the cluster from which this one was copied; the bucket stays as it is. \
          If that cluster has stopped permanently, repeat `eggsctl export add` here"
@@ -173,12 +178,12 @@ async fn round(context: &Arc<Context>, mut export: pb::Export) -> Result<(), Unf
     let bucket = Bucket::open(address, &context.settings.cloud)
         .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
     let mut instants = own_instants(context, &export).await?;
+    let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
     let at = match instants.last().filter(|&&last| last > export.complete_at) {
         Some(&unfinished) => unfinished,
-        None => make_snapshot(context, &export).await?,
+        None => make_snapshot(context, &export, since).await?,
     };
     instants.insert(at);
-    let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
     let has_count = stores_outcomes(context);
     if !has_count {
         // Otherwise each round would list the whole tree, for a count that is not kept.
@@ -227,9 +232,16 @@ async fn own_instants(context: &Context, export: &pb::Export) -> Result<BTreeSet
     Ok(instants)
 }
 
-/// Returns the instant of the new snapshot.
-async fn make_snapshot(context: &Context, export: &pb::Export) -> Result<u64, Unfinished> {
-    let instant = settled_instant(context, export).await?.0;
+/// Returns the instant of the new snapshot. `since` is that of the last finished one, if it still exists.
+async fn make_snapshot(
+    context: &Context,
+    export: &pb::Export,
+    since: Option<Time>,
+) -> Result<u64, Unfinished> {
+    let (Time(instant), usage) = settled_instant(context, export).await?;
+    if has_lost_all_files(context, export, &usage, since).await? {
+        return Err(Unfinished::Emptied { complete_at: export.complete_at });
+    }
     let pin = pb::Pin {
         name: export.pin_name(instant),
         directory: export.directory,
@@ -242,8 +254,38 @@ async fn make_snapshot(context: &Context, export: &pb::Export) -> Result<u64, Un
     Ok(instant)
 }
 
-/// Waits for an instant at which the tree is neither being removed nor being undeleted.
-async fn settled_instant(context: &Context, export: &pb::Export) -> Result<Time, Unfinished> {
+/// Whether a round would empty the bucket. An `rm -r` that may not remove some directories leaves such a tree.
+async fn has_lost_all_files(
+    context: &Context,
+    export: &pb::Export,
+    usage: &Usage,
+    since: Option<Time>,
+) -> Result<bool, ClientError> {
+    if usage.files > 0 || export.complete_at == 0 || usage.changed_at.0 <= export.complete_at {
+        return Ok(false);
+    }
+    match since {
+        Some(since) => has_file(&context.client.at(since), InodeId(export.directory)).await,
+        None => Ok(usage.past_files > 0),
+    }
+}
+
+async fn has_file(view: &View, top: InodeId) -> Result<bool, ClientError> {
+    let mut waiting = vec![top];
+    while let Some(directory) = waiting.pop() {
+        let mut listing = view.list_inode(directory, ListOptions::default());
+        while let Some(page) = listing.next_page().await? {
+            if page.iter().any(|entry| entry.target.is_file()) {
+                return Ok(true);
+            }
+            waiting.extend(page.iter().map(|entry| entry.target).filter(|inode| inode.is_directory()));
+        }
+    }
+    Ok(false)
+}
+
+/// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its totals.
+async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time, Usage), Unfinished> {
     let directory = InodeId(export.directory);
     let began = Instant::now();
     let mut before = None;
@@ -266,7 +308,7 @@ async fn settled_instant(context: &Context, export: &pb::Export) -> Result<Time,
             None => instant.since(usage.changed_at) >= watched,
         };
         if (is_settled && !is_marked) || began.elapsed() >= WAIT_MAX {
-            return Ok(instant);
+            return Ok((instant, usage));
         }
         sleep(watched).await;
     }

@@ -95,7 +95,30 @@ fn an_export_leaves_foreign_objects_and_the_blocks_of_the_cluster_alone() {
     ctl.refused("sync eggs:/data az://eggs/mirror/below", &["az://eggs/mirror"]);
     assert_lists_what_it_leaves_out(&ctl);
     assert_eq!(cloud.keys("mirror"), ["foreign", "link", "ours", "plain"]);
+    assert_keeps_the_objects_of_an_emptied_tree(&cloud, &ctl);
     up.stop();
+}
+
+/// Only directories are left, as after an `rm -r` that may not remove one of them.
+fn assert_keeps_the_objects_of_an_emptied_tree(cloud: &Cloud, ctl: &Ctl) {
+    ctl.ok("rm /data/link /data/plain");
+    until_complete(ctl);
+    let empty = || {
+        ctl.ok("rm /data/ours");
+        let advice = until("a round refuses the emptied tree", TOO_LONG, || {
+            let exports = ctl.ok("export ls --json").json();
+            let mut parts = exports[0]["problem"].as_str()?.split('`');
+            parts.find_map(|part| part.strip_prefix("eggsctl ")).map(str::to_owned)
+        });
+        assert_eq!(cloud.keys("mirror"), ["foreign", "ours"]);
+        advice
+    };
+    ctl.ok(&empty().replace("PATH", "/data"));
+    until_complete(ctl);
+    empty();
+    ctl.run_with(["put", "-", "/data/new"], b"x").ok();
+    until_complete(ctl);
+    assert_eq!(cloud.keys("mirror"), ["foreign", "new"]);
 }
 
 /// The export after two more rounds, the last of which has found no change.
