@@ -6,7 +6,7 @@
 //! A round waits while its directory is being removed, and fails if that is gone or has lost all its files. The bucket then stays as it is.
 //! When another directory has taken the export over, the round compares that with the bucket.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,23 @@ const LOOK: Duration = Duration::from_secs(1);
 /// After a round in which files failed, the next one lists the bucket. So it waits this many intervals.
 const FAILED_INTERVALS: u32 = 10;
 const PROBLEM_BYTES_MAX: usize = 500;
+/// After this time a bucket is opened again, since what its server refuses may have changed.
+const BUCKET_AGE_MAX: Duration = Duration::from_secs(3600);
+
+/// A bucket is kept between rounds, because it learns from refusals what its server needs. Only opening it reads the credentials.
+struct OpenBucket {
+    bucket: Bucket,
+    opened: Instant,
+}
+
+impl OpenBucket {
+    fn new(context: &Context, export: &pb::Export) -> Result<OpenBucket, Unfinished> {
+        let address = export.bucket.parse().map_err(Unfinished::Other)?;
+        let bucket = Bucket::open(address, &context.settings.cloud)
+            .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
+        Ok(OpenBucket { bucket, opened: Instant::now() })
+    }
+}
 
 /// Why a round has not finished.
 #[derive(Debug, thiserror::Error)]
@@ -82,22 +99,30 @@ fn one_line(mut problem: String) -> String {
 /// Each export has rounds of its own, so a long one does not hold up the others.
 pub(crate) async fn run(context: &Arc<Context>) {
     let (mut running, mut ids) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut buckets = BTreeMap::new();
     let mut look = Instant::now();
     loop {
         tokio::select! {
-            Some(id) = running.next() => drop(ids.remove(&id)),
+            Some((id, bucket)) = running.next() => {
+                ids.remove(&id);
+                buckets.insert(id, bucket);
+            }
             () = sleep_until(look) => {
                 look = Instant::now() + LOOK.max(context.settings.export_interval / 12);
                 let is_due = context.works() && context.map.get().level >= LEVEL_TIERS;
                 let exports = if is_due { context.upkeep.exports().await.unwrap_or_default() } else { Vec::new() };
                 let new = exports.into_iter().filter(|export| ids.insert(export.id));
-                running.extend(new.map(|export| async move {
+                for export in new {
                     let id = export.id;
-                    tokio::select! {
-                        () = attend(context, export) => id,
-                        () = until_removed(context, id) => id,
-                    }
-                }));
+                    let kept = buckets.remove(&id).flatten();
+                    running.push(async move {
+                        tokio::select! {
+                            bucket = attend(context, export, kept) => (id, bucket),
+                            () = until_removed(context, id) => (id, None),
+                        }
+                    });
+                }
+                buckets.clear();
             }
         }
     }
@@ -110,25 +135,37 @@ async fn until_removed(context: &Context, id: u64) {
     }
 }
 
-/// One round, and the pause after it.
-async fn attend(context: &Arc<Context>, mut export: pb::Export) {
+/// One round, and the pause after it. Returns the bucket for the next round, unless this one has failed.
+async fn attend(
+    context: &Arc<Context>,
+    mut export: pb::Export,
+    kept: Option<OpenBucket>,
+) -> Option<OpenBucket> {
     let ours = birthmarks(&context.map.get());
     // A new leader of the registry has no birthmarks yet. The next look tries again.
     if ours.is_empty() && stores_outcomes(context) {
-        return;
+        return None;
     }
-    let mut pause = context.settings.export_interval;
+    let kept = kept.filter(|kept| kept.opened.elapsed() < BUCKET_AGE_MAX);
+    let was_kept = kept.is_some();
     let outcome = match claim(context, &mut export, ours).await {
-        Ok(()) => round(context, export.clone()).await,
-        refused => refused,
+        Ok(()) => round(context, export.clone(), kept).await,
+        Err(refusal) => Err(refusal),
     };
-    if let Err(why) = outcome {
-        if matches!(why, Unfinished::Files(_)) {
-            pause *= FAILED_INTERVALS;
+    let mut pause = context.settings.export_interval;
+    match &outcome {
+        Ok(_) => {}
+        // Its credentials may have been renewed. The next look tries with the present ones.
+        Err(Unfinished::Files(_) | Unfinished::Other(_)) if was_kept => return None,
+        Err(why) => {
+            if matches!(why, Unfinished::Files(_)) {
+                pause *= FAILED_INTERVALS;
+            }
+            report_failure(context, export, why).await;
         }
-        report_failure(context, export, &why).await;
     }
     sleep(pause).await;
+    outcome.ok()
 }
 
 /// Records this cluster as the owner of the export, unless it is a copy of the owner.
@@ -171,12 +208,14 @@ fn stores_outcomes(context: &Context) -> bool {
     context.map.get().level >= LEVEL_NEEDS
 }
 
-async fn round(context: &Arc<Context>, mut export: pb::Export) -> Result<(), Unfinished> {
+async fn round(
+    context: &Arc<Context>,
+    mut export: pb::Export,
+    kept: Option<OpenBucket>,
+) -> Result<OpenBucket, Unfinished> {
     let directory = InodeId(export.directory);
     check_not_removed(context, directory).await?;
-    let address = export.bucket.parse().map_err(Unfinished::Other)?;
-    let bucket = Bucket::open(address, &context.settings.cloud)
-        .map_err(|error| Unfinished::Other(format!("the janitor: {error}")))?;
+    let open = kept.map_or_else(|| OpenBucket::new(context, &export), Ok)?;
     let mut instants = own_instants(context, &export).await?;
     let since = instants.contains(&export.complete_at).then_some(Time(export.complete_at));
     let at = match instants.last().filter(|&&last| last > export.complete_at) {
@@ -190,7 +229,7 @@ async fn round(context: &Arc<Context>, mut export: pb::Export) -> Result<(), Unf
         export.left_out = Some(pb::LeftOut::default());
     }
     let trees = Trees::new(&context.client).observer(Watcher { context: Arc::clone(context) });
-    let sent = trees.export_round(&mut export, (since, Time(at)), &bucket).await;
+    let sent = trees.export_round(&mut export, (since, Time(at)), &open.bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
     match &sent {
@@ -207,7 +246,7 @@ async fn round(context: &Arc<Context>, mut export: pb::Export) -> Result<(), Unf
     for instant in instants {
         context.client.remove_snapshot(directory, &export.pin_name(instant)).await?;
     }
-    sent.map(drop).map_err(|failed| Unfinished::Files(failed.to_string()))
+    sent.map(|_| open).map_err(|failed| Unfinished::Files(failed.to_string()))
 }
 
 async fn check_not_removed(context: &Context, directory: InodeId) -> Result<RemovalState, Unfinished> {

@@ -6,6 +6,7 @@ use std::sync::mpsc;
 use eggs_testkit::{Fault, Software};
 use eggs_tests::{TOO_LONG, bytes, run, until};
 
+use super::export::until_complete;
 use super::{Cloud, MIB, write};
 
 /// Runs MinIO's client, which knows the server as `server`.
@@ -78,5 +79,14 @@ fn a_bucket_with_a_default_retention_takes_objects_and_parts() {
     assert_eq!(refused.try_iter().count(), 1, "the block service learns from its first refusal");
     ctl.ok(&format!("sync eggs:/c {}", cloud.server.url("copy")));
     cloud.assert_has("copy", "tree");
+
+    ctl.ok("mkdir /e");
+    ctl.ok(&format!("export add /e {}", cloud.server.url("exported")));
+    let refusals = ["/e/first", "/e/second"].map(|path| {
+        ctl.run_with(["put", "-", path], b"x").ok();
+        until_complete(&ctl);
+        refused.try_iter().count()
+    });
+    assert_eq!(refusals[1], 0, "an export remembers the refusals of earlier rounds");
     up.stop();
 }
