@@ -6,15 +6,18 @@ use eggs_proto::limits::{LEVEL_NEEDS, PATH_BYTES_MAX};
 use eggs_proto::settings::{DIRECTORIES_MAX, Setting};
 use eggs_proto::{InodeId, pb};
 use futures_util::future::{BoxFuture, try_join};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::policies::Policy;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
-use crate::names::breadth_first::walk_levels;
+use crate::names::breadth_first::DIRECTORIES_AT_ONCE;
 use crate::types::{ListOptions, Policies};
 
 /// The longest chain of successors that is followed.
 const SUCCESSORS_MAX: usize = 1024;
+/// Directories that are entered before the walk turns to those in them.
+const WAVE: usize = 16 * DIRECTORIES_AT_ONCE;
 
 /// What is set on one directory.
 #[derive(Debug)]
@@ -26,6 +29,8 @@ pub(super) struct Settings {
     pub areas: Vec<u64>,
     pub policies: Policies,
     pub has_keys: bool,
+    /// An earlier handover has given its settings to another directory.
+    pub has_successor: bool,
     pub registered: pb::RegisteredSettings,
 }
 
@@ -102,22 +107,34 @@ impl Client {
         Ok(self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS)
     }
 
+    /// Walks depth first, and drops directories without settings in batches, so its memory does not grow with the size of the tree.
     pub(super) fn tree_settings(&self, top: InodeId) -> BoxFuture<'_, Result<TreeSettings>> {
         Box::pin(async move {
-            let mut directories = Vec::new();
             let enter = |(directory, path)| async move {
                 let entered = try_join(
                     self.shard_settings(directory, Vec::clone(&path)),
                     self.directories_in(directory, &path),
                 );
                 let (settings, below) = if_found(entered.await)?.unzip();
-                Ok((settings, below.unwrap_or_default()))
+                Result::Ok((settings, below.unwrap_or_default()))
             };
-            walk_levels(vec![(top, Vec::new())], usize::MAX, enter, |_, found| directories.extend(found))
-                .await?;
-            let is_changing = self.add_registered(&mut directories).await?;
-            directories.retain(|directory| directory.kinds().next().is_some());
-            Ok(TreeSettings { directories, is_changing })
+            let mut tree = TreeSettings::default();
+            let mut waiting = vec![(top, Vec::new())];
+            let mut batch = Vec::new();
+            while !waiting.is_empty() {
+                let wave = waiting.split_off(waiting.len().saturating_sub(WAVE));
+                let mut entered = stream::iter(wave).map(&enter).buffer_unordered(DIRECTORIES_AT_ONCE);
+                while let Some((settings, below)) = entered.try_next().await? {
+                    batch.extend(settings);
+                    waiting.extend(below);
+                }
+                if waiting.is_empty() || batch.len() + WAVE > DIRECTORIES_MAX {
+                    tree.is_changing |= self.add_registered(&mut batch).await?;
+                    batch.retain(|directory| directory.kinds().next().is_some());
+                    tree.directories.append(&mut batch);
+                }
+            }
+            Ok(tree)
         })
     }
 
@@ -151,6 +168,7 @@ impl Client {
             areas: attributes.areas,
             policies: attributes.policies.unwrap_or_default(),
             has_keys,
+            has_successor: attributes.successor != 0,
             registered: pb::RegisteredSettings::default(),
         })
     }
