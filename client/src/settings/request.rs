@@ -49,16 +49,20 @@ const REFUSALS: [(Refusal, ShardError); 7] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Janitor {
     Unneeded,
-    /// Without it, nothing is lost.
+    /// Without it, all settings still hold at their paths.
     Preferred,
     Needed,
 }
 
 impl Handover {
     fn janitor(&self) -> Janitor {
+        // Writers may remove a directory that has a successor, and only the janitor takes that mark off.
+        let has_stale_mark = self.pairs.iter().any(|pair| pair.new.has_successor);
+        if self.is_changing || has_stale_mark {
+            return Janitor::Needed;
+        }
         let of_pair = |pair: &Pair| pair.old.kinds().map(|setting| self.janitor_for(setting, pair)).max();
-        let most = self.pairs.iter().filter_map(of_pair).max().unwrap_or(Janitor::Unneeded);
-        if self.is_changing { Janitor::Needed } else { most }
+        self.pairs.iter().filter_map(of_pair).max().unwrap_or(Janitor::Unneeded)
     }
 
     fn janitor_for(&self, setting: Setting, Pair { old, new }: &Pair) -> Janitor {
@@ -70,7 +74,8 @@ impl Handover {
             Setting::Policies if !is_of_admin => Janitor::Unneeded,
             // The admin of an area may set all but `daily` and `weekly`.
             Setting::Policies if is_admin_of_both => Janitor::Preferred,
-            // Snapshots and mounts are found by their paths, too.
+            // Snapshots and mounts are found by their paths, too, but a move changes those.
+            Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,
             Setting::Snapshots | Setting::Mount | Setting::Keys => Janitor::Preferred,
             Setting::Quota
             | Setting::Policies

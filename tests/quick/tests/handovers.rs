@@ -85,6 +85,10 @@ fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
         }
     });
     up.ctl().ok("mv /live /elsewhere");
+
+    up.ctl().ok("mkdir /limited /fresh");
+    up.ctl().ok("quota set /limited --files 9");
+    file_request("/fresh", "/limited", 5);
     up.kill();
 
     let up = Up::start(&data);
@@ -107,6 +111,25 @@ fn a_publish_is_finished_after_its_user_and_the_janitor_were_killed() {
     ctl.ok("key get /staged/d/own");
     ctl.refused("key get /staged/d/k", &["no such key"]);
     writer.ok("rm -r /staged");
+
+    // An old tree that is published again is protected again.
+    ctl.ok("mv /fresh /back");
+    ctl.ok("publish /back /limited");
+    writer.refused("rm -r /limited", &["its quota"]);
+    up.stop();
+}
+
+#[test]
+fn without_a_janitor_no_move_leaves_snapshots_behind() {
+    let folder = scratch();
+    let up = Up::start_with(&folder.path().join("data"), &["--no-janitor"]);
+    let runtime = runtime();
+    let client = runtime.block_on(with_secret(&up));
+    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    up.ctl().ok("mkdir /original /copy");
+    up.ctl().ok("snapshot create s /original");
+    let refusal = runtime.block_on(client.hand_over_to_copy(b"/original", b"/copy", b"/moved")).unwrap_err();
+    assert!(refusal.to_string().contains("no janitor works"), "{refusal}");
     up.stop();
 }
 
