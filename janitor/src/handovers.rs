@@ -3,7 +3,7 @@
 //! [`Handover`] has the steps. A request stays in the registry until all are done, so the next janitor finishes what this one began.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Handover;
 use eggs_client::{ClientError, Refusal, Result};
@@ -14,6 +14,8 @@ use crate::context::Context;
 
 /// How often the registry is asked while the map says that a handover is unfinished.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// Marking that makes no progress for this long is tried again in the next round, so that other handovers can be made. A hold ends sooner.
+const BUSY_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(context: &Context) {
     loop {
@@ -142,6 +144,7 @@ fn warn_if_refused(undone: Result<()>) -> Result<()> {
 async fn mark(context: &Context, mut area: pb::Area, state: AreaState) -> Result<()> {
     area.set_state(state);
     let mut marking = Marking::new(&area);
+    let mut progressed = Instant::now();
     loop {
         let wave = marking.next_wave();
         if wave.is_empty() {
@@ -150,11 +153,14 @@ async fn mark(context: &Context, mut area: pb::Area, state: AreaState) -> Result
         for (step, reply) in context.upkeep.mark_areas(wave).await {
             match reply {
                 // A name that is locked or held is free in a moment.
-                Err(error) if is_busy(&error) => {
+                Err(error) if is_busy(&error) && progressed.elapsed() < BUSY_MAX => {
                     tokio::time::sleep(INTERVAL / 10).await;
                     marking.answered(step, None);
                 }
-                reply => marking.answered(step, Some(reply?)),
+                reply => {
+                    marking.answered(step, Some(reply?));
+                    progressed = Instant::now();
+                }
             }
         }
     }
