@@ -1,6 +1,6 @@
 //! Removes deleted entries permanently.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -94,7 +94,7 @@ impl Trees {
     /// that exists, this purges all that was deleted in it and below.
     ///
     /// It spares what a snapshot has, what another client has open, a file that retention keeps under a former name outside the user's
-    /// grants, and the old versions of a file with a hard link outside `path`. Each is refused, but in a directory that exists the last two
+    /// grants, and the old versions of a file with a hard link outside `path`. Each is refused, but in a directory that exists the last three
     /// kinds are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
@@ -131,6 +131,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         shared: Mutex::default(),
         links_left: Mutex::default(),
         linked: Mutex::default(),
+        staying: Mutex::default(),
         is_denied: AtomicBool::new(false),
     });
     let result = visitor.all(path, living, options.only).await;
@@ -159,6 +160,8 @@ struct PurgeTree {
     links_left: Mutex<HashMap<Option<InodeId>, u64>>,
     /// The files with hard links that were met, by their anchors.
     linked: Mutex<HashMap<InodeId, Linked>>,
+    /// Deleted directories that stay because an open file is in them or below, until the walk leaves them.
+    staying: Mutex<HashSet<InodeId>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
 }
@@ -224,7 +227,12 @@ impl Visitor for PurgeTree {
 
     /// The contents are purged, so a deleted directory is purged itself.
     async fn leave(&self, node: &Node, broken: bool) -> Result {
+        let stays = self.staying.lock().remove(&node.inode);
         let Some(death) = node.death.as_ref().filter(|_| !broken) else { return Ok(()) };
+        if stays {
+            self.staying.lock().insert(death.directory);
+            return Ok(());
+        }
         for outcome in self.remove(death.directory, std::slice::from_ref(death), node.scope).await {
             self.note(node, death, || node.path.clone(), outcome).await?;
         }
@@ -342,6 +350,11 @@ impl PurgeTree {
                 let is_elsewhere =
                     [Need::HardLink, Need::OldName].iter().any(|need| need.name() == spared.need);
                 if is_elsewhere && node.scope.is_tree && node.death.is_none() {
+                    return Ok(());
+                }
+                // Scripts purge trees in which programs run, and must not fail for that.
+                if node.scope.is_tree && spared.need == Need::InUse.name() {
+                    self.staying.lock().insert(node.inode);
                     return Ok(());
                 }
                 let reason = spared.message;

@@ -25,6 +25,17 @@ const WRITTEN: [(&str, usize, usize); 4] = [
     ("extended", STREAMED_BYTES, 100_000),
 ];
 
+/// The files of `users` that are deleted, and still open.
+const OPEN: [&str; 7] = [
+    "reads_what_it_has_unlinked",
+    "reads_what_another_host_has_unlinked",
+    "reads_what_another_host_has_replaced",
+    "reads_what_it_has_replaced",
+    "reads_a_deleted_file",
+    "changes_what_it_has_unlinked",
+    "follows",
+];
+
 /// What happens to a directory in which files are being written.
 struct Fate {
     directory: &'static str,
@@ -70,6 +81,11 @@ fn assert_undeleted(ctl: &Ctl, path: &str, original: &Path) {
     assert!(ctl.ok(&format!("cat {path}")).stdout == fs::read(original).unwrap(), "{path}");
 }
 
+/// The number of entries that a purge would spare because they are open.
+fn in_use(ctl: &Ctl, path: &str) -> u64 {
+    ctl.run(["purge", "--json", path]).json()["spared"]["in_use"].as_u64().unwrap_or(0)
+}
+
 #[test]
 fn a_purge_leaves_what_programs_use_until_they_close_it() {
     let folder = scratch();
@@ -78,11 +94,26 @@ fn a_purge_leaves_what_programs_use_until_they_close_it() {
     ctl.ok("mkdir /d");
     let [one, other] = two_mounts(up.address(), folder.path(), &[]);
     let users = begin("users", [&one.path().join("d"), &other.path().join("d")]);
-    let purged = ctl.run(["purge", "/d", "--yes"]);
+    ctl.ok("mkdir -p /d/removed/below");
+    ctl.run_with(["put", "-", "/d/removed/below/f"], &bytes(100_000, 1)).ok();
+    let reader = fs::File::open(one.path().join("d/removed/below/f")).unwrap();
+    ctl.ok("rm -r /d/removed");
+    for name in OPEN.into_iter().chain(["removed"]) {
+        until(name, TOO_LONG, || (in_use(&ctl, &format!("/d/{name}")) > 0).then_some(()));
+    }
+    // Only a purge that names the file fails.
+    let refused = ctl.run(["purge", "/d/reads_what_it_has_unlinked", "--yes"]).code(1);
+    assert!(refused.stderr.contains("a program has it open"), "{}", refused.stderr);
+    let purged = ctl.run(["purge", "/d", "--yes"]).code(0).text();
+    assert!(purged.contains("kept by a running program"), "{purged}");
+    assert_eq!(in_use(&ctl, "/d/removed"), 1);
+    drop(reader);
     finish(users);
-    assert!(purged.stderr.contains("a program has it open"), "{}", purged.stderr);
     ctl.ok("rm -r /d");
-    until("nothing is in use", TOO_LONG, || (ctl.run(["purge", "/", "--yes"]).code == Some(0)).then_some(()));
+    until("nothing is in use", TOO_LONG, || {
+        let purged = ctl.run(["purge", "/", "--yes"]);
+        (purged.code == Some(0) && !purged.text().contains("spared")).then_some(())
+    });
     assert_eq!(ctl.ok("ls --dead /").text(), "");
     one.stop();
     other.stop();
