@@ -16,7 +16,7 @@ use eggs_daemon::clock::Stopwatch;
 use eggs_daemon::server::{address_of, caller_of, is_private};
 use eggs_daemon::{Secret, audit};
 use eggs_machine::{Table, TableError};
-use eggs_proto::access::Caller;
+use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
@@ -181,7 +181,10 @@ impl Registry {
             Op::Map(op) if is_limited => Answer::Map(limited::map(&self.map(op).await?)),
             Op::Map(op) => Answer::Map(self.map(op).await?),
             Op::ListPins(op) => {
-                self.fence_purge(Time(op.purges_until)).await?;
+                // The fence is a write to the log. Shards refuse the purges of other callers anyway.
+                if caller.may(Needs::ADMIN, has_secret) || caller.has_grant(Role::Admin) {
+                    self.fence_purge(Time(op.purges_until)).await?;
+                }
                 Answer::ListPins(self.pins(limited).await?)
             }
             Op::CheckPurge(op) => Answer::PurgeCheck(self.check_purge(op, limited).await?),

@@ -289,6 +289,13 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     let ann = limited(&ctl, folder.path(), "ann");
     ctl.ok("grant ann /near/area admin");
     let stranger = runtime.block_on(Plain::connect(up.address()));
+    // A reader cannot purge, so it raises no fence.
+    let fence = || runtime.block_on(upkeep.pins()).unwrap().purge_fence;
+    let before = fence();
+    let list = pb::registry_request::Op::ListPins(pb::ListPins { purges_until: u64::MAX });
+    let listed = runtime.block_on(stranger.in_role(&up, Role::Reader).registry(list)).unwrap();
+    assert!(matches!(listed, pb::registry_reply::Result::ListPins(_)), "{listed:?}");
+    assert_eq!(fence(), before);
     let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Admin.into() }];
     let plain = stranger.with_pass(&Pass { grants, ..stranger.pass(&up, Role::Stranger) }.sign(&key(&up)));
     // A shorter retention is the other way in which an admin of a directory removes history.
