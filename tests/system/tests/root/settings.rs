@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::settings::Setting;
@@ -310,6 +311,19 @@ impl Cell<'_> {
     }
 }
 
+/// A mount takes a file for open if the kernel needs more than two seconds to report its close. Only that refusal is tried again.
+fn rename_after_close(from: &Path, to: &Path) {
+    until("the close is reported", TOO_LONG, || {
+        let began = Instant::now();
+        let Err(error) = fs::rename(from, to) else { return Some(()) };
+        assert!(
+            error.kind() == ErrorKind::ResourceBusy && began.elapsed() >= Duration::from_secs(2),
+            "{error}"
+        );
+        None
+    });
+}
+
 /// After `EXDEV`, mv(1) copies a tree and removes it. So a mount says that only of a tree without settings, and moves the others itself.
 fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
     cluster.admin.ok("mkdir -p /plain/d /limited/d /keyed /area/keyed /blocked /area/full/d");
@@ -344,7 +358,7 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
         fs::write(from.join("before"), "1").unwrap();
         // Neither a file that was just closed nor a reader stops it.
         let reader = fs::File::open(from.join("before")).unwrap();
-        fs::rename(&from, &to).unwrap();
+        rename_after_close(&from, &to);
         drop(reader);
         fs::write(to.join("after"), "2").unwrap();
         assert_eq!(fs::read(to.join("before")).unwrap(), b"1");

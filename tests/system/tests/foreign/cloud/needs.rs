@@ -8,7 +8,9 @@ use eggs_client::FileReader;
 use eggs_client_core::needs::{Destroyer, Duty, Need};
 use eggs_proto::InodeId;
 use eggs_testkit::Software;
-use eggs_tests::{Ctl, TOO_LONG, blocks, bytes, runtime, until, until_hard_links_are_allowed};
+use eggs_tests::{
+    Ctl, TOO_LONG, blocks, bytes, runtime, until, until_hard_links_are_allowed, until_propagated,
+};
 
 use super::{Cloud, MIB, write};
 
@@ -82,6 +84,8 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
     let mut spared = BTreeMap::new();
     cells.iter().filter_map(|cell| cell.spared_for).for_each(|need| *spared.entry(need).or_default() += 1);
 
+    // The search for needs goes by the totals.
+    runtime.block_on(until_propagated(&client));
     lower(&ctl, &spared);
     let has_parity =
         |file: InodeId| runtime.block_on(client.spans(file)).unwrap()[0].blocks.as_ref().unwrap().parity == 2;
