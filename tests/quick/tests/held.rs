@@ -3,14 +3,17 @@
 //! The rows are the operations of shards and of the coordinator. The caller has looked everything up before the
 //! hold begins, so the operation itself meets it.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use eggs_client::{
     AttributeChanges, Client, Death, Directory, Durable, FileWriter, Guard, InodeId, KeptPast, ListOptions,
     PolicyKind, Quota, Replace, Result, Time,
 };
+use eggs_proto::balance::SPREAD;
 use eggs_proto::pb;
 use eggs_tests::{TOO_LONG, Up, bytes, runtime, scratch, until_upgraded};
+
+use crate::together::asked;
 
 macro_rules! reads {
     (
@@ -52,6 +55,11 @@ const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces 
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
     TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove";
+
+/// These rows must succeed, too, but need not recall the hold.
+const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];
+/// How long a client believes what it has learned about the placing of new directories.
+const PLACING_FRESH: Duration = Duration::from_secs(10);
 
 /// Changes a directory until a change is queued, which shows that the client holds it.
 pub(crate) async fn hold(holder: &Client, directory: &Directory) {
@@ -124,13 +132,28 @@ async fn begun(client: &Client, path: &str) -> Result<FileWriter> {
     Ok(writer)
 }
 
+/// Makes `client` ask the coordinator for the next directory in this one. A directory that spreads is never held, so `other` unmarks it.
+async fn believe_it_spreads(client: &Client, other: &Client, directory: &Directory) -> Result<()> {
+    let mark = AttributeChanges { set_xattrs: vec![(SPREAD.into(), "1".into())], ..Default::default() };
+    client.set_attributes_inode(directory.inode(), mark).await?;
+    directory.make("spread").directory().await?;
+    let unmark = AttributeChanges { remove_xattrs: vec![SPREAD.into()], ..Default::default() };
+    other.set_attributes_inode(directory.inode(), unmark).await
+}
+
 /// Returns whether the operation has a row.
 async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Result<bool> {
     let Scene { path, held, sub, far, file, dead, dead_directory, lock } = scene(client, operation).await?;
     let writer = if operation == "LinkEden" { Some(begun(client, &path).await?) } else { None };
     let chmod = AttributeChanges { mode: Some(0o700), ..Default::default() };
     let kept = KeptPast { daily: Some(1), ..Default::default() };
-    hold(holder, &holder.directory(&path).await?).await;
+    let began = Instant::now();
+    if operation == "across Mkdir" {
+        believe_it_spreads(client, holder, &held).await?;
+    }
+    let transactions = asked(up);
+    let of_holder = holder.directory(&path).await?;
+    hold(holder, &of_holder).await;
     match operation {
         "Stat" => _ = client.stat_inode(held.inode()).await?,
         "Walk" => _ = client.stat(format!("{path}/sub/g")).await?,
@@ -161,8 +184,11 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "PutKey" => _ = held.key("new")?.put("value").await?,
         "RemoveKey" => held.key("key")?.remove().await?,
         "TakeHold" => second_holder(up, &path).await?,
-        // The library sends these two to the coordinator only if the shard is crowded.
-        "across Mkdir" => _ = client.make(format!("{path}/new")).directory().await?,
+        "across Mkdir" => {
+            held.make("new").directory().await?;
+            assert!(asked(up) > transactions || began.elapsed() > PLACING_FRESH, "the shard has made it");
+        }
+        // The library first looks for the missing names, so that walk meets the hold, and the coordinator is not asked.
         "across MkdirPath" => _ = client.mkdir_all(format!("{path}/new/below")).await?,
         "across Rmdir" => _ = held.rmdir("foreign").await?,
         "across Move" => _ = far.rename_to("g", &held, "new", Replace::Refuse).await?,
@@ -170,6 +196,11 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "across UndeleteInode" => _ = client.undelete(&dead_directory, held.inode(), "new").await?,
         "across PurgeInode" => client.purge(&dead_directory).await?,
         _ => return Ok(false),
+    }
+    if !NEED_NO_RECALL.contains(&operation) {
+        of_holder.make("after").file("after").await?;
+        let is_held = holder.unsynced().contains(&(held.inode(), "after".into()));
+        assert!(!is_held, "{operation} has not recalled the hold");
     }
     lock.release().await?;
     Ok(true)
