@@ -257,12 +257,18 @@ fn from_file(
     Ok(())
 }
 
-/// Expands `~/` in a path, since no shell reads the file. If the path exists as it is written, it stays: it may have data.
+/// Expands `~/` in a path or a `PATH:CLASS`, since no shell reads the file. If the path exists as it is written, it stays: it may have data.
 fn with_home(arg: &Arg, value: OsString, home: Option<OsString>) -> OsString {
     let is_path = arg.get_value_parser().type_id() == ValueParser::path_buf().type_id();
-    let path = Path::new(&value);
-    match (path.strip_prefix("~"), home) {
-        (Ok(rest), Some(home)) if is_path && !path.exists() => Path::new(&home).join(rest).into(),
+    let has_class = arg.get_value_names().is_some_and(|names| names == ["PATH:CLASS"]);
+    let whole = Path::new(&value);
+    let path = match value.to_str().and_then(|text| text.rsplit_once(':')) {
+        Some((path, _)) if has_class => Path::new(path),
+        _ if is_path => whole,
+        _ => return value,
+    };
+    match (whole.strip_prefix("~"), home) {
+        (Ok(rest), Some(home)) if !path.exists() => Path::new(&home).join(rest).into(),
         _ => value,
     }
 }

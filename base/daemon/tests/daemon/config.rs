@@ -23,7 +23,7 @@ struct Settings {
     #[command(flatten)]
     replica: ReplicaArgs,
     /// A disk
-    #[arg(long)]
+    #[arg(long, value_name = "PATH:CLASS")]
     disk: Vec<String>,
     /// A switch
     #[arg(long)]
@@ -83,9 +83,11 @@ fn a_setting_requires_its_partner_wherever_both_come_from() {
 
 #[test]
 fn paths_in_a_file_may_begin_with_a_tilde() {
-    let file = "data = '/d'\nsecret-file = '/s'\nkey = '~/k'\ncertificate = '~c'";
+    let file =
+        "data = '/d'\nsecret-file = '/s'\nkey = '~/k'\ncertificate = '~c'\ndisk = ['~/d0:HDD', '/d1:HDD']";
     let settings = run(&Case { environment: &[("HOME", "/home/ann")], file, ..EMPTY }).unwrap();
     assert_eq!(settings.certificate.zip(settings.key), Some(("~c".into(), "/home/ann/k".into())));
+    assert_eq!(settings.disk, ["/home/ann/d0:HDD", "/d1:HDD"]);
 }
 
 #[test]
