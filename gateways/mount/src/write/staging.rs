@@ -266,7 +266,7 @@ impl Stage {
             Storage::Memory { start, bytes } => return part(bytes, *start, &range),
         };
         let stage = Arc::clone(self);
-        let read = blocking(move || stage.read_from(&file, range)).await;
+        let read = self.staging.disk.read(move || stage.read_from(&file, range)).await;
         read.inspect_err(|error| self.staging.disk.note_failure(error))
     }
 

@@ -4,38 +4,67 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, spawn_blocking};
 use tokio::time::timeout;
+
+/// Reads at a time. Each has a thread, and keeps it while it hangs.
+const READS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Disk {
     pub directory: PathBuf,
-    /// A write may take half of this, and the disk is left alone for all of it after a failure.
+    /// A write may take half of this, and a read all of it. The disk gets no writes for this time after a failure.
     grace: Duration,
     failed_at: Mutex<Option<Instant>>,
-    /// Writes that were given up. Each has a thread, so no other begins before they have ended.
-    hanging: Mutex<Vec<JoinHandle<io::Result<()>>>>,
+    /// Calls that were given up. Each has a thread, so no write begins before they have ended.
+    hanging: Mutex<Vec<AbortHandle>>,
+    reads: Arc<Semaphore>,
 }
 
 impl Disk {
     pub fn new(directory: PathBuf, grace: Duration) -> Disk {
-        Disk { directory, grace, failed_at: Mutex::default(), hanging: Mutex::default() }
+        let reads = Arc::new(Semaphore::new(READS_MAX));
+        Disk { directory, grace, failed_at: Mutex::default(), hanging: Mutex::default(), reads }
     }
 
     pub fn is_usable(&self) -> bool {
         let mut hanging = self.hanging.lock();
-        hanging.retain(|write| !write.is_finished());
+        hanging.retain(|call| !call.is_finished());
         hanging.is_empty() && self.failed_at.lock().is_none_or(|at| at.elapsed() >= self.grace)
     }
 
     /// After a time-out, the write may still happen.
     pub async fn write(&self, write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-        let mut running = spawn_blocking(write);
-        let Ok(ended) = timeout(self.grace / 2, &mut running).await else {
-            self.hanging.lock().push(running);
+        self.within(self.grace / 2, write).await
+    }
+
+    /// A read that is given up can cost a file its written data. So it may take as long as the program waits.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let began = Instant::now();
+        let turn = timeout(self.grace, Arc::clone(&self.reads).acquire_owned()).await?;
+        let read = move || {
+            let _turn = turn;
+            read()
+        };
+        self.within(self.grace.saturating_sub(began.elapsed()), read).await
+    }
+
+    async fn within<T: Send + 'static>(
+        &self,
+        limit: Duration,
+        call: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let mut running = spawn_blocking(call);
+        let Ok(ended) = timeout(limit, &mut running).await else {
+            self.hanging.lock().push(running.abort_handle());
             return Err(io::ErrorKind::TimedOut.into());
         };
         ended.map_err(io::Error::other)?
@@ -78,4 +107,24 @@ pub(crate) fn is_of_disk(error: &io::Error) -> bool {
     let numbers = [EBADMSG, EDQUOT, EIO, ENODEV, ENOSPC, ENOTCONN, ENXIO, EROFS, ESTALE, EUCLEAN];
     error.kind() == io::ErrorKind::TimedOut
         || error.raw_os_error().is_some_and(|number| numbers.contains(&number))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hanging_read_is_given_up_and_keeps_writes_away_until_it_ends() {
+        let disk = Disk::new(PathBuf::new(), Duration::from_millis(10));
+        let (release, released) = std::sync::mpsc::channel();
+        let read = disk.read(move || released.recv().map_err(io::Error::other)).await;
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert!(!disk.is_usable());
+        assert_eq!(disk.reads.available_permits(), READS_MAX - 1);
+        release.send(()).unwrap();
+        while !disk.is_usable() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(disk.reads.available_permits(), READS_MAX);
+    }
 }
