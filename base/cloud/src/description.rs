@@ -109,6 +109,7 @@ pub(crate) fn set_aside(response: &mut HttpResponse) {
             described.metadata.insert(name.to_owned(), decode(&value).unwrap_or(value));
         } else if header == EXPIRES
             || name.starts_with("x-amz-checksum-")
+            || name.starts_with("x-amz-server-side-encryption")
             || HEADERS.iter().any(|(known, _)| *known == name)
         {
             described.headers.insert(name.to_owned(), take());

@@ -1,6 +1,7 @@
 //! Copies between the cluster and buckets, with every file under its own path.
 //!
-//! Both ends of a directory are listed in the order of their names and merged (`merge`), so memory grows only with the keys to remove.
+//! Both ends of a directory are listed in the order of their names and merged (`merge`). So memory grows only with the keys to remove, and
+//! with the subdirectories and the deferred names of the directories that are being copied.
 //! `fetch` copies into the cluster, `send` out of it, and `compare` decides whether a file and an object are the same.
 
 mod attributes;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use eggs_client::View;
-use eggs_cloud::Bucket;
+use eggs_cloud::{Bucket, ErrorKind};
 use eggs_proto::tiers::overlap;
 use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
@@ -35,8 +36,11 @@ use crate::{
 /// Bytes of all files that are being copied, in units of the least that a file counts for. So at most 64 are copied at a time.
 const MEMORY_UNIT: u64 = 8 << 20;
 const MEMORY_UNITS: u64 = 64;
-/// Objects on which the server may keep failing, with no copy between them, before an import takes that for an outage.
+/// Objects in a row that the server may fail to read. One more counts as an outage.
 const SERVER_FAILURES_MAX: u32 = 8;
+/// Keys in a row that may be denied. One more shows that the credentials lack a right. The files of a directory that are worked on
+/// together can be denied in a row, however far apart their names are.
+const DENIALS_MAX: u32 = 32;
 
 impl Trees {
     /// Makes the directory `destination` like the objects of a bucket, as [`Trees::sync`] does.
@@ -126,6 +130,9 @@ impl Trees {
             let since = since.filter(|_| export.left_out.is_some());
             let tally = Arc::new(Tally::after(since.and(export.left_out.clone())));
             let sent = send::run(&job, source, since.map(view), Some(export.id), Arc::clone(&tally)).await;
+            // After an error of the bucket, the janitor repeats the same snapshot. A later one may lack the denied keys.
+            let is_denied = job.denials.load(Relaxed) > DENIALS_MAX;
+            let sent = sent.map_err(|error| if is_denied { Error::refused("", error) } else { error });
             let sent = job.finish(sent)?;
             export.complete_at = at.0;
             export.left_out = Some(tally.counted());
@@ -145,8 +152,9 @@ struct Job {
     run: Run,
     bucket: Bucket,
     direction: Direction,
-    /// Since the last copy.
+    /// Both count since the last [`Job::note_success`].
     server_failures: AtomicU32,
+    denials: AtomicU32,
     options: SyncOptions,
     progress: Progress,
     memory: Semaphore,
@@ -164,6 +172,7 @@ impl Job {
             bucket: bucket.paced(),
             direction,
             server_failures: AtomicU32::new(0),
+            denials: AtomicU32::new(0),
             options: options.clone(),
             progress,
             memory,
@@ -184,18 +193,31 @@ impl Job {
 
     /// Decides whether an error ends the copy, or only that of this key.
     fn failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
-        if error.kind() == eggs_cloud::ErrorKind::Unusable && !error.may_concern_one_key() {
-            return Error::of_bucket(self.bucket.address(), error);
+        // A server that fails on a write has an outage.
+        if error.kind() == ErrorKind::Away && self.direction == Direction::Send {
+            return Error::of_bucket(self.name(key), error);
         }
-        // A server fails or breaks off on reading a damaged object. If it fails on a write, it has an outage.
-        let is_outage = error.kind() == eggs_cloud::ErrorKind::Away
-            && (self.direction == Direction::Send
-                || self.server_failures.fetch_add(1, Relaxed) >= SERVER_FAILURES_MAX);
-        if is_outage {
-            Error::of_bucket(self.name(key), error)
-        } else {
-            Error::refused(self.name(key), error)
+        self.read_failure(key, error)
+    }
+
+    /// As [`Job::failure`], for a request that reads one object. A server fails or breaks off if that object is damaged.
+    fn read_failure(&self, key: &str, error: &eggs_cloud::Error) -> Error {
+        let exceeds = |count: &AtomicU32, max| count.fetch_add(1, Relaxed) >= max;
+        match error.kind() {
+            ErrorKind::Unusable if !error.may_concern_one_key() || exceeds(&self.denials, DENIALS_MAX) => {
+                Error::of_bucket(self.bucket.address(), error)
+            }
+            ErrorKind::Away if exceeds(&self.server_failures, SERVER_FAILURES_MAX) => {
+                Error::of_bucket(self.name(key), error)
+            }
+            _ => Error::refused(self.name(key), error),
         }
+    }
+
+    /// A key was copied, removed or found unchanged. The last counts so that keys that always fail do not end every later run.
+    fn note_success(&self) {
+        self.server_failures.store(0, Relaxed);
+        self.denials.store(0, Relaxed);
     }
 
     /// Waits until `bytes` may be held, for a request or a copy.
@@ -230,7 +252,7 @@ impl Job {
     }
 
     fn copied(&self, bytes: u64) {
-        self.server_failures.store(0, Relaxed);
+        self.note_success();
         self.progress.files(1);
         let copied = &mut self.summary.lock().copied;
         (copied.files, copied.bytes) = (copied.files + 1, copied.bytes + bytes);

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, file_time};
-use eggs_cloud::Listed;
+use eggs_cloud::{ErrorKind, Listed};
 use eggs_proto::acl;
 use eggs_proto::properties::{NOTED, RECORD, SOURCE_ETAG};
 use eggs_s3_core::record;
@@ -62,11 +62,20 @@ pub(super) async fn with_same_contents(
     file: &Metadata,
     listed_size: u64,
 ) -> Result<Option<Stated>> {
+    describe_if_same(job, key, file, listed_size).await.map_err(|error| job.read_failure(key, &error))
+}
+
+async fn describe_if_same(
+    job: &Job,
+    key: &str,
+    file: &Metadata,
+    listed_size: u64,
+) -> eggs_cloud::Result<Option<Stated>> {
     if !(file.is_file() || file.is_directory()) || file.size != listed_size {
         return Ok(None);
     }
     let _room = job.room(0).await;
-    let object = job.bucket.describe(key).await.map_err(|error| job.failure(key, &error))?;
+    let object = job.bucket.describe(key).await?;
     let stated =
         object.filter(|object| object.size == file.size).map(|object| Stated::of(object, key, file.kind));
     Ok(stated.filter(|stated| file.is_directory() || has_contents(job, stated, file)))
@@ -97,7 +106,13 @@ pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &List
     {
         return Ok(true);
     }
-    let Some(stated) = with_same_contents(job, key, file, listed.size).await? else { return Ok(false) };
+    let stated = match describe_if_same(job, key, file, listed.size).await {
+        Ok(Some(stated)) => stated,
+        Ok(None) => return Ok(false),
+        // A damaged object is replaced. A denied one is not: a key that may not read would send every file in every run.
+        Err(error) if error.kind() == ErrorKind::Away && error.may_concern_one_key() => return Ok(false),
+        Err(error) => return Err(job.read_failure(key, &error)),
+    };
     let has_access = stated.mode.unwrap_or(usual_mode) == xattrs::mode_without_acl(&xattrs, file.mode)
         && stated.uid.is_none_or(|uid| uid == file.uid)
         && stated.gid.is_none_or(|gid| gid == file.gid);

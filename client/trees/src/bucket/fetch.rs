@@ -270,6 +270,7 @@ impl Fetch {
                 directory.rename_to(&old_name, directory, &name, Replace::Refuse).await.about(&path)?;
             }
             if object::update_in_place(job, &key, &listed, file, &path).await? {
+                job.note_success();
                 return Ok(());
             }
         }
@@ -299,6 +300,7 @@ impl Fetch {
         if !job.is_planned(SyncChange::Remove, &key)? {
             unless_missing(directory.unlink_expected(name, target).await).about(&key)?;
         }
+        job.note_success();
         job.summary.lock().removed += 1;
         Ok(())
     }

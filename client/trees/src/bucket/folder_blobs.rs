@@ -51,5 +51,5 @@ async fn is_folder(job: &Job, directory: &str, objects: &End, (name, object, fil
 
 async fn head(job: &Job, key: &str) -> Result<Option<Object>> {
     let _room = job.room(0).await;
-    job.bucket.head(key).await.map_err(|error| job.failure(key, &error))
+    job.bucket.head(key).await.map_err(|error| job.read_failure(key, &error))
 }

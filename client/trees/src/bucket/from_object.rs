@@ -82,7 +82,7 @@ impl Stated {
         if self.object.has_tags {
             match job.bucket.tags(key).await {
                 Ok(tags) => self.tags = Some(tags),
-                Err(error) if error.kind() == ErrorKind::Away => return Err(job.failure(key, &error)),
+                Err(error) if error.kind() == ErrorKind::Away => return Err(job.read_failure(key, &error)),
                 Err(_) => self.tags = self.tags.filter(|tags| !tags.is_empty()),
             }
         }
@@ -181,9 +181,7 @@ impl Stated {
             let sum = Algorithm::ALL
                 .into_iter()
                 .find_map(|kind| Some(Sum(kind, header(kind.header())?.to_owned())));
-            let is_of_s3 = self.object.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
-            let etag = if is_of_s3 { self.object.etag.clone() } else { String::new() };
-            return Some(Record { of, etag, headers, sum, ..Record::default() });
+            return Some(Record { of, etag: etag_to_keep(&self.object), headers, sum, ..Record::default() });
         }
         headers.retain(|name, value| {
             name != CONTENT_TYPE || value != self.usual_type && !UNKNOWN_TYPES.contains(&&value[..])
@@ -193,6 +191,18 @@ impl Stated {
         record.headers.extend(headers);
         Some(Record { of, ..record })
     }
+}
+
+/// Clients take an ETag without a dash for the MD5 of the contents. Under SSE-KMS and SSE-C it is not, so it gets a dash.
+fn etag_to_keep(object: &Object) -> String {
+    let is_of_s3 = object.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+    if object.etag.is_empty() || !is_of_s3 {
+        return String::new();
+    }
+    let encryption = object.headers.get("x-amz-server-side-encryption");
+    let hides_md5 = encryption.is_some_and(|kind| kind != "AES256")
+        || object.headers.contains_key("x-amz-server-side-encryption-customer-algorithm");
+    if hides_md5 && !object.etag.contains('-') { format!("{}-1", object.etag) } else { object.etag.clone() }
 }
 
 /// Whether this is the metadata that EggsFS writes for a file without extended attributes.

@@ -8,11 +8,15 @@ use super::Job;
 use super::from_object::Stated;
 use crate::{About, Result};
 
+/// `rclone --links` adds this to the name of a link. Such an object stays a file, from which rclone makes the link again.
+const RCLONE_SUFFIX: &str = ".rclonelink";
+
 /// The attributes of the link that an object is. `None`: it is a file.
 pub(super) fn attributes(object: &Object, key: &str) -> Option<NewAttributes> {
     let stated = Stated::of(object.clone(), key, InodeType::Symlink);
     let is_marked = object.metadata.get("is_symlink").is_some_and(|mark| mark == "true");
-    let is_link = (is_marked || stated.mode.is_some()) && !stated.is_ours && object.size > 0;
+    let has_link_mode = stated.mode.is_some() && !key.ends_with(RCLONE_SUFFIX);
+    let is_link = (is_marked || has_link_mode) && !stated.is_ours && object.size > 0;
     is_link.then(|| NewAttributes { mode: 0o777, ..stated.imported(0, None).attributes })
 }
 
@@ -24,7 +28,7 @@ pub(super) async fn are_same(job: &Job, key: &str, link: &Metadata, listed: &Lis
     let _room = job.room(0).await;
     let (object, pieces) = match job.bucket.read(key, 0, listed.size).await {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        read => read.map_err(|error| job.failure(key, &error))?,
+        read => read.map_err(|error| job.read_failure(key, &error))?,
     };
     let target = job.run.client().read_link_inode(link.inode).await.about(key)?;
     Ok(attributes(&object, key).is_some() && object.size == link.size && target == pieces.concat())

@@ -229,6 +229,7 @@ impl Sender {
             None => false,
         };
         if is_same {
+            job.note_success();
             job.summary.lock().same_files += 1;
             return Ok(());
         }
@@ -287,7 +288,8 @@ impl Sender {
             return Ok(());
         };
         if self.earlier.is_none() {
-            let found = self.job.bucket.head(&key).await.map_err(|error| self.job.failure(&key, &error))?;
+            let found =
+                self.job.bucket.head(&key).await.map_err(|error| self.job.read_failure(&key, &error))?;
             if found.is_none_or(|found| found.metadata.get(EXPORT) != Some(id)) {
                 return Ok(());
             }
@@ -301,6 +303,7 @@ impl Sender {
             let _room = self.job.room(0).await;
             self.job.bucket.delete(&key).await.map_err(|error| self.job.failure(&key, &error))?;
         }
+        self.job.note_success();
         self.job.summary.lock().removed += u64::from(!key.ends_with('/'));
         Ok(())
     }

@@ -178,7 +178,10 @@ fn assert_imports_foreign_metadata(cloud: &Cloud, ctl: &Ctl, stat: impl Fn(&str)
             .rclone(&format!("copy theirs :theirs --header-upload=content-type:text/x-own{options}"))
             .code(0),
     );
+    std::os::unix::fs::symlink("f", cloud.path("theirs/l")).unwrap();
+    drop(cloud.rclone("copy --links --metadata --exclude=f theirs :theirs").code(0));
     ctl.ok("sync s3://eggs/theirs eggs:/theirs");
+    assert!(stat("/theirs/l.rclonelink").is_file());
     let file = stat("/theirs/f");
     assert_eq!((file.mode, file.uid), (0o644, stat("/theirs").uid));
     for (name, value) in metadata {

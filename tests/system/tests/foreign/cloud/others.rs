@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use eggs_proto::properties::RECORD;
 use eggs_testkit::{BucketServer, Fault, Software};
-use eggs_tests::{Ctl, MountedDirectory, Readiness, TOO_LONG, run};
+use eggs_tests::{Ctl, MountedDirectory, Readiness, TOO_LONG, run, runtime, until};
 
 use super::{Cloud, write};
 
@@ -54,9 +55,20 @@ fn what_s3fs_and_rclone_have_stored_is_imported_as_it_was() {
     up.stop();
 }
 
+/// What a sync says of objects that fail until its time is over. That time is short, so a run in which the machine has stalled is repeated.
+fn failures_of_sync(ctl: &Ctl, source: &str, destination: &str) -> String {
+    until("a run without a stall", TOO_LONG, || {
+        let said = ctl.run(["sync", "--cloud-timeout=4s", source, destination]).code(1).stderr;
+        (!said.contains("no bytes have moved")).then_some(said)
+    })
+}
+
 #[test]
 fn an_odd_object_fails_alone_and_by_name() {
     const UNPACKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n";
+    const ENCRYPTED: &str = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 3\r\n\
+        etag: \"0123456789abcdef0123456789abcdef\"\r\nlast-modified: Fri, 01 Jan 2021 00:00:00 GMT\r\n\
+        x-amz-server-side-encryption: aws:kms\r\n\r\nkms";
     let cloud = Cloud::start(Software::Garage);
     let (up, ctl) = cloud.up_with(&[], &[]);
     for name in [
@@ -67,6 +79,7 @@ fn an_odd_object_fails_alone_and_by_name() {
         "garbled",
         "gzip",
         "hidden/below",
+        "kms",
         "line\nbreak/Icon\r",
         "z",
     ] {
@@ -78,7 +91,7 @@ fn an_odd_object_fails_alone_and_by_name() {
         .set_rule(|asked| if asked.target.ends_with("/denied") { Fault::Status(403) } else { Fault::None });
     let said = ctl.run(["sync", "eggs:/a", "s3://eggs/p"]).code(1).stderr;
     assert!(said.contains("s3://eggs/p/denied: "), "{said}");
-    assert_eq!(cloud.keys("p").len(), 8);
+    assert_eq!(cloud.keys("p").len(), 9);
     cloud.behave();
     ctl.ok("sync eggs:/a s3://eggs/p");
     assert_nothing_to_do(&ctl, "eggs:/a s3://eggs/p");
@@ -90,24 +103,71 @@ fn an_odd_object_fails_alone_and_by_name() {
         "dropped" => Fault::Dropped,
         "garbled" => Fault::Answer(UNPACKED),
         "gzip" if !asked.accepts_gzip => Fault::Answer(UNPACKED),
+        "kms" => Fault::Answer(ENCRYPTED),
         _ if asked.is_listing() && asked.target.contains("hidden") => Fault::Status(403),
         _ => Fault::None,
     });
-    let said = ctl.run(["sync", "--cloud-timeout=4s", "s3://eggs/p", "eggs:/b"]).code(1).stderr;
+    let said = failures_of_sync(&ctl, "s3://eggs/p", "eggs:/b");
     for name in ["damaged", "denied", "dropped", "garbled", "hidden/"] {
         assert!(said.contains(&format!("s3://eggs/p/{name}: ")), "{name}: {said}");
     }
-    for name in ["both/below", "gzip", "line\nbreak/Icon\r", "z"] {
+    for name in ["both/below", "gzip", "kms", "line\nbreak/Icon\r", "z"] {
         assert_eq!(ctl.run(["cat", &format!("/b/{name}")]).code(0).text(), name);
     }
+    let encrypted = runtime().block_on(async { up.client().await.stat("/b/kms").await.unwrap() });
+    let (_, record) = encrypted.xattrs.iter().find(|(name, _)| name == RECORD).unwrap();
+    let record: serde_json::Value = serde_json::from_slice(record).unwrap();
+    assert_eq!(record["etag"], "0123456789abcdef0123456789abcdef-1", "it must not look like an MD5");
+
+    cloud.proxy.set_rule(|asked| match (&asked.method[..], asked.target.rsplit('/').next().unwrap()) {
+        ("HEAD", "damaged") => Fault::Status(500),
+        ("HEAD", "denied") => Fault::Status(403),
+        ("HEAD", "dropped") => Fault::Dropped,
+        _ => Fault::None,
+    });
+    let sent = cloud.proxy.bytes_up();
+    let said = failures_of_sync(&ctl, "eggs:/a", "s3://eggs/p");
+    let is_named = |name| said.contains(&format!("s3://eggs/p/{name}: "));
+    assert_eq!(["damaged", "denied", "dropped"].map(is_named), [false, true, true], "{said}");
+    assert!(cloud.proxy.bytes_up() > sent, "the damaged object is replaced");
 
     cloud.behave();
     ctl.run(["rm", "-r", "/a/line\nbreak"]).ok();
     ctl.ok("sync --delete eggs:/a s3://eggs/p");
     assert_eq!(
         cloud.keys("p"),
-        ["both/below", "damaged", "denied", "dropped", "garbled", "gzip", "hidden/below", "z"]
+        ["both/below", "damaged", "denied", "dropped", "garbled", "gzip", "hidden/below", "kms", "z"]
     );
+    up.stop();
+}
+
+#[test]
+fn only_many_denials_in_a_row_end_a_sync() {
+    const FILES: usize = 100;
+    let cloud = Cloud::start(Software::Garage);
+    let (up, ctl) = cloud.up_with(&[], &[]);
+    for n in 0..FILES {
+        write(&cloud.path(&format!("tree/{n:02}")), "x");
+    }
+    ctl.ok("sync tree eggs:/a");
+    let denials = |ends: &str| {
+        let said = ctl.run(format!("sync {ends}").split(' ')).code(1).stderr;
+        said.matches("access is denied").count()
+    };
+    for ends in ["eggs:/a s3://eggs/p", "s3://eggs/p eggs:/b"] {
+        cloud.proxy.set_rule(|asked| if asked.is_listing() { Fault::None } else { Fault::Status(403) });
+        let denied = denials(ends);
+        assert!((1..FILES / 2).contains(&denied), "{ends}: {denied}");
+        cloud.behave();
+        ctl.ok(&format!("sync {ends}"));
+    }
+
+    // Every second file is unchanged.
+    let odd = String::from_iter((1..FILES).step_by(2).map(|n| format!(" /b/{n:02}")));
+    ctl.ok(&format!("rm{odd}"));
+    cloud.proxy.set_rule(|asked| if asked.is_listing() { Fault::None } else { Fault::Status(403) });
+    let denied = denials("s3://eggs/p eggs:/b");
+    assert!(denied >= FILES / 2, "{denied}");
     up.stop();
 }
 
