@@ -1,26 +1,46 @@
 //! How a bucket is reached: over a slow line, with a profile, and behind a certificate of its own.
 
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use eggs_testkit::Software;
+use eggs_testkit::{Fault, Software};
 use eggs_tests::{Ctl, TOO_LONG, Up, bytes, reserve_port, run, runtime, scratch, until_upgraded};
 
 use super::export::until_complete;
 use super::{Cloud, assert_no_secret, write};
 
-/// The files together need twice the time for which an attempt may be silent.
+/// Returns the most files of `size` bytes that have been on the line at once. Their names are numbers.
+fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
+    let most = Arc::new(AtomicU64::new(0));
+    let (watched, seen) = (Arc::downgrade(cloud), Arc::clone(&most));
+    let mut begun = 0_u64;
+    cloud.proxy.set_rule(move |asked| {
+        if asked.method == "PUT" && asked.target.ends_with(|c: char| c.is_ascii_digit()) {
+            begun += 1;
+            let ended = watched.upgrade().map_or(begun, |cloud| cloud.proxy.bytes_up() / size);
+            seen.fetch_max(begun.saturating_sub(ended), Relaxed);
+        }
+        Fault::None
+    });
+    most
+}
+
+/// Uploads that all share the line seem silent, and are repeated. With this timeout, ten files begin at once, and each that ends makes
+/// room for at most two more. So at most 21 are on the line, however the machine stalls.
 #[test]
 fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
-    const TIMEOUT: &str = "--cloud-timeout=10s";
+    const TIMEOUT: &str = "--cloud-timeout=30s";
     const FILES: u64 = 32;
     const SIZE: u64 = 200_000;
-    let cloud = Cloud::start(Software::Garage);
+    let cloud = Arc::new(Cloud::start(Software::Garage));
     let (up, ctl) = cloud.up_with(&[TIMEOUT], &[]);
     for n in 0..FILES {
         write(&cloud.path(&format!("tree/{n}")), bytes(SIZE as usize, n));
     }
     ctl.ok("sync tree eggs:/data");
     cloud.proxy.set_rate(5_000_000 / 8);
+    let at_once = watch_uploads(&cloud, SIZE);
 
     ctl.ok(&format!("sync {TIMEOUT} eggs:/data s3://eggs/synced"));
     let synced = cloud.proxy.bytes_up();
@@ -30,6 +50,7 @@ fn sync_and_export_send_their_bytes_once_over_a_slow_line() {
         cloud.assert_has(prefix, "tree");
         assert!(sent <= FILES * SIZE * 6 / 5, "{prefix}: {sent}");
     }
+    assert!((1..=FILES * 3 / 4).contains(&at_once.load(Relaxed)), "{at_once:?} uploads at once");
     up.stop();
 }
 

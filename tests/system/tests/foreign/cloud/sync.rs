@@ -172,10 +172,10 @@ fn wrong_settings_get_one_message_without_the_credentials() {
             (with(2, format!("http://{}", reserve_port())), url.clone(), "refused"),
             (ctl.clone(), url.replace("eggs", "other"), "no such bucket"),
         ] {
+            // Only a refused connection is tried again until the time is over.
+            let timeout = if why == "refused" { "--cloud-timeout=2s" } else { "" };
             for ends in [format!("eggs:/a {url}"), format!("{url} eggs:/a")] {
-                assert_no_secret(
-                    &ctl.refused(&format!("sync --delete --cloud-timeout=2s {ends}"), &[why]).stderr,
-                );
+                assert_no_secret(&ctl.refused(&format!("sync --delete {timeout} {ends}"), &[why]).stderr);
             }
         }
         for mistyped in ["S3://eggs/p", "s3:/eggs/p", "s3:eggs", "s4://eggs", "s3://"] {

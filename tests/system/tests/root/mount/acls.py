@@ -122,6 +122,10 @@ def change_randomly(seed, local, mounted, other):
         change_both(tops, user, name, *change)
         if name not in names and os.path.exists(f"{local}/{name}"):
             names.append(name)
+    # With --durable fsync, other hosts may see old attributes until then.
+    directory = os.open(mounted, os.O_RDONLY)
+    os.fsync(directory)
+    os.close(directory)
     compare(local, other)
 
 

@@ -32,6 +32,7 @@ fn acls_are_as_on_a_local_disk() {
     shell(
         "rsync -aA 1/ rsync; rsync -aA 1/ close/rsync; rsync -aA close/1/ back; cp -a 1 cp; cp -a 1 fsync/cp",
     );
+    shell("sync fsync/cp");
     script("acls.py", &[&at("rsync"), &at("fsync/rsync"), &at("back")]).ok();
     script("acls.py", &[&at("cp"), &at("close/cp")]).ok();
 

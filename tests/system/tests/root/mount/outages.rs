@@ -97,23 +97,24 @@ fn a_dead_cache_disk_is_used_again_after_it_was_frozen_read_only_or_full() {
     let cache = folder.path().join("m.cache");
     let disk = SlowDisk::mount(&cache, 64 << 20);
     let up = Up::start(&folder.path().join("data"));
-    let start = || MountedDirectory::start(up.address(), &folder.path().join("m"), &["--grace", "10s"]);
+    let start = |options: &[&str]| MountedDirectory::start(up.address(), &folder.path().join("m"), options);
     let remount =
         |options: &str| run(Command::new("mount").args(["-o", options]).arg(&cache), b"", TOO_LONG).ok();
 
     remount("remount,ro");
-    let mount = start();
+    let mount = start(&[]);
     assert_stores(&up, &mount, "read-only");
     mount.stop();
     remount("remount,rw");
 
-    let mount = start();
+    let mount = start(&[]);
     disk.fill("filler", 256 << 10);
     assert_stores(&up, &mount, "full");
     mount.stop();
     fs::remove_file(cache.join("filler")).unwrap();
 
-    let mut mount = start();
+    // A write hangs for half of this, and the disk is tried again after all of it.
+    let mut mount = start(&["--grace", "24s"]);
     // People clear their caches.
     fs::remove_dir(cache.join("staging")).unwrap();
     let file = File::create(mount.path().join("late")).unwrap();
