@@ -23,6 +23,8 @@ pub const USER: &str = "user.";
 /// The umask of a writer that has none of its own.
 pub const USUAL_UMASK: u32 = 0o022;
 
+/// Ends the JSON of a [`RECORD`] whose object has no notes beyond those in [`NOTED`]. An empty `NOTED` would take more bytes.
+const END_OF_NEWER_RECORD: &[u8] = br#","v":1}"#;
 /// Objects of 0.3.0 lack [`NOTED`]. These are the names under which clients keep times and checksums of the contents.
 const USUAL_NOTES: [&str; 8] =
     ["mtime", "file-mtime", "md5chksum", "md5", "sha256", "crc32", "s3cmd-attrs", "mc-attrs"];
@@ -201,13 +203,13 @@ fn fingerprint((name, value): &(Bytes, Bytes)) -> String {
 pub fn drop_notes(xattrs: &mut Xattrs) {
     let value_of =
         |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
-    let is_object = value_of(RECORD).is_some();
+    let is_older_object = value_of(RECORD).is_some_and(|record| !record.ends_with(END_OF_NEWER_RECORD));
     let noted = value_of(NOTED).unwrap_or_default();
     let fingerprints = BTreeSet::from_iter(noted.chunks(FINGERPRINT_DIGITS));
     let is_note = |xattr: &(Bytes, Bytes)| match xattr.0.strip_prefix(USER.as_bytes()) {
         _ if Property::of_xattr(&xattr.0) == Property::Note => true,
         Some(name) if noted.is_empty() => {
-            is_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name)
+            is_older_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name)
         }
         Some(_) => fingerprints.contains(fingerprint(xattr).as_bytes()),
         None => false,
@@ -239,6 +241,10 @@ mod tests {
         let mut all = xattrs(&[RECORD, "user.mtime", "user.md5chksum", "user.s3cmd-attrs", "user.own"]);
         drop_notes(&mut all);
         assert_eq!(all, xattrs(&["user.own"]));
+        let mut newer =
+            vec![(RECORD.into(), r#"{"etag":"0","v":1}"#.into()), ("user.md5".into(), "1".into())];
+        drop_notes(&mut newer);
+        assert_eq!(newer, xattrs(&["user.md5"]));
     }
 
     #[test]

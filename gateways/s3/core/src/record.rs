@@ -79,6 +79,27 @@ impl Sum {
     }
 }
 
+/// Says how [`properties::drop_notes`] finds the notes of an object. A record of 0.3.0 has no version, and its object no [`NOTED`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Version(Option<u8>);
+
+impl Version {
+    fn missing() -> Version {
+        Version(None)
+    }
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    fn is_missing(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl Default for Version {
+    fn default() -> Version {
+        Version(Some(1))
+    }
+}
+
 /// What S3 knows of an object, a part or an upload beyond the file itself. It is stored as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -105,6 +126,9 @@ pub struct Record {
     /// Of an upload: its key. Its `sum` has the kind of checksum in place of a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// It must stay the last field, because shards find it without parsing the JSON.
+    #[serde(rename = "v", default = "Version::missing", skip_serializing_if = "Version::is_missing")]
+    pub version: Version,
 }
 
 impl Record {
@@ -144,7 +168,8 @@ impl Record {
             (0, _) => "d41d8cd98f00b204e9800998ecf8427e".to_owned(),
             (_, crc) => format!("{inode:016x}{crc:016x}-1"),
         };
-        Record { of, etag, headers: stored.headers, ..Record::default() }
+        let version = if stored.of == of { stored.version } else { Version::default() };
+        Record { of, etag, headers: stored.headers, version, ..Record::default() }
     }
 
     pub fn to_xattr(&self) -> (Bytes, Bytes) {
@@ -257,7 +282,7 @@ mod tests {
             Record { of: (12, 7), etag: "abc-3".to_owned(), sum, ..Record::with_headers(header).unwrap() };
         record.set_parts(&[5, 5, 2], Vec::new());
         let xattrs = vec![record.to_xattr()];
-        let golden = r#"{"of":[12,7],"etag":"abc-3","headers":{"content-encoding":"gzip"},"sum":["crc32c","AAAA"],"parts":[[5,2],[2,1]]}"#;
+        let golden = r#"{"of":[12,7],"etag":"abc-3","headers":{"content-encoding":"gzip"},"sum":["crc32c","AAAA"],"parts":[[5,2],[2,1]],"v":1}"#;
         assert_eq!(xattrs[0].1, golden);
         assert_eq!(Record::read(&xattrs, 1, (12, 7)).part_ranges(), [0..5, 5..10, 10..12]);
         let etag = "00000000000000010000000000000008-1".to_owned();
@@ -275,6 +300,20 @@ mod tests {
         assert_eq!(metadata(&xattrs).0.len(), 1);
         drop_outdated(&mut xattrs, (12, 8));
         assert_eq!(xattrs, []);
+    }
+
+    #[test]
+    fn only_a_record_of_0_3_0_and_its_copies_take_usual_names_for_notes() {
+        let older = vec![(RECORD.into(), r#"{"of":[1,2],"etag":"a"}"#.into())];
+        for (record, kept) in [
+            (Record::default(), 1),
+            (Record::read(&Xattrs::new(), 1, (1, 2)), 1),
+            (Record::read(&older, 1, (1, 2)), 0),
+        ] {
+            let mut xattrs = vec![record.to_xattr(), ("user.md5".into(), "1".into())];
+            properties::drop_notes(&mut xattrs);
+            assert_eq!(xattrs.len(), kept, "{record:?}");
+        }
     }
 
     #[test]

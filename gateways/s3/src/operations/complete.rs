@@ -184,6 +184,7 @@ fn describe(
         etag: sums::etag_of_parts(&Vec::from_iter(parts.iter().map(|part| part.record.etag.as_str()))),
         headers: upload.object.record.headers.clone(),
         upload: Some(input.upload_id.clone()),
+        version: upload.object.record.version,
         ..Record::default()
     };
     if input.mpu_object_size.is_some_and(|size| size != record.of.0.cast_signed()) {

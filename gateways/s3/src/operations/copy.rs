@@ -104,6 +104,7 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
     let mut xattrs = Vec::from_iter(kept(record::is_metadata));
     if has_new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
+        record.version = record::Version::default();
         xattrs = record::user_xattrs(input.metadata.unwrap_or_default()).s3()?;
     }
     match replaces(call, "x-amz-tagging-directive")? {

@@ -20,6 +20,7 @@ def test_an_object_is_a_file(bucket):
     bucket.put("a/small", b"small", Metadata={"colour": "blue"})
     upload, parts = bucket.start_upload("a/parts", [DATA[: 6 * MIB], DATA[6 * MIB :]])
     bucket.complete_multipart_upload(MultipartUpload=parts, **upload)
+    bucket.put("a/bare", b"bare")
     mounted = Path("mount", bucket.name, "a")
     until(mounted.exists)
     for name, body in ("small", b"small"), ("parts", DATA):
@@ -32,6 +33,13 @@ def test_an_object_is_a_file(bucket):
         file.write(b"S")
     assert bucket.get("a/small") == b"Small"
     assert bucket.head_object(Key="a/small")["ETag"] != before
+
+    # These names are notes only on objects of 0.3.0.
+    for name in "bare", "parts":
+        os.setxattr(mounted / name, "user.sha256", b"mine")
+        with open(mounted / name, "ab") as file:
+            file.write(b"more")
+        assert bucket.head_object(Key=f"a/{name}")["Metadata"] == {"sha256": "mine"}
 
 
 def test_a_file_is_an_object(s3):
