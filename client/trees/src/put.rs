@@ -23,8 +23,7 @@ use crate::local::{ShortPath, own_name, special_file};
 use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
 use crate::run::Run;
-use crate::transfer::destination::{make_or_find, named_file, own_attributes};
-use crate::transfer::inherit::Carried;
+use crate::transfer::destination::{named_file, own_attributes};
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
 use crate::xattrs::{self, Xattrs};
@@ -123,6 +122,8 @@ pub(crate) struct Node {
     /// The directory in which it is made or found. With `is_destination`: the existing one that gets its contents.
     directory: Directory,
     is_destination: bool,
+    /// Knows what `directory` passes on.
+    uploader: Arc<Uploader>,
     /// The directory that was made for it. It is not looked up again, since a tree may be deeper than paths are long.
     made: Option<InodeId>,
 }
@@ -167,17 +168,26 @@ impl PutPlan<'_> {
             None => (destination.clone(), transfer.client().directory(&above).await.about(&above)?, false),
         };
         CopyEnds::new(source, &path, Direction::IntoCluster).check(&transfer.client().at(Time::ZERO)).await?;
-        self.uploader.inherit_from(&directory).await.about(&path)?;
+        let uploader = Arc::new(self.uploader.inheriting_from(&directory).await.about(&path)?);
         let local = source.to_owned();
-        self.trees.push(Node { local, metadata, xattrs, path, directory, is_destination, made: None });
+        self.trees.push(Node {
+            local,
+            metadata,
+            xattrs,
+            path,
+            directory,
+            is_destination,
+            uploader,
+            made: None,
+        });
         Ok(())
     }
 
     /// Copies the files that were named one by one.
     async fn put_files(&mut self) -> Result {
         let (uploader, mut files) = (self.uploader, std::mem::take(&mut self.files));
-        if let Some(directory) = &self.directory {
-            uploader.inherit_from(directory).await.about(self.destination)?;
+        if let Some(directory) = self.directory.as_ref().filter(|_| !files.is_empty()) {
+            let uploader = uploader.inheriting_from(directory).await.about(self.destination)?;
             return uploader.put_files(directory, self.destination, files).await.map(drop);
         }
         // Without a directory there is only one source.
@@ -187,7 +197,7 @@ impl PutPlan<'_> {
         let name = to.name().ok_or_else(|| Error::refused(&to, "is a directory"))?;
         let (above, file) = (to.parent(), LocalFile { name: Bytes::copy_from_slice(name), ..file });
         let parent = client.directory(&above).await.about(&to)?;
-        uploader.inherit_from(&parent).await.about(&to)?;
+        let uploader = uploader.inheriting_from(&parent).await.about(&to)?;
         match file.metadata.is_file() {
             true => uploader.put_large(&parent, &above, file).await,
             false => uploader.put_other(&parent, &above, file).await,
@@ -250,10 +260,13 @@ impl Visitor for Uploader {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let Carried { attributes, more } = self.carried(&node.metadata, &node.xattrs);
-        let directory = match node.path.name().filter(|_| !node.is_destination) {
-            Some(name) => make_or_find(&node.directory, name, attributes, more).await.about(&node.path)?,
-            None => node.directory.clone(),
+        let (directory, uploader) = match node.path.name().filter(|_| !node.is_destination) {
+            Some(name) => {
+                let put = node.uploader.put_directory(&node.directory, name, &node.metadata, &node.xattrs);
+                let (directory, uploader) = put.await.about(&node.path)?;
+                (directory, Arc::new(uploader))
+            }
+            None => (node.directory.clone(), node.uploader.clone()),
         };
         node.made = Some(directory.inode());
         let short = ShortPath::to(&node.local).about(node.local.display())?;
@@ -276,9 +289,10 @@ impl Visitor for Uploader {
                 xattrs: found.xattrs,
                 directory: directory.clone(),
                 is_destination: false,
+                uploader: uploader.clone(),
                 made: None,
             }));
-            entered.broken |= self.put_files(&directory, &node.path, files).await?;
+            entered.broken |= uploader.put_files(&directory, &node.path, files).await?;
             if rest.is_none() {
                 return Ok(());
             }

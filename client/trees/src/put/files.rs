@@ -3,20 +3,19 @@
 use std::fs::{File, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 use eggs_client::{
     CreateOptions, Directory, MoreAttributes, NewAttributes, Replace, SMALL_FILE_BYTES_MAX, SmallFile,
     file_time,
 };
-use eggs_proto::InodeType;
 use eggs_proto::properties::{Permissions, Xattrs};
+use eggs_proto::{InodeType, acl};
 use futures_util::FutureExt as _;
 
 use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
-use crate::transfer::destination::give_more;
+use crate::transfer::destination::{find_instead, give_more};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::inherit::Carried;
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
@@ -34,27 +33,52 @@ const BATCH_ROOM: u64 = 4 * BATCH_BYTES;
 pub(crate) struct Uploader {
     pub(crate) transfer: Transfer,
     pub(crate) replace: Replace,
-    /// The directory from which all copies inherit. Unset: they are exact.
-    above: OnceLock<Permissions>,
+    /// What the copies inherit from their directory. `None`: they are exact.
+    above: Option<Permissions>,
 }
 
 impl Uploader {
     pub(crate) fn new(transfer: Transfer, replace: Replace) -> Uploader {
-        Uploader { transfer, replace, above: OnceLock::new() }
+        Uploader { transfer, replace, above: None }
     }
 
-    /// Lets the copies inherit from the existing directory in which they begin.
-    pub(crate) async fn inherit_from(&self, directory: &Directory) -> eggs_client::Result<()> {
-        if self.above.get().is_none() {
-            let found = self.transfer.client().stat_inode(directory.inode()).await?;
-            self.above.get_or_init(|| found.permissions());
+    fn below(&self, directory: Permissions) -> Uploader {
+        Uploader { transfer: self.transfer.clone(), replace: self.replace, above: Some(directory) }
+    }
+
+    /// The uploader for the copies in an existing directory.
+    pub(crate) async fn inheriting_from(&self, directory: &Directory) -> eggs_client::Result<Uploader> {
+        let found = self.transfer.client().stat_inode(directory.inode()).await?;
+        Ok(self.below(found.permissions()))
+    }
+
+    /// Makes or finds the copy of a directory, and returns it with the uploader for its entries.
+    pub(crate) async fn put_directory(
+        &self,
+        parent: &Directory,
+        name: &[u8],
+        local: &Metadata,
+        xattrs: &Xattrs,
+    ) -> eggs_client::Result<(Directory, Uploader)> {
+        let Carried { attributes, more } = self.carried(local, xattrs);
+        let NewAttributes { mode, uid, gid, .. } = attributes;
+        let mut passed_on = Permissions { mode, uid, gid, xattrs: more.xattrs.clone() };
+        // The original's own setgid bit and default ACL have had their effect. Applied again, they would open files that were closed since.
+        passed_on.xattrs.retain(|xattr| xattr.0 == acl::DEFAULT && !xattrs.contains(xattr));
+        passed_on.mode &= self.above.as_ref().map_or(0, |above| above.mode & acl::SETGID);
+        match parent.mkdir_with(name, Some(attributes), more).await {
+            Ok(made) => Ok((made, self.below(passed_on))),
+            Err(error) => {
+                let found = find_instead(parent, name, error).await?;
+                let uploader = self.inheriting_from(&found).await?;
+                Ok((found, uploader))
+            }
         }
-        Ok(())
     }
 
-    pub(crate) fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> Carried {
+    fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> Carried {
         let exact = Carried { attributes: attributes_of(local), more: xattrs::more(xattrs) };
-        match self.above.get() {
+        match &self.above {
             Some(above) if local.is_dir() => exact.below(above, InodeType::Directory),
             Some(above) if local.is_symlink() => exact.below(above, InodeType::Symlink),
             Some(above) => exact.below(above, InodeType::File),

@@ -57,7 +57,11 @@ pub(crate) async fn make_or_update(
 }
 
 /// The directory that could not be made because of `error`.
-async fn find_instead(parent: &Directory, name: &[u8], error: ClientError) -> eggs_client::Result<Directory> {
+pub(crate) async fn find_instead(
+    parent: &Directory,
+    name: &[u8],
+    error: ClientError,
+) -> eggs_client::Result<Directory> {
     // It may be an area, which its users cannot make.
     if error.is_outside_grants() {
         return parent.directory(name).await.or(Err(error));
