@@ -11,6 +11,7 @@ use std::path::Path;
 
 use eggs_client::{Metadata, file_time};
 use eggs_proto::{Device, InodeType, SpecialFile, Time};
+use eggs_s3_core::record::{self, RECORD, Record};
 
 use crate::local::special_file;
 use crate::transfer::hard_links::FileId;
@@ -96,6 +97,13 @@ impl State {
         }
     }
 
+    /// The ETag that S3 has stored for a file.
+    fn etag(&self) -> Option<String> {
+        let json = record::find(&self.xattrs, RECORD).filter(|_| self.kind == Kind::File)?;
+        let stored: Record = serde_json::from_slice(json).ok()?;
+        Some(stored.etag).filter(|etag| !etag.is_empty())
+    }
+
     /// Its modification time, rounded down and up to a multiple of `step`.
     fn rounded(&self, step: i64) -> [Time; 2] {
         let time = self.mtime.0.cast_signed();
@@ -150,6 +158,8 @@ pub(crate) enum Difference {
 enum Stamp {
     Time(Time),
     Crc(u32),
+    Etag(String),
+    AnyEtag,
     /// Only the size has to be the same.
     Any,
 }
@@ -189,6 +199,9 @@ impl Fingerprints {
         self.has_crcs |= state.crc.is_some();
         let any = self.compares_contents.then_some(Stamp::Any);
         for stamp in [Some(Stamp::Time(state.mtime)), state.crc.map(Stamp::Crc), any].into_iter().flatten() {
+            self.contents.insert(self.contents_of(name, state, &stamp));
+        }
+        for stamp in state.etag().into_iter().flat_map(|etag| [Stamp::Etag(etag), Stamp::AnyEtag]) {
             self.contents.insert(self.contents_of(name, state, &stamp));
         }
         self.attributes.insert(self.attributes_of(name, state));
@@ -249,7 +262,19 @@ impl Fingerprints {
         self.has(name, source, &Stamp::Crc(crc))
     }
 
-    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the cluster checksums, too.
+    /// Whether ETags tell two files apart. A CRC-32 cannot, if the files end with their own.
+    fn has_other_etag(&self, name: &[u8], source: &State) -> bool {
+        let has_any = self.has(name, source, &Stamp::AnyEtag);
+        // A local disk may not store ETags. A local file without one is compared by its time, or not at all if it is the source.
+        match source.etag() {
+            Some(etag) if has_any => !self.has(name, source, &Stamp::Etag(etag)),
+            Some(_) => self.has_crcs || !TIME_STEPS.into_iter().any(|step| self.has_time(name, source, step)),
+            None => has_any && source.crc.is_some(),
+        }
+    }
+
+    /// `same` is the result of comparing the contents; without it, sizes and times decide, and within the cluster checksums, too. ETags
+    /// count in both cases.
     pub(crate) fn difference(&self, name: &[u8], source: &State, same: Option<bool>) -> Difference {
         let names = if source.is_directory() { &self.directories } else { &self.others };
         if !names.contains(&self.hasher.hash_one(name)) {
@@ -262,6 +287,7 @@ impl Fingerprints {
             (is_unknown || self.has_time(name, source, self.time_step))
                 && crc.is_none_or(|crc| self.has_crc(name, source, crc))
         });
+        let same = same && !self.has_other_etag(name, source);
         let attributes = self.attributes.contains(&self.attributes_of(name, source))
             && self.xattrs_of(name, source).all(|xattr| self.attributes.contains(&xattr));
         match (same, attributes) {
@@ -370,6 +396,33 @@ mod tests {
             assert!(
                 there.may_be_same(b"a", &at(time + 1)) && !there.may_be_same(b"a", &at(time + 2 * SECOND))
             );
+        }
+    }
+
+    #[test]
+    fn etags_tell_files_with_one_crc_apart() {
+        let local = |etag: &str, mtime| {
+            let record = Record { etag: etag.to_owned(), ..Record::default() };
+            State { xattrs: Vec::from_iter((!etag.is_empty()).then(|| record.to_xattr())), ..file(3, mtime) }
+        };
+        let stored = |etag| State { crc: Some(1), ..local(etag, 1) };
+        for (source, destination, differs) in [
+            (stored("a"), stored("a"), false),
+            (stored("a"), stored("b"), true),
+            (stored("a"), stored(""), true),
+            (stored(""), stored("a"), true),
+            (stored("a"), local("b", 1), true),
+            (stored("a"), local("", 1), false),
+            (stored("a"), local("", 2), true),
+            (local("a", 1), stored(""), true),
+            (local("", 1), stored("a"), false),
+        ] {
+            let mut there = Fingerprints::new(true, true);
+            there.add(b"a", &destination);
+            for same in [None, Some(true)] {
+                let is_copied = there.difference(b"a", &source, same) == Difference::Contents;
+                assert_eq!(is_copied, differs, "{source:?} to {destination:?}");
+            }
         }
     }
 

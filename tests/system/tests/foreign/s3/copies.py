@@ -107,6 +107,12 @@ def sync_onto_other_attributes(tree):
     return sync(tree)
 
 
+def sync_by_checksum_onto_other_files(tree):
+    tree.overwrite(sync(tree))
+    eggsctl(f"sync --checksum eggs:{tree.path} eggs:{tree.copy}")
+    return tree.copy
+
+
 def sync_through_a_disk(tree):
     local = local_name()
     eggsctl(f"sync eggs:{tree.path} {local}")
@@ -207,7 +213,7 @@ def export_and_import(tree):
 
 
 WAYS = [cp_p, cp_p_onto_other_files, cp_p_at, cp_at, sync, sync_onto_other_attributes, sync_through_a_disk, get_and_put]
-WAYS += [cp_a_in_a_mount, rsync_in_a_mount, mv_across_areas, s3_copy]
+WAYS += [sync_by_checksum_onto_other_files, cp_a_in_a_mount, rsync_in_a_mount, mv_across_areas, s3_copy]
 WAYS += [rollback_of_contents, rollback_of_attributes, rollback_of_a_removal, undelete, restore_in_the_dashboard]
 THROUGH_BUCKETS = [sync_through_a_bucket, export_and_import]
 # These leave the inode as it is. A copy need not have the label of SELinux, which a host's policy gives by path.
