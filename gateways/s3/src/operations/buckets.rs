@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use eggs_client::{Directory, ListOptions, Refusal, Time};
-use eggs_proto::settings::Setting;
+use eggs_client::{Directory, InodeId, ListOptions, Refusal, Time, UserRole};
+use eggs_proto::access::Role;
+use eggs_proto::settings::{Setting, check_may_end};
 use eggs_s3_core::key::{self, UPLOADS};
 use eggs_s3_core::list::Shown;
 use s3s::dto::*;
@@ -129,21 +130,47 @@ fn not_empty() -> S3Error {
     )
 }
 
-/// Refuses to leave a setting without its directory. The servers decide who may end a quota or a retention.
+/// Refuses to leave a setting without its directory.
 async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Result<()> {
     let mut settings = call.caller.client.settings_of(directory.inode()).await.s3()?;
+    let has_policies = settings.contains(&Setting::Quota) || settings.contains(&Setting::Policies);
     settings.retain(|setting| match setting {
         Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Mount => true,
         Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Keys => false,
     });
     if settings.is_empty() {
-        return Ok(());
+        return if has_policies { check_may_end_policies(call, directory).await } else { Ok(()) };
     }
     let names = Vec::from_iter(settings.iter().map(|setting| setting.name())).join(", ");
     Err(s3_error!(
         BucketNotEmpty,
         "the bucket or a directory in it has settings ({names}): remove it with eggsctl"
     ))
+}
+
+/// The servers check this, too, but only when the directories below are already removed.
+async fn check_may_end_policies(call: &Call, directory: &Directory) -> S3Result<()> {
+    let own = call.caller.client.stat_inode(directory.inode()).await.s3()?.policies.unwrap_or_default();
+    // A bucket that has grants is never removed, so only those above it count.
+    let above = root_and_above(call).await?;
+    let role_in = |directories: &[u64]| {
+        let mut of_admin = call.caller.key.grants.iter().filter(|grant| grant.role == UserRole::Admin);
+        let is_admin = of_admin
+            .any(|grant| grant.directory == InodeId::ROOT || directories.contains(&grant.directory.0));
+        if is_admin { Role::Admin } else { Role::Writer }
+    };
+    check_may_end(&own, &above, role_in).map_err(|reason| s3_error!(AccessDenied, "{reason}"))
+}
+
+/// The root of the key and the directories above it, without `/`.
+async fn root_and_above(call: &Call) -> S3Result<Vec<u64>> {
+    let mut found = Vec::new();
+    let mut directory = call.caller.root.inode();
+    while directory != InodeId::ROOT && !directory.is_null() && !found.contains(&directory.0) {
+        found.push(directory.0);
+        directory = call.caller.client.stat_inode(directory).await.s3()?.parent.unwrap_or(InodeId::ROOT);
+    }
+    Ok(found)
 }
 
 async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
@@ -153,7 +180,8 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
     }
 }
 
-/// Removes the directories that are no objects, and the uploads. A bucket that has anything else is left as it is.
+/// Removes the directories that are no objects, and the uploads. A bucket that has anything else, or that the caller may not
+/// remove, is left as it is.
 async fn clear(call: &Call, top: Directory) -> S3Result<()> {
     for (parent, name) in leftovers(call, top).await? {
         if name == UPLOADS

@@ -1,12 +1,16 @@
 """What the gateway does because keys are paths: directories that come and go, objects beside them, and uploads in them."""
 
+import contextlib
 import json
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from conftest import MIB, Bucket, connect, eggsctl, refused, until
 
 CLIENTS = 8
+# SETTINGS_TIMEOUT of the gateway.
+PRUNE_SECONDS = 5
 
 
 def together(bucket, work):
@@ -15,13 +19,26 @@ def together(bucket, work):
         list(pool.map(work, clients, range(CLIENTS)))
 
 
+@contextlib.contextmanager
+def pruning(bucket, *keys):
+    """Surrounds a delete. One that took long enough for the gateway to give up gets another try for each directory of its keys."""
+    began = time.monotonic()
+    yield
+    if time.monotonic() - began >= PRUNE_SECONDS:
+        directories = {key[: end + 1] for key in keys for end, letter in enumerate(key) if letter == "/"}
+        for directory in sorted(directories, reverse=True):
+            with pruning(bucket, directory):
+                bucket.delete_object(Key=directory)
+
+
 def test_a_directory_goes_with_its_last_object_while_others_write_into_it(bucket):
     def work(client, number):
         for size in [10, 10_000] * 10:
             key, body = f"a/b/{number}", os.urandom(size)
             client.put(key, body)
             assert client.get(key) == body
-            client.delete_object(Key=key)
+            with pruning(client, key):
+                client.delete_object(Key=key)
 
     together(bucket, work)
     assert eggsctl(f"ls /{bucket.name}") == b""
@@ -48,7 +65,9 @@ def names_in(bucket):
 
 def delete_all(bucket):
     """One recursive delete."""
-    assert "Errors" not in bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in bucket.keys()]})
+    keys = bucket.keys()
+    with pruning(bucket, *keys):
+        assert "Errors" not in bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in keys]})
 
 
 def test_a_file_gets_its_name_back_when_the_directory_goes(bucket):
@@ -56,7 +75,8 @@ def test_a_file_gets_its_name_back_when_the_directory_goes(bucket):
     etag = bucket.head_object(Key="a")["ETag"]
     for key in "a/b/c", "a/":
         bucket.put(key)
-        bucket.delete_object(Key=key)
+        with pruning(bucket, key):
+            bucket.delete_object(Key=key)
         assert (names_in(bucket), bucket.get("a", IfMatch=etag)) == (["a"], b"old")
     bucket.put("a/b")
     eggsctl(f"rm -r /{bucket.name}/a")
@@ -74,7 +94,8 @@ def test_an_object_is_always_there_while_it_changes_its_name(bucket):
                 assert client.get("a") == b"%d" % turn
             elif number < 3:
                 client.put(f"a/{number}")
-                client.delete_object(Key=f"a/{number}")
+                with pruning(client, "a/"):
+                    client.delete_object(Key=f"a/{number}")
             else:
                 assert client.get("a") and "a" in client.keys(MaxKeys=1)
 
@@ -91,7 +112,8 @@ def test_a_tree_of_another_door_is_gone_after_one_delete(bucket):
     with refused("BadDigest"):
         bucket.put("a/empty/too/wrong", b"x", ContentMD5="A" * 22 + "==")
     assert bucket.keys() == ["a/b/c/f", "a/empty/too/", "a/f", "d/f"]
-    bucket.delete_object(Key="d/f", IfMatch=bucket.head_object(Key="d/f")["ETag"])
+    with pruning(bucket, "d/f"):
+        bucket.delete_object(Key="d/f", IfMatch=bucket.head_object(Key="d/f")["ETag"])
     delete_all(bucket)
     assert names_in(bucket) == []
 
@@ -176,6 +198,22 @@ def test_a_snapshot_or_a_layout_does_not_keep_a_bucket(bucket):
     eggsctl(f"snapshot create last /{bucket.name}")
     eggsctl(f"policy set /{bucket.name} stripe=4M")
     bucket.delete_bucket()
+
+
+def test_a_refused_delete_of_a_bucket_changes_nothing(s3):
+    key = json.loads(eggsctl("s3 key add --json chief --role admin"))
+    for name, setting in ("with-quota", "quota set {} --bytes 1G"), ("with-retention", "policy set {} keep=365d"):
+        bucket = Bucket(s3, name)
+        bucket.create_bucket()
+        bucket.put("private/f")
+        eggsctl(f"chmod 700 /{name}/private")
+        bucket.delete_object(Key="private/f")
+        upload, _ = bucket.start_upload("open", [b"part"])
+        eggsctl(setting.format(f"/{name}"))
+        with refused("AccessDenied"):
+            bucket.delete_bucket()
+        assert "private" in names_in(bucket) and len(bucket.list_parts(**upload)["Parts"]) == 1
+        connect(key["access_key_id"], key["secret_access_key"]).delete_bucket(Bucket=name)
 
 
 def test_more_parts_than_a_file_has_lenders(bucket):
