@@ -6,6 +6,8 @@ use eggs_proto::properties::Permissions;
 
 /// Setgid, sticky and writable for all. No usual umask gives these.
 const UNUSUAL: u32 = 0o3002;
+const GROUP_ENTERS: u32 = 0o010;
+const OTHERS_ENTER: u32 = 0o001;
 const GROUP_WRITES: u32 = 0o020;
 const GROUP_READS: u32 = 0o050;
 const OTHERS_READ: u32 = 0o005;
@@ -14,11 +16,20 @@ const OTHERS_READ: u32 = 0o005;
 pub fn would_be_lost(own: &Permissions, parent: &Permissions, again: &Permissions) -> bool {
     let come_back = (own.mode, own.uid, own.gid) == (again.mode, again.uid, again.gid)
         && [ACCESS, DEFAULT].into_iter().all(|name| acl(own, name) == acl(again, name));
-    !come_back && adds_to(own, parent)
+    // Only the top of a user's tree has an owner of its own, so the rest of that tree goes.
+    let has_own_owner = own.uid != parent.uid && own.uid != again.uid;
+    let would_open = again.mode & !own.mode & reachable_below(parent) != 0;
+    !come_back && (has_own_owner || would_open || adds_to(own, parent))
 }
 
-/// Whether a directory is closed or shared in a way that its parent is not. Another owner alone does not count, because most trees
-/// that mounts have made have one.
+/// The bits for reading of those who may pass through a directory.
+fn reachable_below(parent: &Permissions) -> u32 {
+    let of_group = if parent.mode & GROUP_ENTERS == 0 { 0 } else { GROUP_READS };
+    let of_others = if parent.mode & OTHERS_ENTER == 0 { 0 } else { OTHERS_READ };
+    of_group | of_others
+}
+
+/// Whether a directory is closed or shared in a way that its parent is not.
 fn adds_to(own: &Permissions, parent: &Permissions) -> bool {
     let is_closed = parent.mode & !own.mode & (GROUP_READS | OTHERS_READ) != 0;
     let is_unusual = own.mode & !parent.mode & UNUSUAL != 0;
@@ -54,7 +65,15 @@ mod tests {
             Permissions { mode, uid: 7, gid, xattrs }
         };
         let usual = || of(0o755, 0, none);
+        let by = |uid| Permissions { uid, ..usual() };
+        let again = by(9);
         for (own, parent, adds) in [
+            (by(1002), usual(), true),
+            (by(1002), by(1002), false),
+            (of(0o711, 7, none), of(0o711, 7, none), true),
+            (of(0o710, 7, none), of(0o710, 7, none), true),
+            (of(0o750, 7, none), of(0o750, 7, none), false),
+            (Permissions { gid: 9, ..by(9) }, usual(), false),
             (of(0o755, 7, none), usual(), false),
             (of(0o775, 7, none), usual(), false),
             (of(0o775, 50, none), usual(), true),
@@ -69,7 +88,7 @@ mod tests {
             (of(0o755, 0, both), of(0o755, 0, both), false),
             (usual(), of(0o755, 0, both), true),
         ] {
-            assert_eq!(would_be_lost(&own, &parent, &Permissions::default()), adds, "{own:?} in {parent:?}");
+            assert_eq!(would_be_lost(&own, &parent, &again), adds, "{own:?} in {parent:?}");
             assert!(!would_be_lost(&own, &parent, &own));
         }
     }
