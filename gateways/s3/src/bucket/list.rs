@@ -9,6 +9,7 @@ use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use s3s::{S3Error, S3ErrorCode, S3Result};
+use tokio::time::Instant;
 
 use super::modified::dated;
 use super::{Bucket, shown};
@@ -35,6 +36,7 @@ impl Bucket {
             Ok((names, _)) => self.directory(&names).await?,
             Err(_) => self.reach(&[], false).await.map(|_| None)?,
         };
+        let deadline = Instant::now() + super::prefixes::TIMEOUT;
         let descends = query.delimiter != "/";
         let has_prefixes = !query.delimiter.is_empty();
         let first = top.as_ref().map(|top| top.inode.0);
@@ -49,7 +51,7 @@ impl Bucket {
                 Err(error) if Some(read.directory) != first && self.has_left(&error) => {
                     Ok(Page { entries: Vec::new(), has_more: false })
                 }
-                Ok(page) if has_prefixes => Ok(self.without_empty_prefixes(page).await),
+                Ok(page) if has_prefixes => Ok(self.without_empty_prefixes(page, deadline).await),
                 page => page,
             });
             let pages = try_join_all(pages).await?;
@@ -57,7 +59,7 @@ impl Bucket {
         }
     }
 
-    async fn without_empty_prefixes(&self, mut page: Page<Metadata>) -> Page<Metadata> {
+    async fn without_empty_prefixes(&self, mut page: Page<Metadata>, deadline: Instant) -> Page<Metadata> {
         let directories = page.entries.iter().filter_map(|(name, node)| match node {
             Node::Directory(inode, Shown::Never | Shown::WhileEmpty(_)) => {
                 key::of_name(name, false).map(|_| InodeId(*inode))
@@ -65,7 +67,7 @@ impl Bucket {
             _ => None,
         });
         let directories = directories.collect();
-        let empty = self.without_keys(directories).await;
+        let empty = self.without_keys(directories, deadline).await;
         for (_, node) in &mut page.entries {
             if matches!(node, Node::Directory(inode, _) if empty.contains(&InodeId(*inode))) {
                 *node = Node::Other;

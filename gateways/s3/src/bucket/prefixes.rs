@@ -10,13 +10,13 @@ use eggs_s3_core::key;
 use eggs_s3_core::list::Shown;
 use futures_util::{StreamExt as _, stream};
 use s3s::S3Result;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Bucket, shown};
 use crate::error::InS3 as _;
 
-/// A list must not fail for a shard that has none of its names. After this time, the directory in question is listed.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// A list must not fail for a shard that has none of its names. This long after its start, it shows the directories that are in doubt.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 const SEARCHES_IN_FLIGHT: usize = 32;
 /// A directory is listed if this many entries below it do not decide.
 const ENTRIES_MAX: usize = 4096;
@@ -24,19 +24,24 @@ const PAGE_ENTRIES: u32 = 64;
 
 impl Bucket {
     /// Those of these directories that surely have neither a key nor a setting in their trees. Snapshots have no totals, and show all.
-    pub(super) async fn without_keys(&self, directories: Vec<InodeId>) -> BTreeSet<InodeId> {
-        if directories.is_empty() || !self.at.is_unset() {
+    pub(super) async fn without_keys(
+        &self,
+        directories: Vec<InodeId>,
+        deadline: Instant,
+    ) -> BTreeSet<InodeId> {
+        if directories.is_empty() || !self.at.is_unset() || Instant::now() >= deadline {
             return BTreeSet::new();
         }
-        let Ok(Ok(doubtful)) = timeout(TIMEOUT, self.caller.client.counted_without_files(directories)).await
+        let Ok(Ok(doubtful)) =
+            timeout_at(deadline, self.caller.client.counted_without_files(directories)).await
         else {
             return BTreeSet::new();
         };
         let searches = Vec::from_iter(doubtful.into_iter().map(|directory| async move {
-            let searched = timeout(TIMEOUT, self.is_prefix(directory)).await;
-            matches!(searched, Ok(Ok(false))).then_some(directory)
+            matches!(self.is_prefix(directory).await, Ok(false)).then_some(directory)
         }));
-        let found: Vec<_> = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT).collect().await;
+        let searched = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT);
+        let found: Vec<_> = searched.take_until(sleep_until(deadline)).collect().await;
         found.into_iter().flatten().collect()
     }
 
