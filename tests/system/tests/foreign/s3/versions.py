@@ -2,10 +2,11 @@
 
 import itertools
 import os
+import subprocess
 
 import doors
-from conftest import refused
-from doors import DASHBOARD, eggsctl, mounted, new_contents, object_at, request, run, s3
+from conftest import MIB, refused, until
+from doors import DASHBOARD, eggsctl, local_name, mounted, new_contents, object_at, request, run, s3
 from properties import OF_FILE, OF_NAME, ROWS, Table, decorate, new_directory, new_file, next_second, only, validators
 
 WRITERS = [doors.mount_write, doors.eggsctl_put, doors.s3_put, doors.rest_put, doors.dashboard_put]
@@ -81,6 +82,69 @@ def test_a_new_name_takes_after_its_directory(bucket):
                 table.compare(f"{cell}, the file", f"{directory}/file.txt", expected, [doors.read_by_mount])
                 table.compare(f"{cell}, the directory", f"{directory}/", new_directory() | of_directory, [doors.read_by_mount])
     table.assert_right()
+
+
+def test_each_file_of_a_tree_takes_after_its_own_directory(bucket):
+    top = f"/{bucket.name}"
+    for name in "team", "private":
+        mounted(f"{top}/{name}").mkdir()
+    os.chown(mounted(f"{top}/team"), 0, 2000)
+    mounted(f"{top}/team").chmod(0o2775)
+    run("setfacl", "-d", "-m", "u:1004:rwx,g::rx", mounted(top))
+    inherited = "u:1004:7,g::5"
+    # The group and the ACL of a file in each directory.
+    expected = {"": (0, inherited), "new": (0, inherited), "team": (2000, None), "team/new": (2000, None), "private": (0, None), "own": (0, None)}
+    source = local_name()
+    for name in expected:
+        (source / name).mkdir()
+        (source / name / "f").touch()
+    run("setfacl", "-d", "-m", "u:1005:rwx", source / "own")
+    eggsctl(f"put -r {source} {top}")
+    seen = {name: doors.read_by_eggsctl(os.path.join(top, name, "f")) for name in expected}
+    assert {name: (file["group"], file["acl"]) for name, file in seen.items()} == expected
+
+
+def rclone(words):
+    options = f"--s3-endpoint={os.environ['AWS_ENDPOINT_URL']} --s3-provider=Other --s3-env-auth --s3-upload-cutoff=5M --retries=1"
+    subprocess.run(["rclone", *words.split(), *options.split()], check=True)
+
+
+def test_backups_by_rclone_follow_changes_in_a_mount(bucket):
+    source = local_name()
+    source.mkdir()
+    for name, contents in ("conf", b"limit=100"), ("parts", new_contents(6 * MIB)):
+        (source / name).write_bytes(contents)
+        os.utime(source / name, ns=(doors.LONG_AGO_NS, doors.LONG_AGO_NS))
+    rclone(f"copy {source} :s3:{bucket.name}")
+    assert bucket.head_object(Key="parts")["Metadata"].keys() >= {"md5chksum", "mtime"}
+    backups = {"": local_name(), "--checksum": local_name()}
+    top = mounted(f"/{bucket.name}")
+
+    def back_up():
+        for option, backup in backups.items():
+            rclone(f"sync {option} :s3:{bucket.name} {backup}")
+            for name in "conf", "parts":
+                assert doors.md5((backup / name).read_bytes()) == doors.md5((top / name).read_bytes()), (option, name)
+
+    back_up()
+    (top / "conf").write_bytes(b"limit=999")
+    with open(top / "parts", "ab") as file:
+        file.write(b"more")
+    back_up()
+
+
+def test_rclone_removes_a_tree_of_a_mount_in_one_run(bucket):
+    top = mounted(f"/{bucket.name}")
+    for path in "in/a/b/f", "in/a/f", "tree/a/b/c/f", "tree/a/f":
+        (top / path).parent.mkdir(parents=True, exist_ok=True)
+        (top / path).write_bytes(b"x")
+    run("chown", "-R", "1002", top / "in")
+    rclone(f"move :s3:{bucket.name}/in {local_name()}")
+    until(lambda: bucket.keys(Delimiter="/") == ["tree/"])
+    assert (top / "in").stat().st_uid == 1002
+    rclone(f"purge :s3:{bucket.name}")
+    with refused("404"):
+        bucket.head_bucket()
 
 
 def assert_conditions_see_the_change(path, old):
