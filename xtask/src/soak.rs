@@ -22,11 +22,12 @@ const SEEDS: [(&str, &str); 8] = [
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.
-const SIZES: [(&str, (&str, &str)); 5] = [
+const SIZES: [(&str, (&str, &str)); 6] = [
     ("planted_bugs_are_caught", ("EGGS_TEST_STRIDE", "1")),
     ("explore::every_pair", ("EGGS_EXPLORE", "crashes")),
     ("hosts::deep::", ("EGGS_TEST_DEPTH", "1250")),
     ("root::heavy_crash::", ("EGGS_TEST_ROUNDS", "3")),
+    ("s3::beside_minio::", ("EGGS_TEST_REQUESTS", "2000")),
     ("s3tests_pytest", ("EGGS_TEST_STRIDE", "1")),
 ];
 

@@ -129,6 +129,9 @@ class Run:
         if theirs.get("ContentRange") == "bytes 0--1/0":
             del theirs["ContentRange"]
             theirs["Status"] = 200
+        if operation.startswith("list_objects") and theirs.get("IsTruncated") and ours.get("IsTruncated") is False:
+            # `list` checks that MinIO's next page is empty.
+            theirs = {path: value for path, value in theirs.items() if not path.startswith("Next")} | {"IsTruncated": False}
         paths = ours.keys() | theirs.keys() if ours["Status"] == theirs["Status"] else {"Status", "Error"}
         for path in sorted(paths):
             name = path.split(".")[-1]
@@ -226,8 +229,7 @@ class Run:
         after = after if after.startswith(options.get("Prefix", "")) else ""
         operation, start = self.one_of(("list_objects", "Marker"), ("list_objects_v2", "StartAfter"))
         options[start] = after
-        ours, _ = self.send(operation, **options)
-        if ours.get("IsTruncated"):
+        if any(fields.get("IsTruncated") for fields in self.send(operation, **options)):
             # MinIO may end with an empty page, so all our pages are compared with one large page of MinIO.
             ours = self.whole_list(self.clients[0], operation, options)
             theirs = self.whole_list(self.clients[1], operation, options | {"MaxKeys": 1000})

@@ -7,6 +7,9 @@ use eggs_tests::{scratch, seed, sized};
 
 use super::{Cluster, beside, passes};
 
+/// New seeds find quirks of MinIO as well as faults of ours, so only longer runs take one.
+const SEEDS: [u64; 2] = [1, 2];
+
 /// Sets the variables that `minio_variables` of `conftest.py` reads.
 pub fn add_minio(python: &mut Command, minio: &BucketServer) {
     for (name, value) in minio.variables(minio.address()) {
@@ -19,9 +22,15 @@ fn random_requests_get_the_same_answers() {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
     let cluster = Cluster::start();
-    let requests = sized("EGGS_TEST_REQUESTS", 400);
-    let mut python = cluster.python();
-    add_minio(&mut python, &minio);
-    passes(python.arg(beside("beside_minio.py")).args([seed().to_string(), requests.to_string()]));
+    let requests = sized("EGGS_TEST_REQUESTS", 200);
+    let is_chosen =
+        ["EGGS_TEST_SEED", "EGGS_TEST_REQUESTS"].iter().any(|name| std::env::var_os(name).is_some());
+    let seeds = if is_chosen { vec![seed()] } else { SEEDS.to_vec() };
+    for seed in seeds {
+        println!("EGGS_TEST_SEED={seed} EGGS_TEST_REQUESTS={requests} sends these requests again");
+        let mut python = cluster.python();
+        add_minio(&mut python, &minio);
+        passes(python.arg(beside("beside_minio.py")).args([seed.to_string(), requests.to_string()]));
+    }
     cluster.ctl.assert_clean();
 }
