@@ -2,10 +2,9 @@
 //!
 //! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the tables.
 
-use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::properties::Property;
 use eggs_testkit::{BucketServer, Software};
-use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, runtime, scratch, until_level};
+use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, scratch};
 
 use super::beside_minio::add_minio;
 use super::{Cluster, SUITE_TOO_LONG, beside, passes};
@@ -49,7 +48,6 @@ fn run_table(file: &str) {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
     let cluster = Cluster::start_with(&["--export-interval=1s"], &minio.variables(minio.address()));
-    runtime().block_on(async { until_level(&cluster.up.client().await, LEVEL_NEEDS).await });
     let mount = mount(&cluster);
 
     let mut serve = cluster.ctl.command(["cache", "serve", "--listen=127.0.0.1:0"]);

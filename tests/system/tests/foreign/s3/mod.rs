@@ -20,7 +20,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use eggs_tests::{
-    Ctl, Process, TOO_LONG, Up, binary, checkout, program, reserve_port, run, scratch, write_private,
+    Ctl, Process, TOO_LONG, Up, binary, checkout, program, reserve_port, run, runtime, scratch,
+    until_upgraded, write_private,
 };
 
 /// A whole suite of tests does not take this long on any machine.
@@ -69,6 +70,7 @@ impl Cluster {
         let mut command = Up::command(&data, &["--closed", &s3]);
         command.args(options).env("EGGS_TEST_GRACE_SECONDS", "10").envs(variables.iter().cloned());
         let up = Up::ready(Process::spawn("up", &mut command), &data);
+        runtime().block_on(async { until_upgraded(&up.client().await).await });
         let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());
         let key = Key::add(&ctl, "tester --role writer");
         Cluster { up, ctl, address, key, folder }

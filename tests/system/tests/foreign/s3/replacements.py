@@ -8,7 +8,7 @@ import time
 from urllib.parse import urlsplit
 
 import requests
-from conftest import MIB, Bucket, connect, eggsctl, refused
+from conftest import MIB, Bucket, connect, eggsctl, refused, until
 
 
 def permissions(path):
@@ -116,9 +116,11 @@ def test_all_that_eggsctl_makes_joins_a_setgid_directory(bucket):
         mkdir -p team tree/d; echo > tree/d/f; ln -s f tree/d/link; chgrp 2000 team; chmod 2775 team
         $E cp -r $T/tree $T/team/cp; $E put -r tree $T/team/put; $E mkdir -p -m 700 $T/team/a/b
         $E touch $T/team/touched; $E ln -s f $T/team/link; $E lock $T/team/lock -- true
-        test $(find team -gid 2000 ! -type d -o -gid 2000 -perm -2000 | wc -l) = 14
     """
     shell(script, f"/{bucket.name}")
+    # The mount shows the changes of others after its cache has expired.
+    find = f"find mount/{bucket.name}/team -gid 2000 ! -type d -o -gid 2000 -perm -2000".split()
+    until(lambda: len(subprocess.check_output(find).splitlines()) == 14)
     assert permissions(f"/{bucket.name}/team/a/b")[0] == 0o2700
 
 
