@@ -357,10 +357,12 @@ async fn report_finished(context: &Context, mut export: pb::Export) -> Result<()
     let names = export.left_out.as_ref().and_then(|left_out| left_out.names.as_ref());
     export.problem = match names.map_or(0, |names| names.count) {
         0 => String::new(),
-        1 => "1 path is left out: it is too long for a key, or has a character that the bucket cannot store"
+        1 => "1 path is left out: it is too long for a key, has a character that the bucket cannot store, or its object \
+              would hide a directory"
             .to_owned(),
         count => format!(
-            "{count} paths are left out: they are too long for keys, or have characters that the bucket cannot store"
+            "{count} paths are left out: they are too long for keys, have characters that the bucket cannot store, or \
+             their objects would hide directories"
         ),
     };
     export.set_outcome(ExportOutcome::Finished);
