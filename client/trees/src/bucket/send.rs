@@ -237,6 +237,9 @@ impl Sender {
         if !job.is_planned(if known.is_some() { SyncChange::Update } else { SyncChange::Add }, &key)? {
             self.upload(target, &key, &node.path.join(&name)).await?;
         }
+        if file.links() > 1 && self.export.is_none() {
+            job.lacks(&node.path.join(&name), NotKept { hard_links: 1, ..NotKept::default() });
+        }
         job.copied(file.size);
         Ok(())
     }
