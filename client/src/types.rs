@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_proto::xattr_alias::HIDDEN;
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile, Time, pb, xattr_alias};
 use eggs_wire::Trust;
 
@@ -168,8 +169,13 @@ impl Metadata {
         let inode = wire.linked.map_or(inode, |linked| InodeId(linked.version));
         let mut xattrs: Vec<_> = wire.xattrs.into_iter().map(|xattr| (xattr.name, xattr.value)).collect();
         // A program may have copied it from another file.
-        xattrs.retain(|(name, _)| name != HOLES);
-        xattr_alias::settle(&mut xattrs, (!directory).then_some(Time(wire.mtime)));
+        xattrs.retain(|(name, _)| name != HOLES && !name.starts_with(HIDDEN));
+        let hidden = xattr_alias::settle(&mut xattrs, (!directory).then_some(Time(wire.mtime)));
+        // tar sets the notes of a file while it is empty, so the mount that writes it next needs them.
+        if !hidden.is_empty() && !directory && wire.size == 0 {
+            xattrs.extend(hidden.into_iter().map(|(name, value)| ([HIDDEN, &name].concat().into(), value)));
+            xattrs.sort();
+        }
         let links = wire.linked.map(|linked| (LINKS, u64::from(linked.names)));
         let holes = (wire.hole_bytes > 0).then_some((HOLES, wire.hole_bytes));
         for (added, number) in links.into_iter().chain(holes) {
@@ -225,7 +231,8 @@ impl Metadata {
 
     /// The extended attributes that are stored.
     pub fn stored_xattrs(&self) -> Vec<(Bytes, Bytes)> {
-        self.xattrs.iter().filter(|(name, _)| name != LINKS && name != HOLES).cloned().collect()
+        let is_added = |name: &Bytes| name == LINKS || name == HOLES || name.starts_with(HIDDEN);
+        self.xattrs.iter().filter(|(name, _)| !is_added(name)).cloned().collect()
     }
 
     pub fn is_directory(&self) -> bool {

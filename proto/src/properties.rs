@@ -201,6 +201,11 @@ fn fingerprint((name, value): &(Bytes, Bytes)) -> String {
 
 /// Removes what S3 and its clients have noted about contents that the file no longer has.
 pub fn drop_notes(xattrs: &mut Xattrs) {
+    take_notes(xattrs);
+}
+
+/// As [`drop_notes`], and returns them.
+pub fn take_notes(xattrs: &mut Xattrs) -> Xattrs {
     let value_of =
         |wanted: &str| xattrs.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let is_older_object = value_of(RECORD).is_some_and(|record| !record.ends_with(END_OF_NEWER_RECORD));
@@ -208,13 +213,11 @@ pub fn drop_notes(xattrs: &mut Xattrs) {
     let fingerprints = BTreeSet::from_iter(noted.chunks(FINGERPRINT_DIGITS));
     let is_note = |xattr: &(Bytes, Bytes)| match xattr.0.strip_prefix(USER.as_bytes()) {
         _ if Property::of_xattr(&xattr.0) == Property::Note => true,
-        Some(name) if noted.is_empty() => {
-            is_older_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name)
-        }
-        Some(_) => fingerprints.contains(fingerprint(xattr).as_bytes()),
+        Some(name) if is_older_object && USUAL_NOTES.iter().any(|usual| usual.as_bytes() == name) => true,
+        Some(_) => !noted.is_empty() && fingerprints.contains(fingerprint(xattr).as_bytes()),
         None => false,
     };
-    xattrs.retain(|xattr| !is_note(xattr));
+    xattrs.extract_if(.., |xattr| is_note(xattr)).collect()
 }
 
 #[cfg(test)]

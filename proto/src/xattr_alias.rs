@@ -4,17 +4,22 @@
 //! attributes have aliases among those of users. Nothing removes an alias when its file changes, and editors pass it on. So the
 //! record's alias begins with a stamp, the file's modification time, and holds only for a file with that time.
 //!
-//! A mount stores the stamp, since programs such as rsync set the time last. Clients [`settle`] what they read, and shards [`confirm`] it
-//! in `apply`, so a change of these needs a new level.
+//! A mount stores the stamp, since programs such as rsync and tar set the time last. Until then, the notes *wait*. No reader sees notes
+//! without a record that holds.
+//!
+//! Clients [`settle`] what they read. Shards call [`confirm`], [`drop_waiting`] and [`outdate`] in `apply`, so a change of these needs
+//! a new level.
 
 use bytes::Bytes;
 
 use crate::Time;
-use crate::properties::{NOTED, RECORD, TAGS, Xattrs, drop_notes};
+use crate::properties::{NOTED, RECORD, TAGS, Xattrs, drop_notes, take_notes};
 
 /// Each stored name with its alias.
 const ALIASES: [(&str, &str); 3] =
     [(RECORD, "user.eggsfs.s3"), (NOTED, "user.eggsfs.s3.noted"), (TAGS, "user.eggsfs.s3.tags")];
+/// Begins the names under which a client passes the hidden notes of an empty file to a mount. No such name is stored.
+pub const HIDDEN: &[u8] = b"eggs.hidden.";
 const SECOND: i64 = 1_000_000_000;
 
 /// The alias of a stored name, if it has one.
@@ -51,16 +56,73 @@ pub fn confirm(record: &mut Bytes, mtime: Option<Time>) -> bool {
     fits
 }
 
-/// Leaves no stamp: it is confirmed, or all notes about the contents are removed.
-pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) {
-    if xattrs.iter_mut().any(|(name, value)| *name == RECORD && !confirm(value, mtime)) {
+/// Leaves no stamp, and no notes without a record that holds. Returns the notes that it has removed.
+pub fn settle(xattrs: &mut Xattrs, mtime: Option<Time>) -> Xattrs {
+    let holds = match xattrs.iter_mut().find(|(name, _)| name == RECORD) {
+        Some((_, record)) => confirm(record, mtime),
+        None => xattrs.iter().all(|(name, _)| name != NOTED),
+    };
+    if holds { Xattrs::new() } else { take_notes(xattrs) }
+}
+
+/// Whether the record has a stamp that the file's time does not fit.
+fn are_waiting(xattrs: &Xattrs, mtime: Time) -> bool {
+    xattrs.iter().any(|(name, record)| name == RECORD && !confirm(&mut record.clone(), Some(mtime)))
+}
+
+/// Removes notes that wait, because others take their place.
+pub fn drop_waiting(xattrs: &mut Xattrs, mtime: Time) {
+    if are_waiting(xattrs, mtime) {
         drop_notes(xattrs);
     }
+}
+
+/// Removes the notes of a file that had the time `mtime`, and gets other contents.
+///
+/// Notes that wait stay, since tar sets them before it writes. [`NOTED`] stays, too: `rsync -X --inplace` sets all short attributes
+/// again after it has written, and only that list shows which of them are notes.
+pub fn outdate(xattrs: &mut Xattrs, mtime: Time) {
+    if are_waiting(xattrs, mtime) {
+        return;
+    }
+    let notes = take_notes(xattrs);
+    xattrs.extend(notes.into_iter().filter(|(name, _)| name == NOTED));
+    xattrs.sort();
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::noted;
+
+    fn object(record: &'static str) -> Xattrs {
+        let metadata = ("user.iv".into(), "1".into());
+        let list = noted(std::slice::from_ref(&metadata)).unwrap();
+        vec![(RECORD.into(), record.into()), list, metadata]
+    }
+
+    #[test]
+    fn notes_that_are_set_again_after_a_write_stay_hidden() {
+        // rsync sets the list only if it is short.
+        for first in [1, 2] {
+            let mut xattrs = object("{}");
+            outdate(&mut xattrs, Time(7));
+            xattrs.extend_from_slice(&object("{}")[first..]);
+            xattrs.push(("user.own".into(), "1".into()));
+            settle(&mut xattrs, Some(Time(8)));
+            assert_eq!(xattrs, [(Bytes::from("user.own"), Bytes::from("1"))]);
+        }
+    }
+
+    #[test]
+    fn only_notes_that_wait_outlast_a_write() {
+        for (written_at, kept) in [(8, object("{}")), (7, Xattrs::new())] {
+            let mut xattrs = object("7 {}");
+            outdate(&mut xattrs, Time(written_at));
+            settle(&mut xattrs, Some(Time(7)));
+            assert_eq!(xattrs, kept, "{written_at}");
+        }
+    }
 
     #[test]
     fn notes_hold_only_with_their_time() {

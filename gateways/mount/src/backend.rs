@@ -25,6 +25,7 @@ use eggs_mount_core::request::{
 use eggs_mount_core::{
     Answer, Attributes, Call, Errno, HandleId, InodeInfo, NodeId, Question, Request, RequestId, View,
 };
+use eggs_proto::xattr_alias::HIDDEN;
 use eggs_proto::{Device, InodeId, SpecialFile, Time};
 use tokio::sync::watch;
 
@@ -81,7 +82,12 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
         device: metadata.device,
         links: metadata.anchor().map(|anchor| Links { anchor, names: metadata.links() }),
     };
-    InodeInfo { attributes, xattrs: metadata.stored_xattrs() }
+    // A writer needs the notes that wait for its contents. The names core hides them from programs.
+    let hidden = metadata.xattrs.iter().filter(|(name, _)| name.starts_with(HIDDEN));
+    let mut xattrs = metadata.stored_xattrs();
+    xattrs.extend(hidden.map(|(name, value)| (name.slice(HIDDEN.len()..), value.clone())));
+    xattrs.sort();
+    InodeInfo { attributes, xattrs }
 }
 
 /// Whether an error says that a path cannot be followed to a directory.

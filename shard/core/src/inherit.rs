@@ -60,10 +60,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     }
 }
 
-fn pairs(xattrs: &[pb::ExtendedAttribute]) -> Xattrs {
+pub(crate) fn pairs(xattrs: &[pb::ExtendedAttribute]) -> Xattrs {
     xattrs.iter().map(|xattr| (xattr.name.clone(), xattr.value.clone())).collect()
 }
 
-fn stored(xattrs: Xattrs) -> Vec<pb::ExtendedAttribute> {
+pub(crate) fn stored(xattrs: Xattrs) -> Vec<pb::ExtendedAttribute> {
     xattrs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }).collect()
 }

@@ -22,7 +22,8 @@ use eggs_mount_core::file::publish::{Publication, Version};
 use eggs_mount_core::file::{Event, Newest};
 use eggs_mount_core::request::NameInDir;
 use eggs_proto::names::ANCHORED;
-use eggs_proto::properties::drop_notes;
+use eggs_proto::properties::{drop_notes, take_notes};
+use eggs_proto::xattr_alias::outdate;
 use eggs_proto::{InodeId, Time};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
@@ -335,6 +336,12 @@ impl Upload {
         let Metadata { mode, uid, gid, identity, .. } = replaced;
         let mut xattrs = replaced.stored_xattrs();
         drop_notes(&mut xattrs);
+        // What a write leaves of the notes comes from the writer, since the client hides it.
+        let mut notes = take_notes(&mut self.given.more.xattrs.clone());
+        outdate(&mut notes, Time(self.given.new.mtime.unwrap_or_default()));
+        notes.retain(|(name, _)| xattrs.iter().all(|(other, _)| other != name));
+        xattrs.extend(notes);
+        xattrs.sort();
         (identity == self.given.more.identity).then(|| VersionAttributes {
             new: NewAttributes { mode, uid, gid, ..self.given.new },
             more: MoreAttributes { xattrs, ..self.given.more.clone() },

@@ -2,10 +2,11 @@
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::limits::LEVEL_NEEDS;
-use eggs_proto::properties::RECORD;
+use eggs_proto::properties::{NOTED, RECORD};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
 use crate::context::{Answer, Context, done, permissions};
+use crate::inherit::{pairs, stored};
 use crate::{schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::SetAttributes) -> Answer {
@@ -60,15 +61,18 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
 /// Stores what readers have seen of a [stamped record](xattr_alias), before the time or the record changes. Otherwise `touch` would
 /// end notes that hold, and a new record would bring back those that do not.
 fn settle_record(row: &mut pb::FileRow, op: &pb::SetAttributes) {
-    let mtime = Some(Time(row.mtime));
-    let Some(record) = row.xattrs.iter_mut().find(|xattr| xattr.name == RECORD) else { return };
-    if !xattr_alias::confirm(&mut record.value, mtime)
-        && op.set_xattrs.iter().any(|xattr| xattr.name == RECORD)
-    {
-        let mut pairs = Vec::from_iter(row.xattrs.drain(..).map(|xattr| (xattr.name, xattr.value)));
-        xattr_alias::settle(&mut pairs, mtime);
-        row.xattrs.extend(pairs.into_iter().map(|(name, value)| pb::ExtendedAttribute { name, value }));
+    let mtime = Time(row.mtime);
+    let mut all = pairs(&row.xattrs);
+    if op.set_xattrs.iter().any(|xattr| xattr.name == RECORD) {
+        xattr_alias::drop_waiting(&mut all, mtime);
     }
+    if let Some((_, record)) = all.iter_mut().find(|(name, _)| name == RECORD) {
+        xattr_alias::confirm(record, Some(mtime));
+    } else if op.mtime.is_some() && all.iter().any(|(name, _)| name == NOTED) {
+        // `cp -a` may set a record after its notes, but it sets no time in between.
+        xattr_alias::outdate(&mut all, mtime);
+    }
+    row.xattrs = stored(all);
 }
 
 /// What the rows of directories and files have in common.

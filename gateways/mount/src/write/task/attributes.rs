@@ -5,7 +5,8 @@ use eggs_client::{AttributeChanges, ClientError};
 use eggs_mount_core::Errno;
 use eggs_mount_core::attributes::Xattrs;
 use eggs_proto::limits::XATTR_BYTES_MAX;
-use eggs_proto::properties::Property;
+use eggs_proto::properties::{Property, RECORD};
+use eggs_proto::xattr_alias::drop_waiting;
 
 use super::{Task, now, reply};
 use crate::backend::errors::errno;
@@ -86,8 +87,13 @@ impl Task {
         let AttributeChanges { set_xattrs, remove_xattrs, .. } = changes;
         let is_changed =
             |name: &Bytes| remove_xattrs.contains(name) || set_xattrs.iter().any(|(set, _)| set == name);
-        let kept = self.xattrs.iter().filter(|(name, _)| !is_changed(name));
-        let mut xattrs: Xattrs = kept.chain(set_xattrs).cloned().collect();
+        let mut xattrs = self.xattrs.clone();
+        // The shard does the same: a new record must not bring back the notes of another.
+        if set_xattrs.iter().any(|(name, _)| name == RECORD) {
+            drop_waiting(&mut xattrs, self.attributes.mtime);
+        }
+        xattrs.retain(|(name, _)| !is_changed(name));
+        xattrs.extend_from_slice(set_xattrs);
         xattrs.sort();
         xattrs
     }

@@ -13,7 +13,8 @@ use eggs_mount_core::file::publish::{Streams, Target};
 use eggs_mount_core::file::{Destination, Event, FileCore, WriteKind};
 use eggs_mount_core::{Errno, HandleId};
 use eggs_proto::limits::LENDERS_MAX;
-use eggs_proto::properties::{CAPABILITIES, drop_notes};
+use eggs_proto::properties::CAPABILITIES;
+use eggs_proto::xattr_alias::{drop_waiting, outdate};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
@@ -154,7 +155,7 @@ impl Task {
             // The kernel does so itself, but for those that another host has given the file a moment ago.
             self.xattrs.retain(|(name, _)| name != CAPABILITIES);
         }
-        drop_notes(&mut self.xattrs);
+        outdate(&mut self.xattrs, self.attributes.mtime);
         self.touch();
         self.count_data(&to.range);
         self.step(Event::Wrote { handle, to, shape: Shape::of(data) }).await;
@@ -191,7 +192,7 @@ impl Task {
     async fn begin_stream(&mut self, start: u64, room: Option<OwnedSemaphorePermit>) -> Result<(), Errno> {
         let before = self.ask(|core| core.gap(0, start)).await?;
         // A stream gets its attributes when it begins.
-        drop_notes(&mut self.xattrs);
+        outdate(&mut self.xattrs, self.attributes.mtime);
         let written = self.upload().write(&before, room).await;
         self.stream = Some(written.map_err(|failure| failure.errno())?);
         Ok(())
@@ -234,7 +235,7 @@ impl Task {
         };
         versions.entry(stage).or_insert(version);
         self.xattrs.retain(|(name, _)| name != CAPABILITIES);
-        drop_notes(&mut self.xattrs);
+        outdate(&mut self.xattrs, self.attributes.mtime);
         self.touch();
         self.count_data(&range);
         self.step(Event::Borrowed { handle, range, stage, at }).await;
@@ -249,8 +250,11 @@ impl Task {
     pub(super) async fn resize(&mut self, handle: HandleId, size: u64) -> Result<(), Errno> {
         self.ask(|core| core.prepare_resize(size)).await?;
         self.admit(size).await?;
+        if size == 0 {
+            drop_waiting(&mut self.xattrs, self.attributes.mtime);
+        }
         if size != self.core.size() {
-            drop_notes(&mut self.xattrs);
+            outdate(&mut self.xattrs, self.attributes.mtime);
         }
         self.touch();
         self.step(Event::Resized { handle: Some(handle), size }).await;
@@ -267,7 +271,7 @@ impl Task {
         let range = range.start.min(end)..end;
         self.ask(|core| core.prepare_hole(&range)).await?;
         self.admit(range.end).await?;
-        drop_notes(&mut self.xattrs);
+        outdate(&mut self.xattrs, self.attributes.mtime);
         self.touch();
         self.step(Event::Zeroed { handle, range }).await;
         Ok(())

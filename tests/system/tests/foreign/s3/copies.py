@@ -5,11 +5,12 @@ A way takes the tree, and returns the path of the result.
 
 import json
 import os
+import subprocess
 import time
 
 import doors
 import pytest
-from conftest import until
+from conftest import minio_variables, until
 from doors import DASHBOARD, eggsctl, local_name, mounted, new_contents, object_at, request, run, s3
 from properties import ANY, LABEL, OF_NAME, VALIDATORS, Such, Table, decorate, new_directory, new_file, next_second, only, validators
 
@@ -137,6 +138,15 @@ def rsync_in_a_mount(tree):
     return tree.copy
 
 
+def tar_in_a_mount(tree):
+    """tar sets the attributes of a file before it writes the contents. That write removes the capabilities, so tar sets them again."""
+    options = ["--xattrs", "--xattrs-include=user.*", "--xattrs-include=security.capability", "--acls", "--numeric-owner"]
+    archive = run("tar", *options, "-C", mounted(tree.path), "-cf", "-", ".")
+    mounted(tree.copy).mkdir()
+    run("tar", *options, "-C", mounted(tree.copy), "-xf", "-", input=archive)
+    return tree.copy
+
+
 def mv_across_areas(tree):
     eggsctl(f"mkdir {tree.copy}")
     eggsctl(f"user add {tree.name} --role none")
@@ -213,7 +223,7 @@ def export_and_import(tree):
 
 
 WAYS = [cp_p, cp_p_onto_other_files, cp_p_at, cp_at, sync, sync_onto_other_attributes, sync_through_a_disk, get_and_put]
-WAYS += [sync_by_checksum_onto_other_files, cp_a_in_a_mount, rsync_in_a_mount, mv_across_areas, s3_copy]
+WAYS += [sync_by_checksum_onto_other_files, cp_a_in_a_mount, rsync_in_a_mount, tar_in_a_mount, mv_across_areas, s3_copy]
 WAYS += [rollback_of_contents, rollback_of_attributes, rollback_of_a_removal, undelete, restore_in_the_dashboard]
 THROUGH_BUCKETS = [sync_through_a_bucket, export_and_import]
 # These leave the inode as it is. A copy need not have the label of SELinux, which a host's policy gives by path.
@@ -244,3 +254,30 @@ def test_a_copy_has_every_property(bucket, way):
     if way in THROUGH_BUCKETS:
         compare_in_minio(table, tree)
     table.assert_right()
+
+
+@pytest.mark.parametrize("names", [["mtime"], ["mtime", "md5chksum", "iv"]])
+def test_rsync_in_place_brings_no_notes_back(bucket, names):
+    """After its write, rsync sets attributes of up to 32 bytes again. The list of three notes is longer."""
+    path = f"/{bucket.name}/conf"
+    s3.put_object(**object_at(path), Body=b"limit=100", Metadata=dict.fromkeys(names, "1500000000"))
+    os.setxattr(mounted(path), "user.own", b"mine")
+    local = local_name()
+    run("rsync", "-aX", mounted(path), local)
+    local.write_bytes(b"limit=999")
+    os.utime(local, ns=(doors.LONG_AGO_NS, doors.LONG_AGO_NS))
+    run("rsync", "-aX", "--inplace", local, mounted(path))
+    assert mounted(path).read_bytes() == b"limit=999"
+    assert s3.head_object(**object_at(path))["Metadata"] == {"own": "mine"}
+    s3.copy_object(**object_at(path), CopySource=object_at(path), MetadataDirective="REPLACE", Metadata={"new": "1"})
+    assert s3.head_object(**object_at(path))["Metadata"] == {"new": "1"}
+
+
+def test_a_sync_to_a_bucket_names_hard_links(bucket):
+    top = mounted(f"/{bucket.name}")
+    (top / "a").write_bytes(b"x")
+    # A new cluster refuses hard links until it has its policies.
+    until(lambda: subprocess.run(["ln", top / "a", top / "b"]).returncode == 0)
+    words = [os.environ["EGGSCTL"], "sync", f"eggs:/{bucket.name}", f"s3://eggs/{bucket.name}"]
+    said = subprocess.run(words, capture_output=True, text=True, check=True, env=os.environ | minio_variables())
+    assert "not kept: the hard links of 2 files" in said.stderr
