@@ -142,7 +142,7 @@ pub(crate) fn of_local(path: &Path) -> (Xattrs, bool) {
         }
     }
     let has_all = kept.len() == names.len();
-    if kept.iter().any(|(name, _)| name == properties::RECORD) {
+    if kept.iter().any(|(name, _)| name == properties::RECORD || name == properties::NOTED) {
         let file = path.symlink_metadata().ok().filter(|found| !found.is_dir());
         let mtime = file.and_then(|file| file.modified().ok()).map(file_time);
         xattr_alias::settle(&mut kept, mtime);

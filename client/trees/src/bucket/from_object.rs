@@ -160,7 +160,10 @@ impl Stated {
         });
         let has_all = xattrs.len() == count && self.tags.is_some();
         xattrs.extend(properties::noted(&xattrs).filter(|_| is_noted));
-        xattrs.extend(self.record(crc).as_ref().map(Record::to_xattr));
+        // Notes count only beside a record, for which the object may have had no room.
+        let has_notes = record::find(&xattrs, properties::NOTED).is_some();
+        let bare = has_notes.then(|| Record { of: (self.object.size, crc), ..Record::default() });
+        xattrs.extend(self.record(crc).or(bare).as_ref().map(Record::to_xattr));
         let tags = self.tags.as_ref().filter(|tags| !tags.is_empty());
         xattrs.extend(tags.map(|tags| (TAGS.into(), serde_json::to_vec(tags).unwrap_or_default().into())));
         (xattrs, has_all)
