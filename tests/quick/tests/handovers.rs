@@ -134,6 +134,49 @@ fn without_a_janitor_no_move_leaves_snapshots_behind() {
 }
 
 #[test]
+fn a_rollback_brings_settings_back_or_names_them() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    runtime.block_on(until_level(&client, LEVEL_NEEDS));
+    // The changes, the options of the rollback, and why the quota of `T/a` does not come back.
+    let cases = [
+        ("mv T/a T/b", "--delete", None),
+        ("mv T/a T/kept/b; mv T/kept T/c", "--delete", None),
+        ("mv T/a /removed; rm -r /removed", "", None),
+        ("mv T/a T/b", "", Some("stays at")),
+        ("mv T/a T/b", "--delete --exclude b", Some("stays at")),
+        ("mv T/a /outside", "--delete", Some("stays at /outside")),
+        ("rmdir T/kept; mv T/a T/kept", "--delete", Some("stays at")),
+        ("rm -r T/a; mkdir T/a", "--delete", Some("was replaced")),
+    ];
+    for (number, (changes, options, why)) in cases.into_iter().enumerate() {
+        let top = format!("/top{number}");
+        let run = |words: &str| ctl.run(words.replace('T', &top).split_whitespace()).code(0);
+        let inode = || run("stat --json T/a").json()["inode"].clone();
+        for command in ["mkdir -p T/a T/kept", "quota set T/a --files 9", "snapshot create s T"] {
+            drop(run(command));
+        }
+        let original = inode();
+        for command in changes.split("; ") {
+            drop(run(command));
+        }
+        let rolled_back = run(&format!("sync --at s {options} eggs:T eggs:T"));
+        match why {
+            Some(why) => rolled_back.says(&[&format!("{top}/a: its quota did not come back"), why]),
+            None => {
+                drop(rolled_back.ok());
+                assert_eq!(ctl.names(&top), ["a", "kept"], "{changes}");
+            }
+        }
+        assert_eq!(inode() == original, why.is_none(), "{changes} {options}");
+    }
+    up.stop();
+}
+
+#[test]
 fn a_handover_gives_its_user_no_more_rights() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));

@@ -33,6 +33,9 @@ pub(crate) async fn remove(syncer: &Arc<SyncTree>, removals: Vec<Removal>) -> Re
         syncer.summary.lock().removed += files.len() as u64;
         copier.remove_files(&to, files).await?;
         for name in directories {
+            if syncer.is_rollback && rollback::is_gone(&to, &name).await? {
+                continue;
+            }
             let may_keep_some = !syncer.options.exclude.is_empty()
                 || syncer.is_rollback && rollback::has_settings(run.client(), &to, &name).await?;
             let whole = !may_keep_some && copier.remove_whole(&to, &name).await?;

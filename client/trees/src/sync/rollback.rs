@@ -1,13 +1,20 @@
 //! A rollback is a sync of a directory from its own history. It changes contents, and ends no setting of a directory (ADR 0058).
 
-use eggs_client::Client;
-use eggs_proto::Time;
-use eggs_proto::settings::Setting;
+use std::fmt::Display;
 
-use super::ends::{Location, WriteEnd};
+use eggs_client::{Client, Death, Directory, Metadata, Refusal, Replace};
+use eggs_proto::settings::Setting;
+use eggs_proto::{InodeId, Time, pb, retention, totals};
+use tokio::sync::Mutex;
+
+use super::ends::{Location, ReadEnd, WriteEnd};
+use super::options::SyncOptions;
 use crate::error::{unless_missing, unless_refused};
 use crate::run::Run;
-use crate::{About, Error, Event, Result};
+use crate::{About, ClusterPath, DirectoryPaths, Error, Event, Result, TreePath};
+
+/// Directories are moved back one at a time, because a move changes the paths of those below.
+static MOVING: Mutex<()> = Mutex::const_new(());
 
 pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -> bool {
     let (Location::Cluster(source), Location::Cluster(destination)) = (source, destination) else {
@@ -16,25 +23,160 @@ pub(super) fn is_rollback(source: &Location, destination: &Location, at: Time) -
     !at.is_unset() && source.as_bytes() == destination.as_bytes()
 }
 
-/// Brings back the directory that was deleted last under this name, if that was after `at`. It is empty, and has its settings.
-pub(super) async fn undelete_directory(client: &Client, to: &WriteEnd, at: Time) -> Result {
-    let WriteEnd::Named(parent, path) = to else { return Ok(()) };
-    let name = path.name().unwrap_or_default();
-    if !parent.lookup(name).await.is_err_and(|error| error.is_not_found()) {
-        return Ok(());
-    }
-    let Some(mut deaths) = unless_refused(client.list_deaths(path, Time::ZERO).await).about(path)? else {
+/// Gives a directory of the source its name again, so that its settings come back with it. Reports those that cannot.
+/// `below`: its path below the top of the rollback.
+pub(super) async fn bring_back(
+    run: &Run,
+    options: &SyncOptions,
+    from: &ReadEnd,
+    to: &WriteEnd,
+    below: &TreePath,
+) -> Result {
+    let (ReadEnd::Cluster(original, source), WriteEnd::Named(parent, path)) = (from, to) else {
         return Ok(());
     };
-    let mut last = None;
-    while let Some(death) = deaths.next().await.about(path)? {
-        if death.owned && death.target.is_directory() && death.died_at > at {
-            last = Some(death);
+    let client = run.client();
+    let there = unless_missing(parent.lookup(path.name().unwrap_or_default()).await).about(path)?;
+    let there = there.map(|there| there.inode);
+    if there.is_some_and(|there| there == *original || !there.is_directory()) {
+        return Ok(());
+    }
+    // The user may have no grant for the place where the directory is now.
+    let successor = unless_refused(client.successor_of(*original).await).about(path)?;
+    let inode = successor.flatten().unwrap_or(*original);
+    if there == Some(inode) {
+        return Ok(());
+    }
+    let Some(found) = unless_refused(client.stat_inode(inode).await).about(path)? else { return Ok(()) };
+    let depth = below.to_bytes().split(|&byte| byte == b'/').filter(|name| !name.is_empty()).count();
+    let absent = Absent { run, options, found, source, parent, path, depth };
+    match there {
+        Some(other) => absent.report_replaced(other).await,
+        None if absent.is_deleted() => absent.undelete().await,
+        None => absent.move_back().await,
+    }
+}
+
+/// A directory of the source, or its successor, that is not at its path.
+struct Absent<'a> {
+    run: &'a Run,
+    options: &'a SyncOptions,
+    found: Metadata,
+    /// Its path in the source.
+    source: &'a ClusterPath,
+    /// Where it belongs.
+    parent: &'a Directory,
+    path: &'a ClusterPath,
+    /// How far that is below the top of the rollback.
+    depth: usize,
+}
+
+impl Absent<'_> {
+    fn is_deleted(&self) -> bool {
+        self.found.parent.is_none_or(InodeId::is_null)
+    }
+
+    /// It comes back empty. This does not depend on its settings, because they cannot all be read while it is deleted.
+    async fn undelete(&self) -> Result {
+        let undelete = async {
+            let death = self.death().await?;
+            let name = self.path.name().unwrap_or_default();
+            self.run.client().undelete(&death, self.parent.inode(), name).await
+        };
+        match undelete.await {
+            Ok(_) => Ok(()),
+            Err(error) if error.refusal().is_none() => Err(Error::of(self.path, error)),
+            // The directory is then made or found as in any sync.
+            Err(error) => self.report(&self.settings().await?, format!("cannot be undeleted ({error})")),
         }
     }
-    let Some(death) = last else { return Ok(()) };
-    // If another program was faster, the directory is made or found as in any sync.
-    unless_refused(client.undelete(&death, parent.inode(), name).await).about(path).map(drop)
+
+    /// Most directories have died where they were, and that is quicker to look up.
+    async fn death(&self) -> eggs_client::Result<Death> {
+        let client = self.run.client();
+        let death = unless_refused(client.death_of(self.source, self.options.at).await)?;
+        match death.filter(|death| death.target == self.found.inode) {
+            Some(death) => Ok(death),
+            None => client.last_death(self.found.inode).await,
+        }
+    }
+
+    /// Moves a directory with settings, if the rollback would otherwise empty it.
+    async fn move_back(&self) -> Result {
+        let client = self.run.client();
+        let settings = self.settings().await?;
+        if settings.is_empty() {
+            return Ok(());
+        }
+        let _moving = MOVING.lock().await;
+        let Some(now) = self.present_path().await? else { return self.report(&settings, "was moved away") };
+        if !self.would_empty(&now).await? {
+            return self.report(&settings, format!("stays at {now}"));
+        }
+        match client.rename(&now, self.path, Replace::Refuse).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.refusal().is_none() => Err(Error::of(self.path, error)),
+            Err(error) => self.report(&settings, format!("stays at {now} ({error})")),
+        }
+    }
+
+    async fn present_path(&self) -> Result<Option<ClusterPath>> {
+        let paths = DirectoryPaths::new(self.run.client());
+        let found = paths.check(self.found.inode, self.path.as_bytes().to_vec()).await.about(self.path)?;
+        Ok(found.and_then(|found| ClusterPath::parse(&found).ok()))
+    }
+
+    /// Whether the rollback removes all that is at this path. Then its walk does not enter that directory either.
+    async fn would_empty(&self, now: &ClusterPath) -> Result<bool> {
+        let top_of = |path: &ClusterPath| (0..self.depth).fold(path.clone(), |path, _| path.parent());
+        let top = top_of(self.path);
+        if !self.options.delete || !self.options.exclude.is_empty() || !now.is_within(&top) {
+            return Ok(false);
+        }
+        let below = now.components().skip(top.components().count());
+        let in_source = below.fold(top_of(self.source), |path, name| path.join(name));
+        match self.run.client().at(self.options.at).resolve(&in_source).await {
+            Ok(then) => Ok(!then.is_directory()),
+            Err(error) if error.refusal().is_none() => Err(Error::of(&in_source, error)),
+            Err(error) => Ok(matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory))),
+        }
+    }
+
+    /// Reports the settings that the directory which has the name lacks. A `publish` may have copied the others.
+    async fn report_replaced(&self, other: InodeId) -> Result {
+        let mut settings = self.settings().await?;
+        if settings.is_empty() {
+            return Ok(());
+        }
+        let own = unless_refused(self.run.client().settings_of(other).await).about(self.path)?;
+        let own = own.unwrap_or_default();
+        settings.retain(|setting| !own.contains(setting));
+        self.report(&settings, "was replaced by another one")
+    }
+
+    /// Of a deleted directory, only the quota and the retention are found. `doctor` names its grants, exports and access keys.
+    async fn settings(&self) -> Result<Vec<Setting>> {
+        if !self.is_deleted() {
+            let settings = self.run.client().settings_of(self.found.inode).await;
+            return Ok(unless_refused(settings).about(self.path)?.unwrap_or_default());
+        }
+        let own = self.found.policies.clone().unwrap_or_default();
+        let kept = retention::own(&own).and_then(|own| own.kept).unwrap_or_default();
+        let quota = (!totals::quotas(&own).is_empty()).then_some(Setting::Quota);
+        let policies = (kept != pb::Kept::default()).then_some(Setting::Policies);
+        Ok(quota.into_iter().chain(policies).collect())
+    }
+
+    fn report(&self, settings: &[Setting], fate: impl Display) -> Result {
+        // These two are still found by the path.
+        let lost = settings.iter().filter(|setting| !matches!(setting, Setting::Snapshots | Setting::Mount));
+        let names = Vec::from_iter(lost.map(|setting| setting.name()));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let why = format!("its {} did not come back: the former directory {fate}", names.join(" and "));
+        self.run.report(Event::Skipped(&Error::refused(self.path, why)))
+    }
 }
 
 /// Whether a directory that the source lacks must stay. That is reported.
@@ -47,6 +189,12 @@ pub(super) async fn keeps_directory(run: &Run, to: &WriteEnd) -> Result<bool> {
         run.report(Event::Skipped(&Error::refused(path, why)))?;
     }
     Ok(!names.is_empty())
+}
+
+/// Whether a name that was noted for removal is gone, as after [`bring_back`] has moved its directory.
+pub(super) async fn is_gone(above: &WriteEnd, name: &[u8]) -> Result<bool> {
+    let WriteEnd::Cluster(parent, path) = above else { return Ok(false) };
+    Ok(unless_missing(parent.lookup(name).await).about(path.join(name))?.is_none())
 }
 
 /// Whether any directory in the tree with this name has a setting.

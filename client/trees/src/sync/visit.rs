@@ -206,8 +206,11 @@ impl Visitor for SyncTree {
     type Node = Node;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        if self.is_rollback && !node.is_same && !self.options.dry_run {
-            rollback::undelete_directory(self.copier.transfer.client(), &node.to, self.options.at).await?;
+        // Equal attributes do not show that it is the same directory, unless the walk before the removal has been here.
+        let was_visited = node.is_same && self.has_removed.load(Relaxed);
+        if self.is_rollback && !was_visited && !self.options.dry_run {
+            let run = &self.copier.transfer.run;
+            rollback::bring_back(run, &self.options, &node.from, &node.to, &node.path).await?;
         }
         let to = self.copier.arrive(&node.to, Some(&node.state).filter(|_| !self.options.dry_run)).await?;
         let mut names = HashSet::new();

@@ -25,10 +25,12 @@ enum Change {
     Undelete,
     RollBackItsRemoval,
     RollBackItsCreation,
+    RollBackAMove,
+    RollBackAPublish,
     DeleteThroughS3,
 }
 
-const CHANGES: [Change; 9] = [
+const CHANGES: [Change; 11] = [
     Change::Move,
     Change::MoveToOtherArea,
     Change::Publish,
@@ -37,6 +39,8 @@ const CHANGES: [Change; 9] = [
     Change::Undelete,
     Change::RollBackItsRemoval,
     Change::RollBackItsCreation,
+    Change::RollBackAMove,
+    Change::RollBackAPublish,
     Change::DeleteThroughS3,
 ];
 
@@ -219,6 +223,20 @@ impl Cell<'_> {
             Change::RollBackItsCreation => {
                 roll_back(before_creation);
                 assert!(admin.names(&format!("{base}/top/d")).is_empty());
+            }
+            Change::RollBackAMove => {
+                let before_move = cluster.now();
+                succeed(writer, &format!("mv {base}/top {base}/moved"));
+                roll_back(before_move);
+                assert_eq!(admin.names(base), ["other", "top"]);
+                assert_eq!(admin.names(&format!("{base}/top/d/sub")), ["first"]);
+            }
+            Change::RollBackAPublish => {
+                let before_publish = cluster.now();
+                admin.ok(&format!("mkdir {base}/next"));
+                succeed(admin, &format!("publish {base}/next {base}/top"));
+                roll_back(before_publish);
+                assert_eq!(admin.names(&format!("{base}/top/d/sub")), ["first"]);
             }
             Change::DeleteThroughS3 => {
                 for key in ["top/d/sub/first", "top/d/sub/", "top/d/", "top/"] {
