@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use eggs_client::{PUBLISH_PAUSE, Replace};
-use eggs_proto::Time;
+use eggs_client::{ListOptions, PUBLISH_PAUSE, Replace};
 use eggs_proto::settings::Setting;
+use eggs_proto::{InodeId, Time};
 
 use crate::error::unless_missing;
 use crate::{
@@ -18,6 +18,11 @@ const UNFINISHED: &str = "a mount has not finished writing it, so nothing is mov
 /// After other errors, the copy may still get its name.
 fn is_refused<T>(placed: &Result<T>) -> bool {
     placed.as_ref().is_err_and(|error| error.refusal().is_some())
+}
+
+/// How the hidden names of the copies of `original` begin.
+fn copy_prefix(original: InodeId) -> String {
+    format!(".eggs-moving-{original}-")
 }
 
 impl Trees {
@@ -39,13 +44,15 @@ impl Trees {
         if found.is_directory() {
             return self.rename_across(from, to, false, &|| true).await;
         }
-        let (copy, _) = trees.copy_beside(from, to).await?;
+        let (copy, _) = trees.copy_beside(from, found.inode, to).await?;
         let placed = client.rename(&copy, to, replace).await.about(to);
         if is_refused(&placed) {
             let _ = trees.remove_all(&copy).await;
         }
         placed?;
-        trees.remove_all(from).await
+        trees.remove_all(from).await?;
+        trees.remove_leftovers(found.inode, &to.parent()).await;
+        Ok(())
     }
 
     /// [`Trees::move_across`] of a directory, as rename(2) needs it. `replaces`: an empty directory at `to` gives way, unless the move is
@@ -61,7 +68,8 @@ impl Trees {
         let client = self.client();
         let trees = Trees::new(client);
         client.check_level_for_handover(from.as_bytes()).await.about(from)?;
-        let (copy, began) = trees.copy_beside(from, to).await?;
+        let original = client.resolve(from).await.about(from)?;
+        let (copy, began) = trees.copy_beside(from, original, to).await?;
         let removed = match is_wanted() {
             true if replaces => unless_missing(client.rmdir(to).await).about(to),
             true => Ok(None),
@@ -80,17 +88,41 @@ impl Trees {
             }
             let _ = trees.remove_all(&copy).await;
         }
-        trees.remove_original(from, began, &placed?).await
+        trees.remove_original(from, began, &placed?).await?;
+        trees.remove_leftovers(original, &to.parent()).await;
+        Ok(())
+    }
+
+    /// Removes the copies that killed moves of `original` have left in a directory. The original must be gone, so that no move of it
+    /// can succeed any more. A failure here does not fail the move, which is complete.
+    async fn remove_leftovers(&self, original: InodeId, directory: &ClusterPath) {
+        let client = self.client();
+        let Ok(found) = client.directory(directory).await else { return };
+        let prefix = copy_prefix(original).into();
+        let mut listing = found.list(ListOptions { prefix, ..ListOptions::default() });
+        let Ok(Some(leftovers)) = listing.next_page().await else { return };
+        for leftover in leftovers {
+            // A move that is still running must not give its name to a copy that is half removed.
+            let taken = directory.join(&[&leftover.name[..], b"-old"].concat());
+            if client.rename(directory.join(&leftover.name), &taken, Replace::Refuse).await.is_ok() {
+                let _ = self.remove_all(&taken).await;
+            }
+        }
     }
 
     /// Makes a whole copy under a hidden name, or none. Returns its path, and when it was begun.
-    async fn copy_beside(&self, from: &ClusterPath, to: &ClusterPath) -> Result<(ClusterPath, Time)> {
+    async fn copy_beside(
+        &self,
+        from: &ClusterPath,
+        original: InodeId,
+        to: &ClusterPath,
+    ) -> Result<(ClusterPath, Time)> {
         let client = self.client();
         if let Some(file) = placeholders::find(self, from).await? {
             return Err(Error::refused(file, UNFINISHED));
         }
         let began = client.now();
-        let copy = to.parent().join(format!(".eggs-moving-{}", began.0).as_bytes());
+        let copy = to.parent().join(format!("{}{}", copy_prefix(original), began.0).as_bytes());
         let copied = async {
             let options =
                 CopyOptions { keeps_layouts: true, ..CopyOptions::new().recursive(true).preserve(true) };
