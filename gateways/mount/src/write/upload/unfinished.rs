@@ -116,9 +116,14 @@ impl Upload {
         let mut buried = self.write_and_bury(contents).await.map(|death| path_of(&death, path));
         // Others may enter those directories.
         self.given.new.mode &= 0o700;
+        // In a directory above, the plain name would hide an unrelated file that was deleted there.
+        let name_above = dead_name(&self.place.name, 1);
         for above in path.rmatch_indices('/').map(|(slash, _)| &path[..=slash]) {
             if !buried.as_ref().is_err_and(has_lost_directory) {
                 break;
+            }
+            if above != path {
+                self.place.name = name_above.clone();
             }
             if self.move_to(above).await {
                 buried = self.write_and_bury(contents).await.map(|death| path_of(&death, above));
@@ -128,6 +133,7 @@ impl Upload {
         let top = self.shared.shown.borrow().directory;
         if let Some(top) = top.filter(|_| buried.as_ref().is_err_and(has_lost_directory)) {
             self.place.directory = top;
+            self.place.name = name_above;
             buried =
                 self.write_and_bury(contents).await.map(|death| path_of(&death, &format!("inode {top}/")));
         }

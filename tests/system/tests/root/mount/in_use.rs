@@ -133,8 +133,9 @@ fn write_through(fate: &Fate, admin: &Ctl, user: &Ctl, folder: &Path) {
     }
     finish(writers);
     mount.stop();
+    let suffix = if fate.kept_in == fate.directory { "" } else { ".unfinished" };
     for (name, ..) in WRITTEN {
-        assert_undeleted(user, &format!("{}/{case}-{name}", fate.kept_in), &folder.join(name));
+        assert_undeleted(user, &format!("{}/{case}-{name}{suffix}", fate.kept_in), &folder.join(name));
     }
 }
 
@@ -154,13 +155,20 @@ fn move_to_another_area(ctl: &Ctl, folder: &Path) {
     assert_eq!(ctl.ok("ls /area").text(), "");
     finish(writer);
 
+    // The move removes what a killed move of the same directory has left, and no other copy.
+    let [own, other] = ["/moved", "/moved/below"].map(|path| {
+        let found = ctl.ok(&format!("stat --json {path}")).json();
+        format!(".eggs-moving-{}-1", found["inode"].as_str().unwrap())
+    });
+    ctl.ok(&format!("mkdir -p /area/{own}/below /area/{other}"));
     let writers = begin("writers", [&mount.path().join("moved/older-"), folder]);
     drop(ctl.run(["mv", "/moved", "/area/moved"]).code(0));
+    assert_eq!(ctl.names("/area"), [other.as_str(), "moved"]);
     finish(writers);
     mount.stop();
     assert!(ctl.ok("cat /area/moved/below/new").stdout == fs::read(original).unwrap());
     for (name, ..) in WRITTEN {
-        assert_undeleted(ctl, &format!("/older-{name}"), &folder.join(name));
+        assert_undeleted(ctl, &format!("/older-{name}.unfinished"), &folder.join(name));
     }
 }
 

@@ -211,7 +211,7 @@ fn what_was_written_in_a_directory_that_is_gone_can_be_undeleted() {
     let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &[]);
     ctl.ok("mkdir -p /site /next /a/b/c");
     for (directory, command, path) in
-        [("site", "publish /next /site", "/site/f"), ("a/b/c", "rm -r /a/b", "/a/f")]
+        [("site", "publish /next /site", "/site/f"), ("a/b/c", "rm -r /a/b", "/a/f.unfinished")]
     {
         let mut file = fs::File::create(mount.path().join(directory).join("f")).unwrap();
         file.write_all(&[7; 16_000]).unwrap();
