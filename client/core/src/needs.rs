@@ -9,6 +9,7 @@ pub mod older;
 pub mod open_files;
 pub mod redundancy;
 
+use eggs_proto::names::REPLACED;
 use eggs_proto::pb::{Attributes, DeadEntry, Entry, Pin};
 use eggs_proto::{InodeId, Time};
 
@@ -22,6 +23,7 @@ pub enum Need {
     /// The retention of the directory in which it was deleted or replaced.
     Retention,
     /// A name that it had before it was moved, under the retention of that name's directory. An admin of that directory overrides it.
+    /// But no user has moved what `publish` has replaced, so there the path of the purge must have that directory, too.
     OldName,
     /// Another hard link, living or deleted, has it in its history.
     HardLink,
@@ -157,6 +159,10 @@ pub struct DeadName {
     pub pin: Option<Pin>,
     /// The user who purges may remove the history of its directory, too.
     pub is_covered: bool,
+    /// The path of the purge does not have its directory. Only the [`Version::published_name`] needs this.
+    pub is_outside: bool,
+    /// See [`is_replaced`].
+    pub is_replaced: bool,
 }
 
 impl DeadName {
@@ -181,13 +187,31 @@ impl DeadName {
     /// An entry that no policy keeps.
     pub fn expired(directory: InodeId, entry: &Entry, pin: Option<&Pin>) -> DeadName {
         let Entry { died_at, target, owned, .. } = *entry;
-        let entry = DeadEntry { directory: directory.0, name: entry.name.clone(), died_at, target };
-        DeadName { directory, entry, owned, kept_until: None, pin: pin.cloned(), is_covered: false }
+        DeadName {
+            directory,
+            entry: DeadEntry { directory: directory.0, name: entry.name.clone(), died_at, target },
+            owned,
+            kept_until: None,
+            pin: pin.cloned(),
+            is_covered: false,
+            is_outside: false,
+            is_replaced: is_replaced(entry),
+        }
     }
 
     pub fn is_kept(&self) -> bool {
         self.kept_until.is_some() || self.pin.is_some()
     }
+}
+
+/// Whether `publish` removes what it has replaced under this name.
+pub fn is_replaced_name(name: &[u8]) -> bool {
+    name.ends_with(REPLACED)
+}
+
+/// Whether this is one of the two names that `publish` gives to what it has replaced: the staging name, and the one after it.
+pub fn is_replaced(entry: &Entry) -> bool {
+    is_replaced_name(&entry.name) || entry.went_to.as_ref().is_some_and(|next| is_replaced_name(&next.name))
 }
 
 /// The entry that an inode had before it was moved or undeleted to this one. It may be gone.
@@ -213,7 +237,15 @@ pub struct Version {
 
 impl Version {
     /// Why a destroyer must leave the entry. `None` if it may go.
+    ///
+    /// If a purge must leave a directory for [`Need::OldName`], it must leave all that is below it, too.
     pub fn spared_from(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {
+        // This is reported before a snapshot, which may keep only a part of a tree.
+        if destroyer == Destroyer::Purge
+            && let Some(reason) = self.kept_where_published()
+        {
+            return Some(reason);
+        }
         let mut needs = Need::ALL.into_iter().filter(|&need| destroyer.owes(need) == Duty::Spare);
         needs.find_map(|need| match need {
             Need::Name | Need::Borrower => None,
@@ -226,6 +258,18 @@ impl Version {
             }
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
         })
+    }
+
+    /// Of what `publish` has replaced in another directory: the index in `older` of the name that it had there.
+    pub fn published_name(&self) -> Option<usize> {
+        let index = self.older.iter().position(|older| !older.is_replaced)?;
+        (self.name.is_replaced && self.older[index].directory != self.name.directory).then_some(index)
+    }
+
+    fn kept_where_published(&self) -> Option<Reason> {
+        let published = &self.older[self.published_name()?];
+        let until = published.kept_until.filter(|_| published.is_outside || !published.is_covered)?;
+        Some(Reason::OldName(published.entry.clone(), until))
     }
 
     fn old_name(&self, destroyer: Destroyer, now: Time) -> Option<Reason> {

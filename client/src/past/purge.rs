@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
+use eggs_client_core::needs::is_replaced_name;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
@@ -61,27 +62,31 @@ impl Client {
         directory: InodeId,
         deaths: &'a [Death],
     ) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move { refusals(self.purge_within(directory, deaths, 1, Instant::now()).await) })
+        Box::pin(async move { refusals(self.purge_within(directory, deaths, 1, None, Instant::now()).await) })
     }
 
     /// Removes nothing, and returns the refusals of [`Client::purge_many`] for entries that are still needed.
     pub fn check_purge<'a>(&'a self, deaths: &'a [Death]) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move { refusals(self.check_purge_within(deaths, 1, Instant::now()).await) })
+        Box::pin(async move { refusals(self.check_purge_within(deaths, 1, None, Instant::now()).await) })
     }
 
     /// As [`Client::purge_many`], as a part of a purge that `began` then, and covers this many `links` of the file whose versions these are.
+    ///
+    /// What `publish` has replaced is spared unless that was in `top` or below it. [`InodeId::NULL`] covers no directory. With `None`, the
+    /// user has named these entries, so they go wherever they were replaced.
     #[doc(hidden)]
     pub fn purge_within<'a>(
         &'a self,
         directory: InodeId,
         deaths: &'a [Death],
         links: u32,
+        top: Option<InodeId>,
         began: Instant,
     ) -> BoxFuture<'a, Outcomes> {
         Box::pin(async move {
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
             let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
-            let (mut outcomes, removal) = self.check_needs(deaths, links, began, until).await;
+            let (mut outcomes, removal) = self.check_needs(deaths, links, top, began, until).await;
             let unneeded =
                 deaths.iter().zip(&mut outcomes).filter(|(_, outcome)| matches!(outcome, Ok(None)));
             let (local, others): (Vec<_>, Vec<_>) = unneeded.partition(|(death, _)| death.is_local());
@@ -100,17 +105,18 @@ impl Client {
         })
     }
 
-    /// The dry run of [`Client::purge_within`].
+    /// The dry run of [`Client::purge_within`]. A death at [`Time::ZERO`] stands for a living entry.
     #[doc(hidden)]
     pub fn check_purge_within<'a>(
         &'a self,
         deaths: &'a [Death],
         links: u32,
+        top: Option<InodeId>,
         began: Instant,
     ) -> BoxFuture<'a, Outcomes> {
         Box::pin(async move {
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
-            self.check_needs(deaths, links, began, Time::ZERO).await.0
+            self.check_needs(deaths, links, top, began, Time::ZERO).await.0
         })
     }
 
@@ -119,6 +125,7 @@ impl Client {
         &self,
         deaths: &[Death],
         links: u32,
+        top: Option<InodeId>,
         began: Instant,
         until: Time,
     ) -> (Outcomes, Option<pb::Removal>) {
@@ -128,7 +135,7 @@ impl Client {
         };
         let mut outcomes = Vec::with_capacity(deaths.len());
         for deaths in deaths.chunks(BATCH_OPS_MAX) {
-            match self.spared(&keepers, deaths, links).await {
+            match self.spared(&keepers, deaths, links, top).await {
                 Ok(spared) => {
                     outcomes.extend(deaths.iter().map(|death| Ok(spared.get(&death.to_wire()).cloned())));
                 }
@@ -143,13 +150,22 @@ impl Client {
         keepers: &Keepers,
         deaths: &[Death],
         links: u32,
+        top: Option<InodeId>,
     ) -> Result<HashMap<pb::DeadEntry, pb::Spared>> {
         let entries: Vec<pb::DeadEntry> = deaths.iter().map(Death::to_wire).collect();
+        let upkeep = &Upkeep::new(self);
+        let check = PurgeCheck { upkeep, keepers, links, top, grants: None, visible: keepers.pins() };
         let spared = if keepers.is_partial() && self.shared.map().has_level_needs {
-            self.shared.ask_registry(pb::CheckPurge { entries, links, grants: Vec::new() }).await?.spared
+            let mut spared =
+                self.shared.ask_registry(pb::CheckPurge { entries, links, grants: Vec::new() }).await?.spared;
+            if top.is_some() {
+                let may_be_replaced = |death: &&Death| !death.owned || is_replaced_name(&death.name);
+                let entries: Vec<_> = deaths.iter().filter(may_be_replaced).map(Death::to_wire).collect();
+                spared.extend(check.replaced(&entries).await?);
+            }
+            spared
         } else {
-            let upkeep = &Upkeep::new(self);
-            PurgeCheck { upkeep, keepers, links, grants: None, visible: keepers.pins() }.run(&entries).await?
+            check.run(&entries).await?
         };
         // The shard says what is wrong with an entry that was not found.
         let needed = spared.into_iter().filter(|spared| !spared.need.is_empty());

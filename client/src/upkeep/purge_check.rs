@@ -3,18 +3,20 @@
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
 
-use eggs_client_core::needs::{DeadName, Destroyer, Reason};
+use eggs_client_core::needs::{DeadName, Destroyer, Need, Reason, Version, is_replaced};
 use eggs_proto::access::{Role, granted};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
-use crate::error::{Result, if_found};
+use crate::error::{Refusal, Result, if_found};
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Entries whose facts are gathered at the same time.
 const CHECKED_AT_ONCE: usize = 16;
+/// The most directories between a former place and the path of a purge. A place that is deeper counts as outside.
+const DEPTH_MAX: usize = 4096;
 
 /// The commands that remove snapshots, by directory and name. Each costs a lookup, and one snapshot keeps many entries.
 type Commands = Mutex<BTreeMap<(u64, String), String>>;
@@ -25,6 +27,8 @@ pub(crate) struct PurgeCheck<'a> {
     pub keepers: &'a Keepers,
     /// As in [`pb::CheckPurge`].
     pub links: u32,
+    /// As in [`crate::Client::purge_within`].
+    pub top: Option<InodeId>,
     /// Those of the user who purges, if the check is made for another one.
     pub grants: Option<&'a [pb::Grant]>,
     /// The snapshots that the answer may name.
@@ -42,8 +46,8 @@ impl Upkeep {
             let until = op.entries.iter().map(|entry| Time(entry.died_at)).max().unwrap_or_default();
             let keepers = self.client.read_keepers(until).await?;
             let links = op.links;
-            let check =
-                PurgeCheck { upkeep: self, keepers: &keepers, links, grants: Some(&op.grants), visible };
+            let grants = Some(&op.grants[..]);
+            let check = PurgeCheck { upkeep: self, keepers: &keepers, links, top: None, grants, visible };
             let spared = check.run(&op.entries).await?;
             Ok(pb::PurgeCheck { spared, pinned: keepers.removal().unwrap_or_default().pinned })
         })
@@ -83,14 +87,40 @@ impl PurgeCheck<'_> {
         Ok(spared)
     }
 
-    /// Reads entries of one directory. Those that follow each other share a request.
+    /// Returns the entries that stay because `publish` has replaced them elsewhere. The registry does not know the path of a purge.
+    pub async fn replaced(&self, entries: &[pb::DeadEntry]) -> Result<Vec<pb::Spared>> {
+        let mut replaced = Vec::new();
+        for asked in entries.chunk_by(|one, next| one.directory == next.directory) {
+            let listed = self.list(InodeId(asked[0].directory), &Vec::from_iter(asked)).await?;
+            let is_meant = |asked: &&pb::DeadEntry| {
+                listed.iter().any(|entry| is_replaced(entry) && is_same(entry, asked))
+            };
+            replaced.extend(asked.iter().filter(is_meant).cloned());
+        }
+        let mut spared = self.run(&replaced).await?;
+        spared.retain(|spared| spared.need == Need::OldName.name());
+        Ok(spared)
+    }
+
+    /// Reads entries of one directory. Those that follow each other share a request. One without a time of death is a living one.
     async fn list(&self, directory: InodeId, asked: &[&pb::DeadEntry]) -> Result<Vec<pb::Entry>> {
         let mut left: BTreeSet<_> = asked.iter().map(|entry| (entry.name.clone(), entry.died_at)).collect();
         let mut found = Vec::new();
         while let Some(first) = left.first().cloned() {
-            let mut entries = self.upkeep.dead_entries(directory).starting_at(&first.0, first.1);
-            let page = entries.next_page(u32::try_from(left.len()).unwrap_or(u32::MAX)).await;
-            let page = if_found(page)?.flatten().unwrap_or_default();
+            let page = if first.1 == 0 {
+                let list = pb::List {
+                    directory: directory.0,
+                    prefix: first.0.clone(),
+                    limit: 1,
+                    ..pb::List::default()
+                };
+                let reply = self.upkeep.client.shared.ask_about(directory, list).await;
+                if_found(reply)?.unwrap_or_default().entries
+            } else {
+                let mut entries = self.upkeep.dead_entries(directory).starting_at(&first.0, first.1);
+                let page = entries.next_page(u32::try_from(left.len()).unwrap_or(u32::MAX)).await;
+                if_found(page)?.flatten().unwrap_or_default()
+            };
             found.extend(page.into_iter().filter(|entry| left.remove(&(entry.name.clone(), entry.died_at))));
             left.remove(&first);
         }
@@ -133,9 +163,10 @@ impl PurgeCheck<'_> {
             };
             let mut version = self.keepers.version(self.upkeep, directory, entry, older).await?;
             version.other_links = other_links;
+            self.locate_published(&mut version).await?;
             if let Some(reason) = version.spared_from(Destroyer::Purge, self.upkeep.client.now()) {
                 let need = reason.need().name().to_owned();
-                let message = self.message(&reason, commands).await;
+                let message = self.message(&version, &reason, commands).await;
                 spared.push(pb::Spared { entry: Some(version.name.entry), need, message });
             }
             older = version.older;
@@ -145,7 +176,8 @@ impl PurgeCheck<'_> {
 
     /// The names before an entry, if any of them can keep it from this user.
     async fn older_names(&self, directory: InodeId, entry: &pb::Entry) -> Result<Vec<DeadName>> {
-        if self.grants.is_none() && self.keepers.pins().iter().all(|pin| pin.instant >= entry.created_at) {
+        let has_older_pin = self.keepers.pins().iter().any(|pin| pin.instant < entry.created_at);
+        if self.grants.is_none() && !has_older_pin && !is_replaced(entry) {
             return Ok(Vec::new());
         }
         let mut names = self.keepers.older_names(self.upkeep, entry).await?;
@@ -157,6 +189,41 @@ impl PurgeCheck<'_> {
             };
         }
         Ok(names)
+    }
+
+    /// Adds the facts about the place where `publish` has replaced a version, if it has.
+    async fn locate_published(&self, version: &mut Version) -> Result<()> {
+        let Some(index) = version.published_name() else { return Ok(()) };
+        let published = &mut version.older[index];
+        if !version.name.owned && self.is_purged(InodeId(published.entry.target)).await? {
+            // Its names lead nowhere.
+            published.kept_until = None;
+        } else if let Some(top) = self.top {
+            // The same purge may have removed the directory just now.
+            published.is_outside = !self.is_within(published.directory, top).await?
+                && !self.is_purged(published.directory).await?;
+        }
+        Ok(())
+    }
+
+    async fn is_purged(&self, inode: InodeId) -> Result<bool> {
+        match self.upkeep.attributes_of(inode).await {
+            Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => Ok(false),
+            found => Ok(found?.is_none()),
+        }
+    }
+
+    /// Whether a purge of `top` visits a living or deleted directory.
+    async fn is_within(&self, mut directory: InodeId, top: InodeId) -> Result<bool> {
+        for _ in 0..DEPTH_MAX {
+            if directory == top || directory == InodeId::ROOT || directory.is_null() {
+                break;
+            }
+            let place = self.upkeep.places(&[directory]).await?.pop().unwrap_or_default();
+            let last_parent = place.was_in.last().map_or(0, |was| was.directory);
+            directory = InodeId(if place.owner == 0 { last_parent } else { place.owner });
+        }
+        Ok(directory == top && !top.is_null())
     }
 
     /// Whether the user may purge in a directory. The same purge may have removed it just now.
@@ -187,7 +254,8 @@ impl PurgeCheck<'_> {
         }
     }
 
-    async fn message(&self, reason: &Reason, commands: &Commands) -> String {
+    async fn message(&self, version: &Version, reason: &Reason, commands: &Commands) -> String {
+        let published = version.published_name().map(|index| &version.older[index]);
         let message = match reason {
             Reason::Snapshot(pin) if self.visible.contains(pin) => {
                 let mut commands = commands.lock().await;
@@ -201,6 +269,10 @@ impl PurgeCheck<'_> {
             }
             Reason::Snapshot(_) => "a snapshot keeps it; an admin of the cluster can remove the snapshot",
             Reason::Retention(_) => "retention keeps it",
+            Reason::OldName(..) if published.is_some_and(|published| published.is_covered) => {
+                "`publish` has replaced it, and the retention of its former place keeps it; to remove it all the same, purge the \
+                 path that ends with .replaced-by-publish"
+            }
             Reason::OldName(..) => {
                 "the retention of a former name keeps it; an admin of both directories can purge it"
             }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{ClientError, Death, Deaths, ListOptions, Metadata, Refusal};
-use eggs_janitor_core::needs::Need;
+use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, Refusal};
 use eggs_janitor_core::needs::open_files::REPORTED_WITHIN;
+use eggs_janitor_core::needs::{Need, is_replaced_name};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
@@ -18,7 +18,7 @@ use crate::error::unless_missing;
 use crate::options::options;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, ErrorKind, Hint, Operation, Result, TreePath, Trees};
+use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Operation, Result, TreePath, Trees};
 
 /// Names in one request.
 const NAMES_AT_ONCE: usize = 256;
@@ -94,8 +94,8 @@ impl Trees {
     /// that exists, this purges all that was deleted in it and below.
     ///
     /// It spares what a snapshot has, what another client has open, a file that retention keeps under a former name outside the user's
-    /// grants, and the old versions of a file with a hard link outside `path`. Each is refused, but in a directory that exists the last three
-    /// kinds are only [counted](Purged::spared).
+    /// grants, what `publish` has replaced outside `path` while retention keeps it there, and the old versions of a file with a hard link
+    /// outside `path`. Each is refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
         Box::pin(async move {
             let (run, mut purged) = (Run::new(self), Purged::default());
@@ -133,6 +133,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         linked: Mutex::default(),
         staying: Mutex::default(),
         is_denied: AtomicBool::new(false),
+        has_met_replaced: AtomicBool::new(false),
     });
     let result = visitor.all(path, living, options.only).await;
     *purged = *visitor.purged.lock();
@@ -164,6 +165,8 @@ struct PurgeTree {
     staying: Mutex<HashSet<InodeId>>,
     /// It was reported that this user may not purge.
     is_denied: AtomicBool,
+    /// It was reported how to purge what `publish` has replaced.
+    has_met_replaced: AtomicBool,
 }
 
 /// A directory whose deleted entries are purged.
@@ -183,11 +186,27 @@ struct Scope {
     is_tree: bool,
     /// In an anchor: how many names of the file it covers.
     links: u32,
+    /// The living or deleted directory that has its path, as in `Client::purge_within`.
+    top: Option<InodeId>,
 }
 
 impl Scope {
-    const NAME: Scope = Scope { is_tree: false, links: 0 };
-    const TREE: Scope = Scope { is_tree: true, links: 0 };
+    const NAME: Scope = Scope { is_tree: false, links: 0, top: None };
+
+    fn tree(top: InodeId) -> Scope {
+        Scope { is_tree: true, links: 0, top: Some(top) }
+    }
+
+    /// For the entries that had the last name of `path`. Only the last name of what `publish` has replaced means that itself.
+    fn name(path: &ClusterPath) -> Scope {
+        Scope { top: (!is_replaced_name(path.as_bytes())).then_some(InodeId::NULL), ..Scope::NAME }
+    }
+
+    /// For the entries of a deleted directory.
+    fn below(self, directory: InodeId) -> Scope {
+        let top = self.top.filter(|top| !top.is_null()).unwrap_or(directory);
+        Scope { top: Some(top), ..self }
+    }
 }
 
 impl Node {
@@ -233,7 +252,9 @@ impl Visitor for PurgeTree {
             self.staying.lock().insert(death.directory);
             return Ok(());
         }
-        for outcome in self.remove(death.directory, std::slice::from_ref(death), node.scope).await {
+        // `spares_tree` has compared its former place with the path.
+        let scope = Scope { top: None, ..node.scope };
+        for outcome in self.remove(death.directory, std::slice::from_ref(death), scope).await {
             self.note(node, death, || node.path.clone(), outcome).await?;
         }
         Ok(())
@@ -274,9 +295,28 @@ impl PurgeTree {
         scope: Scope,
     ) -> Vec<eggs_client::Result<Option<pb::Spared>>> {
         match self.dry_run {
-            false => self.run.client().purge_within(directory, deaths, scope.links, self.began).await,
-            true => self.run.client().check_purge_within(deaths, scope.links, self.began).await,
+            false => {
+                self.run.client().purge_within(directory, deaths, scope.links, scope.top, self.began).await
+            }
+            true => self.run.client().check_purge_within(deaths, scope.links, scope.top, self.began).await,
         }
+    }
+
+    /// Whether a directory in `node` is spared with all that is below it. It counts as one entry.
+    async fn spares_tree(&self, node: &Node, death: &Death, entered: &mut Entered<Node>) -> Result<bool> {
+        // Other directories take their history along, so they need no request.
+        if !is_replaced_name(&death.name) {
+            return Ok(false);
+        }
+        let path = || node.path.join(&death.name);
+        let deaths = std::slice::from_ref(death);
+        let mut outcomes = self.run.client().check_purge_within(deaths, 0, node.scope.top, self.began).await;
+        let spared = outcomes.pop().unwrap_or(Ok(None)).about(path())?;
+        let Some(spared) = spared.filter(|spared| spared.need == Need::OldName.name()) else {
+            return Ok(false);
+        };
+        entered.broken |= self.run.is_refused(self.note(node, death, path, Ok(Some(spared))).await)?;
+        Ok(true)
     }
 
     /// Purges the deleted files and links of the name. Returns the directories to visit: deleted ones, and that of `found`, which has the
@@ -315,9 +355,10 @@ impl PurgeTree {
         if let Some(anchor) = anchor {
             self.meet_link(anchor, Some(Node::new(anchor, path.into(), Scope::NAME)));
         }
-        let there = living.map(|inode| Node { lives: true, ..Node::new(inode, path.into(), Scope::TREE) });
+        let there =
+            living.map(|inode| Node { lives: true, ..Node::new(inode, path.into(), Scope::tree(inode)) });
         let mut roots = Entered { children: there.into_iter().collect(), ..Entered::new() };
-        let above = Node::new(parent, TreePath::from(&path.parent()), Scope::NAME);
+        let above = Node::new(parent, TreePath::from(&path.parent()), Scope::name(path));
         while !deaths.is_empty() {
             self.purge(&above, deaths, &mut roots).await?;
             deaths = self.due(path, &mut listing).await?;
@@ -350,6 +391,9 @@ impl PurgeTree {
                 let is_elsewhere =
                     [Need::HardLink, Need::OldName].iter().any(|need| need.name() == spared.need);
                 if is_elsewhere && node.scope.is_tree && node.death.is_none() {
+                    if is_replaced_name(&death.name) && !self.has_met_replaced.swap(true, Relaxed) {
+                        self.run.report(Event::Skipped(&Error::refused(path(), spared.message)))?;
+                    }
                     return Ok(());
                 }
                 // Scripts purge trees in which programs run, and must not fail for that.
@@ -409,11 +453,23 @@ impl PurgeTree {
                     self.meet_link(anchor, Some(Node::new(anchor, node.path.join(&entry.name), node.scope)));
                 }
             }
-            let directories = page.into_iter().filter(|entry| entry.target.is_directory());
-            entered.children.extend(directories.map(|entry| Node {
-                lives: true,
-                ..Node::new(entry.target, node.path.join(&entry.name), node.scope)
-            }));
+            for Entry { name, target, created_at, .. } in
+                page.into_iter().filter(|entry| entry.target.is_directory())
+            {
+                // `publish` may be removing an old tree, or was interrupted at that.
+                let entry = Death {
+                    directory: node.inode,
+                    name,
+                    target,
+                    created_at,
+                    died_at: Time::ZERO,
+                    owned: false,
+                };
+                if !self.spares_tree(node, &entry, entered).await? {
+                    let path = node.path.join(&entry.name);
+                    entered.children.push(Node { lives: true, ..Node::new(target, path, node.scope) });
+                }
+            }
         }
         Ok(())
     }
@@ -424,10 +480,13 @@ impl PurgeTree {
         let (below, others): (Vec<_>, Vec<_>) =
             deaths.into_iter().partition(|death| death.owned && death.target.is_directory());
         for death in below {
+            if self.spares_tree(node, &death, entered).await? {
+                continue;
+            }
             let path = path.join(&death.name);
             let inode = death.target;
             let death = Some(death).filter(|death| self.is_due(death));
-            entered.children.push(Node { death, ..Node::new(inode, path, scope) });
+            entered.children.push(Node { death, ..Node::new(inode, path, scope.below(inode)) });
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {

@@ -1,8 +1,9 @@
 //! A finished tree takes the place of another at one instant, and nothing that was staged is lost when the command is repeated.
 
 use eggs_client::{AttributeChanges, Client, ListOptions, PublishError, Replace};
-use eggs_proto::InodeId;
-use eggs_tests::{Ctl, Up, runtime, scratch, write_private};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::{InodeId, Time};
+use eggs_tests::{Ctl, Up, runtime, scratch, until_level, write_private};
 
 /// A tree with one file that says which it is.
 fn tree(ctl: &Ctl, path: &str, which: &str) {
@@ -65,6 +66,72 @@ fn the_new_tree_takes_the_place_of_the_old_one() {
     ctl.refused("publish /other /site", &["/site", "only a directory", "moves /other into it"]);
     assert_is(&ctl, "/site", "four");
     assert_eq!(ctl.names("/"), ["old", "other", "site", "work"]);
+    ctl.assert_clean();
+    up.stop();
+}
+
+/// The old release dies beside the staging path, but it is the history of the destination.
+#[test]
+fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    let login = folder.path().join("login");
+    write_private(&login, &ctl.add_user("ann", "none"));
+    ctl.ok("mkdir /all /area");
+    ctl.ok("grant ann /area admin");
+    for (user, top) in [(up.ctl(), "/all"), (ctl.with_login(&login), "/area")] {
+        let put = |path: &str, text: &str| {
+            user.run_with(["put", "-", &format!("{top}/{path}")], text.as_bytes()).ok()
+        };
+        let spared =
+            |path: &str| user.ok(&format!("purge --yes --json {top}{path}")).json()["spared"].clone();
+        tree(&user, &format!("{top}/prod/site"), "old");
+        tree(&user, &format!("{top}/stage/next"), "new");
+        put("prod/file", "old");
+        put("stage/file", "new");
+        let before = runtime().block_on(async {
+            up.client().await.at(Time::ZERO).lookup(format!("{top}/stage/file")).await.unwrap().created_at.0
+        });
+        user.ok(&format!("publish {top}/stage/next {top}/prod/site"));
+        user.ok(&format!("publish {top}/stage/file {top}/prod/file"));
+
+        let ran = user.ok(&format!("purge --yes {top}/stage"));
+        ran.says(&["purge the path that ends with .replaced-by-publish"]);
+        // Each has its last name, and the staging name that leads back from there.
+        assert_eq!(spared("/stage")["old_name"], 4);
+        user.refused(&format!("purge --yes {top}/stage/next"), &["the retention of its former place"]);
+        for path in ["site/below/f", "file"] {
+            assert_eq!(user.ok(&format!("cat --at {before} {top}/prod/{path}")).text(), "old");
+        }
+
+        assert!(spared("/stage/next.replaced-by-publish")["old_name"].is_null());
+        user.refused(&format!("cat --at {before} {top}/prod/site/below/f"), &[]);
+        assert_eq!(spared("/stage")["old_name"], 2);
+        assert!(spared("")["old_name"].is_null());
+        user.refused(&format!("cat --at {before} {top}/prod/file"), &[]);
+    }
+
+    // The removal of the old tree has only begun.
+    tree(&ctl, "/site", "old");
+    tree(&ctl, "/work/next", "new");
+    let before = runtime().block_on(async {
+        let client = up.client().await;
+        let before = client.at(Time::ZERO).lookup("/work/next/below/f").await.unwrap().created_at.0;
+        exchange(&client, "/work/next").await;
+        client.rename("/work/next", "/work/next.replaced-by-publish", Replace::Refuse).await.unwrap();
+        before
+    });
+    ctl.ok("rm /work/next.replaced-by-publish/below/f");
+    assert_eq!(ctl.ok("purge --yes --json /work").json()["spared"]["old_name"], 2);
+    assert_eq!(ctl.ok(&format!("cat --at {before} /site/below/f")).text(), "old");
+    // A grant that is made afterwards does not give away the history of another directory.
+    ctl.ok("rm -r /work/next.replaced-by-publish");
+    ctl.ok("grant ann /work admin");
+    ctl.with_login(&login)
+        .refused("purge --yes /work/next.replaced-by-publish", &["an admin of both directories"]);
+    assert_eq!(ctl.ok(&format!("cat --at {before} /site/below/f")).text(), "old");
     ctl.assert_clean();
     up.stop();
 }
@@ -217,7 +284,7 @@ fn a_program_that_walks_through_the_old_tree_finds_all_of_it() {
     tree(&ctl, "/work/next", "new");
     runtime().block_on(async {
         let client = up.client().await;
-        let view = client.at(eggs_proto::Time::ZERO).with_whole_trees();
+        let view = client.at(Time::ZERO).with_whole_trees();
         let (old, below) = (view.resolve("/site").await.unwrap(), view.resolve("/site/below").await.unwrap());
         let published = client.publish("/work/next", "/site").await.unwrap();
         assert!(published.replaced == Some(old) && published.not_removed.is_none());
