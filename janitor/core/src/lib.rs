@@ -75,7 +75,7 @@
 //! - **GC-12** Neither a purge nor the collector removes a file that a client has reported as open, until the client releases it
 //!   or has been silent for `IN_USE`.
 //! - **GC-13** A purge spares what a snapshot, a hard link outside its path, or a former name outside the grants needs. For a user with grants
-//!   the servers check this, and name nothing that the user cannot see.
+//!   the servers check this, and name nothing that the user cannot see. The client also spares what `publish` has replaced outside the path.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

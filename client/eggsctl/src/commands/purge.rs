@@ -20,7 +20,8 @@ use crate::progress;
 /// touched.
 ///
 /// What is still needed is spared, and the command says why: what a snapshot has, what a program has open, a file that retention
-/// keeps under a former name outside your grants, and old versions of a file with a hard link outside PATH.
+/// keeps under a former name outside your grants, what was replaced by publishing outside PATH, and old versions of a file with a
+/// hard link outside PATH.
 ///
 /// Purged names disappear from history, too, and cannot be restored. Their space becomes free, except for files whose contents
 /// are shared with copies or later versions: those stay stored until the last of them is gone.
