@@ -265,10 +265,11 @@ impl Fingerprints {
     /// Whether ETags tell two files apart. A CRC-32 cannot, if the files end with their own.
     fn has_other_etag(&self, name: &[u8], source: &State) -> bool {
         let has_any = self.has(name, source, &Stamp::AnyEtag);
+        let mut steps = TIME_STEPS.into_iter().chain([self.time_step]);
         // A local disk may not store ETags. A local file without one is compared by its time, or not at all if it is the source.
         match source.etag() {
             Some(etag) if has_any => !self.has(name, source, &Stamp::Etag(etag)),
-            Some(_) => self.has_crcs || !TIME_STEPS.into_iter().any(|step| self.has_time(name, source, step)),
+            Some(_) => self.has_crcs || !steps.any(|step| self.has_time(name, source, step)),
             None => has_any && source.crc.is_some(),
         }
     }
