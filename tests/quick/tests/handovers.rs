@@ -145,7 +145,9 @@ fn a_rollback_brings_settings_back_or_names_them() {
     let cases = [
         ("mv T/a T/b", "--delete", None),
         ("mv T/a T/kept/b; mv T/kept T/c", "--delete", None),
-        ("mv T/a /removed; rm -r /removed", "", None),
+        ("mkdir /empty; publish /empty T", "", None),
+        ("mv T/a /removed; rm -r /removed", "", Some("was deleted elsewhere")),
+        ("mkdir /old; mv T/a /old/a; rm -r /old", "", Some("was deleted elsewhere")),
         ("mv T/a T/b", "", Some("stays at")),
         ("mv T/a T/b", "--delete --exclude b", Some("stays at")),
         ("mv T/a /outside", "--delete", Some("stays at /outside")),

@@ -80,15 +80,30 @@ impl Absent<'_> {
     async fn undelete(&self) -> Result {
         let undelete = async {
             let death = self.death().await?;
-            let name = self.path.name().unwrap_or_default();
-            self.run.client().undelete(&death, self.parent.inode(), name).await
+            if !self.died_in_place(&death).await? {
+                return Ok(false);
+            }
+            self.run.client().undelete(&death, self.parent.inode(), &death.name).await.map(|_| true)
         };
         match undelete.await {
-            Ok(_) => Ok(()),
+            Ok(true) => Ok(()),
+            Ok(false) => self.report(&self.settings().await?, "was deleted elsewhere"),
             Err(error) if error.refusal().is_none() => Err(Error::of(self.path, error)),
             // The directory is then made or found as in any sync.
             Err(error) => self.report(&self.settings().await?, format!("cannot be undeleted ({error})")),
         }
+    }
+
+    /// A directory that was deleted elsewhere belongs to the history of that place. Its parent may have been replaced by `publish`.
+    async fn died_in_place(&self, death: &Death) -> eggs_client::Result<bool> {
+        if death.name != self.path.name().unwrap_or_default() {
+            return Ok(false);
+        }
+        if death.directory == self.parent.inode() {
+            return Ok(true);
+        }
+        let then = self.run.client().at(self.options.at).lookup(self.source).await?;
+        Ok(death.directory == then.directory)
     }
 
     /// Most directories have died where they were, and that is quicker to look up.
