@@ -135,7 +135,9 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     if options.dry_run {
         return delete::plan(syncer, &removals);
     }
-    if removals.is_empty() {
+    // A rollback may have moved a directory back that was in the way.
+    let has_made_way = syncer.is_rollback && syncer.in_the_way.load(Relaxed);
+    if removals.is_empty() && !has_made_way {
         return Ok(());
     }
     delete::remove(syncer, removals).await?;
