@@ -305,7 +305,8 @@ async fn has_lost_all_files(
     }
     match since {
         Some(since) => has_file(&context.client.at(since), InodeId(export.directory)).await,
-        None => Ok(usage.past_files > 0),
+        // After a failed round, nothing says what the bucket has, and it may be the last copy.
+        None => Ok(true),
     }
 }
 
