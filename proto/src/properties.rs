@@ -231,7 +231,8 @@ mod tests {
     #[test]
     fn other_contents_lose_the_notes_and_keep_the_rest() {
         let own = xattrs(&["user.own", "user.mtime", "user.changed", "trusted.a", TAGS]);
-        let mut all = [xattrs(&[RECORD, SOURCE_ETAG, "user.iv"]), own.clone()].concat();
+        let mut all = [xattrs(&[SOURCE_ETAG, "user.iv"]), own.clone()].concat();
+        all.push((RECORD.into(), r#"{"etag":"0","v":1}"#.into()));
         all.extend(noted(&[("user.iv".into(), "1".into()), ("user.changed".into(), "0".into())]));
         drop_notes(&mut all);
         assert_eq!(all, own);
