@@ -85,8 +85,10 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
         let put = |path: &str, text: &str| {
             user.run_with(["put", "-", &format!("{top}/{path}")], text.as_bytes()).ok()
         };
-        let spared =
-            |path: &str| user.ok(&format!("purge --yes --json {top}{path}")).json()["spared"].clone();
+        let spared = |path: &str| {
+            let purged = user.run(["purge", "--yes", "--json", &format!("{top}{path}")]).code(0);
+            purged.json()["spared"].clone()
+        };
         tree(&user, &format!("{top}/prod/site"), "old");
         tree(&user, &format!("{top}/stage/next"), "new");
         put("prod/file", "old");
@@ -97,7 +99,7 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
         user.ok(&format!("publish {top}/stage/next {top}/prod/site"));
         user.ok(&format!("publish {top}/stage/file {top}/prod/file"));
 
-        let ran = user.ok(&format!("purge --yes {top}/stage"));
+        let ran = user.run(["purge", "--yes", &format!("{top}/stage")]).code(0);
         ran.says(&["purge the path that ends with .replaced-by-publish"]);
         // Each has its last name, and the staging name that leads back from there.
         assert_eq!(spared("/stage")["old_name"], 4);
@@ -124,7 +126,8 @@ fn a_purge_of_the_staging_directory_spares_what_was_replaced_elsewhere() {
         before
     });
     ctl.ok("rm /work/next.replaced-by-publish/below/f");
-    assert_eq!(ctl.ok("purge --yes --json /work").json()["spared"]["old_name"], 2);
+    let purged = ctl.run(["purge", "--yes", "--json", "/work"]).code(0);
+    assert_eq!(purged.json()["spared"]["old_name"], 2);
     assert_eq!(ctl.ok(&format!("cat --at {before} /site/below/f")).text(), "old");
     // A grant that is made afterwards does not give away the history of another directory.
     ctl.ok("rm -r /work/next.replaced-by-publish");
