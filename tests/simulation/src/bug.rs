@@ -122,7 +122,7 @@ bugs! {
     /// A client forgets after each span which hosts are silent.
     ForgetSilence = "forget-silence", caught by LateBlocks, seed 2;
     /// A reader believes every cell it gets.
-    IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 3;
+    IgnoreCellCrc = "ignore-cell-crc", caught by Contents, seed 1;
     /// Copies are swapped in whatever the span has by now.
     SwapBlindly = "swap-blindly", caught by Blocks, seed 5;
     /// Copies are swapped in that nobody has written.
@@ -150,9 +150,9 @@ bugs! {
     /// The collector takes what only a snapshot keeps.
     IgnorePin = "ignore-pin", caught by Kept, seed 1;
     /// The collector takes the names through which the directory of a snapshot was reached.
-    ForgetWay = "forget-way", caught by Kept, seed 1;
+    ForgetWay = "forget-way", caught by Kept, seed 3;
     /// An inode is collected although an older name of it is still there.
-    OwnerFirst = "owner-first", caught by Kept, seed 3;
+    OwnerFirst = "owner-first", caught by Kept, seed 1;
     /// Of the places where a directory was, only today's says how long its past is kept.
     OnlyTodaysPlace = "only-todays-place", caught by Kept, seed 11;
     /// A name that has lost old versions says that it was not there.
@@ -196,11 +196,11 @@ bugs! {
     /// The loans of a purged file are returned while other files still borrow from it.
     ReturnEarly = "return-early", caught by Loans, seed 3 of Loans;
     /// The janitor forgets a loan that it has not returned.
-    ReturnLost = "return-lost", caught by Loans, seed 1 of Loans;
+    ReturnLost = "return-lost", caught by Loans, seed 2 of Loans;
     /// A piece begins one byte too early in its source.
     PieceOffByOne = "piece-off-by-one", caught by Contents, seed 1 of Loans;
     /// A restripe gives a published file pieces.
-    SwapBringsPieces = "swap-brings-pieces", caught by Loans, seed 1 of Loans;
+    SwapBringsPieces = "swap-brings-pieces", caught by Loans, seed 3 of Loans;
     /// A shard alone removes a directory whose name a transaction has locked.
     RemoveLockedName = "remove-locked-name", caught by Tree, seed 1;
     /// A shard alone changes directories that a transaction has locked.
@@ -208,7 +208,7 @@ bugs! {
     /// A directory is said to have entries when all of them are locked, and may be gone already.
     LockedIsNotEmpty = "locked-is-not-empty", caught by Edges, seed 1;
     /// A shard alone removes a directory that still belongs to another one.
-    RemoveNotOwned = "remove-not-owned", caught by Tree, seed 1;
+    RemoveNotOwned = "remove-not-owned", caught by Answers, seed 1;
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard alone removes a directory with entries.
@@ -222,7 +222,7 @@ bugs! {
     /// After silence, or a refusal that no log has, clients ask the coordinator for what they have asked a shard for.
     AskBoth = "ask-both", caught by Edges, seed 1;
     /// Clients send commands, and shards log them, before all hosts can apply them.
-    EarlyCommands = "early-commands", caught by Daemons, seed 1;
+    EarlyCommands = "early-commands", caught by Answers, seed 1;
     /// Followers time leases too, and a new leader goes on with these timers.
     OldTimers = "old-timers", caught by Leases, seed 1 of Leases;
     /// A shard grants a hold, and lets others pass it.
@@ -264,11 +264,11 @@ bugs! {
     /// A host proves an object before the bucket has it.
     ProofBeforePut = "proof-before-put", caught by Tiers, seed 1 of Tiers;
     /// The eden file of a repair also lists the copy of its span, which is erased if the repair is given up.
-    RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 1 of Tiers;
+    RepairTakesCopy = "repair-takes-copy", caught by Tiers, seed 3 of Tiers;
     /// A copy that was dropped is not listed to be erased.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 1 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 2 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
     OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
     /// An inode counts as propagated once its own directory has its report.
