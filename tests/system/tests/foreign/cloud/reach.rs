@@ -13,7 +13,8 @@ use super::{Cloud, assert_no_secret, write};
 /// Returns the most files of `size` bytes that have been on the line at once. Their names are numbers.
 fn watch_uploads(cloud: &Arc<Cloud>, size: u64) -> Arc<AtomicU64> {
     let most = Arc::new(AtomicU64::new(0));
-    let (watched, seen) = (Arc::downgrade(cloud), Arc::clone(&most));
+    let watched = Arc::downgrade(cloud);
+    let seen = Arc::clone(&most);
     let mut begun = 0_u64;
     cloud.proxy.set_rule(move |asked| {
         if asked.method == "PUT" && asked.target.ends_with(|c: char| c.is_ascii_digit()) {
