@@ -61,6 +61,9 @@ messages! {
     LogEntry ShardCommand CrossdirCommand BeginTransaction RegistryCommand
     WriteReply TransactionAccepted RegistryReply Error
 
+    // Files of backups.
+    BackupManifest BackupRecord
+
     // Rows of all groups, of shards, of the coordinator and of the registry.
     AppliedRow Membership SessionRow
     ArchivedXattrsRow

@@ -10,6 +10,7 @@ const RANKS: &[&[&str]] = &[
     &["eggs-proto", "eggs-glob"],
     &["eggs-machine", "eggs-client-core"],
     &[
+        "eggs-backup-core",
         "eggs-blockd-core",
         "eggs-chaos-core",
         "eggs-consensus-core",

@@ -585,6 +585,331 @@ pub struct Spared {
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
 }
+/// Reads committed entries, or a snapshot, of the groups that a store leads. It has all that was committed before it was sent.
+/// Needs the cluster secret.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadLog {
+    /// The reply has a part for the first group, with an entry if there is one. It may have parts for the others.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<LogCursor>,
+    /// Instead of `groups`.
+    #[prost(message, optional, tag = "2")]
+    pub snapshot: ::core::option::Option<SnapshotCursor>,
+    /// The store's clock passes this instant before it reads.
+    #[prost(fixed64, tag = "3")]
+    pub cut: u64,
+    /// The place for which it reads. For a while, the store keeps the entries that this reader has not had.
+    #[prost(fixed64, tag = "4")]
+    pub reader: u64,
+}
+/// The last entry that the reader has. 0 and 0: it begins with the founding of the group.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogCursor {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotCursor {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// If the store's snapshot is older, it begins to take a new one.
+    #[prost(uint64, tag = "2")]
+    pub index_min: u64,
+    /// From the reply before. Empty: the first rows.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub position: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadLogReply {
+    #[prost(message, repeated, tag = "1")]
+    pub parts: ::prost::alloc::vec::Vec<LogPart>,
+    /// Unset: the snapshot is still being taken.
+    #[prost(message, optional, tag = "2")]
+    pub snapshot: ::core::option::Option<SnapshotPart>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogPart {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// The log does not continue the cursor: it begins later, or has another history. Nothing else is set.
+    #[prost(bool, tag = "2")]
+    pub is_gap: bool,
+    /// The entries that follow the cursor, each an encoded LogEntry. Those of raft itself are empty.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Of the last of them, or that of the cursor.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// Set if the replica has applied nothing later.
+    #[prost(message, optional, tag = "5")]
+    pub end: ::core::option::Option<LogEnd>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEnd {
+    /// 16 bytes: the state hash.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub hash: ::prost::bytes::Bytes,
+    /// The group's clock. Every later entry is applied at a later instant.
+    #[prost(fixed64, tag = "2")]
+    pub clock: u64,
+    /// The leader has proposed entries that are not applied yet.
+    #[prost(bool, tag = "3")]
+    pub has_pending: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotPart {
+    /// Of the last entry that the snapshot covers.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// These are the first rows. If the cursor had a position, that was in another snapshot.
+    #[prost(bool, tag = "3")]
+    pub is_first: bool,
+    /// In key order.
+    #[prost(message, repeated, tag = "4")]
+    pub rows: ::prost::alloc::vec::Vec<StoredRow>,
+    /// Empty: these are the last rows.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub next: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
+/// Reads the rows of the registry that a backup has: no stores, groups, history or keys of disks. Answers registry_rows. Needs the
+/// cluster secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRegistry {
+    /// If the rows still have this digest, the reply has none.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub known_digest: ::prost::bytes::Bytes,
+    /// The last key of the page before.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RegistryRows {
+    /// Of all rows, without what changes in an idle cluster.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub digest: ::prost::bytes::Bytes,
+    /// In key order.
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<StoredRow>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    #[prost(uint32, tag = "4")]
+    pub level: u32,
+    /// As in BackupSettings.
+    #[prost(uint32, tag = "5")]
+    pub restores: u32,
+    /// HOST:PORT of the stores, each once.
+    #[prost(string, repeated, tag = "6")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One cut of the metadata, and the files of its place that have it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupManifest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// These as in RegistryRows.
+    #[prost(uint32, tag = "2")]
+    pub level: u32,
+    #[prost(uint32, tag = "3")]
+    pub restores: u32,
+    #[prost(string, repeated, tag = "4")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It counts the manifests of its place.
+    #[prost(uint64, tag = "5")]
+    pub number: u64,
+    /// The instant that a restore brings back. 0: the manifest only takes its number, and has no backup.
+    #[prost(fixed64, tag = "6")]
+    pub cut: u64,
+    /// Of a bucket: it has the contents of all files as of this instant.
+    #[prost(fixed64, tag = "7")]
+    pub complete_at: u64,
+    #[prost(message, repeated, tag = "8")]
+    pub groups: ::prost::alloc::vec::Vec<BackupGroup>,
+    /// The entries of all groups, the oldest first.
+    #[prost(message, repeated, tag = "9")]
+    pub log: ::prost::alloc::vec::Vec<BackupRun>,
+    #[prost(message, optional, tag = "10")]
+    pub registry: ::core::option::Option<BackupRun>,
+    #[prost(bytes = "bytes", tag = "11")]
+    pub registry_digest: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupGroup {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    /// The rows of a snapshot, and the last entry that it covers. Unset: the log begins with the founding of the group.
+    #[prost(message, optional, tag = "2")]
+    pub base: ::core::option::Option<BackupRun>,
+    #[prost(uint64, tag = "3")]
+    pub base_index: u64,
+    /// It rises with each gap in the log. Records of another generation do not count.
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    /// No run with a lower number has entries after the base. 0: there are none.
+    #[prost(uint64, tag = "5")]
+    pub log_from: u64,
+    /// The last entry in the place, which may be after the cut, and the group's state after it.
+    #[prost(uint64, tag = "6")]
+    pub index: u64,
+    #[prost(uint64, tag = "7")]
+    pub term: u64,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub hash: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "9")]
+    pub clock: u64,
+}
+/// A sequence of BackupRecords, cut into files.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRun {
+    /// Of the manifest for which it was written.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// Random.
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    #[prost(uint32, tag = "3")]
+    pub files: u32,
+    /// Of all files together.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+}
+/// Rows or entries of one group.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupRecord {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(message, repeated, tag = "2")]
+    pub rows: ::prost::alloc::vec::Vec<StoredRow>,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// The index before the first entry.
+    #[prost(uint64, tag = "4")]
+    pub after: u64,
+    /// As in LogPart.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// Garbage that has expired after these instants must stay, because a backup names it (BK-2).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GarbageHorizon {
+    #[prost(fixed64, tag = "1")]
+    pub disks: u64,
+    #[prost(fixed64, tag = "2")]
+    pub buckets: u64,
+}
+/// What the registry stores about backups.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSettings {
+    #[prost(message, optional, tag = "1")]
+    pub bucket: ::core::option::Option<BackupBucket>,
+    /// People have last asked for a backup then.
+    #[prost(fixed64, tag = "2")]
+    pub asked_at: u64,
+    /// Until then a drill reads a backup, so its files and blocks must stay.
+    #[prost(fixed64, tag = "3")]
+    pub held_until: u64,
+    /// The last one.
+    #[prost(message, optional, tag = "4")]
+    pub drill: ::core::option::Option<BackupDrill>,
+    /// Tells this cluster from all that were restored before it. 0: it was not restored.
+    #[prost(uint32, tag = "5")]
+    pub restores: u32,
+}
+/// A bucket that is a place.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupBucket {
+    #[prost(fixed64, tag = "1")]
+    pub block_service: u64,
+    /// For how long a cut stays after the next one was made.
+    #[prost(uint64, tag = "2")]
+    pub keep_ns: u64,
+    /// Set by the registry.
+    #[prost(fixed64, tag = "3")]
+    pub added_at: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupDrill {
+    /// Set by the registry.
+    #[prost(fixed64, tag = "1")]
+    pub ended_at: u64,
+    #[prost(fixed64, tag = "2")]
+    pub block_service: u64,
+    #[prost(fixed64, tag = "3")]
+    pub cut: u64,
+    /// For people. Empty: it has passed.
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// Answers backup_settings. Needs an admin.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeBackups {
+    #[prost(oneof = "change_backups::Change", tags = "1, 2, 3, 4, 5")]
+    pub change: ::core::option::Option<change_backups::Change>,
+}
+/// Nested message and enum types in `ChangeBackups`.
+pub mod change_backups {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        AddBucket(super::BackupBucket),
+        #[prost(bool, tag = "2")]
+        RemoveBucket(bool),
+        /// Sets `asked_at`.
+        #[prost(bool, tag = "3")]
+        Ask(bool),
+        /// Sets `held_until`, from now.
+        #[prost(uint64, tag = "4")]
+        HoldNs(u64),
+        /// It also ends the hold.
+        #[prost(message, tag = "5")]
+        EndDrill(super::BackupDrill),
+    }
+}
+/// What the chosen janitor reports.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupReport {
+    #[prost(message, repeated, tag = "1")]
+    pub places: ::prost::alloc::vec::Vec<BackupPlace>,
+    /// The hold that it obeys, as in BackupSettings.
+    #[prost(fixed64, tag = "2")]
+    pub held_until: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupPlace {
+    #[prost(fixed64, tag = "1")]
+    pub block_service: u64,
+    /// These as in its newest manifest; 0: it has none.
+    #[prost(fixed64, tag = "2")]
+    pub cut: u64,
+    #[prost(fixed64, tag = "3")]
+    pub complete_at: u64,
+    /// The place had all changes until then. It is later than `cut` while the cluster is idle.
+    #[prost(fixed64, tag = "4")]
+    pub current_at: u64,
+    /// The oldest cut that can be restored.
+    #[prost(fixed64, tag = "5")]
+    pub oldest_cut: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// When the janitor began to write there.
+    #[prost(fixed64, tag = "7")]
+    pub since: u64,
+    /// For people: why the last round has failed.
+    #[prost(string, tag = "8")]
+    pub problem: ::prost::alloc::string::String,
+}
 /// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -747,7 +1072,7 @@ pub struct ShardRequest {
     pub shard: u32,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182, 280"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -814,6 +1139,8 @@ pub mod shard_request {
         /// Of several shards, as ListDue.
         #[prost(message, tag = "182")]
         ListUntold(super::ListUntold),
+        #[prost(message, tag = "280")]
+        ReadLog(super::ReadLog),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -825,7 +1152,7 @@ pub struct ShardReply {
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -890,6 +1217,8 @@ pub mod shard_reply {
         ListChildren(super::ListChildrenReply),
         #[prost(message, tag = "182")]
         ListUntold(super::ListUntoldReply),
+        #[prost(message, tag = "280")]
+        ReadLog(super::ReadLogReply),
     }
 }
 /// Resolves components from `start`. A symlink is not followed; it ends the walk.
@@ -1250,6 +1579,9 @@ pub struct ListGarbage {
     /// Also loans, which count towards the limit.
     #[prost(bool, tag = "80")]
     pub with_loans: bool,
+    /// Unset: no garbage waits.
+    #[prost(message, optional, tag = "280")]
+    pub horizon: ::core::option::Option<GarbageHorizon>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListGarbageReply {
@@ -1266,6 +1598,9 @@ pub struct ListGarbageReply {
     /// With `with_loans`: as in CheckReply.
     #[prost(fixed64, tag = "82")]
     pub loans_unsure_since: u64,
+    /// Some garbage waits for the horizon of the disks.
+    #[prost(bool, tag = "280")]
+    pub is_waiting: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GarbageBlock {
@@ -3237,7 +3572,11 @@ pub struct CollectAttributesReply {
 pub struct CountSpans {}
 /// New ids begin far behind those that the lost copies may have given out.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SkipNumbers {}
+pub struct SkipNumbers {
+    /// From level 4 on: how many restores there were since the backup, this one included. 0: it is not a restore.
+    #[prost(uint32, tag = "1")]
+    pub restores: u32,
+}
 /// Every block of these files was looked at, and was right.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordScrub {
@@ -4637,7 +4976,7 @@ pub struct CrossdirRequest {
     /// Of the parent of new directories, as its shard has said.
     #[prost(enumeration = "Placing", tag = "50")]
     pub placing: i32,
-    #[prost(oneof = "crossdir_request::Op", tags = "2, 3, 4, 5, 6, 20, 21, 40, 41")]
+    #[prost(oneof = "crossdir_request::Op", tags = "2, 3, 4, 5, 6, 20, 21, 40, 41, 280")]
     pub op: ::core::option::Option<crossdir_request::Op>,
 }
 /// Nested message and enum types in `CrossdirRequest`.
@@ -4662,13 +5001,18 @@ pub mod crossdir_request {
         UndeleteInode(super::UndeleteInode),
         #[prost(message, tag = "41")]
         PurgeInode(super::PurgeInode),
+        #[prost(message, tag = "280")]
+        ReadLog(super::ReadLog),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirReply {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ReplyHeader>,
-    #[prost(oneof = "crossdir_reply::Result", tags = "2, 3, 4, 5, 6, 7, 20, 21, 40, 41")]
+    #[prost(
+        oneof = "crossdir_reply::Result",
+        tags = "2, 3, 4, 5, 6, 7, 20, 21, 40, 41, 280"
+    )]
     pub result: ::core::option::Option<crossdir_reply::Result>,
 }
 /// Nested message and enum types in `CrossdirReply`.
@@ -4696,6 +5040,8 @@ pub mod crossdir_reply {
         UndeleteInode(super::UndeleteInodeReply),
         #[prost(message, tag = "41")]
         PurgeInode(super::PurgeInodeReply),
+        #[prost(message, tag = "280")]
+        ReadLog(super::ReadLogReply),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5439,7 +5785,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -5551,6 +5897,11 @@ pub mod registry_request {
         ChangeHandover(super::ChangeHandover),
         #[prost(message, tag = "237")]
         ListHandovers(super::ListHandovers),
+        /// Backups. From level 4 on.
+        #[prost(message, tag = "280")]
+        ReadRegistry(super::ReadRegistry),
+        #[prost(message, tag = "281")]
+        ChangeBackups(super::ChangeBackups),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5559,7 +5910,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 220, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203, 235, 236"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 220, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203, 235, 236, 280, 281"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -5622,6 +5973,10 @@ pub mod registry_reply {
         Settings(super::FoundSettings),
         #[prost(message, tag = "236")]
         Handovers(super::Handovers),
+        #[prost(message, tag = "280")]
+        RegistryRows(super::RegistryRows),
+        #[prost(message, tag = "281")]
+        BackupSettings(super::BackupSettings),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5704,6 +6059,9 @@ pub struct StoreInfo {
     /// As in RegisterStore.
     #[prost(fixed64, tag = "24")]
     pub birthmark: u64,
+    /// As in RegisterStore.
+    #[prost(fixed64, tag = "281")]
+    pub device: u64,
 }
 /// A replicated group: 0 to 255 the shards, 256 the coordinator, 257 the registry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5822,6 +6180,13 @@ pub struct BlockServiceInfo {
     pub also_at: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(enumeration = "ErasedBlocks", tag = "171")]
     pub erased_blocks: i32,
+    /// These as in BlockServiceReport.
+    #[prost(uint64, tag = "280")]
+    pub backup_bytes: u64,
+    #[prost(fixed64, tag = "281")]
+    pub device: u64,
+    #[prost(bool, tag = "282")]
+    pub is_encrypted: bool,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5902,6 +6267,9 @@ pub struct ClusterMapReply {
     /// The janitor lists the handovers only while this is set.
     #[prost(bool, tag = "260")]
     pub has_unfinished_handovers: bool,
+    /// Unset below level 4, where there are no backups.
+    #[prost(message, optional, tag = "280")]
+    pub backup_settings: ::core::option::Option<BackupSettings>,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5965,6 +6333,9 @@ pub struct RegisterStore {
     /// Since `boot`.
     #[prost(message, optional, tag = "190")]
     pub traffic: ::core::option::Option<Traffic>,
+    /// Of its data directory, as in BlockServiceReport.
+    #[prost(fixed64, tag = "281")]
+    pub device: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedGroup {
@@ -6071,6 +6442,15 @@ pub struct BlockServiceReport {
     pub opening: bool,
     #[prost(enumeration = "ErasedBlocks", tag = "15")]
     pub erased_blocks: i32,
+    /// What its folder `backup` holds. Not counted for a bucket.
+    #[prost(uint64, tag = "280")]
+    pub backup_bytes: u64,
+    /// Equal for folders that are lost together with one device. 0: not known.
+    #[prost(fixed64, tag = "281")]
+    pub device: u64,
+    /// Of a bucket.
+    #[prost(bool, tag = "282")]
+    pub is_encrypted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
@@ -6145,6 +6525,9 @@ pub struct RegisterJanitor {
     pub bytes_moved: u64,
     #[prost(message, optional, tag = "240")]
     pub lost_directories: ::core::option::Option<LostDirectories>,
+    /// Of the chosen janitor.
+    #[prost(message, optional, tag = "280")]
+    pub backups: ::core::option::Option<BackupReport>,
 }
 /// Published files, deleted ones too, that can lose no other block because disks are away or lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6202,6 +6585,8 @@ pub struct JanitorInfo {
     pub members: ::prost::alloc::vec::Vec<JanitorMember>,
     #[prost(message, optional, tag = "240")]
     pub lost_directories: ::core::option::Option<LostDirectories>,
+    #[prost(message, optional, tag = "280")]
+    pub backups: ::core::option::Option<BackupReport>,
 }
 /// What it is doing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9313,7 +9698,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -9382,6 +9767,8 @@ pub mod registry_command {
         /// Level 4: raises RegistryMetaRow.purge_fence to this instant.
         #[prost(fixed64, tag = "240")]
         RaisePurgeFence(u64),
+        #[prost(message, tag = "280")]
+        ChangeBackups(super::ChangeBackups),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -9802,6 +10189,9 @@ pub struct EdenRow {
     /// From level 4 on: the size of its spans of zeros, and the `hole_bytes` of its pieces.
     #[prost(uint64, tag = "240")]
     pub hole_bytes: u64,
+    /// From level 4 on: when its blocks became garbage.
+    #[prost(fixed64, tag = "280")]
+    pub expired_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {

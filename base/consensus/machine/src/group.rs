@@ -48,7 +48,7 @@ pub fn apply<M: Machine, T: Table + ?Sized>(
             return Ok(Applied::Stale);
         }
     }
-    let time = clock(tx)?.next().max(Time(entry.time));
+    let time = instant(tx, &entry)?;
     tx.put(CLOCK, time.0.saturating_add(INSTANTS_PER_COMMAND - 1).to_be_bytes().to_vec())?;
     let outcome = machine.apply(tx, time, &entry.command)?;
     if session.0 != 0 {
@@ -59,6 +59,11 @@ pub fn apply<M: Machine, T: Table + ?Sized>(
         tx.put(session_key(session), row.encode_to_vec())?;
     }
     Ok(Applied::Ran(outcome))
+}
+
+/// The instant at which this entry runs, if it is the next one.
+pub fn instant<T: Table + ?Sized>(table: &T, entry: &pb::LogEntry) -> Result<Time, TableError> {
+    Ok(clock(table)?.next().max(Time(entry.time)))
 }
 
 /// The first reply to (session, sequence), if that was the session's last command.

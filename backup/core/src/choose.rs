@@ -1,0 +1,95 @@
+//! Which disks have the backups.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use eggs_proto::{BlockServiceId, flags, pb};
+
+/// A backup survives the loss of two disks, as files do by default.
+pub const DISK_PLACES: usize = 3;
+
+/// The disks that should have backups. They share no failure domain, no device, and no device with the metadata, as far as the cluster
+/// allows. Among equals, the `current` ones stay. Those that are `failing` are the last choice.
+pub fn disks(
+    map: &pb::ClusterMapReply,
+    current: &BTreeSet<BlockServiceId>,
+    failing: &BTreeSet<BlockServiceId>,
+) -> BTreeSet<BlockServiceId> {
+    let of_metadata: BTreeSet<u64> = map.stores.iter().map(|store| store.device).collect();
+    let mut chosen: Vec<&pb::BlockServiceInfo> = Vec::new();
+    while chosen.len() < DISK_PLACES {
+        let rank = |disk: &&pb::BlockServiceInfo| {
+            let id = BlockServiceId(disk.id);
+            let is_known = disk.device != 0;
+            let shares_domain = chosen.iter().any(|other| other.failure_domain == disk.failure_domain);
+            let shares_device = is_known && chosen.iter().any(|other| other.device == disk.device);
+            let is_with_metadata = is_known && of_metadata.contains(&disk.device);
+            let risk = (failing.contains(&id), shares_device, shares_domain, is_with_metadata);
+            let cost = (!current.contains(&id), disk.backup_bytes == 0, Reverse(disk.available_bytes));
+            (risk, cost, id)
+        };
+        let usable = map.block_services.iter().filter(|disk| takes_backups(disk));
+        let left = usable.filter(|disk| chosen.iter().all(|other| other.id != disk.id));
+        let Some(best) = left.min_by_key(rank) else { break };
+        chosen.push(best);
+    }
+    chosen.iter().map(|disk| BlockServiceId(disk.id)).collect()
+}
+
+/// The disks with backups that nobody continues. Their blocks are being erased, so they must not be restored.
+pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -> Vec<BlockServiceId> {
+    let is_there =
+        |disk: &&pb::BlockServiceInfo| disk.flags & (flags::STALE | flags::LOST) == 0 && !disk.read_only;
+    let with_backups = map.block_services.iter().filter(is_there).filter(|disk| disk.backup_bytes > 0);
+    with_backups.map(|disk| BlockServiceId(disk.id)).filter(|id| !chosen.contains(id)).collect()
+}
+
+fn takes_backups(disk: &pb::BlockServiceInfo) -> bool {
+    flags::writable(disk.flags) && !flags::is_bucket(disk.flags) && !disk.read_only
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Disks with the ids 1, 2, …, each with its failure domain and device. The metadata is on device 9.
+    fn map(disks: &[(&str, u64)]) -> pb::ClusterMapReply {
+        let info = |(id, &(domain, device)): (u64, &(&str, u64))| pb::BlockServiceInfo {
+            id,
+            failure_domain: domain.to_owned(),
+            device,
+            ..Default::default()
+        };
+        pb::ClusterMapReply {
+            block_services: (1..).zip(disks).map(info).collect(),
+            stores: vec![pb::StoreInfo { device: 9, ..Default::default() }],
+            ..Default::default()
+        }
+    }
+
+    fn ids(ids: &[u64]) -> BTreeSet<BlockServiceId> {
+        ids.iter().copied().map(BlockServiceId).collect()
+    }
+
+    #[test]
+    fn places_share_as_little_as_possible() {
+        let chosen = |disks_of: &[(&str, u64)]| disks(&map(disks_of), &ids(&[1, 2]), &ids(&[]));
+        assert_eq!(chosen(&[("a", 1), ("a", 2), ("b", 3), ("b", 4), ("c", 5)]), ids(&[1, 3, 5]));
+        assert_eq!(chosen(&[("a", 1), ("b", 1), ("c", 2), ("d", 2), ("e", 3)]), ids(&[1, 3, 5]));
+        assert_eq!(chosen(&[("a", 9), ("b", 1), ("c", 2), ("d", 3)]), ids(&[2, 3, 4]));
+        assert_eq!(chosen(&[("a", 9), ("b", 9), ("c", 9), ("d", 9)]), ids(&[1, 2, 3]));
+        assert_eq!(chosen(&[("a", 0)]), ids(&[1]));
+    }
+
+    #[test]
+    fn a_place_stays_until_it_fails_or_goes_away() {
+        let mut map = map(&[("a", 1), ("b", 2), ("c", 3), ("d", 4), ("e", 5)]);
+        let current = ids(&[3, 4, 5]);
+        assert_eq!(disks(&map, &current, &ids(&[])), current);
+        assert_eq!(disks(&map, &current, &ids(&[4])), ids(&[1, 3, 5]));
+        map.block_services[1].backup_bytes = 100;
+        assert_eq!(abandoned(&map, &current), [BlockServiceId(2)]);
+        map.block_services[4].flags = flags::STALE;
+        assert_eq!(disks(&map, &current, &ids(&[])), ids(&[2, 3, 4]));
+    }
+}

@@ -1,0 +1,31 @@
+//! Why a backup could not be written or read.
+
+use crate::place::PlaceError;
+
+/// Each has one line for people.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// The metadata could not be read. A writer can go on after this error, and after no other.
+    #[error("the metadata cannot be read: {0}")]
+    Source(String),
+    #[error("{0}")]
+    Place(String),
+    #[error("another janitor writes backups there")]
+    Overtaken,
+    #[error("the backup is damaged: {0}")]
+    Damaged(String),
+    #[error("the backup has format {0}, which this program does not know: use a newer one")]
+    Newer(u32),
+}
+
+impl BackupError {
+    /// The error of a request for the file `name`.
+    pub(crate) fn of_file(name: &str, error: PlaceError) -> BackupError {
+        match error {
+            PlaceError::Missing => BackupError::Damaged(format!("{name} is missing")),
+            PlaceError::Corrupt => BackupError::Damaged(format!("{name} has a wrong checksum")),
+            PlaceError::Exists => BackupError::Overtaken,
+            PlaceError::Failed(why) => BackupError::Place(why),
+        }
+    }
+}

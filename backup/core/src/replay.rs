@@ -1,0 +1,216 @@
+//! Brings one group back: the rows of its base, and then its entries up to the cut, with the machine that ships.
+
+use bytes::Bytes;
+use eggs_machine::group::{self, Applied};
+use eggs_machine::hash::StateHash;
+use eggs_machine::{Batch, Machine, MemoryTable, Table, TableError, Tx};
+use eggs_proto::pb::{crossdir_command, write_op};
+use eggs_proto::{GroupId, Message as _, Time, pb};
+
+/// A commit ends once it has this many rows, because sled needs memory for each of them.
+const COMMIT_ROWS: usize = 256;
+
+/// A table that a replay fills. It is empty at first.
+pub trait State: Table {
+    /// # Errors
+    /// If the table cannot be written.
+    fn commit(&mut self, batch: Batch) -> Result<(), TableError>;
+}
+
+impl State for MemoryTable {
+    fn commit(&mut self, batch: Batch) -> Result<(), TableError> {
+        self.apply(batch);
+        Ok(())
+    }
+}
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ReplayError {
+    #[error("the backup is damaged: entry {missing} of {group} is missing")]
+    Gap { group: GroupId, missing: u64 },
+    #[error("the backup is damaged: the entries of {group} do not lead to the state that the cluster had")]
+    OtherState { group: GroupId },
+    #[error(transparent)]
+    Table(#[from] TableError),
+}
+
+/// One group on its way to the cut. Give it the records of its base, and then those of the manifest's log, in order.
+#[derive(Debug)]
+pub struct Replay<M, S> {
+    machine: M,
+    state: S,
+    hash: StateHash,
+    stored: pb::BackupGroup,
+    cut: Time,
+    /// The last entry that it was given.
+    index: u64,
+    /// The entries after the cut. They only serve to check the state hash.
+    late: Vec<Bytes>,
+}
+
+/// A group as of the cut.
+#[derive(Debug)]
+pub struct Replayed<M, S> {
+    machine: M,
+    pub group: GroupId,
+    pub state: S,
+    pub hash: StateHash,
+}
+
+impl<M: Machine, S: State> Replay<M, S> {
+    /// # Errors
+    /// If the state cannot be written.
+    pub fn new(machine: M, state: S, stored: &pb::BackupGroup, cut: Time) -> Result<Self, ReplayError> {
+        let mut replay = Replay {
+            machine,
+            state,
+            hash: StateHash::default(),
+            stored: stored.clone(),
+            cut,
+            index: stored.base_index,
+            late: Vec::new(),
+        };
+        if stored.base.is_none() {
+            let mut tx = Tx::new(&replay.state, replay.hash);
+            replay.machine.genesis(&mut tx)?;
+            let (batch, hash) = tx.finish();
+            replay.commit(batch, hash)?;
+        }
+        Ok(replay)
+    }
+
+    /// Takes in a record. Those of other groups, and entries that the base covers, are passed over.
+    ///
+    /// # Errors
+    /// If entries are missing, or the state cannot be written.
+    pub fn take(&mut self, record: &pb::BackupRecord) -> Result<(), ReplayError> {
+        if record.group != self.stored.group {
+            return Ok(());
+        }
+        self.insert(&record.rows)?;
+        if record.entries.is_empty() || record.generation != self.stored.generation {
+            return Ok(());
+        }
+        let Some(known) = self.index.checked_sub(record.after) else {
+            return Err(ReplayError::Gap { group: self.group(), missing: self.index + 1 });
+        };
+        let mut rest = record.entries.get(known as usize..).unwrap_or_default();
+        self.index += rest.len() as u64;
+        while !rest.is_empty() && self.late.is_empty() {
+            rest = self.apply_some(rest)?;
+        }
+        // Copies, because the record's bytes are a part of a whole file.
+        self.late.extend(rest.iter().map(|entry| Bytes::copy_from_slice(entry)));
+        Ok(())
+    }
+
+    /// Checks that all entries together give the state that the cluster had.
+    ///
+    /// # Errors
+    /// If they do not.
+    pub fn finish(self) -> Result<Replayed<M, S>, ReplayError> {
+        let group = self.group();
+        if self.index < self.stored.index {
+            return Err(ReplayError::Gap { group, missing: self.index + 1 });
+        }
+        let mut tx = Tx::new(&self.state, self.hash);
+        for entry in self.late.iter().filter(|entry| !entry.is_empty()) {
+            group::apply(&self.machine, &mut tx, entry)?;
+        }
+        let (_, hash) = tx.finish();
+        if hash.to_bytes()[..] != self.stored.hash[..] {
+            return Err(ReplayError::OtherState { group });
+        }
+        Ok(Replayed { machine: self.machine, group, state: self.state, hash: self.hash })
+    }
+
+    fn group(&self) -> GroupId {
+        GroupId(self.stored.group as u16)
+    }
+
+    fn insert(&mut self, rows: &[pb::StoredRow]) -> Result<(), TableError> {
+        for rows in rows.chunks(COMMIT_ROWS) {
+            let mut hash = self.hash;
+            let mut batch = Batch::default();
+            for pb::StoredRow { key, value } in rows {
+                hash.insert(key, value);
+                batch.changes.push((key.clone(), Some(value.clone())));
+            }
+            self.commit(batch, hash)?;
+        }
+        Ok(())
+    }
+
+    /// Applies entries for one commit, or up to the first late one. Returns the others.
+    fn apply_some<'a>(&mut self, entries: &'a [Bytes]) -> Result<&'a [Bytes], TableError> {
+        let mut tx = Tx::new(&self.state, self.hash);
+        let mut rest = entries;
+        while let Some((entry, others)) = rest.split_first() {
+            rest = others;
+            if entry.is_empty() {
+                continue;
+            }
+            if runs_after(&self.machine, &tx, entry, self.cut)? {
+                self.late.push(Bytes::copy_from_slice(entry));
+                break;
+            }
+            group::apply(&self.machine, &mut tx, entry)?;
+            if tx.changed() >= COMMIT_ROWS {
+                break;
+            }
+        }
+        let (batch, hash) = tx.finish();
+        self.commit(batch, hash)?;
+        Ok(rest)
+    }
+
+    fn commit(&mut self, batch: Batch, hash: StateHash) -> Result<(), TableError> {
+        self.hash = hash;
+        self.state.commit(batch)
+    }
+}
+
+impl<M: Machine, S: State> Replayed<M, S> {
+    /// Makes the group one of a new cluster. It leaves out the ids that the old cluster, and `restores` − 1 other restores since the
+    /// backup, may have given out (BK-4). Its clock passes `now`.
+    ///
+    /// # Errors
+    /// If the state cannot be written.
+    pub fn skip_numbers(&mut self, restores: u32, now: Time) -> Result<(), TableError> {
+        let Some(command) = skip_command(self.group, restores) else { return Ok(()) };
+        let entry = pb::LogEntry { time: now.0, command, ..pb::LogEntry::default() };
+        let mut tx = Tx::new(&self.state, self.hash);
+        group::apply(&self.machine, &mut tx, &entry.encode_to_vec())?;
+        let (batch, hash) = tx.finish();
+        self.hash = hash;
+        self.state.commit(batch)
+    }
+}
+
+/// The command with which a shard or the coordinator leaves out ids. `restores` is as in [`pb::SkipNumbers`].
+pub fn skip_command(group: GroupId, restores: u32) -> Option<Bytes> {
+    let skip = pb::SkipNumbers { restores };
+    if group == GroupId::CROSSDIR {
+        let command = Some(crossdir_command::Command::SkipNumbers(skip));
+        return Some(pb::CrossdirCommand { command }.encode_to_vec().into());
+    }
+    group.shard()?;
+    let op = Some(pb::WriteOp { op: Some(write_op::Op::SkipNumbers(skip)) });
+    let ops = vec![pb::ChosenOp { op, ..pb::ChosenOp::default() }];
+    Some(pb::ShardCommand { ops, ..pb::ShardCommand::default() }.encode_to_vec().into())
+}
+
+/// Whether the entry runs at an instant after the cut. A repeated one does not run at all, and earlier ones may follow it.
+fn runs_after<M: Machine>(
+    machine: &M,
+    table: &dyn Table,
+    entry: &Bytes,
+    cut: Time,
+) -> Result<bool, TableError> {
+    let Ok(decoded) = pb::LogEntry::decode(entry.clone()) else { return Ok(false) };
+    if group::instant(table, &decoded)? <= cut {
+        return Ok(false);
+    }
+    let mut trial = Tx::new(table, StateHash::default());
+    Ok(matches!(group::apply(machine, &mut trial, entry)?, Applied::Ran(_)))
+}

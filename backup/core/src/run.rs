@@ -1,0 +1,110 @@
+//! A run: a sequence of records, cut into files. Each record follows its length, a little-endian u32.
+
+use bytes::{Buf as _, BytesMut};
+use eggs_proto::{Message as _, pb};
+
+use crate::error::BackupError;
+use crate::files::Name;
+use crate::place::{Place, read_file, write_file};
+
+/// Writes a run. It holds the bytes of one file and one record.
+#[derive(Debug)]
+pub(crate) struct RunWriter {
+    run: pb::BackupRun,
+    file_bytes: usize,
+    buffer: Vec<u8>,
+}
+
+impl RunWriter {
+    pub(crate) fn new(number: u64, id: u64, file_bytes: usize) -> RunWriter {
+        RunWriter { run: pb::BackupRun { number, id, files: 0, bytes: 0 }, file_bytes, buffer: Vec::new() }
+    }
+
+    /// Begins with the records of another run.
+    pub(crate) fn with_tail(self, buffer: Vec<u8>) -> RunWriter {
+        RunWriter { buffer, ..self }
+    }
+
+    /// All records so far, if they are shorter than `bytes_max` and none is in a file yet.
+    pub(crate) fn tail(&self, bytes_max: usize) -> Option<Vec<u8>> {
+        (self.run.files == 0 && self.buffer.len() < bytes_max).then(|| self.buffer.clone())
+    }
+
+    pub(crate) async fn push(
+        &mut self,
+        place: &impl Place,
+        record: &pb::BackupRecord,
+    ) -> Result<(), BackupError> {
+        let encoded = record.encode_to_vec();
+        self.buffer.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
+        self.buffer.extend_from_slice(&encoded);
+        while self.buffer.len() >= self.file_bytes {
+            self.write(place, self.file_bytes).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes all records durable.
+    pub(crate) async fn finish(&mut self, place: &impl Place) -> Result<pb::BackupRun, BackupError> {
+        if !self.buffer.is_empty() {
+            self.write(place, self.buffer.len()).await?;
+        }
+        Ok(self.run)
+    }
+
+    async fn write(&mut self, place: &impl Place, length: usize) -> Result<(), BackupError> {
+        let name = Name::of_part(&self.run, self.run.files);
+        self.run.bytes += write_file(place, name, &self.buffer[..length]).await?;
+        self.run.files += 1;
+        self.buffer.drain(..length);
+        Ok(())
+    }
+}
+
+/// Reads a run, and checks each file. It holds the bytes of one file and one record.
+#[derive(Debug)]
+pub struct RunReader {
+    run: pb::BackupRun,
+    files_read: u32,
+    buffer: BytesMut,
+}
+
+impl RunReader {
+    pub fn new(run: &pb::BackupRun) -> RunReader {
+        RunReader { run: *run, files_read: 0, buffer: BytesMut::new() }
+    }
+
+    /// `None` after the last record.
+    ///
+    /// # Errors
+    /// If a file is missing or damaged, or the place does not answer.
+    pub async fn next(&mut self, place: &impl Place) -> Result<Option<pb::BackupRecord>, BackupError> {
+        loop {
+            if let Some(record) = self.take_record()? {
+                return Ok(Some(record));
+            }
+            if self.files_read == self.run.files {
+                return if self.buffer.is_empty() { Ok(None) } else { Err(self.damaged()) };
+            }
+            let body = read_file(place, Name::of_part(&self.run, self.files_read)).await?;
+            self.buffer.extend_from_slice(&body);
+            self.files_read += 1;
+        }
+    }
+
+    fn take_record(&mut self) -> Result<Option<pb::BackupRecord>, BackupError> {
+        let Some((length, rest)) = self.buffer.split_first_chunk() else { return Ok(None) };
+        let length = u32::from_le_bytes(*length) as usize;
+        if rest.len() < length {
+            return Ok(None);
+        }
+        self.buffer.advance(size_of::<u32>());
+        let encoded = self.buffer.split_to(length).freeze();
+        pb::BackupRecord::decode(encoded).map(Some).map_err(|_| self.damaged())
+    }
+
+    fn damaged(&self) -> BackupError {
+        let name = Name::of_part(&self.run, self.files_read.saturating_sub(1));
+        BackupError::Damaged(format!("{name} has an invalid record"))
+    }
+}

@@ -1,0 +1,248 @@
+//! Reads the entries that a place lacks, and snapshots where the log has a gap or has grown too long.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::{GroupId, Message as _, Time, pb};
+
+use super::Writer;
+use crate::error::BackupError;
+use crate::place::Place;
+use crate::source::Source;
+
+/// The logs are read again after this many bytes of snapshots, so that the stores go on keeping their entries.
+const BASE_BYTES_PER_PASS: u64 = 256 << 20;
+/// One round replaces bases of about this size, and of at most this many groups, so that cuts stay frequent.
+const RENEWED_BYTES_MAX: u64 = 64 << 20;
+const RENEWED_GROUPS_MAX: usize = 32;
+/// How often, and with which pauses, a round waits for stores that take a snapshot. The next round goes on.
+const SNAPSHOT_WAITS_MAX: usize = 50;
+const SNAPSHOT_WAIT: Duration = Duration::from_millis(200);
+
+/// Why a group should get a new base.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Renewal {
+    /// The group's log does not continue that of the place.
+    Gap,
+    /// Old runs should go. The entries after `index_min` are in the runs from `log_from` on.
+    LongLog { index_min: u64, log_from: u64 },
+}
+
+/// What one pass over groups has found.
+#[derive(Debug, Default)]
+pub(super) struct Pass {
+    pub has_gaps: bool,
+    /// It has brought an entry that may be before the cut, or such an entry is on its way.
+    pub is_open: bool,
+}
+
+impl<P: Place> Writer<P> {
+    /// Reads all that the groups have committed. Full files go to the place at once, but only a cut makes them count.
+    ///
+    /// # Errors
+    /// If the cluster or the place does not answer.
+    pub async fn follow(&mut self, source: &impl Source) -> Result<(), BackupError> {
+        self.plan_renewals();
+        let mut waits = 0;
+        while waits < SNAPSHOT_WAITS_MAX {
+            let is_waiting = self.renew(source).await?;
+            let all = self.groups.keys().copied().collect();
+            if !self.pass(source, all, Time::ZERO).await?.has_gaps {
+                return Ok(());
+            }
+            waits += 1;
+            if is_waiting {
+                source.pause(SNAPSHOT_WAIT).await;
+            }
+        }
+        Err(BackupError::Source("snapshots of some groups are still missing".to_owned()))
+    }
+
+    /// Reads each of the groups up to its last applied entry, with one request for each leader as a rule.
+    pub(super) async fn pass(
+        &mut self,
+        source: &impl Source,
+        mut left: BTreeSet<GroupId>,
+        cut: Time,
+    ) -> Result<Pass, BackupError> {
+        let mut pass = Pass::default();
+        while let Some(&first) = left.first() {
+            let op = pb::ReadLog {
+                groups: self.cursors(&left),
+                snapshot: None,
+                cut: cut.0,
+                reader: self.plan.place.0,
+            };
+            let reply = source.read_log(first, op).await.map_err(BackupError::Source)?;
+            let goes_on = |part: &pb::LogPart| part.is_gap || part.end.is_some() || !part.entries.is_empty();
+            if !reply.parts.iter().any(|part| part.group == u32::from(first.0) && goes_on(part)) {
+                return Err(BackupError::Source(format!("the leader of {first} has sent nothing of it")));
+            }
+            for part in reply.parts {
+                let group = GroupId(part.group as u16);
+                if !left.contains(&group) {
+                    continue;
+                }
+                if part.is_gap || part.end.is_some() {
+                    left.remove(&group);
+                }
+                self.take_part(group, part, cut, &mut pass).await?;
+            }
+        }
+        Ok(pass)
+    }
+
+    /// Those groups that may have the same leader as the first one.
+    fn cursors(&self, groups: &BTreeSet<GroupId>) -> Vec<pb::LogCursor> {
+        let is_shard = groups.first().and_then(|first| first.shard()).is_some();
+        let alike = groups.iter().filter(|group| group.shard().is_some() == is_shard);
+        let stored = alike.filter_map(|group| self.groups.get(group));
+        stored
+            .map(|group| pb::LogCursor { group: group.group, index: group.index, term: group.term })
+            .collect()
+    }
+
+    async fn take_part(
+        &mut self,
+        group: GroupId,
+        part: pb::LogPart,
+        cut: Time,
+        pass: &mut Pass,
+    ) -> Result<(), BackupError> {
+        let Some(stored) = self.groups.get_mut(&group) else { return Ok(()) };
+        let is_other_state =
+            |end: &pb::LogEnd| part.entries.is_empty() && !stored.hash.is_empty() && end.hash != stored.hash;
+        if part.is_gap || part.end.as_ref().is_some_and(is_other_state) {
+            pass.has_gaps = true;
+            self.renewals.insert(group, Renewal::Gap);
+            return Ok(());
+        }
+        if !part.entries.is_empty() {
+            pass.is_open |= !cut.is_unset() && part.entries.iter().any(|entry| is_stamped_by(entry, cut));
+            let record = pb::BackupRecord {
+                group: stored.group,
+                rows: Vec::new(),
+                generation: stored.generation,
+                after: stored.index,
+                entries: part.entries,
+            };
+            self.log.push(&self.place, &record).await?;
+            stored.index += record.entries.len() as u64;
+            stored.term = part.term;
+            stored.hash = Bytes::new();
+            if stored.log_from == 0 {
+                stored.log_from = self.draft.number;
+            }
+        }
+        if let Some(end) = part.end {
+            pass.is_open |= end.has_pending && Time(end.clock) < cut;
+            // A copy, because the reply's bytes may be megabytes.
+            stored.hash = Bytes::copy_from_slice(&end.hash);
+            stored.clock = end.clock;
+        }
+        Ok(())
+    }
+
+    /// Chooses groups that need the oldest runs, if the log is too long.
+    fn plan_renewals(&mut self) {
+        let base_bytes = |group: &pb::BackupGroup| group.base.map_or(0, |base| base.bytes);
+        let bases: u64 = self.groups.values().map(base_bytes).sum();
+        let log: u64 = self.draft.log.iter().map(|run| run.bytes).sum();
+        let sizes = self.plan.sizes;
+        let is_long = log > sizes.log_bytes_min.max(2 * bases) || self.draft.log.len() > sizes.runs_max;
+        if !is_long || !self.renewals.is_empty() {
+            return;
+        }
+        let mut logged: Vec<_> = self.groups.iter().filter(|(_, stored)| stored.log_from != 0).collect();
+        logged.sort_by_key(|(_, stored)| stored.log_from);
+        let mut bytes = 0;
+        for (&group, stored) in logged.into_iter().take(RENEWED_GROUPS_MAX) {
+            if bytes >= RENEWED_BYTES_MAX {
+                break;
+            }
+            bytes += base_bytes(stored);
+            self.renewals
+                .insert(group, Renewal::LongLog { index_min: stored.index, log_from: self.draft.number });
+        }
+    }
+
+    /// Fetches new bases. Returns whether a store is still taking a snapshot.
+    async fn renew(&mut self, source: &impl Source) -> Result<bool, BackupError> {
+        let mut is_waiting = false;
+        let mut bytes = 0;
+        for (group, renewal) in self.renewals.clone() {
+            if bytes >= BASE_BYTES_PER_PASS {
+                break;
+            }
+            let index_min = match renewal {
+                Renewal::Gap => 1,
+                Renewal::LongLog { index_min, .. } => index_min,
+            };
+            let Some(base) = self.fetch_base(source, group, index_min).await? else {
+                is_waiting = true;
+                continue;
+            };
+            bytes += base.run.bytes;
+            self.renewals.remove(&group);
+            if let Some(stored) = self.groups.get_mut(&group) {
+                base.replace_that_of(stored, renewal);
+            }
+        }
+        Ok(is_waiting)
+    }
+
+    /// `None`: the store has no such snapshot yet, or has replaced it while it was read.
+    async fn fetch_base(
+        &self,
+        source: &impl Source,
+        group: GroupId,
+        index_min: u64,
+    ) -> Result<Option<Base>, BackupError> {
+        let mut run = self.begin_run(source);
+        let mut position = Bytes::new();
+        loop {
+            let is_first = position.is_empty();
+            let snapshot = Some(pb::SnapshotCursor { group: group.0.into(), index_min, position });
+            let op = pb::ReadLog { snapshot, reader: self.plan.place.0, ..Default::default() };
+            let reply = source.read_log(group, op).await.map_err(BackupError::Source)?;
+            let Some(part) = reply.snapshot.filter(|part| part.is_first == is_first) else { return Ok(None) };
+            let record = pb::BackupRecord { group: group.0.into(), rows: part.rows, ..Default::default() };
+            run.push(&self.place, &record).await?;
+            if part.next.is_empty() {
+                let run = run.finish(&self.place).await?;
+                return Ok(Some(Base { run, index: part.index, term: part.term }));
+            }
+            position = part.next;
+        }
+    }
+}
+
+/// A snapshot that is in the place.
+struct Base {
+    run: pb::BackupRun,
+    index: u64,
+    term: u64,
+}
+
+impl Base {
+    fn replace_that_of(self, stored: &mut pb::BackupGroup, renewal: Renewal) {
+        stored.base = Some(self.run);
+        stored.base_index = self.index;
+        match renewal {
+            Renewal::LongLog { log_from, .. } if self.index < stored.index => stored.log_from = log_from,
+            _ => {
+                stored.generation += 1;
+                stored.log_from = 0;
+                stored.index = self.index;
+                stored.term = self.term;
+                stored.hash = Bytes::new();
+            }
+        }
+    }
+}
+
+/// Whether the leader's clock had not passed the cut when it proposed the entry. An entry is never applied at an earlier instant.
+fn is_stamped_by(entry: &Bytes, cut: Time) -> bool {
+    !entry.is_empty() && pb::LogEntry::decode(entry.clone()).is_ok_and(|entry| Time(entry.time) <= cut)
+}
