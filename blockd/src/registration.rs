@@ -143,6 +143,7 @@ impl Service {
                 dead_bytes: report.totals.dead_bytes,
                 opening: report.opening,
                 erased_blocks: pb::ErasedBlocks::Freed.into(),
+                ..Default::default()
             })
         });
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()

@@ -200,6 +200,13 @@ impl BlockService for Rpc {
         Ok(Response::new(self.0.list(request.into_inner()).await))
     }
 
+    async fn backup(
+        &self,
+        _: Request<pb::BackupFilesRequest>,
+    ) -> Result<Response<pb::BackupFilesReply>, Status> {
+        Err(Status::unimplemented("backup"))
+    }
+
     async fn stats(
         &self,
         request: Request<pb::BlockStatsRequest>,

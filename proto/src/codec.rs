@@ -50,6 +50,7 @@ sent! {
     CheckBlocksRequest CheckBlocksReply
     BlockStatsRequest BlockStatsReply
     ListObjectsRequest ListObjectsReply
+    BackupFilesRequest BackupFilesReply
 }
 
 /// Encodes messages `E` and decodes messages `D`. Those are requests and replies in a client, and replies and requests in a server.

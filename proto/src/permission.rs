@@ -18,6 +18,7 @@ impl crossdir_request::Op {
             | Self::Exchange(_)
             | Self::UndeleteInode(_) => Needs::WRITER,
             Self::PurgeInode(_) => Needs::ADMIN,
+            Self::ReadLog(_) => Needs::DAEMON,
         }
     }
 
@@ -26,6 +27,7 @@ impl crossdir_request::Op {
         match self {
             Self::ListTransactions(_) => purpose::READ,
             Self::PurgeInode(_) => purpose::PURGE,
+            Self::ReadLog(_) => purpose::MAINTAIN,
             _ => purpose::CHANGE_DIRECTORIES,
         }
     }
@@ -148,6 +150,7 @@ pub fn of_block_call(name: &str) -> Option<(Needs, &'static str)> {
     match name {
         "Fetch" | "FetchMany" | "Open" | "Check" | "Stats" | "List" => Some((Needs::READER, purpose::READ)),
         "Write" | "WriteMany" | "Erase" => Some((Needs::WRITER, purpose::WRITE)),
+        "Backup" => Some((Needs::DAEMON, purpose::MAINTAIN)),
         _ => None,
     }
 }

@@ -8340,6 +8340,68 @@ pub struct ListedObject {
     pub size: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupFilesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<RequestHeader>,
+    #[prost(fixed64, tag = "2")]
+    pub block_service: u64,
+    #[prost(oneof = "backup_files_request::Op", tags = "3, 4, 5, 6")]
+    pub op: ::core::option::Option<backup_files_request::Op>,
+}
+/// Nested message and enum types in `BackupFilesRequest`.
+pub mod backup_files_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Op {
+        /// Answered once the file is durable. It replaces nothing.
+        #[prost(message, tag = "3")]
+        Put(super::BackupFile),
+        /// The name of a file.
+        #[prost(string, tag = "4")]
+        Get(::prost::alloc::string::String),
+        /// `next_page` of the reply before, or empty.
+        #[prost(string, tag = "5")]
+        List(::prost::alloc::string::String),
+        /// Answered once that is durable. A file that is not there is deleted.
+        #[prost(message, tag = "6")]
+        Delete(super::BackupNames),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupFile {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// CRC-32 of the data.
+    #[prost(fixed32, tag = "3")]
+    pub crc: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupNames {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupFilesReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// A BlockErrorCode. A missing file is an unknown block.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+    /// Of `put`: a file of that name has other bytes, and stays.
+    #[prost(bool, tag = "3")]
+    pub has_other_bytes: bool,
+    /// Of `get`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub data: ::prost::bytes::Bytes,
+    /// Of `list`.
+    #[prost(string, repeated, tag = "5")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Empty: this was the last page.
+    #[prost(string, tag = "6")]
+    pub next_page: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BlockStatsRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<RequestHeader>,
@@ -8669,6 +8731,31 @@ pub mod block_service_client {
                 .insert(GrpcMethod::new("eggs.v1.BlockService", "Stats"));
             self.inner.unary(req, path, codec).await
         }
+        /// The files in the folder `backup` of a disk or a bucket. Needs the cluster secret. From level 4 on.
+        pub async fn backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupFilesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/eggs.v1.BlockService/Backup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("eggs.v1.BlockService", "Backup"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8744,6 +8831,14 @@ pub mod block_service_server {
             &self,
             request: tonic::Request<super::BlockStatsRequest>,
         ) -> std::result::Result<tonic::Response<super::BlockStatsReply>, tonic::Status>;
+        /// The files in the folder `backup` of a disk or a bucket. Needs the cluster secret. From level 4 on.
+        async fn backup(
+            &self,
+            request: tonic::Request<super::BackupFilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupFilesReply>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct BlockServiceServer<T> {
@@ -9169,6 +9264,51 @@ pub mod block_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatsSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/eggs.v1.BlockService/Backup" => {
+                    #[allow(non_camel_case_types)]
+                    struct BackupSvc<T: BlockService>(pub Arc<T>);
+                    impl<
+                        T: BlockService,
+                    > tonic::server::UnaryService<super::BackupFilesRequest>
+                    for BackupSvc<T> {
+                        type Response = super::BackupFilesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BackupFilesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BlockService>::backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BackupSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

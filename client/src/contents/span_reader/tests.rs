@@ -96,6 +96,13 @@ impl BlockService for FakeBlockServices {
     ) -> Result<Response<pb::ListObjectsReply>, Status> {
         Err(Status::unimplemented("list"))
     }
+
+    async fn backup(
+        &self,
+        _: Request<pb::BackupFilesRequest>,
+    ) -> Result<Response<pb::BackupFilesReply>, Status> {
+        Err(Status::unimplemented("backup"))
+    }
 }
 
 struct World {
