@@ -89,6 +89,8 @@ struct State {
     /// When the present check of the disk began.
     looking_since: Option<Instant>,
     refused: Option<Refused>,
+    /// As in [`Report`].
+    physical_device: u64,
     space: Space,
     totals: Totals,
     read_only: bool,
@@ -108,6 +110,8 @@ pub struct Report {
     pub known: Option<(BlockServiceId, mac::Key)>,
     /// The device of its folder, while the disk is there.
     pub device: Option<u64>,
+    /// The hardware below that, when the disk was last opened ([`eggs_daemon::device::of`]).
+    pub physical_device: u64,
     pub space: Space,
     pub totals: Totals,
     /// It takes no writes.
@@ -134,6 +138,7 @@ impl Disk {
                 // Before it is opened, nothing else checks it.
                 looking_since: Some(Instant::now()),
                 refused: None,
+                physical_device: 0,
                 space: Space::default(),
                 totals: Totals::default(),
                 read_only: false,
@@ -184,12 +189,14 @@ impl Disk {
 
     /// Serves the disk from now on, unless it was closed while it was opened.
     fn serve(&self, store: &Arc<Store>) {
+        let physical_device = eggs_daemon::device::of(self.path());
         {
             let mut state = self.state.lock();
             if state.closed {
                 return;
             }
             (state.store, state.missed) = (Ok(Arc::clone(store)), None);
+            state.physical_device = physical_device;
         }
         self.look_at(store);
     }
@@ -489,6 +496,7 @@ impl Disk {
         Report {
             known: state.known.or(opening),
             device: state.store.as_ref().ok().map(|store| store.device()),
+            physical_device: state.physical_device,
             space: state.space,
             totals: state.store.as_ref().map_or(state.totals, |_| fresh.unwrap_or(state.totals)),
             read_only: state.read_only || opening.is_some(),

@@ -142,6 +142,7 @@ impl Service {
                 read_only: report.read_only,
                 dead_bytes: report.totals.dead_bytes,
                 opening: report.opening,
+                device: report.physical_device,
                 erased_blocks: pb::ErasedBlocks::Freed.into(),
                 ..Default::default()
             })

@@ -29,6 +29,7 @@ pub mod channel;
 pub mod clock;
 pub mod config;
 pub mod descriptors;
+pub mod device;
 pub mod directory;
 pub mod gate;
 pub mod logging;

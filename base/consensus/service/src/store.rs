@@ -95,6 +95,7 @@ pub struct Store {
     shuckle: Vec<String>,
     directory: Mutex<DataDirectory>,
     birthmark: u64,
+    device: u64,
     cluster: Arc<OnceLock<ClusterId>>,
     handle: Handle,
     runner: Runner,
@@ -172,6 +173,7 @@ impl Store {
             secret,
             shuckle,
             birthmark: directory.birthmark(),
+            device: eggs_daemon::device::of(directory.path()),
             directory: Mutex::new(directory),
             cluster: Arc::new(known),
             quorum: Arc::new(Quorum::new(handle.clone())),
@@ -364,6 +366,7 @@ impl Store {
             full,
             closed_below: self.directory.lock().closed_below(),
             birthmark: self.birthmark,
+            device: self.device,
             unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
             traffic: Some(self.meter.traffic()),
         })
