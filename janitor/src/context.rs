@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::args::Settings;
+use crate::backups::Backups;
 use crate::budget::Budget;
 use crate::progress::Board;
 
@@ -38,6 +39,7 @@ pub(crate) struct Context {
     /// Random at each start, so that the registry can distinguish janitors.
     pub boot: u64,
     pub board: Board,
+    pub backups: Backups,
     pub repair: Budget,
     pub scrub: Budget,
     /// Signals that there is garbage, because blocks were replaced.
@@ -82,6 +84,7 @@ impl Context {
             settings,
             boot,
             board: Board::default(),
+            backups: Backups::default(),
             garbage: Notify::new(),
             damage: Notify::new(),
             unsure: Notify::new(),
@@ -184,6 +187,12 @@ impl Context {
         emptied.any(|info| !empty.contains(&BlockServiceId(info.id)))
     }
 
+    /// Whether backups have failed for so long that garbage no longer waits for them. Moves that are not necessary stop then, because each
+    /// takes blocks from the last backup.
+    pub fn are_backups_overdue(&self) -> bool {
+        eggs_proto::backups::are_overdue(&self.map.get())
+    }
+
     /// The time between two rounds of the collector.
     pub fn collect_interval(&self) -> Duration {
         self.settings.collect_interval.max(COLLECT_INTERVAL_MIN)
@@ -227,6 +236,7 @@ impl Context {
             outlooks: if works { self.board.outlooks.lock().clone() } else { Vec::new() },
             at_risk: works.then(|| *self.at_risk.lock()),
             lost_directories: works.then(|| self.lost_directories.lock().clone()),
+            backups: works.then(|| self.backups.report(self.now())),
             share: Some(share.into()),
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),

@@ -36,6 +36,8 @@ struct Round {
     waiting: BTreeMap<ShardId, u64>,
     /// The shards to look at next, because returned loans have purged files there.
     next: BTreeSet<ShardId>,
+    /// The shards with garbage that the last backups still name.
+    backed_up: BTreeSet<ShardId>,
     /// These get no more loans back in this round, since every try might take a whole deadline.
     failed: BTreeSet<ShardId>,
     marked: BTreeSet<ShardId>,
@@ -58,16 +60,23 @@ pub(crate) async fn run(context: &Context) {
         if round.is_unsure {
             context.unsure.notify_waiters();
         }
-        wait = if round.erased > 0 { interval } else { (wait * 2).min(interval * AT_REST) };
+        let has_work = round.erased > 0 || !round.backed_up.is_empty();
+        wait = if has_work { interval } else { (wait * 2).min(interval * AT_REST) };
         before = round;
     }
 }
 
 impl Round {
-    /// Looks at all shards. Then it follows chains of loans, until the other shards have waited for `interval`.
+    /// Looks at all shards, and again at those whose garbage needs a new backup. Then it follows chains of loans, until the other shards
+    /// have waited for `interval`.
     async fn go(context: &Context, interval: Duration) -> Round {
         let round = Mutex::new(Round { next: ShardId::all().collect(), ..Round::default() });
         collect_next(context, &round).await;
+        let backed_up = std::mem::take(&mut round.lock().backed_up);
+        if !backed_up.is_empty() {
+            context.backups.catch_up().await;
+            round.lock().next.extend(backed_up);
+        }
         let began = Instant::now();
         while !round.lock().next.is_empty() && began.elapsed() < interval {
             collect_next(context, &round).await;
@@ -115,8 +124,10 @@ pub(crate) async fn follow_others(context: &Context) {
 
 async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let shards = std::mem::take(&mut round.lock().next);
-    let of_shard = |shard| async move {
-        if let Err(error) = collect(context, shard, round).await {
+    let promises = &context.backups.promises(&context.map.get());
+    let of_shard = |shard: ShardId| async move {
+        let horizon = promises.as_ref().map(|promises| promises.horizon(shard.into(), context.now()));
+        if let Err(error) = collect(context, shard, horizon, round).await {
             tracing::debug!(%shard, %error, "garbage not collected yet");
         }
     };
@@ -124,13 +135,19 @@ async fn collect_next(context: &Context, round: &Mutex<Round>) {
 }
 
 /// Erases the blocks and returns the loans that a shard lists as garbage.
-async fn collect(context: &Context, shard: ShardId, round: &Mutex<Round>) -> Result<(), ClientError> {
+async fn collect(
+    context: &Context,
+    shard: ShardId,
+    horizon: Option<pb::GarbageHorizon>,
+    round: &Mutex<Round>,
+) -> Result<(), ClientError> {
     round.lock().waiting.remove(&shard);
     let mut after = InodeId::NULL;
     loop {
-        let op = pb::ListGarbage { after_file: after.0, limit: PAGE, with_loans: true };
+        let op = pb::ListGarbage { after_file: after.0, limit: PAGE, with_loans: true, horizon };
         let page = context.upkeep.garbage_of_shard(shard, op).await?;
         round.lock().marked.extend(page.has_marked.then_some(shard));
+        round.lock().backed_up.extend(page.is_waiting.then_some(shard));
         round.lock().is_unsure |= page.loans_unsure_since != 0;
         let Some(last) = last_file(&page) else { return Ok(()) };
         after = last;

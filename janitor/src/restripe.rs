@@ -141,6 +141,9 @@ async fn work(context: &Context, job: &pb::Job) {
         if !jobs::goes_on(context, job) {
             return;
         }
+        if context.are_backups_overdue() {
+            return jobs::tell(context, job, &progress, "waits until backups work again");
+        }
         match page(context, &claims, &mut directories, &mut progress, &mut way, &mut pass, job).await {
             Ok(()) => {}
             Err(error) if gone(&error) => drop(way.pop()),
@@ -228,6 +231,7 @@ fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
         _ if level < LEVEL_NEEDS => &mut progress.files_failed,
         Need::HardLink => &mut progress.spared_for_links,
         Need::Borrower => &mut progress.spared_for_borrowers,
+        Need::LockedSnapshot => &mut progress.spared_for_locked_snapshots,
         Need::Snapshot => &mut progress.spared_for_snapshots,
         Need::Name | Need::Retention | Need::OldName | Need::InUse => &mut progress.spared_for_other_names,
     }

@@ -37,7 +37,7 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
         context.upkeep.unmark(shard, needless.collect()).await?;
         for marked in &page.files {
             after = InodeId(marked.file);
-            if worth.contains(&after) && context.works() {
+            if worth.contains(&after) && context.works() && !context.are_backups_overdue() {
                 settle(context, marked).await?;
             }
         }

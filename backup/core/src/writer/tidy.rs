@@ -13,12 +13,11 @@ use crate::files::{self, Name};
 use crate::place::{Listing, Place, delete};
 
 impl<P: Place> Writer<P> {
-    /// Checks that the place still has this writer's newest manifest, whole and with no later one. Then it removes what is not needed,
-    /// unless a drill holds it.
+    /// Checks that the place still has this writer's newest manifest, whole and with no later one.
     ///
     /// # Errors
     /// If the place does not answer, has lost files, or another janitor has written there.
-    pub async fn tidy(&mut self, now: Time, is_held: bool) -> Result<(), BackupError> {
+    pub async fn check(&self) -> Result<Listing, BackupError> {
         let listing = Listing::read(&self.place).await?;
         let last = self.draft.number - 1;
         let listed = listing.manifests().last().copied().unwrap_or(0);
@@ -33,6 +32,16 @@ impl<P: Place> Writer<P> {
         if let Some(name) = continued.and_then(|manifest| listing.lacks(manifest)) {
             return Err(BackupError::Damaged(format!("{name} is missing")));
         }
+        Ok(listing)
+    }
+
+    /// Removes what is not needed, unless a drill holds it.
+    ///
+    /// # Errors
+    /// As [`Writer::check`].
+    pub async fn tidy(&mut self, now: Time, is_held: bool) -> Result<(), BackupError> {
+        let listing = self.check().await?;
+        let last = self.draft.number - 1;
         if is_held {
             return Ok(());
         }

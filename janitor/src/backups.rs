@@ -1,0 +1,132 @@
+//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk.
+//!
+//! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] has what the tasks tell garbage collection and the registry.
+
+mod disk;
+mod source;
+mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use eggs_backup_core::writer::{Plan, Sizes};
+use eggs_backup_core::{BackupError, Keep, choose, place};
+use eggs_daemon::BoxFuture;
+use eggs_proto::{BlockServiceId, GroupId, ShardId, pb};
+use futures_util::future::{AbortHandle, Abortable};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+pub(crate) use self::state::Backups;
+use crate::context::Context;
+
+/// The time from one round of a disk to the next, while the metadata changes.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Disks are chosen this long after the janitor was. By then a cluster that starts knows all of them.
+const FIRST_CHOICE: Duration = Duration::from_secs(1);
+/// A disk that has failed a round is the last choice for this long.
+const SHUNNED: Duration = Duration::from_secs(600);
+/// All files of a place are read this long after its first round, and then every day.
+const FIRST_SCRUB: Duration = Duration::from_secs(3600);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+pub(crate) async fn run(context: &Context) {
+    loop {
+        context.until(|map| makes_backups(context, map)).await;
+        tokio::time::sleep(FIRST_CHOICE).await;
+        tokio::select! {
+            () = keep_disks(context) => {}
+            () = clear_abandoned(context) => {}
+            () = context.until(|map| !makes_backups(context, map)) => {}
+        }
+        context.backups.forget_all();
+    }
+}
+
+fn makes_backups(context: &Context, map: &pb::ClusterMapReply) -> bool {
+    context.is_chosen(map) && map.backup_settings.is_some()
+}
+
+/// Starts and ends the tasks of disks as the map changes. Does not end.
+async fn keep_disks(context: &Context) {
+    let mut maps = context.map.receiver();
+    let mut tasks = FuturesUnordered::<Abortable<BoxFuture<'_, ()>>>::new();
+    let mut running = BTreeMap::<BlockServiceId, AbortHandle>::new();
+    let mut failed_at = BTreeMap::<BlockServiceId, Instant>::new();
+    loop {
+        let map = maps.borrow_and_update().clone();
+        context.backups.follow_hold(&map, context.now());
+        failed_at.extend(context.backups.failing_disks().into_iter().map(|id| (id, Instant::now())));
+        failed_at.retain(|_, at| at.elapsed() < SHUNNED);
+        let current = running.keys().copied().collect();
+        let chosen = choose::disks(&map, &current, &failed_at.keys().copied().collect());
+        for &id in chosen.difference(&current) {
+            let (handle, registration) = AbortHandle::new_pair();
+            context.backups.add_disk(id, context.now());
+            tasks.push(Abortable::new(Box::pin(disk::run(context, id)), registration));
+            running.insert(id, handle);
+        }
+        for (id, handle) in running.extract_if(.., |id, _| !chosen.contains(id)) {
+            tracing::info!(disk = %id, "backups go to another disk");
+            handle.abort();
+            context.backups.forget(id);
+        }
+        tokio::select! {
+            Some(_) = tasks.next() => {}
+            Ok(()) = maps.changed() => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+    }
+}
+
+/// Removes the backups of disks that are no longer places, once all places have one. Does not end.
+async fn clear_abandoned(context: &Context) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(places) = context.backups.complete_disks() else { continue };
+        for id in choose::abandoned(&context.map.get(), &places) {
+            if let Err(error) = clear(context, id, &places).await {
+                tracing::debug!(disk = %id, %error, "an old backup is not removed yet");
+            }
+        }
+    }
+}
+
+async fn clear(
+    context: &Context,
+    id: BlockServiceId,
+    places: &BTreeSet<BlockServiceId>,
+) -> Result<(), BackupError> {
+    // A janitor that has taken over may have chosen this disk.
+    let map = context.registry.map(false).await.map_err(|error| BackupError::Source(error.to_string()))?;
+    if context.is_chosen(&map) && context.backups.complete_disks().as_ref() == Some(places) {
+        place::clear(&context.upkeep.backup_place(id)).await?;
+    }
+    Ok(())
+}
+
+/// Reads the newest backup of a place every day. After damage, its writer begins afresh. Does not end.
+async fn scrub(context: &Context, id: BlockServiceId) {
+    let mut pause = FIRST_SCRUB;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = SCRUB_INTERVAL;
+        if let Err(error) = scrub_newest(context, id).await {
+            tracing::warn!(place = %id, %error, "a backup has not passed its check");
+            pause = FIRST_SCRUB;
+            context.backups.hurry();
+        }
+    }
+}
+
+async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), BackupError> {
+    let served = context.upkeep.backup_place(id);
+    let listing = place::Listing::read(&served).await?;
+    let Some(&number) = listing.manifests().last() else { return Ok(()) };
+    let manifest = place::read_manifest(&served, number).await?;
+    place::scrub(&served, &manifest).await
+}
+
+fn plan(context: &Context, place: BlockServiceId, keep: Keep) -> Plan {
+    let groups = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
+    Plan { cluster: context.registry.cluster(), place, groups, keep, sizes: Sizes::default() }
+}

@@ -1,0 +1,197 @@
+//! How far each place is: for the horizon of garbage (BK-2), and for the registry.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_backup_core::horizon::{Promise, Promises};
+use eggs_backup_core::{BackupError, Place, Writer, files};
+use eggs_janitor_core::Disks;
+use eggs_janitor_core::tiers::full_classes;
+use eggs_proto::{BlockServiceId, Time, pb};
+use tokio::sync::watch;
+
+/// How long garbage collection waits for the rounds that it has asked for.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Backups {
+    state: watch::Sender<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    disks: BTreeMap<BlockServiceId, Progress>,
+    hold: Option<Hold>,
+    /// Counts the calls for a round before its time.
+    hurries: u64,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    report: pb::BackupPlace,
+    promise: Promise,
+    /// The place lacks nothing that the map shows.
+    is_idle: bool,
+    /// [`State::hurries`] when its last finished round began.
+    hurries: u64,
+}
+
+/// A drill reads a backup, so what was promised at its beginning stays.
+#[derive(Debug)]
+struct Hold {
+    until: Time,
+    promises: Vec<Promise>,
+}
+
+/// A round that has begun.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Begun {
+    hurries: u64,
+    pub is_held: bool,
+}
+
+impl Backups {
+    /// What the places need now. `None`: the cluster's level has no backups.
+    pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<Promises> {
+        map.backup_settings.as_ref()?;
+        let state = self.state.borrow();
+        let held = state.hold.iter().flat_map(|hold| &hold.promises);
+        let disks = state.disks.values().map(|progress| &progress.promise).chain(held).cloned().collect();
+        let are_disks_full = !full_classes(&Disks::of(map)).is_empty();
+        Some(Promises { disks, bucket: None, are_disks_full })
+    }
+
+    /// Asks for a round on each disk, and waits for them.
+    pub async fn catch_up(&self) {
+        let hurries = self.hurry();
+        let mut states = self.state.subscribe();
+        let have_ended = |state: &State| {
+            !state.disks.is_empty() && state.disks.values().all(|progress| progress.hurries >= hurries)
+        };
+        let ended = async { _ = states.wait_for(have_ended).await };
+        // The garbage of a place that takes longer waits for the next time.
+        let _ = tokio::time::timeout(CATCH_UP_MAX, ended).await;
+    }
+
+    pub fn report(&self, now: Time) -> pb::BackupReport {
+        let state = self.state.borrow();
+        let place = |progress: &Progress| {
+            let current_at = if progress.is_idle { now.0 } else { progress.report.current_at };
+            pb::BackupPlace { current_at, ..progress.report.clone() }
+        };
+        let held_until = state.hold.as_ref().map_or(0, |hold| hold.until.0);
+        pb::BackupReport { places: state.disks.values().map(place).collect(), held_until }
+    }
+
+    /// Makes the next rounds begin at once. Returns the number of this call.
+    pub(super) fn hurry(&self) -> u64 {
+        let mut hurries = 0;
+        self.state.send_modify(|state| {
+            state.hurries += 1;
+            hurries = state.hurries;
+        });
+        hurries
+    }
+
+    /// Waits for a call of [`Backups::hurry`] after the beginning of this round.
+    pub(super) async fn hurried(&self, last: Begun) {
+        let _ = self.state.subscribe().wait_for(|state| state.hurries > last.hurries).await;
+    }
+
+    /// Until its first cut, a new place needs all blocks.
+    pub(super) fn add_disk(&self, id: BlockServiceId, now: Time) {
+        let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
+        self.state
+            .send_modify(|state| _ = state.disks.insert(id, Progress { report, ..Progress::default() }));
+    }
+
+    pub(super) fn forget(&self, id: BlockServiceId) {
+        self.state.send_modify(|state| _ = state.disks.remove(&id));
+    }
+
+    pub(super) fn forget_all(&self) {
+        self.state.send_modify(|state| {
+            state.disks.clear();
+            state.hold = None;
+        });
+    }
+
+    pub(super) fn failing_disks(&self) -> Vec<BlockServiceId> {
+        let state = self.state.borrow();
+        state.disks.iter().filter(|(_, progress)| progress.promise.is_failing).map(|(&id, _)| id).collect()
+    }
+
+    /// The disks that are places, if the last round of each has succeeded and no drill reads.
+    pub(super) fn complete_disks(&self) -> Option<BTreeSet<BlockServiceId>> {
+        let state = self.state.borrow();
+        let is_complete =
+            |progress: &Progress| progress.report.current_at != 0 && progress.report.problem.is_empty();
+        let are_complete = !state.disks.is_empty() && state.disks.values().all(is_complete);
+        (are_complete && state.hold.is_none()).then(|| state.disks.keys().copied().collect())
+    }
+
+    /// Begins, extends or ends the hold of a drill.
+    pub(super) fn follow_hold(&self, map: &pb::ClusterMapReply, now: Time) {
+        let until = Time(map.backup_settings.as_ref().map_or(0, |settings| settings.held_until));
+        self.state.send_if_modified(|state| {
+            let present = || state.disks.values().map(|progress| progress.promise.clone()).collect();
+            let held = state.hold.take().map(|hold| hold.promises);
+            // Without places nothing was promised yet, and everything stays.
+            let promises = held
+                .unwrap_or_else(|| if state.disks.is_empty() { vec![Promise::default()] } else { present() });
+            state.hold = (until > now).then_some(Hold { until, promises });
+            false
+        });
+    }
+
+    pub(super) fn begin_round(&self, id: BlockServiceId, now: Time) -> Begun {
+        self.change(id, |progress| {
+            if std::mem::take(&mut progress.is_idle) {
+                progress.report.current_at = now.0;
+            }
+            progress.promise.is_failing = false;
+        });
+        let state = self.state.borrow();
+        Begun { hurries: state.hurries, is_held: state.hold.is_some() }
+    }
+
+    /// Records a round that has made sure that the place has everything up to `cut`.
+    pub(super) fn end_round(&self, id: BlockServiceId, begun: Begun, writer: &Writer<impl Place>, cut: Time) {
+        let newest = writer.newest();
+        self.change(id, |progress| {
+            progress.hurries = begun.hurries;
+            progress.promise = writer.promise();
+            progress.report = pb::BackupPlace {
+                cut: newest.map_or(0, |newest| newest.cut),
+                complete_at: newest.map_or(0, |newest| newest.complete_at),
+                current_at: cut.0,
+                oldest_cut: writer.oldest_promised().map_or(0, |oldest| oldest.cut),
+                bytes: newest.map_or(0, files::bytes),
+                problem: String::new(),
+                ..progress.report
+            };
+        });
+    }
+
+    pub(super) fn fail_round(&self, id: BlockServiceId, begun: Begun, error: &BackupError) {
+        let problem = error.to_string();
+        self.change(id, |progress| {
+            if progress.report.problem != problem {
+                tracing::warn!(place = %id, problem, "a backup has failed");
+            }
+            progress.hurries = begun.hurries;
+            // The other errors are not those of the disk.
+            progress.promise.is_failing = matches!(error, BackupError::Place(_));
+            progress.report.problem = problem;
+        });
+    }
+
+    /// Records that the place lacks nothing, until its next round begins.
+    pub(super) fn rest(&self, id: BlockServiceId) {
+        self.change(id, |progress| progress.is_idle = true);
+    }
+
+    fn change(&self, id: BlockServiceId, change: impl FnOnce(&mut Progress)) {
+        self.state.send_modify(|state| state.disks.get_mut(&id).map_or((), change));
+    }
+}
