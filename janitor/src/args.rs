@@ -87,7 +87,7 @@ pub struct Settings {
     #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
     pub tier_interval: Duration,
 
-    /// The most that these policies send to buckets in a day (UTC), in GB; 0: no limit
+    /// The most that these policies and backups send to buckets in a day (UTC), in GB; 0: no limit
     #[arg(long, value_name = "GB", default_value_t = 0)]
     pub cloud_daily_gb: u64,
 

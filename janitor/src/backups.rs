@@ -1,8 +1,12 @@
-//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk.
+//! Backs up the metadata. The chosen janitor keeps a task for each place: `disk` is that of a disk, and `bucket` that of a bucket.
 //!
 //! `eggs-backup-core` chooses the places and runs the rounds. [`Backups`] has what the tasks tell garbage collection and the registry.
 
+mod bucket;
+mod changes;
+mod contents;
 mod disk;
+mod snapshot;
 mod source;
 mod state;
 
@@ -35,6 +39,7 @@ pub(crate) async fn run(context: &Context) {
         tokio::time::sleep(FIRST_CHOICE).await;
         tokio::select! {
             () = keep_disks(context) => {}
+            () = bucket::run(context) => {}
             () = clear_abandoned(context) => {}
             () = context.until(|map| !makes_backups(context, map)) => {}
         }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use eggs_client::Client;
 use eggs_client::upkeep::Upkeep;
+use eggs_client::{Client, ClientError};
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
 use eggs_janitor_core::effort::Lateness;
 use eggs_janitor_core::share::Headway;
+use eggs_janitor_core::tiers::{Spent, Step};
 use eggs_janitor_core::{Disks, Share};
 use eggs_proto::limits::{GRACE, LEVEL_LOANS, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
@@ -42,6 +43,8 @@ pub(crate) struct Context {
     pub backups: Backups,
     pub repair: Budget,
     pub scrub: Budget,
+    /// What tiering and backups have sent to buckets today.
+    spent: Mutex<Spent>,
     /// Signals that there is garbage, because blocks were replaced.
     pub garbage: Notify,
     /// Signals that there may be something to repair.
@@ -85,6 +88,7 @@ impl Context {
             boot,
             board: Board::default(),
             backups: Backups::default(),
+            spent: Mutex::default(),
             garbage: Notify::new(),
             damage: Notify::new(),
             unsure: Notify::new(),
@@ -191,6 +195,16 @@ impl Context {
     /// takes blocks from the last backup.
     pub fn are_backups_overdue(&self) -> bool {
         eggs_proto::backups::are_overdue(&self.map.get())
+    }
+
+    /// Counts a step towards what may be sent to buckets in a day.
+    pub fn spend(&self, step: Step, span: &pb::Span) -> Result<(), ClientError> {
+        let bytes_max = self.settings.cloud_daily_gb.saturating_mul(1_000_000_000);
+        if self.spent.lock().take(step, span, (bytes_max, self.settings.cloud_daily_requests), self.now()) {
+            return Ok(());
+        }
+        let why = "today's budget is used up (--cloud-daily-gb, --cloud-daily-requests)";
+        Err(ClientError::Invalid(why.to_owned()))
     }
 
     /// The time between two rounds of the collector.

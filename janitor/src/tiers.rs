@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Need, kept_on_disks_for};
 use eggs_client::{Census, ClientError, Directory, Entry, ListOptions, Refusal, Span};
-use eggs_janitor_core::tiers::{Spent, Step, full_classes, leaves_disks, next_step};
+use eggs_janitor_core::tiers::{Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -64,7 +64,6 @@ enum Extent {
 
 struct Round<'a> {
     context: &'a Context,
-    spent: &'a Mutex<Spent>,
     /// When the directory that is being listed has something to do next.
     next: Mutex<Option<Time>>,
     counted: Mutex<Counted>,
@@ -85,7 +84,8 @@ struct Counted {
 }
 
 pub(crate) async fn run(context: &Context) {
-    let (spent, mut walked, mut pause) = (Mutex::default(), BTreeMap::new(), context.settings.tier_interval);
+    let mut walked = BTreeMap::new();
+    let mut pause = context.settings.tier_interval;
     // Rounds until the files that were spared are looked at again. The report on them stays meanwhile.
     let mut shown_for = 0u32;
     loop {
@@ -94,7 +94,6 @@ pub(crate) async fn run(context: &Context) {
         let (round, began) = (
             Round {
                 context,
-                spent: &spent,
                 next: Mutex::default(),
                 counted: Mutex::default(),
                 claims: RecentClaims::default(),
@@ -351,21 +350,13 @@ impl Round<'_> {
         policies: &Directory,
     ) {
         let context = self.context;
-        let limits = (
-            context.settings.cloud_daily_gb.saturating_mul(1_000_000_000),
-            context.settings.cloud_daily_requests,
-        );
         let full = self.full.lock().clone();
         let moved = async {
             for step in [Step::Copy, Step::DropFromDisks] {
                 if next_step(&span, age, &tiers, &full) != Some(step) || !has_bucket(&context.map.get()) {
                     continue;
                 }
-                if !self.spent.lock().take(step, &span, limits, context.now()) {
-                    return Err(ClientError::Invalid(
-                        "today's budget is used up (--cloud-daily-gb, --cloud-daily-requests)".to_owned(),
-                    ));
-                }
+                context.spend(step, &span)?;
                 let bytes = u64::from(span.size);
                 if step == Step::Copy {
                     let _memory = context.repair.memory(bytes).await;
@@ -379,7 +370,7 @@ impl Round<'_> {
                     context.garbage.notify_one();
                 }
             }
-            Ok(())
+            Ok::<(), ClientError>(())
         };
         match moved.await {
             Err(error) if !is_gone(&error) => self.waits(&error),

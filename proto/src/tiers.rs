@@ -37,6 +37,11 @@ impl pb::Span {
             && self.blocks.as_ref().is_some_and(|blocks| (blocks.data, blocks.parity) == (1, 0))
     }
 
+    /// Whether it has blocks on disks, and no copy in a bucket.
+    pub fn is_only_on_disks(&self) -> bool {
+        !self.is_object() && self.blocks.as_ref().is_some_and(|blocks| blocks.copy.is_none())
+    }
+
     /// The span as it would be without its blocks on disks. `None`: it has no copy in a bucket.
     pub fn copy(&self) -> Option<pb::Span> {
         let (&pb::Span { offset, size, crc, .. }, copy) = (self, self.blocks.as_ref()?.copy.as_deref()?);

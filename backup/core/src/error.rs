@@ -5,9 +5,11 @@ use crate::place::PlaceError;
 /// Each has one line for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The metadata could not be read. A writer can go on after this error, and after no other.
+    /// The metadata could not be read.
     #[error("the metadata cannot be read: {0}")]
     Source(String),
+    #[error("the contents of some files are not copied: {0}")]
+    Contents(String),
     #[error("{0}")]
     Place(String),
     #[error("another janitor writes backups there")]
@@ -19,6 +21,11 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Whether the writer must be opened again.
+    pub fn ends_writer(&self) -> bool {
+        !matches!(self, BackupError::Source(_) | BackupError::Contents(_))
+    }
+
     /// The error of a request for the file `name`.
     pub(crate) fn of_file(name: &str, error: PlaceError) -> BackupError {
         match error {

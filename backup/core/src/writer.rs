@@ -6,6 +6,7 @@
 //! Manifests are numbered, and a place refuses a second file of one name. So of two janitors only one continues a manifest, and each
 //! manifest names only files of the one before it and files with its own number (BK-3).
 
+mod contents;
 mod cut;
 mod follow;
 mod tidy;
@@ -56,7 +57,7 @@ pub struct Plan {
     pub sizes: Sizes,
 }
 
-/// The writer of one place. After any error but [`BackupError::Source`] it must be opened again.
+/// The writer of one place. After some errors it must be opened again: see [`BackupError::ends_writer`].
 #[derive(Debug)]
 pub struct Writer<P> {
     place: P,
@@ -131,13 +132,18 @@ impl<P: Place> Writer<P> {
         self.oldest_promised().map(Promise::of).unwrap_or_default()
     }
 
-    /// Whether the place lacks entries, by the indexes in a map. This wakes no group.
+    /// Whether a cut would have something new of the shards or the coordinator, by the indexes in a map. This wakes no group.
     pub fn is_behind(&self, map: &pb::ClusterMapReply) -> bool {
+        self.has_news() || self.lacks_entries(map)
+    }
+
+    /// Whether [`Writer::follow`] would read something, by the same indexes.
+    pub fn lacks_entries(&self, map: &pb::ClusterMapReply) -> bool {
         let is_ahead = |place: &pb::GroupPlace| {
             let group = self.groups.get(&GroupId(place.group as u16));
             group.is_some_and(|group| place.applied_index > group.index || place.term > group.term)
         };
-        self.has_news() || map.groups.iter().any(is_ahead)
+        map.groups.iter().any(is_ahead)
     }
 
     /// Whether the place lacks a change of the registry.

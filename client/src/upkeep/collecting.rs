@@ -46,6 +46,11 @@ impl Upkeep {
         self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: false }).await
     }
 
+    /// The same for an instant that means "now". It becomes a later one if a purge has overtaken the request.
+    pub async fn put_pin_of_now(&self, pin: pb::Pin) -> Result<pb::Pin> {
+        self.client.put_pin(pb::PutPin { pin: Some(pin), is_of_now: true }).await
+    }
+
     /// Where directories are and were, and their own policies on how long the past is kept. Purged directories are left
     /// out.
     pub fn places<'a>(

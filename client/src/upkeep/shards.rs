@@ -3,7 +3,7 @@
 
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::{write_op, write_result};
-use eggs_proto::{InodeId, ShardId, pb};
+use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::Span;
@@ -20,8 +20,23 @@ impl Upkeep {
         after: InodeId,
         limit: u32,
     ) -> Result<pb::ListFilesReply> {
-        let page = self.client.shared.ask_shard(shard, pb::ListFiles { after_file: after.0, limit }).await?;
+        let op = pb::ListFiles { after_file: after.0, limit, uncopied_since: None };
+        let page = self.client.shared.ask_shard(shard, op).await?;
         follows(after, page.files.iter().map(|file| file.file), page.more)?;
+        Ok(page)
+    }
+
+    /// Those of them that have a span which no bucket has, and whose spans are of `since` or later. Go on after the page's `looked_at`.
+    pub async fn uncopied_of_shard(
+        &self,
+        shard: ShardId,
+        since: Time,
+        after: InodeId,
+        limit: u32,
+    ) -> Result<pb::ListFilesReply> {
+        let op = pb::ListFiles { after_file: after.0, limit, uncopied_since: Some(since.0) };
+        let page = self.client.shared.ask_shard(shard, op).await?;
+        follows(after, page.more.then_some(page.looked_at).into_iter(), page.more)?;
         Ok(page)
     }
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 use eggs_backup_core::writer::Round;
 use eggs_backup_core::{BackupError, Keep, Writer};
 use eggs_client::upkeep::ServedPlace;
-use eggs_proto::{BlockServiceId, GroupId, Time, pb};
+use eggs_proto::{BlockServiceId, Time, pb};
 use tokio::time::Instant;
 
+use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
 use super::state::Begun;
 use super::{INTERVAL, plan, scrub};
@@ -15,8 +16,6 @@ use crate::context::Context;
 
 /// The time from one round to the next if garbage or people wait for it.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
-/// An idle place is listed this often, to notice that files are gone.
-const IDLE_LOOK: Duration = Duration::from_secs(600);
 
 /// Does not end.
 pub(super) async fn run(context: &Context, id: BlockServiceId) {
@@ -32,7 +31,7 @@ async fn rounds(context: &Context, id: BlockServiceId) {
         let outcome = round(context, id, &mut writer, &map, begun).await;
         if let Err(error) = &outcome {
             context.backups.fail_round(id, begun, error);
-            writer.take_if(|_| !matches!(error, BackupError::Source(_)));
+            writer.take_if(|_| error.ends_writer());
         }
         tokio::time::sleep_until(began + INTERVAL_MIN).await;
         let is_due = async {
@@ -68,45 +67,4 @@ async fn round(
     let cut = writer.cut(context, round).await?;
     context.backups.end_round(id, begun, writer, cut);
     Ok(())
-}
-
-/// Waits until the place lacks something. `known_index` is that of the registry before the last round.
-async fn until_behind(
-    context: &Context,
-    id: BlockServiceId,
-    writer: &Writer<ServedPlace>,
-    mut known_index: u64,
-) {
-    let mut maps = context.map.receiver();
-    let mut look_at = Instant::now() + IDLE_LOOK;
-    loop {
-        let map = maps.borrow_and_update().clone();
-        if writer.is_behind(&map) {
-            return;
-        }
-        // The registry also logs what a backup leaves out.
-        if registry_index(&map) != known_index && writer.lacks_registry(context).await != Ok(false) {
-            return;
-        }
-        known_index = registry_index(&map);
-        context.backups.rest(id);
-        tokio::select! {
-            Ok(()) = maps.changed() => {}
-            () = tokio::time::sleep_until(look_at) => {
-                if writer.check().await.is_err() {
-                    return;
-                }
-                look_at += IDLE_LOOK;
-            }
-        }
-    }
-}
-
-fn asked_at(map: &pb::ClusterMapReply) -> Time {
-    Time(map.backup_settings.as_ref().map_or(0, |settings| settings.asked_at))
-}
-
-fn registry_index(map: &pb::ClusterMapReply) -> u64 {
-    let registry = map.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
-    registry.map_or(0, |place| place.applied_index)
 }

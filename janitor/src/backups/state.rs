@@ -8,7 +8,9 @@ use eggs_backup_core::{BackupError, Place, Writer, files};
 use eggs_janitor_core::Disks;
 use eggs_janitor_core::tiers::full_classes;
 use eggs_proto::{BlockServiceId, Time, pb};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
+
+use super::bucket::bucket_id;
 
 /// How long garbage collection waits for the rounds that it has asked for.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
@@ -16,11 +18,14 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Backups {
     state: watch::Sender<State>,
+    /// A restripe drops the copies of spans. It holds this for reading, so that it does not come between the copies and the cut (BK-6).
+    pub restripes: RwLock<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     disks: BTreeMap<BlockServiceId, Progress>,
+    bucket: Option<Progress>,
     hold: Option<Hold>,
     /// Counts the calls for a round before its time.
     hurries: u64,
@@ -40,7 +45,8 @@ struct Progress {
 #[derive(Debug)]
 struct Hold {
     until: Time,
-    promises: Vec<Promise>,
+    disks: Vec<Promise>,
+    bucket: Option<Promise>,
 }
 
 /// A round that has begun.
@@ -55,10 +61,14 @@ impl Backups {
     pub fn promises(&self, map: &pb::ClusterMapReply) -> Option<Promises> {
         map.backup_settings.as_ref()?;
         let state = self.state.borrow();
-        let held = state.hold.iter().flat_map(|hold| &hold.promises);
+        let held = state.hold.iter().flat_map(|hold| &hold.disks);
         let disks = state.disks.values().map(|progress| &progress.promise).chain(held).cloned().collect();
+        let held = state.hold.as_ref().and_then(|hold| hold.bucket.clone());
+        let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
+        // Until its task has begun, nothing is known of the bucket's cuts.
+        let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| Promise::default()));
         let are_disks_full = !full_classes(&Disks::of(map)).is_empty();
-        Some(Promises { disks, bucket: None, are_disks_full })
+        Some(Promises { disks, bucket, are_disks_full })
     }
 
     /// Asks for a round on each disk, and waits for them.
@@ -80,7 +90,10 @@ impl Backups {
             pb::BackupPlace { current_at, ..progress.report.clone() }
         };
         let held_until = state.hold.as_ref().map_or(0, |hold| hold.until.0);
-        pb::BackupReport { places: state.disks.values().map(place).collect(), held_until }
+        pb::BackupReport {
+            places: state.disks.values().chain(&state.bucket).map(place).collect(),
+            held_until,
+        }
     }
 
     /// Makes the next rounds begin at once. Returns the number of this call.
@@ -98,22 +111,27 @@ impl Backups {
         let _ = self.state.subscribe().wait_for(|state| state.hurries > last.hurries).await;
     }
 
-    /// Until its first cut, a new place needs all blocks.
     pub(super) fn add_disk(&self, id: BlockServiceId, now: Time) {
-        let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
-        self.state
-            .send_modify(|state| _ = state.disks.insert(id, Progress { report, ..Progress::default() }));
+        self.state.send_modify(|state| _ = state.disks.insert(id, Progress::new(id, now)));
+    }
+
+    pub(super) fn add_bucket(&self, id: BlockServiceId, now: Time) {
+        self.state.send_modify(|state| state.bucket = Some(Progress::new(id, now)));
     }
 
     pub(super) fn forget(&self, id: BlockServiceId) {
-        self.state.send_modify(|state| _ = state.disks.remove(&id));
+        self.state.send_modify(|state| {
+            state.disks.remove(&id);
+            state.bucket.take_if(|bucket| bucket.is_of(id));
+        });
     }
 
     pub(super) fn forget_all(&self) {
-        self.state.send_modify(|state| {
-            state.disks.clear();
-            state.hold = None;
-        });
+        self.state.send_modify(|state| *state = State { hurries: state.hurries, ..State::default() });
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.state.borrow().hold.is_some()
     }
 
     pub(super) fn failing_disks(&self) -> Vec<BlockServiceId> {
@@ -134,23 +152,15 @@ impl Backups {
     pub(super) fn follow_hold(&self, map: &pb::ClusterMapReply, now: Time) {
         let until = Time(map.backup_settings.as_ref().map_or(0, |settings| settings.held_until));
         self.state.send_if_modified(|state| {
-            let present = || state.disks.values().map(|progress| progress.promise.clone()).collect();
-            let held = state.hold.take().map(|hold| hold.promises);
-            // Without places nothing was promised yet, and everything stays.
-            let promises = held
-                .unwrap_or_else(|| if state.disks.is_empty() { vec![Promise::default()] } else { present() });
-            state.hold = (until > now).then_some(Hold { until, promises });
+            let hold = state.hold.take().unwrap_or_else(|| Hold::of(state));
+            state.hold = (until > now).then_some(Hold { until, ..hold });
             false
         });
     }
 
     pub(super) fn begin_round(&self, id: BlockServiceId, now: Time) -> Begun {
-        self.change(id, |progress| {
-            if std::mem::take(&mut progress.is_idle) {
-                progress.report.current_at = now.0;
-            }
-            progress.promise.is_failing = false;
-        });
+        self.wake(id, now);
+        self.change(id, |progress| progress.promise.is_failing = false);
         let state = self.state.borrow();
         Begun { hurries: state.hurries, is_held: state.hold.is_some() }
     }
@@ -186,12 +196,48 @@ impl Backups {
         });
     }
 
-    /// Records that the place lacks nothing, until its next round begins.
+    /// Records that the place lacks nothing.
     pub(super) fn rest(&self, id: BlockServiceId) {
         self.change(id, |progress| progress.is_idle = true);
     }
 
+    /// Records that the place may lack something from now on.
+    pub(super) fn wake(&self, id: BlockServiceId, now: Time) {
+        self.change(id, |progress| {
+            if std::mem::take(&mut progress.is_idle) {
+                progress.report.current_at = now.0;
+            }
+        });
+    }
+
     fn change(&self, id: BlockServiceId, change: impl FnOnce(&mut Progress)) {
-        self.state.send_modify(|state| state.disks.get_mut(&id).map_or((), change));
+        self.state.send_modify(|state| {
+            let bucket = state.bucket.as_mut().filter(|bucket| bucket.is_of(id));
+            state.disks.get_mut(&id).or(bucket).map_or((), change);
+        });
+    }
+}
+
+impl Progress {
+    /// Until its first cut, a new place needs all blocks.
+    fn new(id: BlockServiceId, now: Time) -> Progress {
+        let report = pb::BackupPlace { block_service: id.0, since: now.0, ..Default::default() };
+        Progress { report, ..Progress::default() }
+    }
+
+    fn is_of(&self, id: BlockServiceId) -> bool {
+        self.report.block_service == id.0
+    }
+}
+
+impl Hold {
+    fn of(state: &State) -> Hold {
+        let mut disks = Vec::from_iter(state.disks.values().map(|progress| progress.promise.clone()));
+        if disks.is_empty() {
+            // This janitor has just taken over, and does not know what the drill reads.
+            disks.push(Promise::default());
+        }
+        let bucket = state.bucket.as_ref().map(|progress| progress.promise.clone());
+        Hold { until: Time::ZERO, disks, bucket }
     }
 }

@@ -46,7 +46,9 @@ pub(super) async fn rewrite(
     if let Some(need) = spared_for().await? {
         return Ok(Outcome::Spared(need));
     }
+    let no_cut = context.backups.restripes.read().await;
     let written = rewrite.finish().await?;
+    drop(no_cut);
     context.garbage.notify_one();
     metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
     Ok(Outcome::Written(written))

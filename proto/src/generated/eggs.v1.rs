@@ -278,6 +278,9 @@ pub struct Kept {
     pub daily: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "4")]
     pub weekly: ::core::option::Option<u32>,
+    /// The janitor locks these snapshots until they end. From level 4 on.
+    #[prost(bool, optional, tag = "270")]
+    pub locked: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormerKept {
@@ -572,6 +575,9 @@ pub struct PurgeCheck {
     /// As in Removal. Only daemons get it.
     #[prost(fixed64, repeated, tag = "2")]
     pub pinned: ::prost::alloc::vec::Vec<u64>,
+    /// With `only_locks`, for people: the lock that ends last. If there is none, this and `pinned` are empty.
+    #[prost(string, tag = "270")]
+    pub lock: ::prost::alloc::string::String,
 }
 /// An entry that must not be purged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -826,6 +832,17 @@ pub struct BackupSettings {
     /// Tells this cluster from all that were restored before it. 0: it was not restored.
     #[prost(uint32, tag = "5")]
     pub restores: u32,
+    /// Set from a restore until an admin resumes collection. The janitor gives up no disk meanwhile.
+    #[prost(message, optional, tag = "300")]
+    pub unreviewed: ::core::option::Option<UnreviewedRestore>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnreviewedRestore {
+    #[prost(fixed64, tag = "1")]
+    pub cut: u64,
+    /// The logins and access keys of the backup still work.
+    #[prost(bool, tag = "2")]
+    pub has_old_secret: bool,
 }
 /// A bucket that is a place.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -885,6 +902,12 @@ pub struct BackupReport {
     /// The hold that it obeys, as in BackupSettings.
     #[prost(fixed64, tag = "2")]
     pub held_until: u64,
+    /// Set by the registry: the cluster's time, with which the instants of the places are compared.
+    #[prost(fixed64, tag = "300")]
+    pub now: u64,
+    /// Set by the registry: for how long it has seen this janitor make no progress on any disk.
+    #[prost(uint64, tag = "301")]
+    pub stalled_ns: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupPlace {
@@ -1495,6 +1518,9 @@ pub struct ListFiles {
     pub after_file: u64,
     #[prost(uint32, tag = "2")]
     pub limit: u32,
+    /// From level 4 on: only the files with a span that no bucket has, and whose spans are of this instant or later.
+    #[prost(fixed64, optional, tag = "280")]
+    pub uncopied_since: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListFilesReply {
@@ -1502,6 +1528,9 @@ pub struct ListFilesReply {
     pub files: ::prost::alloc::vec::Vec<StoredFile>,
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// With `uncopied_since`: the next page begins after this file.
+    #[prost(fixed64, tag = "280")]
+    pub looked_at: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredFile {
@@ -5785,7 +5814,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -5902,6 +5931,11 @@ pub mod registry_request {
         ReadRegistry(super::ReadRegistry),
         #[prost(message, tag = "281")]
         ChangeBackups(super::ChangeBackups),
+        /// These from level 4 on, too.
+        #[prost(message, tag = "300")]
+        RenewUser(super::RenewUser),
+        #[prost(message, tag = "301")]
+        RaiseReplicas(super::RaiseReplicas),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5989,7 +6023,7 @@ pub struct HelloReply {
     pub created_at: u64,
     #[prost(uint32, tag = "3")]
     pub version: u32,
-    /// How many replicas every group should have.
+    /// The number of replicas that the cluster was created with. The map has the present one.
     #[prost(uint32, tag = "4")]
     pub replicas: u32,
     /// Of whoever answers: shuckles that have moved find one another again.
@@ -6379,6 +6413,12 @@ pub struct SetReplicas {
     #[prost(bool, tag = "4")]
     pub force: bool,
 }
+/// From now on every group should have this many replicas. Answers registered. Needs the cluster secret.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RaiseReplicas {
+    #[prost(uint32, tag = "1")]
+    pub replicas: u32,
+}
 /// Moves everything off a host, or (undo) lets it take part again. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainHost {
@@ -6689,6 +6729,8 @@ pub struct JobProgress {
     pub spared_for_snapshots: u64,
     #[prost(uint64, tag = "10")]
     pub spared_for_other_names: u64,
+    #[prost(uint64, tag = "270")]
+    pub spared_for_locked_snapshots: u64,
 }
 /// Adds a job (id 0), or ends one. Answers job. Needs the cluster secret, but for a job that collects what is due.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6730,8 +6772,13 @@ pub struct Pin {
     /// An admin of the cluster has made it, so no grant allows removing it. Set by the registry, from level 4 on.
     #[prost(bool, tag = "240")]
     pub is_protected: bool,
+    /// Not 0: until then no login removes it or purges what it has (BK-7). It only rises, and `until` is not before it. ListPins says 0
+    /// once it has passed. From level 4 on.
+    #[prost(fixed64, tag = "270")]
+    pub locked_until: u64,
 }
-/// Answers pin. The instant must not be older than three quarters of the cluster's grace.
+/// Answers pin. The instant must not be older than three quarters of the cluster's grace. If the snapshot exists with this instant,
+/// only its lock is raised.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PutPin {
     #[prost(message, optional, tag = "1")]
@@ -6750,6 +6797,9 @@ pub struct DeletePin {
     /// The sender is no admin of the cluster. Set by the registry.
     #[prost(bool, tag = "240")]
     pub is_by_grant: bool,
+    /// It is removed although it is locked. Needs the cluster secret.
+    #[prost(bool, tag = "270")]
+    pub breaks_lock: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPins {
@@ -6783,6 +6833,9 @@ pub struct CheckPurge {
     /// A daemon asks for the user with these grants. For other callers, their own count.
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
+    /// A daemon asks for an admin of the cluster, whom only locked snapshots stop.
+    #[prost(bool, tag = "270")]
+    pub only_locks: bool,
 }
 /// Stops the collector, or lets it go on. Answers registered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7152,6 +7205,15 @@ pub struct SetRole {
     #[prost(enumeration = "UserRole", tag = "2")]
     pub role: i32,
 }
+/// Gives a user a new login. The old one ends, and so do its passes. Answers authority.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewUser {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in AddUser.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub secret_hash: ::prost::bytes::Bytes,
+}
 /// Answers identity.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Whoami {}
@@ -7410,7 +7472,7 @@ pub struct Handover {
 pub struct CopiedPolicies {
     #[prost(fixed64, tag = "1")]
     pub directory: u64,
-    /// From bit 0: span, block, stripe, keep, versions, daily, weekly, share, cloud, local, spill, quota.
+    /// From bit 0: span, block, stripe, keep, versions, daily, weekly, share, cloud, local, spill, quota, locked.
     #[prost(uint32, tag = "2")]
     pub policies: u32,
 }
@@ -9838,7 +9900,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -9909,6 +9971,13 @@ pub mod registry_command {
         RaisePurgeFence(u64),
         #[prost(message, tag = "280")]
         ChangeBackups(super::ChangeBackups),
+        #[prost(message, tag = "300")]
+        RenewUser(super::RenewUser),
+        #[prost(message, tag = "301")]
+        RaiseReplicas(super::RaiseReplicas),
+        /// Level 4: leaves out numbers of users, areas and jobs. A restore also leaves out epochs.
+        #[prost(message, tag = "302")]
+        SkipNumbers(super::SkipNumbers),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -10236,6 +10305,9 @@ pub struct FileRow {
     /// As in Attributes.
     #[prost(uint64, repeated, tag = "18")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
+    /// From level 4 on: when it last got a span without a copy in a bucket, if that may be after `changed_at`.
+    #[prost(fixed64, tag = "280")]
+    pub spans_changed_at: u64,
 }
 /// A: what the change of attributes at the instant in the key replaced. To read an earlier instant, the rows after it are taken
 /// back, the latest first. Fields that did not change are unset.
@@ -10616,6 +10688,9 @@ pub struct RegistryMetaRow {
     /// Level 4: purges may remove what died until then without reading the snapshots again (GC-14).
     #[prost(fixed64, tag = "240")]
     pub purge_fence: u64,
+    /// Level 4: what `replicas` was before people raised it. 0: they have not.
+    #[prost(uint32, tag = "300")]
+    pub replicas_at_first: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {

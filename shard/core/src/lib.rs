@@ -114,6 +114,7 @@ mod links;
 pub mod list;
 mod list_ahead;
 mod loans;
+pub mod locked;
 pub mod machine;
 mod ops;
 mod past;
@@ -136,7 +137,8 @@ mod stored;
 mod tally;
 pub mod totals;
 mod trees;
-pub mod walk;
+pub mod uncopied;
+mod walk;
 mod xattrs;
 
 pub use admit::{Admitted, admit};

@@ -7,7 +7,7 @@ use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 use crate::context::Stop;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
-use crate::{block_index, pieces};
+use crate::{block_index, pieces, uncopied};
 
 /// Symlinks are left out: they are never in blocks.
 pub(crate) fn list_files<T: Table + ?Sized>(
@@ -18,13 +18,21 @@ pub(crate) fn list_files<T: Table + ?Sized>(
     let mut reply = pb::ListFilesReply::default();
     let from = after(&schema::file_key(InodeId(op.after_file)));
     let to = schema::file_key(InodeId::new(InodeType::Symlink, ShardId(0), 0));
+    let mut rows = 0;
     scan(view, &from, &to, |key, value| {
-        reply.more = reply.files.len() == limit;
+        reply.more = reply.files.len() == limit || rows >= uncopied::ROWS_MAX;
         if reply.more {
             return Ok(false);
         }
         let Some(Key::File(file)) = Key::parse(key) else { return Err(not_a_key()) };
         let row: pb::FileRow = schema::decode(value.clone())?;
+        if let Some(since) = op.uncopied_since {
+            reply.looked_at = file.0;
+            rows += 1;
+            if !uncopied::is_listed(view, (file, &row), since, &mut rows)? {
+                return Ok(true);
+            }
+        }
         let (size, crc) = pieces::own_sums(&row);
         reply.files.push(pb::StoredFile {
             file: file.0,

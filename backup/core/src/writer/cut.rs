@@ -51,7 +51,11 @@ impl<P: Place> Writer<P> {
         Ok(cut)
     }
 
-    async fn read_until_closed(
+    /// Reads until the groups have no more entries up to an instant, and returns that.
+    ///
+    /// # Errors
+    /// If the cluster or the place does not answer.
+    pub async fn read_until_closed(
         &mut self,
         source: &impl Source,
         not_before: Time,

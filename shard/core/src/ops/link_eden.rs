@@ -107,6 +107,7 @@ fn finish<T: Table + ?Sized>(
     let attributes = row.attributes.unwrap_or_default();
     let place = (file, directory, areas);
     let mut published = context.published(place, row.created_at, own, attributes, more, replaced)?;
+    context.note_queued(&mut published);
     context.add_pieces(file, &pieces)?;
     context.publish_pieces(file, &mut published, row, (directory, name))?;
     context.tx.delete(schema::eden_key(file))?;

@@ -56,6 +56,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     }
     // Nobody has looked at the new blocks yet.
     context.put(schema::file_key(file), &pb::FileRow { scrubbed_at: 0, ..published })?;
+    context.note_uncopied(file)?;
     context.expire(eden, row)?;
     purge_unlent(context, lenders)?;
     done()

@@ -30,6 +30,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         discard(context, block_index::blocks(&old))?;
         replace(context, file, &old, &pb::Span { offset: old.offset, ..new })?;
         context.note_file(file)?;
+        context.note_uncopied(file)?;
         context.expire(eden, row)?;
         return done();
     }
@@ -52,6 +53,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
         (&Some(Change::DropCopy(id)), Some(copy)) if object.is_some_and(|object| object.block == id) => {
             discard(context, block_index::blocks(&copy))?;
             replace(context, file, &old, &with_copy(None))?;
+            context.note_uncopied(file)?;
             context.note_file(file)?;
         }
         (None, _) => return Err(ShardError::Malformed.with("no change of the span").into()),

@@ -1,0 +1,198 @@
+//! The rounds of a bucket. It needs the contents of the files, too, so each round makes a snapshot of `/`, copies the spans that the
+//! bucket lacks, and then cuts (BK-6). Between rounds it follows the logs, so that the stores need not keep them.
+
+use std::time::Duration;
+
+use eggs_backup_core::writer::Round;
+use eggs_backup_core::{BackupError, Keep, Writer, place};
+use eggs_client::upkeep::ServedPlace;
+use eggs_proto::{BlockServiceId, Time, pb};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::changes::{asked_at, registry_index, until_behind};
+use super::source::check_clocks;
+use super::state::Begun;
+use super::{INTERVAL, contents, plan, scrub, snapshot};
+use crate::context::Context;
+
+/// The time from one cut to the next, while anything changes.
+const CUT_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause after a round that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// An idle bucket has a round this often, so that old cuts go.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
+/// If the last round was longer, most spans are copied before the snapshot is made. So restriping waits only briefly.
+const SHORT_ROUND: Duration = Duration::from_secs(60);
+
+/// Does not end.
+pub(super) async fn run(context: &Context) {
+    loop {
+        let Some(id) = bucket_id(&context.map.get()) else {
+            if let Err(error) = snapshot::remove_all_but(context, None).await {
+                tracing::debug!(%error, "the snapshot of the bucket's backup is not removed yet");
+                tokio::time::sleep(INTERVAL).await;
+                continue;
+            }
+            context.until(|map| bucket_id(map).is_some()).await;
+            continue;
+        };
+        context.backups.add_bucket(id, context.now());
+        tokio::select! {
+            () = rounds(context, id) => {}
+            () = scrub(context, id) => {}
+            () = context.until(|map| bucket_id(map) != Some(id)) => {}
+        }
+        // Its objects may be erased from now on, so its backups must not be restored.
+        if let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
+            tracing::warn!(bucket = %id, %error, "the backups in the bucket were not removed");
+        }
+        context.backups.forget(id);
+    }
+}
+
+async fn rounds(context: &Context, id: BlockServiceId) {
+    let mut writer = None;
+    let mut took = Duration::MAX;
+    loop {
+        let began = Instant::now();
+        let map = context.map.get();
+        let begun = context.backups.begin_round(id, context.now());
+        let outcome = round(context, id, &mut writer, begun, took > SHORT_ROUND).await;
+        took = began.elapsed();
+        let next = began + CUT_INTERVAL;
+        let followed = match (outcome, &mut writer) {
+            (Ok(()), Some(writer)) => follow_until_due(context, id, writer, &map, next).await,
+            (outcome, _) => outcome,
+        };
+        if let Err(error) = followed {
+            context.backups.fail_round(id, begun, &error);
+            writer.take_if(|_| error.ends_writer());
+            let is_asked = context.until(|later| asked_at(later) > asked_at(&map));
+            // Such a round has made a cut.
+            let pause = if matches!(error, BackupError::Contents(_)) { CUT_INTERVAL } else { RETRY_INTERVAL };
+            let _ = tokio::time::timeout(pause, is_asked).await;
+        }
+    }
+}
+
+async fn round(
+    context: &Context,
+    id: BlockServiceId,
+    writer: &mut Option<Writer<ServedPlace>>,
+    begun: Begun,
+    may_be_long: bool,
+) -> Result<(), BackupError> {
+    let map = context.map.get();
+    check_clocks(&map)?;
+    let writer = match writer {
+        Some(writer) => writer,
+        None => {
+            let place = context.upkeep.backup_place(id);
+            writer.insert(Writer::open(place, plan(context, id, keep(&map)), context).await?)
+        }
+    };
+    writer.set_keep(keep(&map));
+    let before = writer.complete_at();
+    writer.follow(context).await?;
+    let is_complete = writer.has_contents(asked_at(&map));
+    if !is_complete && may_be_long {
+        // The second pass reports what has failed.
+        let _ = copy(context, writer, before, context.now()).await?;
+    }
+    let _no_restripes = context.backups.restripes.write().await;
+    let copied =
+        if is_complete { Ok(before) } else { complete(context, writer, before, asked_at(&map)).await? };
+    let complete_at = *copied.as_ref().unwrap_or(&before);
+    snapshot::remove_all_but(context, Some(complete_at)).await?;
+    let is_held = context.backups.is_held();
+    let cut = writer.cut(context, Round { not_before: asked_at(&map), complete_at, is_held }).await?;
+    context.backups.end_round(id, begun, writer, cut);
+    copied.map(drop).map_err(BackupError::Contents)
+}
+
+/// Makes a snapshot, and gives the bucket all contents as of its instant. The inner error says why some are missing.
+async fn complete(
+    context: &Context,
+    writer: &mut Writer<ServedPlace>,
+    before: Time,
+    not_before: Time,
+) -> Result<Result<Time, String>, BackupError> {
+    let instant = snapshot::make(context, not_before).await?;
+    // No file may be published before that instant any more.
+    writer.read_until_closed(context, instant).await?;
+    let copied = copy(context, writer, before, instant).await?;
+    Ok(copied.map(|()| instant))
+}
+
+/// Copies the spans of the files that were published between two instants, and follows the logs meanwhile.
+async fn copy(
+    context: &Context,
+    writer: &mut Writer<ServedPlace>,
+    before: Time,
+    until: Time,
+) -> Result<Result<(), String>, BackupError> {
+    let (since, shards) = writer.uncopied_since(before);
+    let is_done = Notify::new();
+    let copying = async {
+        let copied = contents::copy(context, shards, since, until).await;
+        is_done.notify_one();
+        Ok(copied)
+    };
+    // A writer must not be interrupted, so this ends by itself.
+    let following = async {
+        while tokio::time::timeout(INTERVAL, is_done.notified()).await.is_err() {
+            follow(context, writer).await?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(copying, following).map(|(copied, ())| copied)
+}
+
+/// Returns when a round is due: at `next` or later if something has changed, and at once if people ask. `map` is from before the last one.
+async fn follow_until_due(
+    context: &Context,
+    id: BlockServiceId,
+    writer: &mut Writer<ServedPlace>,
+    map: &pb::ClusterMapReply,
+    next: Instant,
+) -> Result<(), BackupError> {
+    let is_asked = || context.until(|later| asked_at(later) > asked_at(map));
+    if writer.has_contents(Time::ZERO) {
+        tokio::select! {
+            () = until_behind(context, id, writer, registry_index(map)) => {}
+            () = tokio::time::sleep(IDLE_INTERVAL) => return Ok(()),
+            () = is_asked() => return Ok(()),
+        }
+    }
+    context.backups.wake(id, context.now());
+    while Instant::now() < next {
+        if tokio::time::timeout(INTERVAL, is_asked()).await.is_ok() {
+            break;
+        }
+        if writer.lacks_entries(&context.map.get()) {
+            follow(context, writer).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A cluster that does not answer now may do so at the cut.
+async fn follow(context: &Context, writer: &mut Writer<ServedPlace>) -> Result<(), BackupError> {
+    match writer.follow(context).await {
+        Err(BackupError::Source(_)) => Ok(()),
+        followed => followed,
+    }
+}
+
+fn bucket(map: &pb::ClusterMapReply) -> Option<&pb::BackupBucket> {
+    map.backup_settings.as_ref()?.bucket.as_ref()
+}
+
+pub(super) fn bucket_id(map: &pb::ClusterMapReply) -> Option<BlockServiceId> {
+    bucket(map).map(|bucket| BlockServiceId(bucket.block_service))
+}
+
+fn keep(map: &pb::ClusterMapReply) -> Keep {
+    Keep::For(bucket(map).map_or(Duration::MAX, |bucket| Duration::from_nanos(bucket.keep_ns)))
+}

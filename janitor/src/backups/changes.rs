@@ -1,0 +1,54 @@
+//! Tells from the map when a place needs a round, so that an idle cluster writes nothing and its groups sleep.
+
+use std::time::Duration;
+
+use eggs_backup_core::Writer;
+use eggs_client::upkeep::ServedPlace;
+use eggs_proto::{BlockServiceId, GroupId, Time, pb};
+use tokio::time::Instant;
+
+use crate::context::Context;
+
+/// An idle place is listed this often, to notice that files are gone.
+const IDLE_LOOK: Duration = Duration::from_secs(600);
+
+/// Waits until the place lacks something. `known_index` is that of the registry before the last round.
+pub(super) async fn until_behind(
+    context: &Context,
+    id: BlockServiceId,
+    writer: &Writer<ServedPlace>,
+    mut known_index: u64,
+) {
+    let mut maps = context.map.receiver();
+    let mut look_at = Instant::now() + IDLE_LOOK;
+    loop {
+        let map = maps.borrow_and_update().clone();
+        if writer.is_behind(&map) {
+            return;
+        }
+        // The registry also logs what a backup leaves out.
+        if registry_index(&map) != known_index && writer.lacks_registry(context).await != Ok(false) {
+            return;
+        }
+        known_index = registry_index(&map);
+        context.backups.rest(id);
+        tokio::select! {
+            Ok(()) = maps.changed() => {}
+            () = tokio::time::sleep_until(look_at) => {
+                if writer.check().await.is_err() {
+                    return;
+                }
+                look_at += IDLE_LOOK;
+            }
+        }
+    }
+}
+
+pub(super) fn asked_at(map: &pb::ClusterMapReply) -> Time {
+    Time(map.backup_settings.as_ref().map_or(0, |settings| settings.asked_at))
+}
+
+pub(super) fn registry_index(map: &pb::ClusterMapReply) -> u64 {
+    let registry = map.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
+    registry.map_or(0, |place| place.applied_index)
+}

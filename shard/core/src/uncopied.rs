@@ -1,0 +1,53 @@
+//! The files with spans that no bucket has: what a backup in a bucket still lacks (BK-6).
+//!
+//! There is no index of them, because every cluster would pay for it. The listing reads the rows of all files, and the spans only of those
+//! that have changed.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::{InodeId, pb};
+
+use crate::context::{Context, Stop};
+use crate::read::file_row;
+use crate::schema::{self, ShardTable};
+
+/// Rows of files and spans that one page reads, so that it takes a few milliseconds.
+pub(crate) const ROWS_MAX: usize = 4096;
+
+/// Whether a file was published or has got other spans at `since` or later, and has a span that is only on disks. It counts the spans
+/// that it reads in `rows`.
+pub(crate) fn is_listed<T: Table + ?Sized>(
+    view: &T,
+    (file, row): (InodeId, &pb::FileRow),
+    since: u64,
+    rows: &mut usize,
+) -> Result<bool, TableError> {
+    if row.changed_at.max(row.spans_changed_at) < since {
+        return Ok(false);
+    }
+    let mut is_uncopied = false;
+    view.scan_spans(file, |_, value| {
+        *rows += 1;
+        is_uncopied = schema::decode::<pb::Span>(value.clone())?.is_only_on_disks();
+        Ok(!is_uncopied)
+    })?;
+    Ok(is_uncopied)
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Records when a file is published whose holder has shown an earlier time.
+    pub fn note_queued(&self, row: &mut pb::FileRow) {
+        if self.meta().level >= LEVEL_NEEDS && row.changed_at < self.time.0 {
+            row.spans_changed_at = self.time.0;
+        }
+    }
+
+    /// Records that a published file may have a span without a copy again.
+    pub fn note_uncopied(&mut self, file: InodeId) -> Result<(), Stop> {
+        if self.meta().level >= LEVEL_NEEDS {
+            let row = pb::FileRow { spans_changed_at: self.time.0, ..file_row(&*self.tx, file)? };
+            self.put(schema::file_key(file), &row)?;
+        }
+        Ok(())
+    }
+}
