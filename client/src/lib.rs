@@ -93,7 +93,7 @@ pub use names::view::{DirectoryView, View};
 #[doc(hidden)]
 pub use names::walk_nofollow::Reached;
 pub use past::deleted::{Deaths, LastDeaths};
-pub use past::snapshots::Snapshot;
+pub use past::snapshots::{ListedSnapshot, Snapshot};
 pub use past::versions::{Came, OtherName, Version, Versions, Went};
 pub use publish::{Publication, PublishError};
 pub use settings::handover::DroppedPolicy;

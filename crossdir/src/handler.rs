@@ -8,7 +8,7 @@ use bytes::Bytes;
 use eggs_consensus::{Applied, GroupId};
 use eggs_crossdir_core::driver::{QUEUE_MAX, Received};
 use eggs_crossdir_core::{
-    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare, settings,
+    Admitted, Answer as Known, Awaited, Room, WAIT_MAX, admit, areas, operation, prepare, purges, settings,
 };
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
@@ -89,7 +89,7 @@ impl Handler {
                 let shard = shards.place(&op, placing);
                 let room = shards.room(&op, shard, self.shell.consensus.is_almost_full());
                 let mut areas = areas_of(&op, caller, shards).await;
-                if areas.is_ok() {
+                if areas.is_ok() && !caller.may(Needs::DAEMON, is_secret(&header.secret)) {
                     areas = self.check_purge(&mut op, caller, shards.level()).await.and(areas);
                 }
                 self.transaction(op, session, sequence, (shards.level(), shard), room, (caller.name(), areas))
@@ -98,24 +98,23 @@ impl Handler {
         }
     }
 
-    /// Refuses a user with grants to purge what is still needed, and keeps the instants of all snapshots readable (GC-13).
+    /// Refuses a user with grants to purge what is still needed (GC-13), and an admin of the cluster what a locked snapshot has (BK-7).
     async fn check_purge(&self, op: &mut Op, caller: &Caller, level: u32) -> Result<(), pb::Error> {
         let is_limited = areas::check_role(op, caller, &[]).is_err();
         let Op::PurgeInode(op) = op else { return Ok(()) };
         let registry = self.registry.get().ok_or(CrossdirError::Busy)?;
-        if !is_limited || level.max(registry.level()) < LEVEL_NEEDS {
+        if level.max(registry.level()) < LEVEL_NEEDS {
             return Ok(());
         }
-        let pb::PurgeInode { directory, died_at, target, .. } = *op;
-        let entry = pb::DeadEntry { directory, name: op.name.clone(), died_at, target };
-        let checked = registry.check_purge(vec![entry], caller.grants()).await;
-        let pb::PurgeCheck { mut spared, pinned } = checked.map_err(|why| CrossdirError::Busy.with(why))?;
-        op.removal = Some(pb::Removal { pinned, ..pb::Removal::default() });
-        match spared.pop() {
-            None => Ok(()),
-            Some(spared) if spared.need.is_empty() => Err(CrossdirError::NotFound.bare()),
-            Some(spared) => Err(pb::Error { message: spared.message, ..CrossdirError::Malformed.bare() }),
-        }
+        let entries = vec![purges::entry(op)];
+        let checked = if is_limited {
+            // Only the collector gives other grounds.
+            op.removal = None;
+            registry.check_purge(entries, caller.grants()).await
+        } else {
+            registry.check_locks(entries).await
+        };
+        purges::guard(op, checked.map_err(|why| CrossdirError::Busy.with(why))?)
     }
 
     /// The transactions for the heartbeat.
@@ -158,18 +157,16 @@ impl Handler {
             let has_room = room.check(view, session, sequence);
             match has_room.and_then(|()| prepare(view, &op, session, sequence, level, shard)) {
                 Ok(mut command) => {
-                    // The directories may have changed since a repeated request was accepted.
-                    let is_new =
-                        || matches!(eggs_crossdir_core::answer(view, session, sequence), Ok(Known::Unknown));
-                    if let Some(error) = areas.as_ref().err().filter(|_| is_new()) {
-                        return Err(Bytes::from(error.encode_to_vec()));
-                    }
+                    let areas = match areas {
+                        Ok(areas) => areas,
+                        Err(error) => return Err(unless_repeated(view, session, sequence, &error)),
+                    };
                     // The rows of older replicas would lack it.
                     if let Some(pb::crossdir_command::Command::Begin(begin)) = &mut command.command
                         && level >= eggs_proto::limits::LEVEL_TOTALS
                     {
                         // No directory has areas below that level.
-                        (begin.by, begin.areas) = (by.to_string(), areas.unwrap_or_default());
+                        (begin.by, begin.areas) = (by.to_string(), areas);
                     }
                     Ok(Bytes::from(command.encode_to_vec()))
                 }
@@ -182,6 +179,7 @@ impl Handler {
             Applied::Reply(reply) => {
                 pb::TransactionAccepted::decode(reply).map_err(|error| internal(&error))?
             }
+            Applied::Refused(error) if error.is_empty() => return self.repeated(session, sequence).await,
             Applied::Refused(error) => {
                 return Err(pb::Error::decode(error).unwrap_or_else(|error| internal(&error)));
             }
@@ -207,13 +205,28 @@ impl Handler {
 
     /// Returns the answer to a call whose transaction is over and which the driver has forgotten.
     async fn known(&self, session: SessionId, sequence: u64) -> Result<Answer, pb::Error> {
+        self.recorded(session, sequence).await.map(Known::reply)
+    }
+
+    /// Returns the answer to a call that was accepted before, without logging it again.
+    async fn repeated(&self, session: SessionId, sequence: u64) -> Result<Answer, pb::Error> {
+        match self.recorded(session, sequence).await? {
+            Known::InProgress(transaction) | Known::Done(transaction, _) => {
+                self.wait(Awaited::Answer(transaction), session, sequence).await
+            }
+            Known::Stale => Err(CrossdirError::StaleSession.bare()),
+            known @ Known::Unknown => Ok(known.reply()),
+        }
+    }
+
+    async fn recorded(&self, session: SessionId, sequence: u64) -> Result<Known, pb::Error> {
         let read = self.shell.consensus.read(vec![GROUP], move |views, _| {
             views.get(GROUP).map(|view| eggs_crossdir_core::answer(view, session, sequence))
         });
         let Some(known) = self.shell.agreed(GROUP, read).await? else {
             return Err(self.shell.not_leader(GROUP).await);
         };
-        known.map(Known::reply).map_err(|error| internal(&error))
+        known.map_err(|error| internal(&error))
     }
 
     /// Returns the answer of the driving task. There is none if this store does not lead, or not any more.
@@ -229,6 +242,16 @@ impl Handler {
             }
             Err(_) => Err(self.shell.not_leader(GROUP).await),
         }
+    }
+}
+
+/// The refusal of a new request, or nothing for a repeated one, whose directories may have changed since it was accepted.
+///
+/// Neither is logged. The session of a repeated request can expire before its command is applied, and that would then run as a new one.
+fn unless_repeated(view: &dyn Table, session: SessionId, sequence: u64, error: &pb::Error) -> Bytes {
+    match eggs_crossdir_core::answer(view, session, sequence) {
+        Ok(Known::Unknown) => Bytes::from(error.encode_to_vec()),
+        _ => Bytes::new(),
     }
 }
 
@@ -281,6 +304,7 @@ fn object(op: &Op) -> Object {
         Op::UndeleteInode(op) => audit::entry(op.directory, &op.name),
         Op::PurgeInode(op) => audit::entry(op.directory, &op.name),
         Op::ListTransactions(_) | Op::ResolveMove(_) => Object::Other("transactions"),
+        Op::ReadLog(_) => Object::Other("the log"),
     }
 }
 
@@ -293,7 +317,7 @@ fn intent(op: &Op) -> Option<Intent> {
         Op::Exchange(op) => Some(Intent::Exchange(op.clone())),
         Op::UndeleteInode(op) => Some(Intent::UndeleteInode(op.clone())),
         Op::PurgeInode(op) => Some(Intent::PurgeInode(op.clone())),
-        Op::ListTransactions(_) | Op::ResolveMove(_) => None,
+        Op::ListTransactions(_) | Op::ResolveMove(_) | Op::ReadLog(_) => None,
     }
 }
 

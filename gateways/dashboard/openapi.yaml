@@ -900,12 +900,13 @@ components:
         next: {type: [string, 'null'], description: Pass it as `after`. A page before the last may be short or empty.}
     Snapshot:
       type: object
-      required: [name, path, instant, until, made_by]
+      required: [name, path, instant, until, locked_until, made_by]
       properties:
         name: {type: string}
         path: {type: string, description: 'Of its directory, to show.'}
         instant: {$ref: '#/components/schemas/Instant'}
         until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        locked_until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: Until then no login can remove it.}
         made_by: {type: string}
     Timeline:
       type: object
@@ -1388,6 +1389,7 @@ components:
             hard_link: {type: integer}
             borrower: {type: integer}
             snapshot: {type: integer}
+            locked_snapshot: {type: integer}
             old_name: {type: integer}
         bytes_done: {type: integer}
         done: {type: boolean}

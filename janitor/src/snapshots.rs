@@ -2,13 +2,13 @@
 //! The same round finds policies that 0.1.0 has stored. Their directories keep everything until the policies are set
 //! again.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use eggs_client::ClientError;
 use eggs_janitor_core::places::Places;
-use eggs_janitor_core::snapshots::{day, due};
-use eggs_proto::retention::Word;
+use eggs_janitor_core::snapshots::{day, due, to_put};
+use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
@@ -73,8 +73,8 @@ fn jobs(map: &pb::ClusterMapReply) -> Vec<(u64, bool)> {
 async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     let began = Instant::now();
     let existing = context.upkeep.pins().await?.pins;
-    let existing: BTreeSet<(u64, &str)> =
-        existing.iter().map(|pin| (pin.listed_at(), pin.name.as_str())).collect();
+    let existing =
+        BTreeMap::from_iter(existing.iter().map(|pin| ((pin.listed_at(), pin.name.as_str()), pin)));
     let mut found = RoundReport::default();
     for shard in ShardId::all() {
         let mut after = InodeId::NULL;
@@ -101,12 +101,12 @@ async fn round(context: &Context) -> Result<RoundReport, ClientError> {
     Ok(found)
 }
 
-/// Makes the snapshots of this day and week, if the directory does not have them. Returns how many the registry has
-/// refused.
+/// Makes the snapshots of this day and week, if the directory does not have them, and locks them if a policy says so.
+/// Returns how many the registry has refused.
 async fn make(
     context: &Context,
     place: &pb::DirectoryPlaces,
-    existing: &BTreeSet<(u64, &str)>,
+    existing: &BTreeMap<(u64, &str), &pb::Pin>,
     now: Time,
     reach: Duration,
 ) -> Result<u64, ClientError> {
@@ -116,10 +116,9 @@ async fn make(
     }
     for word in [Word::Daily, Word::Weekly] {
         let count = Places::own(place, word);
-        let pin = due(InodeId(place.directory), word, count, now, reach);
-        let Some(pin) = pin.filter(|pin| !existing.contains(&(pin.directory, pin.name.as_str()))) else {
-            continue;
-        };
+        let Some(due) = due(InodeId(place.directory), word, count, now, reach) else { continue };
+        let made = existing.get(&(due.directory, due.name.as_str())).copied();
+        let Some(pin) = to_put(due, made, is_locked(context, place).await?) else { continue };
         let name = pin.name.clone();
         match context.upkeep.put_pin(pin).await {
             Ok(_) => tracing::info!(directory = %InodeId(place.directory), name, "created a snapshot"),
@@ -132,4 +131,14 @@ async fn make(
         }
     }
     Ok(refused)
+}
+
+/// Whether the policy `locked` holds in a directory. If the directory cannot be followed to the root, only its own policy counts.
+async fn is_locked(context: &Context, place: &pb::DirectoryPlaces) -> Result<bool, ClientError> {
+    let locked = match context.client.directory_inode(InodeId(place.directory)).await {
+        Ok(directory) => retention::locked(directory.policies()),
+        Err(error) if error.is_unreachable() => return Err(error),
+        Err(_) => place.retention.as_ref().and_then(|retention| retention.kept?.locked),
+    };
+    Ok(locked == Some(true))
 }

@@ -8,6 +8,7 @@
 pub mod access;
 pub mod acl;
 pub mod address;
+pub mod backups;
 pub mod balance;
 #[cfg(feature = "rpc")]
 #[doc(hidden)]
@@ -19,6 +20,7 @@ pub mod ids;
 pub mod lease;
 pub mod level;
 pub mod limits;
+pub mod locked;
 pub mod mac;
 mod message;
 pub mod names;

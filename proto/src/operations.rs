@@ -49,7 +49,8 @@ macro_rules! shard_requests {
                 Walk              "walk"                Brief  READER;
                 ListDue           "list_due"            Old    DAEMON;
                 ListUntold        "list_untold"         Long   READER;
-                // These two read no rows for the caller, and count as long.
+                // These three read no rows for the caller, and count as long.
+                ReadLog           "read_log"            Long   DAEMON;
                 Status            "status"              Long   READER;
                 Write             "write"               Long   any_of_its_operations;
             }

@@ -44,6 +44,7 @@ impl registry_request::Op {
             Self::RegisterMount(_) | Self::ListMounts(_) | Self::ListPins(_) | Self::ReportBlocks(_) => {
                 Needs::READER
             }
+            Self::CheckPurge(check) if check.only_locks => Needs::DAEMON,
             Self::Whoami(_) | Self::ReportActivity(_) | Self::CheckPurge(_) => Needs::READER,
             // The list has the names of users.
             Self::ListActivity(_) => Needs::ADMIN,
@@ -53,6 +54,9 @@ impl registry_request::Op {
             Self::ListCaches(list) if list.all => Needs::DAEMON,
             Self::Map(_) | Self::ListCaches(_) | Self::ListExports(_) => Needs::READER,
             Self::PutPin(put) if put.pin.as_ref().is_some_and(crate::pb::Pin::is_of_export) => Needs::DAEMON,
+            // A lock limits the admins of the cluster, too.
+            Self::PutPin(put) if put.locks() => Needs::ADMIN,
+            Self::DeletePin(delete) if delete.breaks_lock => Needs::DAEMON,
             // A snapshot keeps more of the past, and its end less.
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
@@ -75,6 +79,9 @@ impl registry_request::Op {
             | Self::AddUser(_)
             | Self::RemoveUser(_)
             | Self::SetRole(_)
+            | Self::ChangeBackups(_)
+            | Self::RenewUser(_)
+            | Self::RaiseReplicas(_)
             | Self::ListUsers(_)
             | Self::SetGrant(_)
             | Self::ListGrants(_)
@@ -86,6 +93,7 @@ impl registry_request::Op {
             Self::RegisterStore(_)
             | Self::RegisterBlockServices(_)
             | Self::RegisterJanitor(_)
+            | Self::ReadRegistry(_)
             | Self::ListAreas(_)
             | Self::FinishArea(_)
             | Self::GetAccessKey(_)
@@ -102,6 +110,7 @@ impl registry_request::Op {
                 Self::Map(_) | Self::Whoami(_) | Self::ListGrants(_) | Self::ReportActivity(_) => {
                     !caller.is_stranger()
                 }
+                Self::PutPin(put) if put.locks() => false,
                 Self::RegisterMount(_)
                 | Self::ReportBlocks(_)
                 | Self::ListCaches(_)
@@ -120,6 +129,8 @@ impl registry_request::Op {
     /// What it is for, in refusals.
     pub fn purpose(&self) -> &'static str {
         match (self, self.needs().role) {
+            (Self::PutPin(_), Role::Admin) => "locking snapshots",
+            (Self::DeletePin(_), Role::Daemon) => "removing a locked snapshot",
             (Self::PutPin(_), _) => "making snapshots",
             (Self::DeletePin(_), _) => "removing snapshots",
             (Self::ChangeHandover(_) | Self::ListHandovers(_), Role::Writer) => purpose::CHANGE_DIRECTORIES,
@@ -128,6 +139,7 @@ impl registry_request::Op {
             (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",
             (Self::ListUsers(_), _) => "seeing who has a login",
             (Self::ListGrants(_), Role::Admin) => "seeing the grants of others",
+            (Self::ChangeBackups(_), _) => "managing backups",
             (Self::SetGrant(_), _) => "granting and revoking",
             (Self::AddAccessKey(_) | Self::RemoveAccessKey(_) | Self::ListAccessKeys(_), _) => {
                 "managing access keys"

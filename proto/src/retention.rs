@@ -11,6 +11,8 @@ use crate::time::Time;
 pub const ALL_TIME: u64 = u64::MAX;
 /// The value of `versions` for all of them.
 pub const ALL_VERSIONS: u32 = u32::MAX;
+/// The number of the field `locked` in [`Kept`]. It is no [`Word`], because released programs match all of those.
+pub const LOCKED: u32 = 270;
 /// A year of days, ten years of weeks.
 const DAILY_MAX: u32 = 366;
 const WEEKLY_MAX: u32 = 520;
@@ -70,6 +72,11 @@ pub fn keeps_all(own: &Policies) -> bool {
     own.snapshot.is_some() && own.retention.is_none()
 }
 
+/// What the policies say of locking daily and weekly snapshots.
+pub fn locked(policies: &Policies) -> Option<bool> {
+    policies.retention.as_ref()?.kept?.locked
+}
+
 /// What a directory says itself.
 pub fn own(own: &Policies) -> Option<Retention> {
     match keeps_all(own) {
@@ -87,6 +94,7 @@ fn over(near: &Kept, far: &Kept) -> Kept {
         versions: near.versions.or(far.versions),
         daily: near.daily.or(far.daily),
         weekly: near.weekly.or(far.weekly),
+        locked: near.locked.or(far.locked),
     }
 }
 
@@ -204,7 +212,7 @@ mod tests {
             quotas: Vec::new(),
         };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
-        assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), weekly: None });
+        assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), ..Kept::default() });
         assert_eq!(inherit(None, Some(&above)), Some(above));
         assert_eq!(inherit(None, None), None);
     }

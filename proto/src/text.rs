@@ -20,6 +20,27 @@ pub fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).display().iec().to_string()
 }
 
+/// The date of a day that is counted from 1970, as in `2026-12-21` (H. Hinnant, "chrono-compatible low-level date
+/// algorithms").
+pub fn date(days: u64) -> String {
+    let shifted = days + 719_468;
+    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
+    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
+    let of_year = of_era - (365 * year + year / 4 - year / 100);
+    let from_march = (5 * of_year + 2) / 153;
+    let day = of_year - (153 * from_march + 2) / 5 + 1;
+    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
+    let year = year + era * 400 + u64::from(month <= 2);
+    format!("{year:04}-{month:02}-{day:02}")
+}
+
+/// The minute of an instant, the same on every host: `2026-12-21 09:30 UTC`.
+pub fn utc_minute(time: crate::Time) -> String {
+    let minutes = time.0 / 60_000_000_000;
+    let hours = minutes / 60;
+    format!("{} {:02}:{:02} UTC", date(hours / 24), hours % 24, minutes % 60)
+}
+
 /// A duration for a sentence: `90 s`, `12 min`, `5 days`.
 pub fn duration(seconds: u64) -> String {
     in_one_unit(seconds, [" s", " min", " h", " days"])

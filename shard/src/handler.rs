@@ -16,8 +16,8 @@ use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardErro
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
 use eggs_shard_core::{
-    Admitted, Cluster, admit, check_room, holds, leases, limited_purge, prepare, read_access, settings,
-    totals,
+    Admitted, Cluster, admit, check_room, holds, leases, limited_purge, locked, prepare, read_access,
+    settings, totals,
 };
 use tokio::sync::watch;
 
@@ -98,6 +98,7 @@ impl Handler {
         (caller, authorized, reach): (Caller, bool, Reach),
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
+        let locks = if authorized || reach.is_some() { None } else { self.locks(&write).await? };
         let reach = match reach {
             Some(reach) => Some(self.with_purges(reach, &write).await?),
             None => None,
@@ -113,6 +114,9 @@ impl Handler {
                     room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
                 let command = command.and_then(|mut command| {
                     settings::guard(view, &mut command, &caller).map_err(|error| internal(shard, &error))?;
+                    if let Some(checked) = &locks {
+                        locked::guard(&mut command, checked);
+                    }
                     Ok(command)
                 });
                 match command {
@@ -150,14 +154,26 @@ impl Handler {
         if entries.is_empty() {
             return Ok(reach);
         }
-        let registry = self.registry.get().ok_or(ShardError::Busy)?;
-        // This store may not have a map yet.
-        let level = self.cluster.borrow().level.max(registry.level());
-        if level >= LEVEL_NEEDS {
+        if let Some(registry) = self.checker()? {
             let checked = registry.check_purge(entries, &reach.grants).await;
             Arc::make_mut(&mut reach).purges = Some(checked.map_err(|why| ShardError::Busy.with(why))?);
         }
         Ok(reach)
+    }
+
+    /// The registry's answer about locked snapshots, if the request needs one (BK-7).
+    async fn locks(&self, write: &pb::Write) -> Result<Option<pb::PurgeCheck>, pb::Error> {
+        let Some(entries) = locked::question(write) else { return Ok(None) };
+        let Some(registry) = self.checker()? else { return Ok(None) };
+        registry.check_locks(entries).await.map(Some).map_err(|why| ShardError::Busy.with(why))
+    }
+
+    /// The registry, once the cluster has the level at which that checks purges.
+    fn checker(&self) -> Result<Option<&Registry>, pb::Error> {
+        let registry = self.registry.get().ok_or(ShardError::Busy)?;
+        // This store may not have a map yet.
+        let level = self.cluster.borrow().level.max(registry.level());
+        Ok((level >= LEVEL_NEEDS).then_some(registry))
     }
 
     /// Asks the holder of a directory to let go. If that fails, it is tried again with the next request that is refused.

@@ -1,13 +1,17 @@
 //! What people change about the cluster, in words for the audit log.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use eggs_daemon::audit;
 use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::pass::role_name;
 use eggs_proto::pb::UserRole;
+use eggs_proto::pb::change_backups::Change as BackupChange;
 use eggs_proto::pb::change_export::Change;
 use eggs_proto::pb::registry_request::Op;
+use eggs_proto::settings::is_follower_snapshot;
+use eggs_proto::text::duration;
 use eggs_proto::{BlockServiceId, GroupId, InodeId, pb};
 use eggs_shuckle_core::operation_name;
 use eggs_shuckle_core::repairs::task_kind;
@@ -40,6 +44,9 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::PauseCollection(op) => Some(if op.paused { "paused" } else { "continued" }.to_owned()),
         Op::PutJob(op) if op.cancel => Some(format!("job {}, cancelled", op.id)),
         Op::PutJob(op) => Some(format!("{} of {}", task_kind(op.kind()), op.path)),
+        Op::DeletePin(op) if op.breaks_lock => {
+            Some(format!("snapshot {} of {}, by force", op.name, InodeId(op.directory)))
+        }
         Op::DeletePin(op) => Some(format!("snapshot {} of {}", op.name, InodeId(op.directory))),
         Op::ChangeExport(op) => match op.change.as_ref()? {
             Change::Add(export) => Some(format!("export of {} to {}", export.path, export.bucket)),
@@ -52,6 +59,9 @@ pub(crate) fn object(op: &Op) -> Option<String> {
             }
             _ => None,
         },
+        Op::RenewUser(op) => Some(op.name.clone()),
+        Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
+        Op::ChangeBackups(op) => op.change.as_ref().map(backups),
         Op::NoteChange(op) => Some(format!("{}: {}", op.operation, op.object)),
         Op::Hello(_)
         | Op::ListCaches(_)
@@ -70,6 +80,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::ListEvents(_)
         | Op::ListProblems(_)
         | Op::ListAudit(_)
+        | Op::ReadRegistry(_)
         | Op::Map(_)
         | Op::ReportBlocks(_)
         | Op::RegisterStore(_)
@@ -96,11 +107,26 @@ pub(crate) fn entry(
 ) -> Option<pb::AuditEntry> {
     let (operation, object) = match op {
         Op::NoteChange(op) => (&op.operation[..], op.object.clone()),
+        Op::PutPin(pb::PutPin { pin: Some(pin), .. })
+            if is_follower_snapshot(&pin.name) && !pin.is_locked() =>
+        {
+            return None;
+        }
+        Op::DeletePin(op) if is_follower_snapshot(&op.name) && !op.breaks_lock => return None,
+        // An admin can claim that a policy has made it.
+        Op::PutPin(pb::PutPin { pin: Some(pin), .. })
+            if pin.is_locked() && !(pin.is_automatic() && caller.may(Needs::DAEMON, has_secret)) =>
+        {
+            let object = format!("snapshot {} of {}, locked until {}", pin.name, pin.path, pin.lock_ends());
+            (operation_name(op), object)
+        }
         Op::PutPin(pb::PutPin { pin: Some(pin), .. }) if is_by_admin(pin, caller) => {
             (operation_name(op), format!("snapshot {} of {}", pin.name, pin.path))
         }
         Op::PutJob(_) | Op::ChangeHandover(_) if op.needs().role < Role::Admin => return None,
         Op::DeletePin(op) if is_of_export(&op.name) || !caller.may(Needs::ADMIN, has_secret) => return None,
+        // A new entry would also make every place write the registry again.
+        Op::ChangeBackups(op) if !is_about_bucket(op) => return None,
         op => (operation_name(op), object(op)?),
     };
     Some(pb::AuditEntry {
@@ -111,6 +137,23 @@ pub(crate) fn entry(
         reported: matches!(op, Op::NoteChange(_)),
         ..Default::default()
     })
+}
+
+fn backups(change: &BackupChange) -> String {
+    match change {
+        BackupChange::AddBucket(bucket) => {
+            let keep = duration(Duration::from_nanos(bucket.keep_ns).as_secs());
+            format!("backups in bucket {}, kept for {keep}", BlockServiceId(bucket.block_service))
+        }
+        BackupChange::RemoveBucket(_) => "the bucket of the backups, removed".to_owned(),
+        BackupChange::Ask(_) => "a backup now".to_owned(),
+        BackupChange::HoldNs(_) => "the hold of a drill".to_owned(),
+        BackupChange::EndDrill(_) => "the result of a drill".to_owned(),
+    }
+}
+
+fn is_about_bucket(op: &pb::ChangeBackups) -> bool {
+    matches!(op.change, Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_)))
 }
 
 fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {
@@ -158,10 +201,14 @@ mod tests {
                 pb::Pin { name: name.into(), made_by: made_by.into(), instant: 5, ..Default::default() };
             Op::PutPin(pb::PutPin { pin: Some(pin), is_of_now: false })
         };
-        let delete =
-            |name: &str| Op::DeletePin(pb::DeletePin { name: name.into(), directory: 1, is_by_grant: false });
+        let delete = |name: &str| {
+            Op::DeletePin(pb::DeletePin { name: name.into(), directory: 1, ..Default::default() })
+        };
         assert!(has_entry(put("s", "ann"), Role::Admin) && has_entry(delete("export-1"), Role::Admin));
         assert!(!has_entry(put("s", "ann"), Role::Writer));
+        assert!(
+            !has_entry(put("follow-5", "ann"), Role::Admin) && !has_entry(delete("follow-5"), Role::Admin)
+        );
         let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
         let collect = Op::PutJob(pb::PutJob { kind, ..Default::default() });
         for op in [put("s", "daily=7"), put("export-1-5", "export"), delete("export-1-5"), collect] {

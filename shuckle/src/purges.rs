@@ -1,4 +1,5 @@
-//! Checks purges for users with grants, who cannot see all that needs an entry (GC-13, ADR 0057).
+//! Checks purges for users with grants, who cannot see all that needs an entry (GC-13, ADR 0057), and for all logins while a snapshot is
+//! locked (BK-7).
 //!
 //! The registry runs the check of the client library, as a client with the cluster secret.
 
@@ -9,7 +10,7 @@ use eggs_client::{Client, ClientError, ClusterSecret};
 use eggs_daemon::Secret;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{RegistryError, ServiceError, pb};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
 /// Further checks are refused as busy.
 const CHECKS_MAX: usize = 256;
@@ -39,16 +40,36 @@ impl Purges {
         op: &pb::CheckPurge,
         visible: &[pb::Pin],
     ) -> Result<pb::PurgeCheck, pb::Error> {
+        let (upkeep, _running) = self.begin(secret, op).await?;
+        upkeep.check_purge(op, visible).await.map_err(|error| failed(&error))
+    }
+
+    /// What the locked ones among `all` snapshots keep.
+    pub async fn check_locks(
+        &self,
+        secret: &Secret,
+        op: &pb::CheckPurge,
+        all: pb::ListPinsReply,
+    ) -> Result<pb::PurgeCheck, pb::Error> {
+        let (upkeep, _running) = self.begin(secret, op).await?;
+        upkeep.check_locks(&op.entries, all).await.map_err(|error| failed(&error))
+    }
+
+    async fn begin(
+        &self,
+        secret: &Secret,
+        op: &pb::CheckPurge,
+    ) -> Result<(Upkeep, SemaphorePermit<'_>), pb::Error> {
         if op.entries.len() > BATCH_OPS_MAX {
             return Err(RegistryError::Malformed.with(format_args!("{} entries", op.entries.len())));
         }
-        let _running = self.running.try_acquire().map_err(|_| RegistryError::Busy.with("too many purges"))?;
+        let running = self.running.try_acquire().map_err(|_| RegistryError::Busy.with("too many purges"))?;
         let connect = || {
             let secret = ClusterSecret::new(secret.to_bytes());
             Client::builder().address(&self.advertised).secret(secret).timeout(TIMEOUT).connect()
         };
         let client = self.client.get_or_try_init(connect).await.map_err(|error| failed(&error))?;
-        Upkeep::new(client).check_purge(op, visible).await.map_err(|error| failed(&error))
+        Ok((Upkeep::new(client), running))
     }
 }
 

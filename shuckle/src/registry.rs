@@ -23,7 +23,8 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, SharedMap, Step, WriteId, admit, audited, bind_to_secret, limited, operation_name,
+    Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited, locked,
+    operation_name,
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -168,12 +169,21 @@ impl Registry {
                 audit::refused(&caller, operation, "the cluster");
             }
         })?;
+        if !caller.may(Needs::DAEMON, has_secret)
+            && let Some(refusal) = self.refusal_for_lock(&op).await?
+        {
+            audit::refused(&caller, operation, &changes::object(&op).unwrap_or_default());
+            return Err(refusal);
+        }
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
         if passed_on && matches!(op, Op::RegisterStore(_) | Op::RegisterBlockServices(_)) {
             let mut health = self.inner.health.lock();
             health.passed_on(&op, self.inner.stopwatch.now());
+        }
+        if let Op::RegisterJanitor(pb::RegisterJanitor { backups: Some(report), .. }) = &mut op {
+            report.now = self.inner.shell.consensus.now().0;
         }
         let limited = is_limited.then(|| caller.clone());
         let answer = match op {
@@ -187,18 +197,24 @@ impl Registry {
                 }
                 Answer::ListPins(self.pins(limited).await?)
             }
+            Op::CheckPurge(op) if op.only_locks => Answer::PurgeCheck(self.check_locks(&op).await?),
             Op::CheckPurge(op) => Answer::PurgeCheck(self.check_purge(op, limited).await?),
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // These answers have secrets.
-            Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) if !is_private(extensions) => {
+            Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_) if !is_private(extensions) => {
                 audit::refused(&caller, operation, "a connection in plain text");
-                let what =
-                    if matches!(op, Op::Join(_)) { "a host can join" } else { "an access key is sent" };
+                let what = match op {
+                    Op::Join(_) => "a host can join",
+                    Op::ReadRegistry(_) => "a backup is read",
+                    _ => "an access key is sent",
+                };
                 let message = format!("permission denied: {what} only over an encrypted connection");
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
             Op::GetAccessKey(op) => self.access_key(op).await?,
+            Op::ReadRegistry(op) => Answer::RegistryRows(self.rows(op).await?),
+            Op::RenewUser(_) => self.renew_user(op, write, entry).await?,
             Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, None).await?),
             op => self.run(op, write, entry, limited).await?,
         };
@@ -307,6 +323,47 @@ impl Registry {
         let op = pb::CheckPurge { grants: caller.grants().to_vec(), ..op };
         let visible = self.pins(Some(caller)).await?.pins;
         Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(secret, &op, &visible).await? })
+    }
+
+    /// What locked snapshots keep from a purge (BK-7). Without any lock, no shard is asked.
+    async fn check_locks(&self, op: &pb::CheckPurge) -> Result<pb::PurgeCheck, pb::Error> {
+        let until = op.entries.iter().map(|entry| entry.died_at).max().unwrap_or(0);
+        let mut all = self.pins(None).await?;
+        // The library has raised the fence itself, but other clients need not.
+        if all.purge_fence < until {
+            self.fence_purge(Time(until)).await?;
+            all = self.pins(None).await?;
+        }
+        let Some(lock) = locked::longest_of(&all).map(pb::Pin::lock_text) else {
+            return Ok(locked::without_locks(&op.entries, all.purge_fence));
+        };
+        let checked = self.inner.purges.check_locks(&self.inner.secret, op, all).await?;
+        Ok(pb::PurgeCheck { lock, ..checked })
+    }
+
+    /// Why a lock keeps a caller without the cluster secret from a request (BK-7).
+    async fn refusal_for_lock(&self, op: &Op) -> Result<Option<pb::Error>, pb::Error> {
+        if locked::guarded(op).is_none() {
+            return Ok(None);
+        }
+        let (op, health, stopwatch) = (op.clone(), Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let read = move |views: &Views<'_>, time: Time| {
+            views.get(GROUP).map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), time))
+        };
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+
+    /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was acknowledged.
+    async fn rows(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, pb::Error> {
+        let read = move |views: &Views<'_>, _: Time| views.get(GROUP).map(|view| backups::read_rows(view, &op));
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+
+    /// The answer does not say which passes have ended, so this port reads that from the rows. The others hear it with their heartbeats.
+    async fn renew_user(&self, op: Op, write: WriteId, entry: Option<pb::AuditEntry>) -> Result<Answer, pb::Error> {
+        let answer = self.run(op, write, entry, None).await?;
+        self.hello().await?;
+        Ok(answer)
     }
 
     /// An access key for a gateway, with a pass of its user.

@@ -141,7 +141,20 @@ impl Registry {
         entries: Vec<pb::DeadEntry>,
         grants: &[pb::Grant],
     ) -> Result<pb::PurgeCheck, String> {
-        let op = Op::CheckPurge(pb::CheckPurge { entries, links: u32::MAX, grants: grants.to_vec() });
+        self.check(pb::CheckPurge { entries, links: u32::MAX, grants: grants.to_vec(), only_locks: false })
+            .await
+    }
+
+    /// Asks whether a snapshot is locked, and which of these entries the locked ones keep (BK-7).
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub async fn check_locks(&self, entries: Vec<pb::DeadEntry>) -> Result<pb::PurgeCheck, String> {
+        self.check(pb::CheckPurge { entries, only_locks: true, ..Default::default() }).await
+    }
+
+    async fn check(&self, op: pb::CheckPurge) -> Result<pb::PurgeCheck, String> {
+        let op = Op::CheckPurge(op);
         match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
             Ok((_, Answer::PurgeCheck(checked))) => Ok(checked),
             Ok((address, _)) => Err(format!("unexpected reply from {address}")),

@@ -29,6 +29,8 @@ pub enum Need {
     HardLink,
     /// Another file has pieces of it.
     Borrower,
+    /// As [`Need::Snapshot`], and servers keep it from every login (BK-7). It keeps its redundancy, whatever policies say now.
+    LockedSnapshot,
     /// A snapshot has it under any of its names, or is reached through it.
     Snapshot,
     /// A program writes, reads or follows it.
@@ -37,10 +39,11 @@ pub enum Need {
 
 impl Need {
     /// If a version has several needs, the first is reported.
-    pub const ALL: [Need; 7] = [
+    pub const ALL: [Need; 8] = [
         Need::Name,
         Need::Retention,
         Need::HardLink,
+        Need::LockedSnapshot,
         Need::Snapshot,
         Need::InUse,
         Need::OldName,
@@ -55,6 +58,7 @@ impl Need {
             Need::OldName => "old_name",
             Need::HardLink => "hard_link",
             Need::Borrower => "borrower",
+            Need::LockedSnapshot => "locked_snapshot",
             Need::Snapshot => "snapshot",
             Need::InUse => "in_use",
         }
@@ -68,6 +72,7 @@ impl Need {
             Need::OldName => "the retention of a former name",
             Need::HardLink => "another hard link",
             Need::Borrower => "a file with shared contents",
+            Need::LockedSnapshot => "a locked snapshot",
             Need::Snapshot => "a snapshot",
             Need::InUse => "a running program",
         }
@@ -106,15 +111,21 @@ impl Destroyer {
                 Need::Retention if self == Destroyer::Purge => Duty::Nothing,
                 // No dead entry owns what has a name (SH-16), and a lender stays without one (LN-1).
                 Need::Name | Need::Borrower => Duty::KeepContents,
-                Need::Retention | Need::OldName | Need::HardLink | Need::Snapshot | Need::InUse => {
-                    Duty::Spare
-                }
+                Need::Retention
+                | Need::OldName
+                | Need::HardLink
+                | Need::LockedSnapshot
+                | Need::Snapshot
+                | Need::InUse => Duty::Spare,
             },
             Destroyer::Restripe | Destroyer::Tiering => match need {
                 Need::InUse => Duty::KeepContents,
                 // People archive files by moving them, and history alone must not keep the disks full.
                 Need::OldName if self == Destroyer::Tiering => Duty::KeepContents,
+                // A bucket loses nothing, and no login can remove it while there is a lock.
+                Need::LockedSnapshot if self == Destroyer::Tiering => Duty::KeepContents,
                 Need::Name
+                | Need::LockedSnapshot
                 | Need::Retention
                 | Need::OldName
                 | Need::HardLink
@@ -141,6 +152,7 @@ impl Reason {
             Reason::Retention(_) => Need::Retention,
             Reason::OldName(..) => Need::OldName,
             Reason::HardLink => Need::HardLink,
+            Reason::Snapshot(pin) if pin.is_locked() => Need::LockedSnapshot,
             Reason::Snapshot(_) => Need::Snapshot,
             Reason::InUse(_) => Need::InUse,
         }
@@ -252,10 +264,8 @@ impl Version {
             Need::Retention => self.name.kept_until.map(Reason::Retention),
             Need::OldName => self.old_name(destroyer, now),
             Need::HardLink => (self.other_links > 0).then_some(Reason::HardLink),
-            Need::Snapshot => {
-                let mut names = [&self.name].into_iter().chain(&self.older);
-                names.find_map(|name| name.pin.clone()).map(Reason::Snapshot)
-            }
+            Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(Reason::Snapshot),
+            Need::Snapshot => self.pins().next().cloned().map(Reason::Snapshot),
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
         })
     }
@@ -264,6 +274,11 @@ impl Version {
     pub fn published_name(&self) -> Option<usize> {
         let index = self.older.iter().position(|older| !older.is_replaced)?;
         (self.name.is_replaced && self.older[index].directory != self.name.directory).then_some(index)
+    }
+
+    /// A snapshot for each of its names that one has.
+    fn pins(&self) -> impl Iterator<Item = &Pin> {
+        [&self.name].into_iter().chain(&self.older).filter_map(|name| name.pin.as_ref())
     }
 
     fn kept_where_published(&self) -> Option<Reason> {

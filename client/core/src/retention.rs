@@ -352,7 +352,7 @@ pub enum Verdict {
     Goes,
     /// Until this time. `Time::MAX` is forever, as policies are now.
     Stays(Time),
-    /// Only snapshots keep it. This is the one that stays longest.
+    /// Only snapshots keep it. This is the one of [`Rule::pin`].
     Pinned(Pin),
 }
 
@@ -374,11 +374,11 @@ impl Rule {
         self.pin(created_at, died_at).map_or(Verdict::Goes, |pin| Verdict::Pinned(pin.clone()))
     }
 
-    /// The snapshot that keeps an entry. If there are several, the one that stays longest.
+    /// The snapshot that keeps an entry. If there are several, the one that is locked longest, or else stays longest.
     pub fn pin(&self, created_at: Time, died_at: Time) -> Option<&Pin> {
         let seen = created_at.0..died_at.0;
         let pins = self.pins.iter().filter(|pin| seen.contains(&pin.instant));
-        pins.max_by_key(|pin| pin_ends(pin))
+        pins.max_by_key(|pin| (pin.locked_until, pin_ends(pin)))
     }
 
     /// The oldest instant that a policy keeps, be it that of a place where the directory was.

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_proto::access::Needs;
 use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
@@ -272,7 +271,7 @@ impl Shared {
     ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
-                let header = self.authorized(self.header_of(ids, pass_on), op.needs());
+                let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
                 let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
                 self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
@@ -354,7 +353,7 @@ impl Shared {
     ) -> BoxFuture<'a, Result<Result<crossdir_reply::Result, pb::Error>>> {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
-                let header = self.authorized(self.header_of(ids, pass_on), op.needs());
+                let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let (header, op) = (Some(header), Some(op.clone()));
                 self.crossdir_try(peer, pb::CrossdirRequest { header, op, placing: placing.into() })
             };
@@ -382,8 +381,8 @@ impl Shared {
     }
 
     /// With the secret, when it is needed and known here.
-    fn authorized(&self, header: pb::RequestHeader, needs: Needs) -> pb::RequestHeader {
-        let secret = self.options.secret.as_ref().filter(|_| needs.secret);
+    fn authorized(&self, header: pb::RequestHeader, shows_secret: bool) -> pb::RequestHeader {
+        let secret = self.options.secret.as_ref().filter(|_| shows_secret);
         pb::RequestHeader { secret: secret.map(ClusterSecret::to_bytes).unwrap_or_default(), ..header }
     }
 
@@ -419,7 +418,7 @@ impl Shared {
         timeout: Duration,
     ) -> Result<(registry_reply::Result, Peer)> {
         let attempt = |peer: Peer, pass_on| {
-            let header = self.authorized(self.header_of(ids, pass_on), op.needs());
+            let header = self.authorized(self.header_of(ids, pass_on), op.needs().secret);
             let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
             async move {
                 let outcome = self.registry_try(peer.clone(), request).await;
@@ -570,6 +569,9 @@ fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
         Op::SetGrant(_) => "granting",
         Op::ReadSamples(_) => "reading the history",
         Op::SetRole(_) => "changing a role",
+        Op::RenewUser(_) => "renewing a login",
+        Op::RaiseReplicas(_) => "raising the number of replicas",
+        Op::ChangeBackups(_) => "managing backups",
         Op::Whoami(_) => "asking who you are",
         _ => return None,
     })

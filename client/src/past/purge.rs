@@ -156,8 +156,11 @@ impl Client {
         let upkeep = &Upkeep::new(self);
         let check = PurgeCheck { upkeep, keepers, links, top, grants: None, visible: keepers.pins() };
         let spared = if keepers.is_partial() && self.shared.map().has_level_needs {
-            let mut spared =
-                self.shared.ask_registry(pb::CheckPurge { entries, links, grants: Vec::new() }).await?.spared;
+            let mut spared = self
+                .shared
+                .ask_registry(pb::CheckPurge { entries, links, ..Default::default() })
+                .await?
+                .spared;
             if top.is_some() {
                 let may_be_replaced = |death: &&Death| !death.owned || is_replaced_name(&death.name);
                 let entries: Vec<_> = deaths.iter().filter(may_be_replaced).map(Death::to_wire).collect();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use eggs_client_core::retention::Places;
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::{registry_request, write_op};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::{InodeId, Time, pb};
@@ -35,6 +36,17 @@ pub struct Snapshot {
     pub path: String,
 }
 
+/// A snapshot, with what [`Snapshot`] does not say of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListedSnapshot {
+    pub snapshot: Snapshot,
+    /// Its own directory, or the one that has taken the place of that.
+    pub listed_at: InodeId,
+    /// Until then no login can remove it, or purge what it has. `None`: it is not locked.
+    pub locked_until: Option<Time>,
+}
+
 /// # Snapshots and retention
 impl Client {
     /// All snapshots, by directory and name.
@@ -42,11 +54,9 @@ impl Client {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
     }
 
-    /// All snapshots, each with the directory at which it is listed: its own, or the one that has taken the place of that.
-    #[doc(hidden)]
-    pub async fn listed_snapshots(&self) -> Result<Vec<(InodeId, Snapshot)>> {
-        let listed = |pin: pb::Pin| (InodeId(pin.listed_at()), Snapshot::from_wire(pin));
-        Ok(self.pins().await?.pins.into_iter().map(listed).collect())
+    /// As [`Client::snapshots`], with their locks.
+    pub async fn listed_snapshots(&self) -> Result<Vec<ListedSnapshot>> {
+        Ok(self.pins().await?.pins.into_iter().map(ListedSnapshot::from_wire).collect())
     }
 
     /// The snapshot with a name, for reading `path`. Pass its instant to [`Client::at`].
@@ -146,10 +156,36 @@ impl Client {
     /// Keeps a directory, with everything below it, readable as it is at `snapshot.instant`, which may be at most 45
     /// minutes ago. With [`Time::ZERO`] it is of an instant during this call, and no concurrent purge takes anything from it.
     pub async fn create_snapshot(&self, snapshot: Snapshot) -> Result<Snapshot> {
+        self.put_snapshot(snapshot, Time::ZERO).await.map(Snapshot::from_wire)
+    }
+
+    /// As [`Client::create_snapshot`], and until `snapshot.until` no login can remove it, or purge what it has. Needs an admin of the
+    /// cluster. If the directory has a snapshot with this name and instant, that one is locked. A lock is never shortened.
+    ///
+    /// # Errors
+    /// `Invalid`: `until` is missing or has passed, or some host is not upgraded.
+    pub async fn create_locked_snapshot(&self, snapshot: Snapshot) -> Result<ListedSnapshot> {
+        self.check_has_locks().await?;
+        let Some(until) = snapshot.until.filter(|&until| until > self.now()) else {
+            return Err(ClientError::Invalid("a locked snapshot needs an end in the future".to_owned()));
+        };
+        self.put_snapshot(snapshot, until).await.map(ListedSnapshot::from_wire)
+    }
+
+    async fn put_snapshot(&self, snapshot: Snapshot, locked_until: Time) -> Result<pb::Pin> {
         let is_of_now = snapshot.instant.is_unset();
         let instant = if is_of_now { self.now() } else { snapshot.instant };
-        let pin = Some(Snapshot { instant, ..snapshot }.into_wire());
-        self.put_pin(pb::PutPin { pin, is_of_now }).await.map(Snapshot::from_wire)
+        let pin = pb::Pin { instant: instant.0, locked_until: locked_until.0, ..snapshot.into_wire() };
+        self.put_pin(pb::PutPin { pin: Some(pin), is_of_now }).await
+    }
+
+    /// Servers of 0.3.0 would ignore a lock.
+    async fn check_has_locks(&self) -> Result<()> {
+        if self.cluster_map().await?.level < LEVEL_NEEDS {
+            let why = "locked snapshots must wait until all hosts have the new version";
+            return Err(ClientError::Invalid(why.to_owned()));
+        }
+        Ok(())
     }
 
     /// All snapshots, and the instant at which they were read.
@@ -175,7 +211,18 @@ impl Client {
 
     /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on.
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
-        let op = pb::DeletePin { name: name.to_owned(), directory: directory.0, is_by_grant: false };
+        self.delete_pin(pb::DeletePin { name: name.to_owned(), directory: directory.0, ..Default::default() })
+            .await
+    }
+
+    /// As [`Client::remove_snapshot`], even if it is locked. Needs [`crate::Options::secret`].
+    pub async fn remove_locked_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
+        let op = pb::DeletePin { name: name.to_owned(), directory: directory.0, ..Default::default() };
+        self.delete_pin(pb::DeletePin { breaks_lock: true, ..op }).await
+    }
+
+    async fn delete_pin(&self, op: pb::DeletePin) -> Result<Snapshot> {
+        let name = op.name.clone();
         let removed = self.shared.ask_registry(op).await;
         *self.pinned.lock() = None;
         removed.map(Snapshot::from_wire).map_err(|error| error.on(format_args!("snapshot {name}")))
@@ -209,6 +256,27 @@ impl Client {
         }
         let unset = unset.iter().map(|&word| word as u32).collect();
         let op = pb::SetRetention { directory: directory.0, set: Some(set), unset, now };
+        self.change(directory, write_op::Op::SetRetention(op)).await
+    }
+
+    /// Says whether the daily and weekly snapshots of a directory, and of those below it, are locked until they end. `None` inherits that
+    /// again. Locks that exist stay. Needs an admin of the cluster.
+    pub async fn set_snapshot_locking(&self, path: impl AsRef<[u8]>, locked: Option<bool>) -> Result<()> {
+        let what = String::from_utf8_lossy(path.as_ref()).into_owned();
+        let directory = self.directory(path).await?.inode();
+        self.set_snapshot_locking_inode(directory, locked).await.map_err(|error| error.on(what))
+    }
+
+    pub(crate) async fn set_snapshot_locking_inode(
+        &self,
+        directory: InodeId,
+        locked: Option<bool>,
+    ) -> Result<()> {
+        self.check_has_locks().await?;
+        let set = Some(pb::Kept { locked, ..Default::default() });
+        let unset = Vec::from_iter(locked.is_none().then_some(retention::LOCKED));
+        // It ends nothing, so it need not wait for a day.
+        let op = pb::SetRetention { directory: directory.0, set, unset, now: true };
         self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
@@ -315,10 +383,21 @@ impl Snapshot {
             until: self.until.unwrap_or_default().0,
             made_by: self.made_by,
             path: self.path,
+            locked_until: 0,
             // The registry sets these.
             made_at: 0,
             successor: 0,
             is_protected: false,
+        }
+    }
+}
+
+impl ListedSnapshot {
+    fn from_wire(pin: pb::Pin) -> ListedSnapshot {
+        ListedSnapshot {
+            listed_at: InodeId(pin.listed_at()),
+            locked_until: pin.is_locked().then_some(Time(pin.locked_until)),
+            snapshot: Snapshot::from_wire(pin),
         }
     }
 }
@@ -330,6 +409,7 @@ impl KeptPast {
             versions: self.versions,
             daily: self.daily,
             weekly: self.weekly,
+            locked: None,
         }
     }
 }

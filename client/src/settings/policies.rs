@@ -16,6 +16,7 @@ use crate::types::{KeptPast, Policies, PolicyKind};
 pub(super) enum Policy {
     Layout(PolicyKind, Box<Policies>),
     Kept(Word, KeptPast),
+    Locked(bool),
     Share(bool),
     Tiers(pb::Tiers),
     Quota(Quota),
@@ -34,10 +35,10 @@ impl Policy {
     }
 
     /// No pattern here has a wildcard, so a new policy cannot be forgotten. It goes last, because the positions are stored.
-    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 12] {
+    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 13] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
         let pb::Retention { kept, share, tiers, quotas, before: _ } = retention::own(own).unwrap_or_default();
-        let pb::Kept { keep_ns, versions, daily, weekly } = kept.unwrap_or_default();
+        let pb::Kept { keep_ns, versions, daily, weekly, locked } = kept.unwrap_or_default();
         let pb::Tiers { cloud_ns, local_ns, spill } = tiers.unwrap_or_default();
         let time = keep_ns.map(Duration::from_nanos);
 
@@ -59,6 +60,7 @@ impl Policy {
             ("local", tiers(pb::Tiers { local_ns, ..Default::default() })),
             ("spill", tiers(pb::Tiers { spill, ..Default::default() })),
             ("quota", quotas.first().map(quota)),
+            ("locked", locked.map(Policy::Locked)),
         ]
     }
 
@@ -68,13 +70,16 @@ impl Policy {
 
     /// Whether the admin of its directory may set it, and a writer may not.
     pub fn is_of_admin(&self) -> bool {
-        matches!(self, Policy::Kept(..) | Policy::Share(_))
+        matches!(self, Policy::Kept(..) | Policy::Locked(_) | Policy::Share(_))
     }
 
     /// Adds to `policies` what decides who may end this one.
     pub fn add_to(&self, policies: &mut Policies) {
         match *self {
             Policy::Kept(_, kept) => policies.retention.get_or_insert_default().kept = Some(kept.to_wire()),
+            Policy::Locked(locked) => {
+                policies.retention.get_or_insert_default().kept.get_or_insert_default().locked = Some(locked);
+            }
             Policy::Share(share) => policy::set_share(policies, Some(share)),
             Policy::Quota(Quota { bytes, files }) => {
                 totals::set_quota(policies, pb::Quota { directory: 0, bytes, files });
@@ -89,6 +94,7 @@ impl Policy {
                 client.set_policy_inode(directory, *kind, Some((**value).clone())).await
             }
             Policy::Kept(_, kept) => client.set_retention_inode(directory, *kept, &[], false).await,
+            Policy::Locked(locked) => client.set_snapshot_locking_inode(directory, Some(*locked)).await,
             Policy::Share(share) => client.set_sharing_inode(directory, Some(*share)).await,
             Policy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
@@ -104,6 +110,7 @@ impl Policy {
             Policy::Kept(word, _) => {
                 client.set_retention_inode(directory, KeptPast::default(), &[*word], true).await
             }
+            Policy::Locked(_) => client.set_snapshot_locking_inode(directory, None).await,
             Policy::Share(_) => client.set_sharing_inode(directory, None).await,
             Policy::Tiers(tiers) => {
                 let op = pb::SetTiers { directory: directory.0, set: None, unset: Some(*tiers) };

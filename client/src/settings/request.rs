@@ -72,7 +72,7 @@ impl Handover {
         match setting {
             Setting::Quota | Setting::Policies if self.role_in(&[]) >= Role::Admin => Janitor::Unneeded,
             Setting::Policies if !is_of_admin => Janitor::Unneeded,
-            // The admin of an area may set all but `daily` and `weekly`.
+            // The admin of an area may set all but `daily`, `weekly` and `locked`.
             Setting::Policies if is_admin_of_both => Janitor::Preferred,
             // Snapshots and mounts are found by their paths, too, but a move changes those.
             Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,

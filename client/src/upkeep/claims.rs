@@ -210,11 +210,26 @@ impl Claims {
         };
         let need = if entry.died_at == 0 { Need::Name } else { Need::Retention };
         self.climb(directory, life(&entry), need, claims).await?;
+        self.lock(directory, life(&entry), claims).await?;
         while let Some((directory, older)) = self.upkeep.older_entry(&entry).await? {
             if let Some(need) = self.keeper(directory, life(&older)).await? {
                 self.climb(directory, life(&older), need, claims).await?;
+                self.lock(directory, life(&older), claims).await?;
             }
             entry = older;
+        }
+        Ok(())
+    }
+
+    /// Adds the claim of a locked snapshot that has a name. It has no policies, because a login can lower those (BK-7).
+    async fn lock(&self, directory: InodeId, life: Range<Time>, claims: &mut Vec<Claim>) -> Result<()> {
+        // The links of an anchor speak for it.
+        if directory.is_anchor() || !self.keepers.pins().iter().any(pb::Pin::is_locked) {
+            return Ok(());
+        }
+        let rule = self.keepers.rule(&self.upkeep, directory, 0).await?;
+        if rule.pin(life.start, life.end).is_some_and(pb::Pin::is_locked) {
+            add(claims, Need::LockedSnapshot, None);
         }
         Ok(())
     }

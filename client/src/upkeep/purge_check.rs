@@ -49,7 +49,26 @@ impl Upkeep {
             let grants = Some(&op.grants[..]);
             let check = PurgeCheck { upkeep: self, keepers: &keepers, links, top: None, grants, visible };
             let spared = check.run(&op.entries).await?;
-            Ok(pb::PurgeCheck { spared, pinned: keepers.removal().unwrap_or_default().pinned })
+            let pinned = keepers.removal().unwrap_or_default().pinned;
+            Ok(pb::PurgeCheck { spared, pinned, ..pb::PurgeCheck::default() })
+        })
+    }
+
+    /// Answers for an admin of the cluster, who may override all snapshots but the locked ones among `all` (BK-7).
+    pub fn check_locks<'a>(
+        &'a self,
+        entries: &'a [pb::DeadEntry],
+        mut all: pb::ListPinsReply,
+    ) -> BoxFuture<'a, Result<pb::PurgeCheck>> {
+        Box::pin(async move {
+            let instants = BTreeSet::from_iter(all.pins.iter().map(|pin| pin.instant));
+            all.pins.retain(pb::Pin::is_locked);
+            let keepers = &Keepers::new(all);
+            let visible = keepers.pins();
+            let check =
+                PurgeCheck { upkeep: self, keepers, links: u32::MAX, top: None, grants: None, visible };
+            let spared = check.run(entries).await?;
+            Ok(pb::PurgeCheck { spared, pinned: Vec::from_iter(instants), ..pb::PurgeCheck::default() })
         })
     }
 }
@@ -257,6 +276,13 @@ impl PurgeCheck<'_> {
     async fn message(&self, version: &Version, reason: &Reason, commands: &Commands) -> String {
         let published = version.published_name().map(|index| &version.older[index]);
         let message = match reason {
+            Reason::Snapshot(pin) if pin.is_locked() => {
+                let which = match self.visible.contains(pin) {
+                    true => format!("the snapshot {}", pin.name),
+                    false => "a snapshot".to_owned(),
+                };
+                return format!("{which} keeps it, and is locked until {}", pin.lock_ends());
+            }
             Reason::Snapshot(pin) if self.visible.contains(pin) => {
                 let mut commands = commands.lock().await;
                 let command = match commands.entry((pin.directory, pin.name.clone())) {

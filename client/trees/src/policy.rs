@@ -28,7 +28,7 @@ use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`,
-/// `versions=100`, `daily=7`, `weekly=5`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
+/// `versions=100`, `daily=7`, `weekly=5`, `locked=on`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting(Parsed);
 
@@ -45,6 +45,7 @@ impl FromStr for Setting {
 pub struct Kinds {
     stored: Vec<PolicyKind>,
     words: Vec<Word>,
+    locked: bool,
     share: bool,
     tiers: Tiers,
 }
@@ -56,6 +57,9 @@ impl FromStr for Kinds {
         if let Some(word) = text::word(name) {
             return Ok(Kinds { words: vec![word], ..Kinds::default() });
         }
+        if name == "locked" {
+            return Ok(Kinds { locked: true, ..Kinds::default() });
+        }
         if name == "share" {
             return Ok(Kinds { share: true, ..Kinds::default() });
         }
@@ -66,7 +70,7 @@ impl FromStr for Kinds {
             let kinds = KINDS.iter().map(|(_, kind)| *kind);
             let stored = kinds.filter(|kind| *kind != PolicyKind::PolicySnapshot).collect();
             let tiers = Tiers { cloud_ns: Some(0), local_ns: Some(0), spill: Some(false) };
-            return Ok(Kinds { stored, words: Word::ALL.to_vec(), share: false, tiers });
+            return Ok(Kinds { stored, words: Word::ALL.to_vec(), locked: true, share: false, tiers });
         }
         Ok(match text::kind(name).map_err(Error::invalid)? {
             PolicyKind::PolicySnapshot => Kinds { words: Word::OF_SNAPSHOT.to_vec(), ..Kinds::default() },
@@ -83,6 +87,8 @@ pub struct PolicyChange {
     stored: Vec<(PolicyKind, Option<Policies>)>,
     kept: Kept,
     unset_words: Vec<Word>,
+    locked: Option<bool>,
+    unset_locked: bool,
     share: Option<bool>,
     unset_share: bool,
     tiers: Tiers,
@@ -102,6 +108,10 @@ impl PolicyChange {
                 return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Stored { kind, value } => self.stored.push((kind, Some(value))),
+            Parsed::Locked(_) if self.locked.is_some() => {
+                return Err(Error::invalid("each policy can be given only once"));
+            }
+            Parsed::Locked(locked) => self.locked = Some(locked),
             Parsed::Share(_) if self.share.is_some() => {
                 return Err(Error::invalid("each policy can be given only once"));
             }
@@ -124,6 +134,7 @@ impl PolicyChange {
                     versions: more.versions.or(kept.versions),
                     daily: more.daily.or(kept.daily),
                     weekly: more.weekly.or(kept.weekly),
+                    locked: None,
                 };
             }
         }
@@ -133,6 +144,7 @@ impl PolicyChange {
     /// Removes policies from the directory, so that it inherits them again.
     pub fn unset(mut self, kinds: Kinds) -> PolicyChange {
         self.unset_words.extend(kinds.words);
+        self.unset_locked |= kinds.locked;
         self.unset_share |= kinds.share;
         self.unset_tiers = self.unset_tiers.over(kinds.tiers);
         self.stored.extend(kinds.stored.into_iter().map(|kind| (kind, None)));
@@ -168,15 +180,25 @@ impl Trees {
     ) -> BoxFuture<'a, Result<PoliciesChanged>> {
         Box::pin(async move {
             let client = &self.client;
-            let PolicyChange { stored, kept, unset_words, share, unset_share, tiers, unset_tiers, at_once } =
-                change;
+            let PolicyChange {
+                stored,
+                kept,
+                unset_words,
+                share,
+                unset_share,
+                tiers,
+                unset_tiers,
+                at_once,
+                ..
+            } = change;
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
             // What needs an admin comes first: if the caller is not one, nothing has been changed.
+            let changes_locking = self.change_locking(path, change).await?;
             if share.is_some() || *unset_share {
                 client.set_sharing(path, *share).await.about(path)?;
             }
             if is_about_past {
-                let Kept { keep_ns, versions, daily, weekly } = *kept;
+                let Kept { keep_ns, versions, daily, weekly, .. } = *kept;
                 let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
                 client.set_retention(path, past, unset_words, *at_once).await.about(path)?;
                 // The policy is set even if this is lost.
@@ -203,11 +225,27 @@ impl Trees {
                 let map = client.cluster_map().await.about("")?;
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
             }
-            if is_about_past {
+            // The janitor looks at the policies again when it gets a job to collect.
+            if is_about_past || changes_locking {
                 changed.collectable = collect_and_estimate(&Run::new(self), path, *at_once).await?;
             }
             Ok(changed)
         })
+    }
+
+    /// Sets or unsets `locked`. Returns whether the change is about that.
+    async fn change_locking(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
+        let client = &self.client;
+        // `all` also works for the admin of an area, and before the cluster knows this policy.
+        let unsets =
+            change.unset_locked && retention::locked(&client.policies(path).await.about(path)?.own).is_some();
+        if change.locked.is_none() && !unsets {
+            return Ok(false);
+        }
+        client.set_snapshot_locking(path, change.locked).await.about(path)?;
+        // The policy is set even if this is lost.
+        let _ = client.note_in_audit_log("set_locked", &path.to_string()).await;
+        Ok(true)
     }
 }
 
@@ -221,7 +259,7 @@ pub struct Line {
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly`, `share` and the words on buckets are listed only if they are set there or above.
+/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly`, `locked`, `share` and the words on buckets are listed only if they are set there or above.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -234,16 +272,21 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
             is_own: word.of(&kept).is_some(),
         })
     });
+    let locked = retention::locked(effective).map(|locked| Line {
+        name: "locked",
+        text: text::switch_text(locked).to_owned(),
+        is_own: kept.locked.is_some(),
+    });
     let is_own = share(own).is_some();
     let share = share(effective).map(|share| Line {
         name: "share",
-        text: text::share_text(share).to_owned(),
+        text: text::switch_text(share).to_owned(),
         is_own,
     });
     let tiers = text::tier_texts(Tiers::of(effective)).into_iter().zip(text::tier_texts(Tiers::of(own)));
     let tiers =
         tiers.filter_map(|((name, text), (_, own))| Some(Line { name, text: text?, is_own: own.is_some() }));
-    stored.chain(words).chain(share).chain(tiers).collect()
+    stored.chain(words).chain(locked).chain(share).chain(tiers).collect()
 }
 
 /// The names and texts of `snapshot`, `span`, `block` and `stripe`.
@@ -269,6 +312,7 @@ pub fn json(policies: &Policies) -> Value {
             "versions": kept.versions,
             "daily": kept.daily,
             "weekly": kept.weekly,
+            "locked": kept.locked,
         })),
         "span": policies.span.as_ref().map(|policy| policy.rules.iter().map(|rule| json!({
             "max_size": rule.max_size,
@@ -382,7 +426,7 @@ mod tests {
         let words = |text: &str| text.parse::<Kinds>().unwrap().words;
         assert_eq!(words("snapshot"), [Word::Keep, Word::Versions]);
         assert_eq!(words("all"), Word::ALL);
-        let Kept { keep_ns, versions, daily, weekly } = match text::parse("snapshot=30d").unwrap() {
+        let Kept { keep_ns, versions, daily, weekly, .. } = match text::parse("snapshot=30d").unwrap() {
             Parsed::Kept(kept) => kept,
             _ => panic!(),
         };

@@ -32,6 +32,7 @@ pub(crate) enum Parsed {
     },
     /// Words on how long the past is kept. The others stay as they are.
     Kept(Kept),
+    Locked(bool),
     Share(bool),
     /// One word on when spans move to a bucket.
     Tiers(Tiers),
@@ -47,8 +48,10 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
         return Ok(Parsed::Kept(kept));
     }
     if name == "share" {
-        let share = [true, false].into_iter().find(|&share| share_text(share) == rest);
-        return share.map(Parsed::Share).ok_or_else(|| format!("share: '{rest}': on or off is expected"));
+        return switch(name, rest).map(Parsed::Share);
+    }
+    if name == "locked" {
+        return switch(name, rest).map(Parsed::Locked);
     }
     if tier_word(name).is_some() {
         return tiers(name, rest).map(Parsed::Tiers);
@@ -96,8 +99,13 @@ pub(crate) fn tier_texts(Tiers { cloud_ns, local_ns, spill }: Tiers) -> [(&'stat
     [("cloud", age(cloud_ns, "never")), ("local", age(local_ns, "all")), ("spill", spill)]
 }
 
-pub(crate) fn share_text(share: bool) -> &'static str {
-    if share { "on" } else { "off" }
+fn switch(name: &str, text: &str) -> Result<bool, String> {
+    let found = [true, false].into_iter().find(|&is_on| switch_text(is_on) == text);
+    found.ok_or_else(|| format!("{name}: '{text}': on or off is expected"))
+}
+
+pub(crate) fn switch_text(is_on: bool) -> &'static str {
+    if is_on { "on" } else { "off" }
 }
 
 /// Finds a word on how long the past is kept.
@@ -142,7 +150,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly or snapshot")
+        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked or snapshot")
     })
 }
 
@@ -384,6 +392,7 @@ mod tests {
             ("stripe=1K", "cell size 1024"),
             ("snapshot=some", "'some'"),
             ("keep=some", "'some'"),
+            ("locked=30d", "on or off"),
             ("versions=-1", "'-1' is not a valid number"),
             ("versions=20000", "at most"),
         ] {

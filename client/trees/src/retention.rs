@@ -27,7 +27,7 @@ pub enum KeptUntil {
     Expired,
     Time(Time),
     Forever,
-    /// Only snapshots keep it. This is the name of the one that stays longest.
+    /// Only snapshots keep it. This is the name of the one that is locked longest, or else stays longest.
     SnapshotEnds(String),
 }
 

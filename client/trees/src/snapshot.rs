@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use eggs_client::{Client, ListOptions, Snapshot};
+use eggs_client::{Client, ListOptions, ListedSnapshot, Snapshot};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
@@ -55,33 +55,56 @@ impl Trees {
         options: &'a SnapshotOptions,
     ) -> BoxFuture<'a, Result<Snapshot>> {
         Box::pin(async move {
-            let client = &self.client;
-            let directory = client.at(options.at).directory(path).await.about(path)?;
-            if !options.at.is_unset() {
-                // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
-                // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
-                // Directories below are not checked: there may be millions, and a snapshot is made at once. Operations that read them at this
-                // instant say which ones are not whole.
-                directory
-                    .list(ListOptions { page: 1, ..ListOptions::default() })
-                    .next_page()
-                    .await
-                    .about(path)?;
-            }
-            let new = Snapshot {
-                name: name.to_owned(),
-                directory: directory.inode(),
-                // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has all earlier changes.
-                instant: options.at,
-                until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
-                made_by: match (&options.made_by, client.login()) {
-                    (Some(name), _) => name.clone(),
-                    (None, Some(login)) => login.name.clone(),
-                    (None, None) => format!("uid {}", rustix::process::geteuid().as_raw()),
-                },
-                path: escape(path.as_bytes()),
-            };
-            client.create_snapshot(new).await.about(path)
+            let new = self.new_snapshot(name, path, options).await?;
+            self.client.create_snapshot(new).await.about(path)
+        })
+    }
+
+    /// As [`Trees::create_snapshot`], and for its `lifetime`, which is required, no login can remove it or purge what it has. Needs an admin
+    /// of the cluster. With the name and instant of a snapshot that exists, this locks that one, or extends its lock.
+    pub fn create_locked_snapshot<'a>(
+        &'a self,
+        name: &'a str,
+        path: &'a ClusterPath,
+        options: &'a SnapshotOptions,
+    ) -> BoxFuture<'a, Result<ListedSnapshot>> {
+        Box::pin(async move {
+            let new = self.new_snapshot(name, path, options).await?;
+            self.client.create_locked_snapshot(new).await.about(path)
+        })
+    }
+
+    async fn new_snapshot(
+        &self,
+        name: &str,
+        path: &ClusterPath,
+        options: &SnapshotOptions,
+    ) -> Result<Snapshot> {
+        let client = &self.client;
+        let directory = client.at(options.at).directory(path).await.about(path)?;
+        if !options.at.is_unset() {
+            // No snapshot brings back what was purged. The first page is refused if the directory lacks names. Single names cannot lack
+            // their versions, since the collector takes nothing that died as recently as the oldest instant of a new snapshot.
+            // Directories below are not checked: there may be millions, and a snapshot is made at once. Operations that read them at this
+            // instant say which ones are not whole.
+            directory
+                .list(ListOptions { page: 1, ..ListOptions::default() })
+                .next_page()
+                .await
+                .about(path)?;
+        }
+        Ok(Snapshot {
+            name: name.to_owned(),
+            directory: directory.inode(),
+            // The answer of a shard has just brought the cluster's time up to date, so a snapshot of now has all earlier changes.
+            instant: options.at,
+            until: options.lifetime.map(|lifetime| client.now().saturating_add(lifetime)),
+            made_by: match (&options.made_by, client.login()) {
+                (Some(name), _) => name.clone(),
+                (None, Some(login)) => login.name.clone(),
+                (None, None) => format!("uid {}", rustix::process::geteuid().as_raw()),
+            },
+            path: escape(path.as_bytes()),
         })
     }
 
@@ -89,43 +112,75 @@ impl Trees {
     /// present path of their directory, or `inode 0x…` if it was deleted.
     pub fn snapshots<'a>(&'a self, path: Option<&'a ClusterPath>) -> BoxFuture<'a, Result<Vec<Snapshot>>> {
         Box::pin(async move {
-            let mut snapshots = match path {
-                Some(path) => Candidates::by(&self.client, path, None).await?.snapshots,
-                None => self.client.listed_snapshots().await.about("")?,
-            };
+            Ok(self.listed_snapshots(path).await?.into_iter().map(|listed| listed.snapshot).collect())
+        })
+    }
+
+    /// As [`Trees::snapshots`], with their locks.
+    pub fn listed_snapshots<'a>(
+        &'a self,
+        path: Option<&'a ClusterPath>,
+    ) -> BoxFuture<'a, Result<Vec<ListedSnapshot>>> {
+        Box::pin(async move {
+            let mut all = self.client.listed_snapshots().await.about("")?;
+            if let Some(path) = path {
+                let found =
+                    Candidates::by(&self.client, all.iter().map(candidate).collect(), path, None).await?;
+                let found = BTreeSet::from_iter(
+                    found.snapshots.iter().map(|(_, found)| (found.directory, &found.name)),
+                );
+                all.retain(|listed| found.contains(&(listed.snapshot.directory, &listed.snapshot.name)));
+            }
             let mut paths = DirectoryPaths::new(&self.client);
             // The janitor knows only the inode.
-            for (directory, snapshot) in snapshots.iter_mut().filter(|(_, snapshot)| snapshot.path.is_empty())
-            {
-                snapshot.path = escape(&paths.directory(*directory).await.about("")?);
+            for listed in all.iter_mut().filter(|listed| listed.snapshot.path.is_empty()) {
+                listed.snapshot.path = escape(&paths.directory(listed.listed_at).await.about("")?);
             }
-            let mut snapshots = Vec::from_iter(snapshots.into_iter().map(|(_, snapshot)| snapshot));
-            snapshots.sort_by(|a, b| (&a.path, a.instant).cmp(&(&b.path, b.instant)));
-            Ok(snapshots)
+            all.sort_by(|a, b| {
+                (&a.snapshot.path, a.snapshot.instant).cmp(&(&b.snapshot.path, b.snapshot.instant))
+            });
+            Ok(all)
         })
     }
 
     /// Removes a snapshot. What only this one kept is soon removed permanently, so this fails if a path could mean several directories.
     pub fn remove_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
         Box::pin(async move {
-            let client = &self.client;
-            let candidates = match of {
-                SnapshotOf::Path(path) => Candidates::by(client, path, Some(name)).await?,
-                SnapshotOf::Inode(inode) => {
-                    let mut snapshots = client.listed_snapshots().await.about("")?;
-                    snapshots.retain(|(_, snapshot)| snapshot.directory == *inode && snapshot.name == name);
-                    Candidates { there: None, snapshots }
-                }
-            };
-            let directory = candidates.only_one(name).map_err(|reason| Error::refused(of, reason))?;
-            client.remove_snapshot(directory, name).await.about(of)?;
-            collect_soon(client, directory, of).await
+            let directory = self.directory_of_snapshot(name, of).await?;
+            self.client.remove_snapshot(directory, name).await.about(of)?;
+            collect_soon(&self.client, directory, of).await
         })
+    }
+
+    /// As [`Trees::remove_snapshot`], even if it is locked. Needs the cluster secret.
+    pub fn remove_locked_snapshot<'a>(&'a self, name: &'a str, of: &'a SnapshotOf) -> BoxFuture<'a, Result> {
+        Box::pin(async move {
+            let directory = self.directory_of_snapshot(name, of).await?;
+            self.client.remove_locked_snapshot(directory, name).await.about(of)?;
+            collect_soon(&self.client, directory, of).await
+        })
+    }
+
+    async fn directory_of_snapshot(&self, name: &str, of: &SnapshotOf) -> Result<InodeId> {
+        let mut snapshots =
+            Vec::from_iter(self.client.listed_snapshots().await.about("")?.iter().map(candidate));
+        let candidates = match of {
+            SnapshotOf::Path(path) => Candidates::by(&self.client, snapshots, path, Some(name)).await?,
+            SnapshotOf::Inode(inode) => {
+                snapshots.retain(|(_, snapshot)| snapshot.directory == *inode && snapshot.name == name);
+                Candidates { there: None, snapshots }
+            }
+        };
+        candidates.only_one(name).map_err(|reason| Error::refused(of, reason))
     }
 }
 
 /// A snapshot, after the directory at which it is listed.
 type Listed = (InodeId, Snapshot);
+
+fn candidate(listed: &ListedSnapshot) -> Listed {
+    (listed.listed_at, listed.snapshot.clone())
+}
 
 /// The snapshots that a path stands for.
 struct Candidates {
@@ -137,14 +192,18 @@ struct Candidates {
 impl Candidates {
     /// Finds the snapshots of the directory that has the path now, and of others that had it: a directory may have been moved or deleted
     /// since, and its snapshots still take space. With a name, finds only those that can be removed by it.
-    async fn by(client: &Client, path: &ClusterPath, name: Option<&str>) -> Result<Candidates> {
+    async fn by(
+        client: &Client,
+        mut all: Vec<Listed>,
+        path: &ClusterPath,
+        name: Option<&str>,
+    ) -> Result<Candidates> {
         let directory = match client.directory(path.as_bytes()).await {
             // It is not known what is there.
             Err(error) if error.refusal().is_none() => return Err(Error::of(path, error)),
             directory => directory.map(|directory| directory.inode()),
         };
         let there = directory.as_ref().ok().copied();
-        let mut all = client.listed_snapshots().await.about("")?;
         all.retain(|(_, snapshot)| name.is_none_or(|name| snapshot.name == name));
         let (mut snapshots, others) = by_path(all, there, &escape(path.as_bytes()));
         // A removal takes what is listed with this path, if there is any. Deleted directories whose snapshots have no path are listed

@@ -63,6 +63,7 @@ pub mod locks;
 pub mod machine;
 mod moves;
 mod prepare;
+pub mod purges;
 mod room;
 mod schema;
 pub mod settings;

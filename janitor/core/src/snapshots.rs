@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use eggs_proto::pb::Pin;
 use eggs_proto::retention::Word;
+use eggs_proto::text::date;
 use eggs_proto::{InodeId, Time};
 
 const DAY: u64 = 24 * 3600 * 1_000_000_000;
@@ -43,18 +44,17 @@ pub fn due(directory: InodeId, word: Word, count: u64, now: Time, reach: Duratio
     })
 }
 
-/// The date of a day that is counted from 1970, as in `2026-12-21` (H. Hinnant, "chrono-compatible low-level date
-/// algorithms").
-fn date(days: u64) -> String {
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    let year = year + era * 400 + u64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}")
+/// What the registry must be sent for a snapshot that is [`due`], if anything. `existing` has its name at its directory.
+pub fn to_put(due: Pin, existing: Option<&Pin>, is_locked: bool) -> Option<Pin> {
+    let locked_until = if is_locked { due.until } else { 0 };
+    match existing {
+        None => Some(Pin { locked_until, ..due }),
+        // `locked` was set since. The policy decides how long, because any writer can have made a snapshot of this name.
+        Some(existing) if is_locked && !existing.is_locked() => {
+            Some(Pin { locked_until, ..existing.clone() })
+        }
+        Some(_) => None,
+    }
 }
 
 #[cfg(test)]

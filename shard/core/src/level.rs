@@ -67,7 +67,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 13] = [
+    const STEPS: [(u32, Take); 14] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -79,6 +79,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_uses),
         (LEVEL_NEEDS, take_unpublished),
         (LEVEL_NEEDS, take_archive),
+        (LEVEL_NEEDS, take_locked),
         (LEVEL_NEEDS, take_inheritance),
         (LEVEL_NEEDS, take_return_to_disks),
     ];
@@ -91,6 +92,19 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 4 that is about locked snapshots.
+fn take_locked(op: &mut Op) -> Addition {
+    const WHAT: &str = "the policy locked";
+    match op {
+        // Earlier releases refuse a number that they do not know.
+        Op::SetRetention(op) if op.unset.contains(&eggs_proto::retention::LOCKED) => Addition::All(WHAT),
+        Op::SetRetention(pb::SetRetention { set: Some(set), .. }) => {
+            Addition::Parts(set.locked.take().map(|_| WHAT))
+        }
+        _ => Addition::Parts(None),
+    }
 }
 
 /// The part of level 4 that is about the attributes of snapshots.

@@ -107,6 +107,7 @@ mod garbage;
 mod gc_schedule;
 pub mod holds;
 mod inherit;
+pub mod inventory;
 pub mod leases;
 pub mod level;
 pub mod limited_purge;

@@ -32,18 +32,23 @@ fn entry(op: &pb::Purge) -> pb::DeadEntry {
 pub(crate) fn check<T: Table + ?Sized>(view: &T, rights: Rights<'_>, op: &mut pb::Purge) -> Result<(), Stop> {
     // Commands have no answer below level 4.
     let Some(checked) = &rights.reach.purges else { return Ok(()) };
-    let entry = Some(entry(op));
-    match checked.spared.iter().find(|spared| spared.entry == entry) {
-        // The entry may have been made since the check, even by this command.
-        Some(spared) if spared.need.is_empty() => return Err(ShardError::NotFound.into()),
-        Some(spared) => return Err(still_needed(&spared.message).into()),
-        None => {}
-    }
+    unless_spared(op, checked)?;
     if InodeId(op.directory).is_anchor() && has_foreign_link(view, rights, op.directory)? {
         return Err(still_needed("another hard link keeps this version").into());
     }
     op.removal = Some(pb::Removal { pinned: checked.pinned.clone(), ..pb::Removal::default() });
     Ok(())
+}
+
+/// The refusal of a purge whose entry the registry's answer names.
+pub(crate) fn unless_spared(op: &pb::Purge, checked: &pb::PurgeCheck) -> Result<(), pb::Error> {
+    let entry = Some(entry(op));
+    match checked.spared.iter().find(|spared| spared.entry == entry) {
+        // The entry may have been made since the check, even by this command.
+        Some(spared) if spared.need.is_empty() => Err(ShardError::NotFound.into()),
+        Some(spared) => Err(still_needed(&spared.message)),
+        None => Ok(()),
+    }
 }
 
 /// A file that was linked before a grant can have names outside the area. Only the shard of its anchor knows them all.

@@ -6,7 +6,7 @@
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role, granted};
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::retention::Word;
+use eggs_proto::retention::{LOCKED, Word};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Context, Stop};
@@ -155,6 +155,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         let Some(row) = row else { return Ok(()) };
         let stored = row.policies.and_then(|policies| policies.retention?.kept).unwrap_or_default();
         let set = op.set.unwrap_or_default();
+        if set.locked.is_some() || op.unset.contains(&LOCKED) {
+            let message =
+                "permission denied: changing `locked` needs the role admin in the whole cluster".to_owned();
+            return Err(pb::Error { message, ..rights.refusal() }.into());
+        }
         let is_raised = |word: &Word| word.of(&set).unwrap_or(0) > word.of(&stored).unwrap_or(0);
         let Some(word) = [Word::Daily, Word::Weekly].into_iter().find(is_raised) else { return Ok(()) };
         let message = format!(

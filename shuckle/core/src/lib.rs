@@ -8,7 +8,7 @@
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
 //! `admit`, `binding`, `sessions`, `access` (`users`, `grants`, `access_keys`, [`limited`], `invitations`), [`planner`], [`findings`], [`summary`] (`hosts`,
-//! [`repairs`], [`safety`] with `spans`), [`validate`], `history`.
+//! [`repairs`], [`safety`] with `spans`), [`validate`], `history`, [`backups`], [`restored`] (`numbers`, `replicas`).
 //!
 //! # Invariants
 //! - **RG-1** A cluster is created once, and its id never changes.
@@ -16,7 +16,8 @@
 //! - **RG-3** The id of a block service belongs to one key until it is forgotten (RG-20), so a second disk with the
 //!   same id is refused (Conflict). The same disk from a second process is refused, too, while the first process serves
 //!   it and it works. A disk that comes from another address must wait (MayStillRun) until the process at the old
-//!   address speaks again or has been silent for 5 s. A bucket is the exception: several processes may serve it.
+//!   address speaks again or has been silent for 5 s. A bucket is the exception: several processes may serve it. After a
+//!   restore, the first process that serves a disk brings its key.
 //! - **RG-4** The flags NO_READ, NO_WRITE and DECOMMISSIONED of block services are set and cleared only by people.
 //!   STALE and LOST follow from heartbeats and are never stored.
 //! - **RG-5** A store has the same kind forever, and one process at a time. While that process sends heartbeats, one at
@@ -85,6 +86,9 @@
 //!   sent in plain text to another host. The pass of a key has no role in the cluster. A key ends with its user.
 //! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, and changes
 //!   no row but the snapshots of its own areas. Its snapshots, mounts and reports of blocks leave room for those of others.
+//! - **RG-38** The rows for a backup have no key of a disk. Their digest changes with all that people store, and never in an idle cluster.
+//! - **RG-39** A restored registry accepts no pass of the old cluster, and gives out none of its numbers. Nothing is collected, and the
+//!   janitor gives up no disk, until an admin resumes collection.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -93,6 +97,7 @@ mod access_keys;
 mod activity;
 mod admit;
 pub mod away;
+pub mod backups;
 mod binding;
 mod buckets;
 mod caches;
@@ -111,14 +116,18 @@ mod janitor;
 mod kind;
 mod level;
 pub mod limited;
+pub mod locked;
 pub mod machine;
 mod map;
 mod members;
 mod mounts;
+mod numbers;
 mod pins;
 pub mod planner;
 mod released;
 pub mod repairs;
+mod replicas;
+pub mod restored;
 pub mod safety;
 mod schema;
 mod sessions;
@@ -144,6 +153,7 @@ pub use hosts::{HostSummary, hosts};
 pub use invitations::let_in;
 pub use kind::Kind;
 pub use machine::{RegistryMachine, hello, same_set};
+pub use numbers::skip_command;
 pub use pins::{fence_purge, list_pins};
 pub use planner::plan;
 pub use schema::{groups_of, kind_name, kind_of};

@@ -233,7 +233,11 @@ mod tests {
         let pin = |n| pb::Pin { name: "s".to_owned(), directory: directory(n), ..Default::default() };
         let put = |n| Op::PutPin(pb::PutPin { pin: Some(pin(n)), is_of_now: false });
         let delete = |n| {
-            Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory: directory(n), is_by_grant: false })
+            Op::DeletePin(pb::DeletePin {
+                name: "s".to_owned(),
+                directory: directory(n),
+                ..Default::default()
+            })
         };
         let rights = |name| {
             let caller = pass(&table, name).caller();

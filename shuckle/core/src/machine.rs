@@ -15,7 +15,7 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, exports, forgetting, grants, handovers, invitations, janitor, pins, schema, usage,
+    access, access_keys, backups, exports, forgetting, grants, handovers, invitations, janitor, numbers, pins, replicas, schema, usage,
     users, validate,
 };
 
@@ -76,7 +76,7 @@ impl Machine for RegistryMachine {
             Some(Command::ForgetBlockServices(op)) => forget_block_services(tx, &op),
             Some(Command::RaiseLevel(op)) => raise_level(tx, time, op),
             Some(Command::PutPin(op)) => pins::put(tx, time, op),
-            Some(Command::DeletePin(op)) => pins::delete(tx, &op),
+            Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
             Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
@@ -92,6 +92,10 @@ impl Machine for RegistryMachine {
             Some(Command::Close(_)) => access::close(tx),
             Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
             Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
+            Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
+            Some(Command::RenewUser(op)) => users::renew(tx, &op),
+            Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
+            Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
             Some(Command::RecordHistory(op)) => history::record(tx, op),
             Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
             None => Err(RegistryError::Malformed.with("command").into()),
@@ -132,6 +136,7 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
         areas_added: 0,
         grants: 0,
         purge_fence: 0,
+        replicas_at_first: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))
@@ -158,6 +163,9 @@ fn pause_collection<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::PauseCollecti
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let row = pb::RegistryMetaRow { collection_paused: op.paused, ..meta };
     tx.put(schema::META, row.encode_to_vec())?;
+    if !op.paused {
+        backups::settings::end_review(tx)?;
+    }
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
@@ -185,6 +193,9 @@ fn put_block_services<T: Table + ?Sized>(
         }
         let mut row = row_of(&op.address, &op.failure_domain, report);
         row.flags = known.as_ref().map_or(0, |known| known.flags);
+        if let Some(known) = known.as_ref().filter(|known| !brings_key(known, report)) {
+            row.key = known.key.clone();
+        }
         row.registered_at = known.as_ref().map_or(time.0, |known| known.registered_at);
         if stores_usage {
             (row.host, row.used_bytes, row.blocks) = (op.host.clone(), report.used_bytes, report.blocks);
@@ -211,13 +222,18 @@ pub(crate) fn same_disk(
     known: &pb::BlockServiceRow,
     report: &pb::BlockServiceReport,
 ) -> Result<(), pb::Error> {
-    if known.key == report.key {
+    if known.key == report.key || known.key.is_empty() {
         return Ok(());
     }
     Err(RegistryError::Conflict.with(format_args!(
         "block service {id} at {} ({}), asked for {}",
         known.address, known.path, report.path
     )))
+}
+
+/// Whether this is the first report after a restore that has the disk's key. A host that has lost a disk may not know its key.
+pub(crate) fn brings_key(known: &pb::BlockServiceRow, report: &pb::BlockServiceReport) -> bool {
+    known.key.is_empty() && report.problem.is_empty()
 }
 
 /// Makes a row from the report about a disk. Reports do not decide about flags and the time of registration.
@@ -416,6 +432,7 @@ pub(crate) fn conflict(message: String) -> pb::Error {
 /// RG-2, RG-4.
 fn set_flags<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetFlags) -> Result<Reply, Stop> {
     validate::set_flags(op)?;
+    backups::settings::check_flags(tx, op)?;
     let mut rows = Vec::with_capacity(op.block_services.len());
     for id in op.block_services.iter().copied().map(BlockServiceId) {
         let row = schema::block_service(tx, id)?;
@@ -514,11 +531,12 @@ pub fn hello<T: Table + ?Sized>(view: &T) -> Result<Option<pb::HelloReply>, Tabl
 
 fn hello_of(row: pb::RegistryMetaRow) -> pb::HelloReply {
     let access = Some(access::access_of(&row));
+    let replicas = replicas::at_first(&row);
     pb::HelloReply {
         cluster_id: row.cluster_id,
         created_at: row.created_at,
         version: PROTOCOL_VERSION,
-        replicas: row.replicas,
+        replicas,
         store: 0,
         level: row.level,
         access,

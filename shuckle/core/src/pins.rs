@@ -14,9 +14,9 @@ use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
 
 use crate::health::{Step, log};
-use crate::level::upgraded;
+use crate::level::{reached, upgraded};
 use crate::machine::{Stop, founding};
-use crate::{schema, validate};
+use crate::{locked, schema, validate};
 
 /// How long ago the instant of a new snapshot may be. It is less than the grace, since clocks differ.
 pub fn reach(grace_ns: u64) -> Duration {
@@ -24,13 +24,16 @@ pub fn reach(grace_ns: u64) -> Duration {
     grace * 3 / 4
 }
 
-/// All snapshots whose time is not over.
+/// All snapshots whose time is not over, without the locks that have ended.
 ///
 /// # Errors
 /// If the table cannot be read.
 pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsReply, TableError> {
     let mut pins = schema::pins(view)?;
     pins.retain(|pin| !is_over(pin, now));
+    for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, now)) {
+        pin.locked_until = 0;
+    }
     let purge_fence = schema::meta(view)?.map_or(0, |meta| meta.purge_fence);
     Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence })
 }
@@ -69,6 +72,9 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
     upgraded(view, "snapshots and collection are")?;
     if let Command::PutPin(op) = &command {
         validate::put_pin(op)?;
+        if op.locks() {
+            reached(view, LEVEL_NEEDS, "locked snapshots are")?;
+        }
     }
     Ok(log(command))
 }
@@ -77,6 +83,10 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
     validate::put_pin(&op)?;
     let meta = schema::meta(tx)?.ok_or_else(founding)?;
     let mut pin = pb::Pin { made_at: now.0, successor: 0, ..op.pin.unwrap_or_default() };
+    let lock = std::mem::take(&mut pin.locked_until);
+    if meta.level >= LEVEL_NEEDS {
+        locked::raise(&mut pin, lock);
+    }
     pin.is_protected &= meta.level >= LEVEL_NEEDS;
     if op.is_of_now {
         pin.instant = pin.instant.max(meta.purge_fence);
@@ -85,7 +95,7 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
         return Err(RegistryError::NotFound.with("the export of this snapshot").into());
     }
     let (mut others, mut bytes, mut instants) = (0, pin.encoded_len(), BTreeSet::from([pin.instant]));
-    for other in schema::pins(tx)? {
+    for mut other in schema::pins(tx)? {
         if is_over(&other, now) {
             tx.delete(schema::pin_key(other.directory, &other.name))?;
         } else if (other.directory, &other.name) != (pin.directory, &pin.name) {
@@ -93,7 +103,10 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
             bytes += other.encoded_len();
             instants.insert(other.instant);
         } else if other.instant == pin.instant {
-            // The request was repeated.
+            // The request was repeated, or locks a snapshot that exists.
+            if locked::raise(&mut other, pin.locked_until) {
+                tx.put(schema::pin_key(other.directory, &other.name), other.encode_to_vec())?;
+            }
             return Ok(Reply::Pin(other));
         } else {
             let message = format!("the directory already has a snapshot {}", pin.name);
@@ -121,12 +134,20 @@ fn is_of_removed_export<T: Table + ?Sized>(view: &T, pin: &pb::Pin) -> Result<bo
     Ok(pin.is_of_export() && !schema::exports(view)?.iter().any(|export| export.has_pin(pin)))
 }
 
-pub(crate) fn delete<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::DeletePin) -> Result<Reply, Stop> {
+pub(crate) fn delete<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    now: Time,
+    op: &pb::DeletePin,
+) -> Result<Reply, Stop> {
     let Some(pin) = schema::pin(tx, op.directory, &op.name)? else {
         let message = format!("the directory has no snapshot {}", op.name);
         return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
     };
     // The leader cannot check this earlier: the snapshot may be in the log, and not yet applied.
+    if locked::holds(&pin, now) && !op.breaks_lock {
+        let message = format!("permission denied: {}", pin.lock_text());
+        return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
+    }
     if pin.is_protected && op.is_by_grant {
         let message = "permission denied: an admin of the cluster has made this snapshot, and only such an admin can remove it".to_owned();
         return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }.into());
@@ -189,7 +210,7 @@ mod tests {
             Command::DeletePin(pb::DeletePin {
                 name: "long".into(),
                 directory: pin("", 0).directory,
-                is_by_grant: false,
+                ..Default::default()
             })
         };
         assert!(matches!(apply(&mut table, NOW.0, delete()), Reply::Pin(_)));
@@ -218,7 +239,11 @@ mod tests {
             let made = put(&mut table, pb::Pin { is_protected, ..pin("s", NOW.0) });
             let Reply::Pin(pb::Pin { name, directory, .. }) = made else { panic!("{made:?}") };
             apply(&mut table, NOW.0, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
-            apply(&mut table, NOW.0, Command::DeletePin(pb::DeletePin { name, directory, is_by_grant }));
+            apply(
+                &mut table,
+                NOW.0,
+                Command::DeletePin(pb::DeletePin { name, directory, is_by_grant, breaks_lock: false }),
+            );
             assert_eq!(schema::pins(&table).unwrap().len(), left, "{level} {is_protected} {is_by_grant}");
         }
     }

@@ -27,6 +27,8 @@ pub const TASKS_MAX: usize = 256;
 pub const TASK_STATE_BYTES_MAX: usize = 512;
 /// The most directories with policies of an earlier version that a janitor reports.
 pub const OLD_POLICIES_MAX: usize = 64;
+/// The most places of backups that a janitor reports.
+const BACKUP_PLACES_MAX: usize = 16;
 /// The longest name and maker of a snapshot.
 pub const PIN_TEXT_BYTES_MAX: usize = 255;
 /// Jobs that are under way.
@@ -258,6 +260,9 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     if let Some(lost) = &op.lost_directories {
         lost.of_grants.iter().chain(&lost.of_access_keys).try_for_each(counted_paths)?;
     }
+    if let Some(backups) = &op.backups {
+        at_most(BACKUP_PLACES_MAX, "places of backups", backups.places.len())?;
+    }
     job_progress(&op.jobs)
 }
 
@@ -302,6 +307,10 @@ pub fn put_pin(op: &pb::PutPin) -> Check {
     if !InodeId(pin.directory).is_directory() {
         return Err(malformed(format_args!("{} is not a directory", InodeId(pin.directory))));
     }
+    // The removal of an export takes its snapshots along.
+    if pin.is_locked() && pin.is_of_export() {
+        return Err(malformed("the snapshot of an export cannot be locked"));
+    }
     text("name of a snapshot", &pin.name, PIN_TEXT_BYTES_MAX)?;
     text("maker of a snapshot", &pin.made_by, PIN_TEXT_BYTES_MAX)?;
     text("path", &pin.path, PATH_BYTES_MAX)
@@ -341,6 +350,11 @@ pub fn user_name(name: &str) -> Check {
 
 pub fn add_user(op: &pb::AddUser) -> Check {
     user(&op.name, op.role())?;
+    hash("the secret of a login", &op.secret_hash)
+}
+
+pub(crate) fn renew_user(op: &pb::RenewUser) -> Check {
+    user_name(&op.name)?;
     hash("the secret of a login", &op.secret_hash)
 }
 

@@ -76,7 +76,7 @@ fn writes(now: u64) -> Vec<Op> {
             pin: Some(pb::Pin { name: "s".to_owned(), directory, instant, ..Default::default() }),
         })
     };
-    let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory, is_by_grant: false });
+    let unpin = Op::DeletePin(pb::DeletePin { name: "s".to_owned(), directory, ..Default::default() });
     let pause = |paused| Op::PauseCollection(pb::PauseCollection { paused });
     let add = |secret| {
         Op::AddUser(pb::AddUser {

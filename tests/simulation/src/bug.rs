@@ -293,6 +293,8 @@ bugs! {
     OverlookMoves = "overlook-moves", caught by Needs, seed 1 of Needs;
     /// The collector takes former attributes that a snapshot has.
     UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 1 of Needs;
+    /// The coordinator sends PurgeDeadEdge without a check for locked snapshots.
+    UncheckedPurgeDeadEdge = "unchecked-purge-dead-edge", caught by LockedSnapshots, seed 1 of Needs;
 }
 
 impl Bug {
@@ -304,6 +306,7 @@ impl Bug {
             Need::OldName => Bug::PurgeCoversOldNames,
             Need::HardLink => Bug::OnlyLivingLinks,
             Need::Borrower => Bug::NoNamelessLenders,
+            Need::LockedSnapshot => Bug::UncheckedPurgeDeadEdge,
             Need::Snapshot => Bug::OnlyOwnSnapshots,
             Need::InUse => Bug::ForgetUse,
         }

@@ -63,6 +63,8 @@ pub enum Check {
     Kept,
     /// A version that has a need can be read as that need reads it.
     Needs,
+    /// No login removes what a locked snapshot has (BK-7, `check/needs`).
+    LockedSnapshots,
     /// Garbage collection visits a directory when something in it is due.
     Looks,
     /// Stored totals agree with a recount (TO-2).

@@ -19,7 +19,8 @@ const INLINE: u32 = u32::MAX;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Claim {
     pub need: Need,
-    /// With those that its place inherits. `None`: the place is not known, so the need asks for all that the version has.
+    /// With those that its place inherits. `None`: the need asks for all that the version has, because its place is not known or
+    /// it is a locked snapshot.
     pub policies: Option<Policies>,
 }
 
@@ -108,6 +109,11 @@ impl Restripe<'_> {
 
     fn harms(&self, policies: Option<&Policies>) -> bool {
         let Some(new) = self.has.by(self.to, self.size) else { return true };
+        // Holes cut spans short, so any rule may come to apply.
+        let is_weaker = |rule: SpanRule| self.has.parity.is_some_and(|parity| rule.parity < parity);
+        if policies.is_none() && block_rules(self.to).any(is_weaker) {
+            return true;
+        }
         let all = Redundancy::new(Some(INLINE), true);
         let asked = policies.and_then(|policies| self.has.by(policies, self.size)).unwrap_or([all; 2]);
         new.into_iter().zip(asked).any(|(new, asked)| self.has.loses(new, asked))
@@ -258,6 +264,8 @@ mod tests {
             (disks(2), parity(0), Some(parity(1)), true),
             (disks(2), parity(1), Some(parity(1)), false),
             (disks(2), parity(1), None, true),
+            (disks(2), parity(3), None, false),
+            (disks(2), spans(&[(4096, 0), (MIB, 2)]), None, true),
             (disks(0), parity(1), Some(parity(2)), false),
             (disks(2), spans(&[(8192, 0), (MIB, 2)]), Some(parity(2)), true),
             (disks(2), parity(0), Some(spans(&[(8192, 0), (MIB, 2)])), true),

@@ -17,7 +17,7 @@ use crate::output::{Out, count, json_time, size, with_path};
 ///
 /// A directory takes the policies that are not set on it from its parent. Four say how files are stored: span (how
 /// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells), share
-/// (whether files share contents). Three say when they move to a bucket: cloud, local, spill. Four say how long deleted files and old versions are kept: keep, versions, daily, weekly.
+/// (whether files share contents). Three say when they move to a bucket: cloud, local, spill. Five say how long deleted files and old versions are kept: keep, versions, daily, weekly, locked.
 #[derive(Debug, Args)]
 pub struct Policy {
     #[command(subcommand)]
@@ -65,6 +65,7 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
   keep=TIME              deleted files and old versions are kept for TIME: 30d (days), 12h …; or all: forever.
   versions=N             at most N old versions of a name are kept, also within that time; or all.
   daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
+  locked=on|off          these snapshots are locked until they end: no login can remove them or purge what they have.
   snapshot=30d,10v       the same as keep=30d versions=10.
   Policies that are not named stay as they are. Everything is kept for an hour after it was deleted.
 
@@ -99,7 +100,7 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
-    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, snapshot (keep and versions), or all (but share)
+    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }

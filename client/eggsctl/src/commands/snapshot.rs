@@ -5,18 +5,22 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, Subcommand};
-use eggs_proto::InodeId;
+use eggs_client::ListedSnapshot;
+use eggs_proto::{InodeId, Time};
 use eggs_trees::path::{escape, quoted};
 use eggs_trees::times::{self, Typed};
 use eggs_trees::{ClusterPath, Moment, SnapshotOf, SnapshotOptions, Trees};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
-use crate::args::{AtArg, JsonFlag};
+use crate::args::{AtArg, JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::moment;
 use crate::output::{json_time, table, warn};
+
+/// A longer lock needs `--yes`.
+const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Keep directories readable as they are now
 ///
@@ -48,6 +52,13 @@ struct SnapshotCreate {
     /// Remove the snapshot after this time: 7d, 12h
     #[arg(long = "for", value_name = "TIME", value_parser = lifetime)]
     lasts: Option<Duration>,
+    /// For the time of --for, no login can remove the snapshot or purge what it has, not even an admin's. With --at NAME, this locks the
+    /// snapshot NAME that exists, or extends its lock
+    #[arg(long, requires = "lasts")]
+    locked: bool,
+    /// Lock it even for more than a year
+    #[arg(long, requires = "locked")]
+    yes: bool,
     #[command(flatten)]
     json: JsonFlag,
     /// A name for the snapshot. If it reads as a time, as monday does, the snapshot is read with --at snapshot:NAME
@@ -69,6 +80,11 @@ struct SnapshotList {
 
 #[derive(Debug, Args)]
 struct SnapshotRemove {
+    /// Remove it even if it is locked. Needs the cluster secret
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
     /// The name, as `snapshot ls` prints it
     #[arg(value_name = "SNAPSHOT")]
     name: String,
@@ -112,11 +128,13 @@ struct JsonSnapshot {
     at: Option<String>,
     /// Null if it stays until people remove it.
     until: Option<String>,
+    /// Null if it is not locked.
+    locked_until: Option<String>,
     made_by: String,
 }
 
 impl JsonSnapshot {
-    fn of(snapshot: &eggs_client::Snapshot) -> JsonSnapshot {
+    fn of(snapshot: &eggs_client::Snapshot, locked_until: Option<Time>) -> JsonSnapshot {
         JsonSnapshot {
             name: snapshot.name.clone(),
             inode: snapshot.directory.to_string(),
@@ -124,6 +142,7 @@ impl JsonSnapshot {
             at_ns: snapshot.instant.0,
             at: json_time(snapshot.instant),
             until: snapshot.until.and_then(json_time),
+            locked_until: locked_until.and_then(json_time),
             made_by: snapshot.made_by.clone(),
         }
     }
@@ -131,17 +150,16 @@ impl JsonSnapshot {
 
 impl Snapshot {
     pub async fn run(self, context: &Context) -> Outcome {
-        let trees = &context.trees().await?;
         match self.command {
-            SnapshotCommand::Create(create) => create.run(context, trees).await,
-            SnapshotCommand::Ls(list) => list.run(context, trees).await,
-            SnapshotCommand::Rm(remove) => remove.run(trees).await,
+            SnapshotCommand::Create(create) => create.run(context).await,
+            SnapshotCommand::Ls(list) => list.run(context).await,
+            SnapshotCommand::Rm(remove) => remove.run(context).await,
         }
     }
 }
 
 impl SnapshotRemove {
-    async fn run(self, trees: &Trees) -> Outcome {
+    async fn run(self, context: &Context) -> Outcome {
         let of = match (self.path, self.inode) {
             (DirectoryArg::Path(path), None) => SnapshotOf::Path(path),
             (DirectoryArg::Inode(Some(inode)), None) | (DirectoryArg::Inode(None), Some(inode)) => {
@@ -152,7 +170,11 @@ impl SnapshotRemove {
                 return Err(Failure::Usage(words.to_owned()));
             }
         };
-        Ok(trees.remove_snapshot(&self.name, &of).await?)
+        if self.force {
+            let trees = Trees::new(&context.daemon(&self.secret).await?);
+            return Ok(trees.remove_locked_snapshot(&self.name, &of).await?);
+        }
+        Ok(context.trees().await?.remove_snapshot(&self.name, &of).await?)
     }
 }
 
@@ -167,46 +189,68 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 }
 
 impl SnapshotCreate {
-    async fn run(self, context: &Context, trees: &Trees) -> Outcome {
+    async fn run(self, context: &Context) -> Outcome {
+        if self.locked && !self.yes && self.lasts > Some(LOCK_UNASKED_MAX) {
+            let words =
+                "no login can shorten a lock or free its space: add --yes to lock for more than a year";
+            return Err(Failure::Usage(words.to_owned()));
+        }
+        let trees = context.trees().await?;
         let at = self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?;
         let options = SnapshotOptions::new().at(at).lifetime(self.lasts);
-        let made = trees.create_snapshot(&self.name, &self.path, &options).await?;
+        let (made, locked_until) = if self.locked {
+            let listed = trees.create_locked_snapshot(&self.name, &self.path, &options).await?;
+            (listed.snapshot, listed.locked_until)
+        } else {
+            (trees.create_snapshot(&self.name, &self.path, &options).await?, None)
+        };
+        let lock = locked_until
+            .map(|until| format!("; it is locked until {}", times::local(until, &TimeZone::system())));
         if Typed::parse(&made.name).is_ok() {
             warn(&moment::is_a_time(&made.name));
         }
         match self.json.json {
-            true => context.out.json(&JsonSnapshot::of(&made)),
+            true => context.out.json(&JsonSnapshot::of(&made, locked_until)),
             false => context.out.line(format_args!(
-                "{}: read it with --at {} or --at {}",
+                "{}: read it with --at {} or --at {}{}",
                 escape(made.name.as_bytes()),
                 quoted(Moment::of_snapshot(&made.name)),
-                times::rfc3339(made.instant)
+                times::rfc3339(made.instant),
+                lock.unwrap_or_default()
             )),
         }
     }
 }
 
 impl SnapshotList {
-    async fn run(&self, context: &Context, trees: &Trees) -> Outcome {
-        let snapshots = trees.snapshots(self.path.as_ref()).await?;
+    async fn run(&self, context: &Context) -> Outcome {
+        let all = context.trees().await?.listed_snapshots(self.path.as_ref()).await?;
         if self.json.json {
-            context.out.json(&snapshots.iter().map(JsonSnapshot::of).collect::<Vec<_>>())
-        } else if snapshots.is_empty() {
-            context.out.line("no snapshots")
-        } else {
-            let zone = TimeZone::system();
-
-            let rows = snapshots.iter().map(|snapshot| {
-                [
-                    escape(snapshot.name.as_bytes()),
-                    times::rfc3339(snapshot.instant),
-                    snapshot.until.map_or_else(|| "-".to_owned(), |until| times::local(until, &zone)),
-                    escape(snapshot.made_by.as_bytes()),
-                    snapshot.path.clone(),
-                ]
-            });
-            context.out.line(table(["NAME", "TIME", "UNTIL", "BY", "PATH"], &[], rows))
+            let rows = all.iter().map(|listed| JsonSnapshot::of(&listed.snapshot, listed.locked_until));
+            return context.out.json(&Vec::from_iter(rows));
         }
+        if all.is_empty() {
+            return context.out.line("no snapshots");
+        }
+        let zone = TimeZone::system();
+        let local = |time: Time| times::local(time, &zone);
+        let rows = all.iter().map(|ListedSnapshot { snapshot, locked_until, .. }| {
+            let until = snapshot.until.map_or_else(|| "-".to_owned(), local);
+            // Scripts rely on the columns, so the lock gets none of its own.
+            let until = match *locked_until {
+                None => until,
+                Some(_) if *locked_until == snapshot.until => format!("{until} (locked)"),
+                Some(lock) => format!("{until} (locked until {})", local(lock)),
+            };
+            [
+                escape(snapshot.name.as_bytes()),
+                times::rfc3339(snapshot.instant),
+                until,
+                escape(snapshot.made_by.as_bytes()),
+                snapshot.path.clone(),
+            ]
+        });
+        context.out.line(table(["NAME", "TIME", "UNTIL", "BY", "PATH"], &[], rows))
     }
 }
 

@@ -154,6 +154,7 @@ impl Job {
             ("hard_link", progress.spared_for_links),
             ("borrower", progress.spared_for_borrowers),
             ("snapshot", progress.spared_for_snapshots),
+            ("locked_snapshot", progress.spared_for_locked_snapshots),
             ("old_name", progress.spared_for_other_names),
         ];
         Job {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use axum::Json;
 use axum::routing::{get, post};
-use eggs_client::{Came, Client, ListOptions, Refusal, Snapshot, Went};
+use eggs_client::{Came, Client, ListOptions, ListedSnapshot, Refusal, Snapshot, Went};
 use eggs_proto::access::Role;
 use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
@@ -90,7 +90,7 @@ async fn timeline(
         "oldest": Instant(oldest),
         "changes": moments(&changes),
         "complete": complete,
-        "snapshots": Value::from_iter(snapshots.iter().map(json_snapshot)),
+        "snapshots": Value::from_iter(snapshots.iter().map(|listed| json_snapshot(&listed.snapshot, listed.locked_until))),
     })))
 }
 
@@ -131,30 +131,34 @@ fn moments(changes: &[(Time, Change)]) -> Vec<Moment> {
 }
 
 /// The snapshots of a directory and of those above it, oldest first.
-async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<Snapshot>> {
+async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result<Vec<ListedSnapshot>> {
     let mut all = client.listed_snapshots().await?;
     let mut over = Vec::new();
     let mut path = path.clone();
     while !all.is_empty() {
         let directory = client.at(at).directory(&path).await?.inode();
-        let own =
-            all.extract_if(.., |(listed_at, snapshot)| [*listed_at, snapshot.directory].contains(&directory));
-        over.extend(own.map(|(_, snapshot)| Snapshot { path: escape(path.as_bytes()), ..snapshot }));
+        for mut own in
+            all.extract_if(.., |listed| [listed.listed_at, listed.snapshot.directory].contains(&directory))
+        {
+            own.snapshot.path = escape(path.as_bytes());
+            over.push(own);
+        }
         if path.is_root() {
             break;
         }
         path = path.parent();
     }
-    over.sort_by_key(|snapshot| snapshot.instant);
+    over.sort_by_key(|listed| listed.snapshot.instant);
     Ok(over)
 }
 
-fn json_snapshot(snapshot: &Snapshot) -> Value {
+fn json_snapshot(snapshot: &Snapshot, locked_until: Option<Time>) -> Value {
     json!({
         "name": snapshot.name,
         "path": snapshot.path,
         "instant": Instant(snapshot.instant),
         "until": snapshot.until.map(Instant),
+        "locked_until": locked_until.map(Instant),
         "made_by": snapshot.made_by,
     })
 }
@@ -164,7 +168,7 @@ async fn snapshot(caller: Caller, Input(new): Input<NewSnapshot>) -> Result<Json
     let made_by = caller.who.name().unwrap_or("dashboard").to_owned();
     let options = eggs_trees::SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by));
     let trees = eggs_trees::Trees::new(&caller.client);
-    Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?)))
+    Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?, None)))
 }
 
 async fn versions(caller: Caller, Params(query): Params<PastQuery>) -> Result<Json<Value>> {

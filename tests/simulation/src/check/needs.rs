@@ -48,7 +48,8 @@ impl Promise {
     fn broken(&self, calls: &Calls, error: &FileError) -> Option<Violation> {
         let Promise { need, access, file, .. } = self;
         let is_over = matches!(access, Access::Open { until } if *until <= calls.port.now());
-        (!is_over).then(|| Check::Needs.violated(format!("{need:?} needs {file} as {access:?}: {error:?}")))
+        let check = if *need == Need::LockedSnapshot { Check::LockedSnapshots } else { Check::Needs };
+        (!is_over).then(|| check.violated(format!("{need:?} needs {file} as {access:?}: {error:?}")))
     }
 
     async fn read(&self, calls: &Calls) -> Result<(), FileError> {

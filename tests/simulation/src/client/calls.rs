@@ -128,6 +128,8 @@ pub(crate) struct Calls {
     pub writes_to_bucket: bool,
     /// The pass that it shows, if it has a login.
     pass: Option<Bytes>,
+    /// The registry's answer about its purges, which follows the pass (`stealing`).
+    checked: Option<Bytes>,
     /// The renewal of the map that runs beside the requests.
     renewing: Rc<RefCell<Option<Task>>>,
 }
@@ -143,6 +145,7 @@ impl Calls {
             secret: false,
             writes_to_bucket: false,
             pass: None,
+            checked: None,
             renewing: Rc::default(),
         }
     }
@@ -157,6 +160,11 @@ impl Calls {
         Calls { pass: Some(pass.into()), ..self.clone() }
     }
 
+    /// The same, with the registry's answer about its purges.
+    pub fn with_check(&self, checked: &pb::PurgeCheck) -> Calls {
+        Calls { checked: Some(encode(checked)), ..self.clone() }
+    }
+
     /// The header of one attempt.
     fn header(&self, (session, sequence): Ids, pass_on: bool, secret: bool) -> Option<pb::RequestHeader> {
         let header = request_header(&self.port.cluster, self.port.heard(), secret);
@@ -165,7 +173,7 @@ impl Calls {
 
     /// What is sent for a request.
     fn parts(&self, request: &impl Message) -> Vec<Bytes> {
-        iter::once(encode(request)).chain(self.pass.clone()).collect()
+        iter::once(encode(request)).chain(self.pass.clone()).chain(self.checked.clone()).collect()
     }
 
     pub fn pause(&self, backoff: &mut Backoff) -> u64 {

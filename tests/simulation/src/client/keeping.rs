@@ -128,7 +128,7 @@ impl Workload {
         let (directory, name) = snapshot;
         let removed = vec![Claim::Unpinned { directory, name: name.clone() }];
         let id = self.begin(format!("remove snapshot {name} of {directory}"), removed.clone());
-        let op = RegistryOp::DeletePin(pb::DeletePin { name, directory: directory.0, is_by_grant: false });
+        let op = RegistryOp::DeletePin(pb::DeletePin { name, directory: directory.0, ..Default::default() });
         let is_remembered = self.calls.registry_remembers();
         let answer = self.calls.registry(op, self.calls.patience()).await;
         self.common.look_at_all.set(true);

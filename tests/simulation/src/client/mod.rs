@@ -29,6 +29,7 @@ mod removing;
 mod retention;
 mod reviving;
 pub(crate) mod sharing;
+mod stealing;
 mod tiering;
 pub(crate) mod traps;
 pub(crate) mod workload;

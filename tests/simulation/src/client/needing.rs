@@ -72,6 +72,7 @@ impl Workload {
             Need::OldName => self.delete_elsewhere(&case).await?,
             Need::HardLink => self.replace_linked(&case).await?,
             Need::Borrower => self.delete_lender(&case).await?,
+            Need::LockedSnapshot => self.delete_locked(&case).await?,
             Need::Snapshot => self.delete_pinned(&case).await?,
             Need::InUse => self.delete_open(&case).await?,
         };
@@ -132,19 +133,17 @@ impl Workload {
             |mode| Op::SetAttributes(pb::SetAttributes { inode, mode: Some(mode), ..Default::default() });
         let changes = (0..PAST_ATTRIBUTES_MAX as u32 + 4).map(chmod).collect();
         self.calls.write(written.file.shard(), changes, self.calls.patience()).await.ok()?;
-        let directory = case.home.directory.0;
-        let pin = Some(pb::Pin {
-            name: "needs".to_owned(),
-            directory,
-            instant: written.at.0,
-            ..Default::default()
-        });
-        let answer = self
-            .calls
-            .registry(RegistryOp::PutPin(pb::PutPin { pin, is_of_now: false }), self.calls.patience())
-            .await;
-        let RegistryAnswer::Pin(_) = answer.ok()? else { return None };
+        self.pin_home(written, case, 0).await?;
         self.delete_anywhere(written, case).await?;
+        Some((written, Access::Name(case.home.clone(), written.at)))
+    }
+
+    async fn delete_locked(&self, case: &Case) -> Option<(Written, Access)> {
+        let written = self.write_new(&case.home).await?;
+        let pin = self.pin_home(written, case, u64::MAX).await?;
+        self.delete_anywhere(written, case).await?;
+        // The promise holds, however far the thief gets.
+        self.steal(pin, [case.scratch.directory, case.home.directory]).await;
         Some((written, Access::Name(case.home.clone(), written.at)))
     }
 
@@ -170,6 +169,21 @@ impl Workload {
         self.acknowledged(directory, Op::SetRetention(op)).await?;
         self.common.purgeable.borrow_mut().extend((keep_ns == 0).then_some(directory));
         Some(self.trap_name(directory))
+    }
+
+    async fn pin_home(&self, written: Written, case: &Case, locked_until: u64) -> Option<pb::Pin> {
+        let pin = Some(pb::Pin {
+            name: "needs".to_owned(),
+            directory: case.home.directory.0,
+            instant: written.at.0,
+            locked_until,
+            ..Default::default()
+        });
+        let op = RegistryOp::PutPin(pb::PutPin { pin, is_of_now: false });
+        let RegistryAnswer::Pin(pin) = self.calls.registry(op, self.calls.patience()).await.ok()? else {
+            return None;
+        };
+        Some(pin)
     }
 
     async fn acknowledged(&self, inode: InodeId, op: Op) -> Option<WriteAnswer> {

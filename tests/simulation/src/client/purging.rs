@@ -81,12 +81,17 @@ impl Workload {
         self.write_at(directory, Op::Purge(op)).await.map(drop)
     }
 
-    async fn dead_name(&self, directory: InodeId, entry: &pb::Entry, pins: &[pb::Pin]) -> Option<DeadName> {
+    pub(super) async fn dead_name(
+        &self,
+        directory: InodeId,
+        entry: &pb::Entry,
+        pins: &[pb::Pin],
+    ) -> Option<DeadName> {
         let places = self.calls.places(directory, self.calls.patience()).await.ok()?;
         Some(DeadName::new(directory, entry, &places.rule(directory, pins, 0), None, 0, self.port().time()))
     }
 
-    async fn dead_entries(&self, directory: InodeId) -> Option<Vec<pb::Entry>> {
+    pub(super) async fn dead_entries(&self, directory: InodeId) -> Option<Vec<pb::Entry>> {
         self.entries(pb::List {
             directory: directory.0,
             dead: true,

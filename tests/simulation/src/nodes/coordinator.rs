@@ -28,8 +28,8 @@ use eggs_wire_core::replies;
 use prost::Message;
 
 use super::{
-    Asking, BEGUN, Cluster, Me, Process, RegistryLine, decode, encode, go_on, node_at, reply_header,
-    request_header, whole_map, wishing,
+    Asking, BEGUN, Cluster, Me, Process, RegistryLine, decode, encode, go_on, node_at, purge_check,
+    reply_header, request_header, whole_map, wishing,
 };
 use crate::bug::Bug;
 use crate::client::port::Port;
@@ -128,13 +128,14 @@ impl Coordinator {
         kernel: &mut Kernel,
         waiter: Waiter,
         caller: &Caller,
+        checked: Option<pb::PurgeCheck>,
         request: pb::CrossdirRequest,
     ) -> Result<Option<Answer>, String> {
         let refused = |error: CrossdirError| Ok(Some(Answer::Error(error.bare())));
         let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
         let observe = |time| store.clock.observe(time, wall);
         let joined = self.joined.then_some(cluster.id);
-        let Admitted { op, placing, .. } =
+        let Admitted { mut op, placing, .. } =
             match admit(request, joined, observe, caller, |secret| *secret == cluster.secret) {
                 Ok(admitted) => admitted,
                 Err(error) => return Ok(Some(Answer::Error(error))),
@@ -156,6 +157,12 @@ impl Coordinator {
                 }
             }
             return Ok(None);
+        }
+        if let (Op::PurgeInode(op), Some(checked)) = (&mut op, checked)
+            && self.cluster.bug != Some(Bug::UncheckedPurgeDeadEdge)
+            && let Err(error) = eggs_crossdir_core::purges::guard(op, checked)
+        {
+            return Ok(Some(Answer::Error(error)));
         }
         let op = if self.cluster.bug == Some(Bug::UndeleteShares) { as_another_directory(op) } else { op };
         self.made += 1;
@@ -420,7 +427,7 @@ impl Process for Coordinator {
         let Some(message) = decode::<pb::CrossdirRequest>(&request.parts) else { return Ok(()) };
         let waiter = Waiter::new(&request, message.header.as_ref());
         let caller = self.cluster.caller(&request.parts);
-        if let Some(answer) = self.take(kernel, waiter, &caller, message)? {
+        if let Some(answer) = self.take(kernel, waiter, &caller, purge_check(&request.parts), message)? {
             self.answer(kernel, waiter, answer);
         }
         Ok(())

@@ -214,6 +214,11 @@ pub(crate) fn decode<M: Message + Default>(parts: &[Bytes]) -> Option<M> {
     M::decode(parts.first()?.clone()).ok()
 }
 
+/// The registry's answer about the purges of a request, if it has one (`client/stealing`).
+pub(crate) fn purge_check(parts: &[Bytes]) -> Option<pb::PurgeCheck> {
+    decode(parts.get(2..)?)
+}
+
 /// How long one replica of the registry may take.
 const ATTEMPT_TIMEOUT: u64 = SECOND;
 /// Longer than a round through all of them.

@@ -25,7 +25,7 @@ use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
 
-use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
+use super::{Cluster, Me, Process, RegistryLine, decode, encode, purge_check, reply_header, whole_map};
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, Timer};
 use crate::release::Release;
@@ -194,6 +194,7 @@ impl ShardStore {
         kernel: &mut Kernel,
         waiter: Waiter,
         caller: &Caller,
+        checked: Option<pb::PurgeCheck>,
         request: pb::ShardRequest,
     ) -> Result<Option<Answer>, String> {
         let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
@@ -205,7 +206,7 @@ impl ShardStore {
             Err(error) => return Ok(Some(Answer::Error(error))),
         };
         match op {
-            Op::Write(write) => self.write(kernel, shard, &header, authorized, write, waiter),
+            Op::Write(write) => self.write(kernel, shard, &header, authorized, (write, checked), waiter),
             read if self.keep(kernel, waiter, shard, &read) => Ok(None),
             read => self.read(kernel, waiter, shard, read),
         }
@@ -317,7 +318,7 @@ impl ShardStore {
         shard: ShardId,
         header: &pb::RequestHeader,
         authorized: bool,
-        write: pb::Write,
+        (write, checked): (pb::Write, Option<pb::PurgeCheck>),
         waiter: Waiter,
     ) -> Result<Option<Answer>, String> {
         let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
@@ -338,6 +339,7 @@ impl ShardStore {
                 Some(asked) => crate::bug::believe_swaps(view, asked, &mut command),
                 None => {}
             }
+            checked.iter().for_each(|checked| eggs_shard_core::locked::guard(&mut command, checked));
             let command = encode(&command);
             chosen = Some((now, command.clone()));
             Ok(command)
@@ -487,7 +489,7 @@ impl Process for ShardStore {
         let Some(message) = decode::<pb::ShardRequest>(&request.parts) else { return Ok(()) };
         let waiter = Waiter::new(&request, message.header.as_ref());
         let caller = self.cluster.caller(&request.parts);
-        if let Some(answer) = self.take(kernel, waiter, &caller, message)? {
+        if let Some(answer) = self.take(kernel, waiter, &caller, purge_check(&request.parts), message)? {
             self.answer(kernel, waiter, answer);
         }
         Ok(())

@@ -11,6 +11,7 @@ mod invited;
 mod languages;
 mod local_ports;
 mod local_user;
+mod locked;
 mod needs;
 mod operations;
 mod passes;

@@ -157,12 +157,17 @@ impl Cell<'_> {
             Setting::Quota => succeed(admin, &format!("quota set {directory} --bytes 50K")),
             Setting::Policies => succeed(
                 admin,
-                &format!("policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d"),
+                &format!("policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on"),
             ),
             Setting::Grants => succeed(admin, &format!("grant ann {directory} writer")),
-            Setting::Snapshots => succeed(admin, &format!("snapshot create {name} {directory}")),
+            Setting::Snapshots => {
+                succeed(admin, &format!("snapshot create {name} {directory}"));
+                succeed(admin, &format!("snapshot create locked-{name} {directory} --for 1d --locked"));
+            }
             Setting::Export => {
-                succeed(admin, &format!("export add {directory} s3://exports/{name}"));
+                // Other cells have locked snapshots.
+                let operator = admin.with_secret(self.cluster.up.data().join("secret"));
+                succeed(&operator, &format!("export add {directory} s3://exports/{name}"));
                 self.until_exported("first");
             }
             Setting::AccessKeyRoot => {
@@ -260,7 +265,7 @@ impl Cell<'_> {
                 let stored = admin.ok(&format!("stat {probe}")).text();
                 assert!(stored.contains("layout=mirror2"), "{stored}");
                 let inherited = admin.run(["policy", "get", &format!("{directory}/sub")]).code(0).text();
-                for policy in ["keep=90d", "share=off", "cloud=7d"] {
+                for policy in ["keep=90d", "share=off", "cloud=7d", "locked=on"] {
                     assert!(inherited.contains(policy), "{inherited}");
                 }
                 writer.refused(&format!("rm -r {directory}"), &["its retention"]);
@@ -275,6 +280,8 @@ impl Cell<'_> {
                 admin.ok(&format!("cat --at {name} {base}/top/d/sub/first"));
                 assert!(admin.ok(&format!("snapshot ls {directory}")).text().contains(name));
                 succeed(admin, &format!("snapshot rm {name} {directory}"));
+                admin.refused(&format!("snapshot rm locked-{name} {directory}"), &["is locked until"]);
+                admin.ok(&format!("cat --at locked-{name} {base}/top/d/sub/first"));
             }
             Setting::Export => {
                 self.until_exported("probe");

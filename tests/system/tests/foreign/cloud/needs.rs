@@ -35,6 +35,14 @@ fn cases(need: Need) -> Vec<(&'static str, Option<Need>)> {
         ],
         Need::HardLink => vec![("put f $keeps/f; ln $keeps/f $lowers/d/f", Some(need))],
         Need::Borrower => vec![("put f $lowers/d/f; cp $lowers/d/f $keeps/f", Some(need))],
+        // Not even its own directory may lower it.
+        Need::LockedSnapshot => vec![
+            ("put f $lowers/d/f; snapshot create s $lowers --for 1d --locked", Some(need)),
+            (
+                "put f $lowers/e; snapshot create s $lowers --for 1d --locked; mv $lowers/e $lowers/d/f",
+                Some(need),
+            ),
+        ],
         Need::Snapshot => vec![
             ("put f $keeps/f; snapshot create s $keeps; mv $keeps/f $lowers/d/f", Some(need)),
             (

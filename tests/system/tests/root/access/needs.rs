@@ -33,12 +33,20 @@ enum Door {
     CommandWithGrant,
     /// Without any check by the client, as from one of 0.3.0.
     RequestWithGrant,
+    /// The same by an admin of the cluster, whom servers stop only for locked snapshots (BK-7).
+    RequestOfAdmin,
     Janitor,
 }
 
 fn doors(destroyer: Destroyer) -> &'static [Door] {
     match destroyer {
-        Destroyer::Purge => &[Door::Command, Door::Library, Door::CommandWithGrant, Door::RequestWithGrant],
+        Destroyer::Purge => &[
+            Door::Command,
+            Door::Library,
+            Door::CommandWithGrant,
+            Door::RequestWithGrant,
+            Door::RequestOfAdmin,
+        ],
         Destroyer::Collection => &[Door::Janitor],
         // These columns need a bucket, and are in `foreign/cloud/needs.rs`.
         Destroyer::Restripe | Destroyer::Tiering => &[],
@@ -53,6 +61,8 @@ enum Case {
     LivingLink,
     DeletedLink,
     Copied,
+    LockOfName,
+    LockOfOldName,
     SnapshotOfRoot,
     SnapshotOfOldName,
     Reader,
@@ -67,6 +77,7 @@ fn cases(need: Need) -> &'static [Case] {
         Need::OldName => &[Case::Moved],
         Need::HardLink => &[Case::LivingLink, Case::DeletedLink],
         Need::Borrower => &[Case::Copied],
+        Need::LockedSnapshot => &[Case::LockOfName, Case::LockOfOldName],
         Need::Snapshot => &[Case::SnapshotOfRoot, Case::SnapshotOfOldName],
         Need::InUse => &[Case::Reader, Case::Guard],
     }
@@ -112,6 +123,13 @@ async fn snapshot(client: &Client, path: &str) -> Time {
         .instant
 }
 
+async fn lock(client: &Client, path: &str) -> Time {
+    let directory = client.resolve(path).await.unwrap();
+    let until = Some(client.now().saturating_add(Duration::from_secs(24 * 3600)));
+    let new = Snapshot { name: HIDDEN.to_owned(), directory, until, ..Snapshot::default() };
+    client.create_locked_snapshot(new).await.unwrap().snapshot.instant
+}
+
 /// Writes a file through all its names, as a mount does.
 async fn save(client: &Client, path: &str, contents: &[u8]) {
     let found = client.stat(path).await.unwrap();
@@ -144,9 +162,13 @@ async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: 
     }
     client.make(&old).file(bytes(SIZE, 1)).await.unwrap();
     let mut planted = Planted { version: client.resolve(&old).await.unwrap(), ..Planted::default() };
-    let before = if case == Case::SnapshotOfOldName { snapshot(client, data).await } else { client.now() };
+    let before = match case {
+        Case::SnapshotOfOldName => snapshot(client, data).await,
+        Case::LockOfOldName => lock(client, data).await,
+        _ => client.now(),
+    };
     client.rename(&old, &new, Replace::Refuse).await.unwrap();
-    if matches!(case, Case::Moved | Case::SnapshotOfOldName) {
+    if matches!(case, Case::Moved | Case::SnapshotOfOldName | Case::LockOfOldName) {
         planted.seen = Some((old, before));
     } else {
         client.purge(&deaths(client, client.resolve(data).await.unwrap()).await[0]).await.unwrap();
@@ -163,7 +185,8 @@ async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: 
         }
         Case::Retained => keep(client, work, 1).await,
         Case::SnapshotOfRoot => planted.seen = Some((new.clone(), snapshot(client, "/").await)),
-        Case::SnapshotOfOldName => keep(client, data, 0).await,
+        Case::LockOfName => planted.seen = Some((new.clone(), lock(client, work).await)),
+        Case::SnapshotOfOldName | Case::LockOfOldName => keep(client, data, 0).await,
         Case::Reader => planted.reader = Some(program.open(&new).await.unwrap()),
         Case::Guard => planted.guard = Some(program.use_file(planted.version)),
         Case::Moved | Case::LivingLink | Case::DeletedLink => {}
@@ -175,9 +198,9 @@ async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: 
 /// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
 async fn plant_column(client: &Client, program: &Client, destroyer: Destroyer, door: Door) -> Vec<Cell> {
     let mut cells = Vec::new();
-    for (need, &case) in
-        Need::ALL.into_iter().flat_map(|need| cases(need).iter().map(move |case| (need, case)))
-    {
+    let needs =
+        Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || need == Need::LockedSnapshot);
+    for (need, &case) in needs.flat_map(|need| cases(need).iter().map(move |case| (need, case))) {
         for place in ["near", "far"] {
             let work = format!("/near/area/{door:?}/{case:?}-{place}");
             let data = format!("/{place}/{HIDDEN}/{door:?}-{case:?}");
@@ -195,15 +218,15 @@ async fn plant_column(client: &Client, program: &Client, destroyer: Destroyer, d
     cells
 }
 
-async fn deaths(client: &Client, directory: InodeId) -> Vec<Death> {
+pub async fn deaths(client: &Client, directory: InodeId) -> Vec<Death> {
     let listing = client.list_inode(directory, ListOptions { dead: true, ..ListOptions::default() });
     listing.all().await.unwrap().iter().filter_map(|entry| Death::of(directory, entry)).collect()
 }
 
-async fn request_purge(caller: &Plain, death: Death) {
+pub async fn request_purge(caller: &Plain, death: Death) {
     let [directory, died_at, target] = [death.directory.0, death.died_at.0, death.target.0];
     let Death { name, owned, .. } = death;
-    if owned && death.target.shard() != death.directory.shard() {
+    if owned && (death.target.is_directory() || death.target.shard() != death.directory.shard()) {
         let op = pb::PurgeInode { directory, name, died_at, target, removal: None };
         caller.crossdir(pb::crossdir_request::Op::PurgeInode(op)).await.unwrap();
     } else {
@@ -231,7 +254,8 @@ impl Cell {
         let is_spared = self.duty == Duty::Spare;
         let entries = if self.need == Need::HardLink { 2 } else { 1 };
         let spared = if is_spared { json!({ self.need.name(): entries }) } else { json!({}) };
-        let names_keeper = self.door == Door::Command && self.need == Need::Snapshot;
+        let names_keeper =
+            self.door == Door::Command && matches!(self.need, Need::Snapshot | Need::LockedSnapshot);
         let is_right = !dry.stdout.is_empty()
             && dry.json()["spared"] == spared
             && real.text().contains(self.need.keeper()) == is_spared
@@ -298,6 +322,8 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     assert_eq!(fence(), before);
     let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Admin.into() }];
     let plain = stranger.with_pass(&Pass { grants, ..stranger.pass(&up, Role::Stranger) }.sign(&key(&up)));
+    let admin = stranger.in_role(&up, Role::Admin);
+    let daemon = stranger.in_role(&up, Role::Daemon);
     // A shorter retention is the other way in which an admin of a directory removes history.
     ann.ok("policy set /near/area/Janitor keep=0s --now");
     ctl.ok("gc run /near/area/Janitor");
@@ -312,6 +338,9 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
             Door::RequestWithGrant => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));
             }
+            Door::RequestOfAdmin => {
+                dead.into_iter().for_each(|death| runtime.block_on(request_purge(&admin, death)));
+            }
             Door::Janitor => {
                 until(&cell.work, TOO_LONG, || (!runtime.block_on(cell.has_waste(&client))).then_some(()));
             }
@@ -324,8 +353,10 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
         drop((cell.planted.reader.take(), cell.planted.guard.take()));
     }
     runtime.block_on(async {
-        for snapshot in client.snapshots().await.unwrap() {
-            client.remove_snapshot(snapshot.directory, &snapshot.name).await.unwrap();
+        for Snapshot { name, directory, .. } in client.snapshots().await.unwrap() {
+            let op = pb::DeletePin { name, directory: directory.0, breaks_lock: true, ..Default::default() };
+            let removed = daemon.registry(pb::registry_request::Op::DeletePin(op)).await.unwrap();
+            assert!(matches!(removed, pb::registry_reply::Result::Pin(_)), "{removed:?}");
         }
         tokio::join!(client.close(), program.close());
     });

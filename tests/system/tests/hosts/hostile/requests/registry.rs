@@ -131,7 +131,7 @@ impl Requests {
             16 => Op::DeletePin(pb::DeletePin {
                 directory: self.inode(),
                 name: self.user(),
-                is_by_grant: false,
+                ..Default::default()
             }),
             17 => Op::ListPins(pb::ListPins::default()),
             18 => Op::ListExports(pb::ListExports {}),

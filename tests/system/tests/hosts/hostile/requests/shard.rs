@@ -44,6 +44,7 @@ impl Requests {
             versions: this.some(Self::u32),
             daily: this.some(Self::u32),
             weekly: this.some(Self::u32),
+            locked: None,
         })
     }
 

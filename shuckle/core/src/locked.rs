@@ -1,0 +1,186 @@
+//! Locked snapshots in the registry (BK-7, ADR 0061).
+//!
+//! A lock is a date in the row of its snapshot, and is stored nowhere else: shards and the coordinator ask before each purge by a login.
+//! While any lock holds, the requests that could destroy contents in other ways need the cluster secret ([`guarded`]).
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::flags::{LOST, STALE};
+use eggs_proto::locked::needs_secret;
+use eggs_proto::{RegistryError, ServiceError, Time, pb};
+use pb::change_backups::Change as BackupChange;
+use pb::change_export::Change as ExportChange;
+use pb::registry_request::Op;
+
+use crate::backups::settings::gives_up_backups;
+use crate::health::Health;
+use crate::pins::list_pins;
+
+pub(crate) fn holds(pin: &pb::Pin, now: Time) -> bool {
+    now.0 < pin.locked_until
+}
+
+/// Locks a snapshot at least `until` then, and keeps it that long. Returns whether that has changed it.
+pub(crate) fn raise(pin: &mut pb::Pin, until: u64) -> bool {
+    if until <= pin.locked_until {
+        return false;
+    }
+    pin.locked_until = until;
+    if pin.until != 0 {
+        pin.until = pin.until.max(until);
+    }
+    true
+}
+
+/// The snapshot whose lock ends last. `None`: no lock exists `now`, which is the time of the log.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn longest_lock<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb::Pin>, TableError> {
+    Ok(longest_of(&list_pins(view, now)?).cloned())
+}
+
+/// As [`longest_lock`], of snapshots that were read.
+pub fn longest_of(all: &pb::ListPinsReply) -> Option<&pb::Pin> {
+    all.pins.iter().filter(|pin| pin.is_locked()).max_by_key(|pin| pin.locked_until)
+}
+
+/// The answer to [`pb::CheckPurge`] while no lock exists. An entry that dies after the fence could be in a snapshot that is locked before
+/// the purge is applied (GC-14). It does not exist yet, and the answer says so.
+pub fn without_locks(entries: &[pb::DeadEntry], purge_fence: u64) -> pb::PurgeCheck {
+    let later = entries.iter().filter(|entry| entry.died_at > purge_fence);
+    let missing = |entry: &pb::DeadEntry| pb::Spared { entry: Some(entry.clone()), ..Default::default() };
+    pb::PurgeCheck { spared: later.map(missing).collect(), ..Default::default() }
+}
+
+/// What a request is for, if a lock can keep a login from it.
+pub fn guarded(op: &Op) -> Option<&'static str> {
+    match op {
+        // A host that joins gets the cluster secret.
+        Op::Invite(_) => Some("inviting a host"),
+        // NO_READ and DECOMMISSIONED take its blocks away, and NO_WRITE stops repairs.
+        Op::SetFlags(op) if op.set != 0 => Some("removing or flagging a disk that works"),
+        // Without force, a group keeps its number of replicas.
+        Op::SetReplicas(op) if op.force => Some("changing replicas by force"),
+        // An export deletes objects, and another spelling of an address can lead it to the cluster's own bucket.
+        Op::ChangeExport(pb::ChangeExport { change: Some(ExportChange::Add(_)) }) => Some("adding an export"),
+        // Adding the bucket again can shorten the time for which it keeps backups.
+        Op::ChangeBackups(pb::ChangeBackups {
+            change: Some(BackupChange::AddBucket(_) | BackupChange::RemoveBucket(_)),
+        }) => Some("changing the bucket of the backups"),
+        _ => None,
+    }
+}
+
+impl Health {
+    /// Why a caller without the cluster secret is refused a request. `now` is of the stopwatch, and `time` is that of the log.
+    ///
+    /// # Errors
+    /// If the table cannot be read.
+    pub fn refusal_for_lock<T: Table + ?Sized>(
+        &self,
+        view: &T,
+        op: &Op,
+        now: Time,
+        time: Time,
+    ) -> Result<Option<pb::Error>, TableError> {
+        let Some(purpose) = guarded(op) else { return Ok(None) };
+        let Some(pin) = longest_lock(view, time)? else { return Ok(None) };
+        if let Op::ChangeBackups(op) = op
+            && !gives_up_backups(view, op)?
+        {
+            return Ok(None);
+        }
+        if let Op::SetFlags(op) = op {
+            let disks = self.map(view, now, false)?.block_services;
+            let mut working = disks.iter().filter(|disk| disk.flags & (STALE | LOST) == 0);
+            // Removing a disk that is down begins its repair.
+            if !working.any(|disk| op.block_services.contains(&disk.id)) {
+                return Ok(None);
+            }
+        }
+        let message = needs_secret(purpose, &pin.lock_text());
+        Ok(Some(pb::Error { message, ..RegistryError::Unauthorized.bare() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_machine::MemoryTable;
+    use eggs_proto::InodeId;
+    use eggs_proto::limits::LEVEL_NEEDS;
+    use pb::registry_command::Command;
+    use pb::registry_reply::Result as Reply;
+
+    use super::*;
+    use crate::access::tests::upgraded_cluster;
+    use crate::machine::tests::apply;
+
+    /// 2023-11-14 22:13:20.
+    const NOW: u64 = 1_700_000_000_000_000_000;
+    const HOUR: u64 = 3_600_000_000_000;
+
+    fn cluster_at(level: u32) -> MemoryTable {
+        let mut table = upgraded_cluster();
+        apply(&mut table, 3, Command::RaiseLevel(pb::RaiseLevel { level }));
+        table
+    }
+
+    fn put(instant: u64, until: u64, locked_until: u64) -> Command {
+        let pin = pb::Pin { name: "s".to_owned(), directory: InodeId::ROOT.0, ..Default::default() };
+        let pin = Some(pb::Pin { instant, until, locked_until, ..pin });
+        Command::PutPin(pb::PutPin { pin, is_of_now: false })
+    }
+
+    fn delete(breaks_lock: bool) -> Command {
+        let op = pb::DeletePin { name: "s".to_owned(), directory: InodeId::ROOT.0, ..Default::default() };
+        Command::DeletePin(pb::DeletePin { breaks_lock, ..op })
+    }
+
+    #[test]
+    fn a_lock_only_rises_and_keeps_its_snapshot() {
+        let mut table = cluster_at(LEVEL_NEEDS);
+        let hours = |count: u64| NOW + count * HOUR;
+        // What is sent, and then the end of both the snapshot and its lock.
+        for (command, ends) in [
+            (put(NOW, NOW + 1, hours(2)), hours(2)),
+            (put(NOW, NOW + 1, 0), hours(2)),
+            (put(NOW, hours(1), hours(1)), hours(2)),
+            (put(NOW - 1, 0, 0), hours(2)),
+            (delete(false), hours(2)),
+            (put(NOW, 0, hours(3)), hours(3)),
+        ] {
+            apply(&mut table, NOW, command.clone());
+            let pin = longest_lock(&table, Time(ends - 1)).unwrap().unwrap();
+            assert_eq!((pin.instant, pin.until, pin.locked_until), (NOW, ends, ends), "{command:?}");
+        }
+        let Reply::Error(refusal) = apply(&mut table, NOW, delete(false)) else { panic!("it was removed") };
+        assert_eq!(refusal.message, "permission denied: the snapshot s is locked until 2023-11-15 01:13 UTC");
+        assert!(matches!(apply(&mut table, NOW, delete(true)), Reply::Pin(_)));
+    }
+
+    #[test]
+    fn a_snapshot_without_an_end_outlives_its_lock() {
+        let mut table = cluster_at(LEVEL_NEEDS);
+        apply(&mut table, NOW, put(NOW, 0, 0));
+        apply(&mut table, NOW, put(NOW, NOW + HOUR, NOW + HOUR));
+        assert!(matches!(apply(&mut table, NOW + HOUR - 1, delete(false)), Reply::Error(_)));
+        assert_eq!(longest_lock(&table, Time(NOW + HOUR)).unwrap(), None);
+        assert_eq!(list_pins(&table, Time(NOW + HOUR)).unwrap().pins.len(), 1);
+        assert!(matches!(apply(&mut table, NOW + HOUR, delete(false)), Reply::Pin(_)));
+    }
+
+    #[test]
+    fn locks_wait_until_all_hosts_are_upgraded() {
+        let mut table = cluster_at(LEVEL_NEEDS - 1);
+        assert!(crate::pins::request(&table, put(NOW, 0, NOW + HOUR)).is_err());
+        apply(&mut table, NOW, put(NOW, 0, NOW + HOUR));
+        assert_eq!(longest_lock(&table, Time(NOW)).unwrap(), None, "replicas of 0.3.0 store none");
+    }
+
+    #[test]
+    fn no_purge_is_allowed_before_its_entry_has_died() {
+        let entries = [5, 6].map(|died_at| pb::DeadEntry { died_at, ..Default::default() });
+        let spared = without_locks(&entries, 5).spared;
+        assert_eq!(spared, [pb::Spared { entry: Some(entries[1].clone()), ..Default::default() }]);
+    }
+}
