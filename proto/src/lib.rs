@@ -21,6 +21,7 @@ pub mod lease;
 pub mod level;
 pub mod limits;
 pub mod locked;
+mod log_requests;
 pub mod mac;
 mod message;
 pub mod names;

@@ -37,6 +37,10 @@ pub const LEVEL_NEEDS: u32 = 4;
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.
 pub const SKIPPED_NUMBERS: u64 = 1 << 40;
+/// The ids of each kind that are left out for each restore since a backup (BK-4).
+pub const SKIPPED_BY_RESTORE: u64 = 1 << 42;
+/// The highest count of restores of a cluster and its ancestors. The counters of inodes have room for 128, and recoveries need some.
+pub const RESTORES_MAX: u32 = 100;
 /// How many replicas a group may be asked to have.
 pub const REPLICAS: [u32; 3] = [1, 3, 5];
 /// Voters and learners of one group, a change in progress included.
@@ -187,6 +191,9 @@ pub const UNFINISHED_MAX: usize = 8;
 
 const _: () = {
     assert!(SHARDS as u32 == 1 << 8);
+    assert!((RESTORES_MAX as u64 + 1) * SKIPPED_BY_RESTORE < crate::InodeId::COUNTER_MAX);
+    // The weight of a shard is the remainder of its counters.
+    assert!(SKIPPED_BY_RESTORE.is_multiple_of(SKIPPED_NUMBERS));
     assert!(INLINE_BYTES_MAX < SPAN_BYTES_MAX);
     assert!(SPAN_BYTES_MAX < BLOCK_BYTES_MAX);
     assert!(CELL_BYTES_MAX as u64 * STRIPES_MAX as u64 >= BLOCK_BYTES_MAX as u64);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::limits::{SESSION_TTL, SKIPPED_NUMBERS};
+use eggs_proto::limits::SESSION_TTL;
 use eggs_proto::{CrossdirError, Message, ServiceError, SessionId, Time, TransactionId, pb};
 
 use crate::schema;
@@ -65,7 +65,7 @@ impl Machine for CrossdirMachine {
             Some(Command::Retire(retire)) => retire_transactions(tx, retire),
             Some(Command::TakeOver(pb::TakeOver {})) => take_over(tx),
             Some(Command::Clear(clear)) => clear_moves(tx, clear),
-            Some(Command::SkipNumbers(pb::SkipNumbers {})) => skip_numbers(tx),
+            Some(Command::SkipNumbers(skip)) => skip_numbers(tx, skip),
             _ => Ok(refused(CrossdirError::Malformed)),
         }
     }
@@ -123,11 +123,14 @@ fn take_over<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Outcome<Effect>, T
 }
 
 /// Leaves a gap in the numbers. Used when the coordinator continues with the only copy that is left: the shards may
-/// know transactions and drivers that this copy does not.
-fn skip_numbers<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Outcome<Effect>, TableError> {
+/// know transactions and drivers that this copy does not. A restore leaves one, too (BK-4).
+fn skip_numbers<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    skip: pb::SkipNumbers,
+) -> Result<Outcome<Effect>, TableError> {
     let mut meta = schema::meta(tx)?;
-    meta.next_transaction = meta.next_transaction.saturating_add(SKIPPED_NUMBERS);
-    meta.driver = meta.driver.saturating_add(SKIPPED_NUMBERS);
+    meta.next_transaction = meta.next_transaction.saturating_add(skip.count());
+    meta.driver = meta.driver.saturating_add(skip.count());
     tx.put(schema::META, meta.encode_to_vec())?;
     Ok(nothing())
 }

@@ -55,6 +55,18 @@ fn retire(transactions: Vec<u64>) -> Command {
     Command::Retire(pb::RetireTransactions { transactions })
 }
 
+/// BK-4.
+#[test]
+fn transactions_and_drivers_skip_numbers() {
+    for (restores, skipped) in [(0, 1 << 40), (1, 1 << 42), (3, 3 << 42), (u32::MAX, 1 << 52)] {
+        let mut table = MemoryTable::default();
+        apply(&mut table, 1, Command::SkipNumbers(pb::SkipNumbers { restores }));
+        assert_eq!(begun(&mut table, 2, 1, 1), Ok(skipped + 1));
+        let taken = apply(&mut table, 3, Command::TakeOver(pb::TakeOver {}));
+        assert_eq!(taken.effects, [Effect::TakenOver(skipped + 1)]);
+    }
+}
+
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

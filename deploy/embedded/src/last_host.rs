@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_backup_core::replay::skip_command;
 use eggs_consensus::{Alone, ConsensusError, Fate, GroupId, Options, Survivor};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::DirectoryError;
-use eggs_proto::pb::{crossdir_command, write_op};
-use eggs_proto::{Message as _, StoreId, pb};
+use eggs_proto::{StoreId, pb};
 use tokio::net::TcpStream;
 
 use crate::layout::PARTS;
@@ -207,20 +207,5 @@ impl LastHost {
 
 /// Others may know ids that a group has given out and does not know any more.
 fn first_command(group: GroupId) -> Option<Bytes> {
-    let skip = pb::SkipNumbers {};
-    let command = if group.shard().is_some() {
-        let op = Some(pb::WriteOp { op: Some(write_op::Op::SkipNumbers(skip)) });
-        pb::ShardCommand {
-            ops: vec![pb::ChosenOp { op, ..pb::ChosenOp::default() }],
-            by: String::new(),
-            reach: None,
-        }
-        .encode_to_vec()
-    } else if group == GroupId::CROSSDIR {
-        let command = Some(crossdir_command::Command::SkipNumbers(skip));
-        pb::CrossdirCommand { command }.encode_to_vec()
-    } else {
-        return None;
-    };
-    Some(command.into())
+    if group == GroupId::SHUCKLE { Some(eggs_shuckle_core::skip_command(0)) } else { skip_command(group, 0) }
 }

@@ -1,6 +1,6 @@
 //! Shard 0 gives out numbers, each once.
 
-use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN, SKIPPED_NUMBERS};
+use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN, RESTORES_MAX, SKIPPED_BY_RESTORE, SKIPPED_NUMBERS};
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_proto::{ShardError, ShardId};
 use eggs_shard_core::schema;
@@ -20,10 +20,30 @@ fn one_shard_gives_numbers_and_each_once() {
     shard.verify();
 }
 
+/// BK-4.
+#[test]
+fn each_restore_of_a_backup_has_its_own_ids() {
+    let restored = |restores| {
+        let mut shard = Shard::new(0);
+        shard.raise();
+        shard.apply(&logged(Some(Op::SkipNumbers(pb::SkipNumbers { restores }))));
+        shard
+    };
+    for restores in [1, 2, RESTORES_MAX] {
+        let shard = restored(restores);
+        let meta: pb::ShardMetaRow = schema::get(&shard.table, schema::META_KEY).unwrap().unwrap();
+        let skipped = u64::from(restores) * SKIPPED_BY_RESTORE;
+        let counters = [meta.next_directory, meta.next_file, meta.next_symlink, meta.next_block];
+        assert_eq!((counters, meta.next_number), ([skipped + 1; 4], skipped));
+        assert_eq!(eggs_shard_core::weight(&shard.table).unwrap(), 0);
+    }
+    assert_eq!(restored(u32::MAX).refused(Op::TakeNumbers(pb::TakeNumbers {})), ShardError::Internal);
+}
+
 /// The lost copies may have given out numbers, too.
 #[test]
 fn a_shard_that_continues_with_its_last_copy_gives_other_numbers() {
-    let skip = || logged(Some(Op::SkipNumbers(pb::SkipNumbers {})));
+    let skip = || logged(Some(Op::SkipNumbers(pb::SkipNumbers::default())));
     let take = |shard: &mut Shard| match shard.one(Op::TakeNumbers(pb::TakeNumbers {})).1 {
         Ok(Answer::Numbers(pb::NumbersReply { first })) => Ok(first),
         Ok(other) => panic!("{other:?}"),
