@@ -238,7 +238,7 @@ impl Client {
         limit: u32,
     ) -> Result<pb::ListGarbageReply> {
         Upkeep::new(self)
-            .garbage_of_shard(shard, pb::ListGarbage { after_file: after.0, limit, with_loans: false })
+            .garbage_of_shard(shard, pb::ListGarbage { after_file: after.0, limit, ..Default::default() })
             .await
     }
 

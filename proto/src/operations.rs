@@ -39,7 +39,6 @@ macro_rules! shard_requests {
                 ListFiles         "list_files"          Long   DAEMON    stored::list_files(view, op);
                 ListServiceFiles  "list_service_files"  Long   DAEMON    stored::list_service_files(view, op);
                 ListUnderSpread   "list_under_spread"   Long   DAEMON    shapes::list(view, op);
-                ListGarbage       "list_garbage"        Old    DAEMON    garbage::list(view, op);
                 GetPlaces         "get_places"          Long   READER    places::get(shard, view, op);
                 ListPolicies      "list_policies"       Long   DAEMON    places::list_policies(view, op);
                 GetTotals         "get_totals"          Long   READER    totals::get(shard, view, op);
@@ -47,6 +46,7 @@ macro_rules! shard_requests {
             }
             {
                 Walk              "walk"                Brief  READER;
+                ListGarbage       "list_garbage"        Old    DAEMON;
                 ListDue           "list_due"            Old    DAEMON;
                 ListUntold        "list_untold"         Long   READER;
                 // These three read no rows for the caller, and count as long.

@@ -76,7 +76,7 @@ impl Upkeep {
     ) -> Result<pb::ListGarbageReply> {
         let page = self.client.shared.ask_shard(shard, op).await?;
         let last = page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file));
-        if page.more && last <= Some(op.after_file) {
+        if page.more && last.unwrap_or(0).max(page.looked_at) <= op.after_file {
             return Err(ClientError::protocol("a page of garbage does not follow the one before"));
         }
         Ok(page)

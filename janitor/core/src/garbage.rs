@@ -33,9 +33,10 @@ pub fn returns(loans: &[pb::GarbageLoan]) -> Vec<Return> {
     returns
 }
 
-/// The file after which the next page begins. `None`: the page is empty.
+/// The file after which the next page begins. `None`: the page is empty, and the last one.
 pub fn last_file(page: &pb::ListGarbageReply) -> Option<InodeId> {
-    page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file)).map(InodeId)
+    let listed = page.blocks.last().map(|block| block.file).max(page.loans.last().map(|loan| loan.file));
+    listed.max((page.looked_at != 0).then_some(page.looked_at)).map(InodeId)
 }
 
 #[cfg(test)]

@@ -682,6 +682,9 @@ pub struct SnapshotPart {
     /// Empty: these are the last rows.
     #[prost(bytes = "bytes", tag = "5")]
     pub next: ::prost::bytes::Bytes,
+    /// The value of the last row is too long for a reply. The first row of the next part has more of it.
+    #[prost(bool, tag = "6")]
+    pub is_cut: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredRow {
@@ -1630,11 +1633,16 @@ pub struct ListGarbageReply {
     /// Some garbage waits for the horizon of the disks.
     #[prost(bool, tag = "280")]
     pub is_waiting: bool,
+    /// With `horizon` and `more`: go on after this file. The page may have no blocks and loans.
+    #[prost(fixed64, tag = "281")]
+    pub looked_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GarbageBlock {
     #[prost(fixed64, tag = "1")]
     pub file: u64,
+    /// 0: there is nothing to erase, and ForgetGarbage needs no proof. For an object that waits for the horizon of the buckets, that
+    /// moves it to a row which is not read until then.
     #[prost(fixed64, tag = "2")]
     pub block_service: u64,
     #[prost(fixed64, tag = "3")]

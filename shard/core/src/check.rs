@@ -18,6 +18,7 @@ use eggs_proto::limits::{CLASS_EMPTY, CLASS_INLINE, LEVEL_PLACEHOLDERS, PAST_ATT
 use eggs_proto::{BlockServiceId, InodeId, Message, ShardId, Time, TransactionId, names, pb};
 
 use crate::context::{next_inode, read_meta};
+use crate::horizon::is_deferred;
 use crate::schema::{self, Key, ShardTable, Step};
 use crate::shapes::is_counted;
 use crate::{block_index, pieces, span};
@@ -413,11 +414,14 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
     fn eden(&mut self, id: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("file in writing {id}");
         let Some(row) = self.decode::<pb::EdenRow>(&what, value) else { return Ok(()) };
-        if !id.is_file() {
+        if !(id.is_file() || is_deferred(id) && row.expired_at != 0) {
             self.find(1, format_args!("{what} has not the id of a file"));
         }
         self.inode(id);
-        self.instant(&what, row.created_at);
+        self.instant(&what, row.created_at.max(row.expired_at));
+        if row.expired_at != 0 && !row.expired {
+            self.find(1, format_args!("{what} has a writer, and the time of an expiry"));
+        }
         if row.cookie == 0 {
             self.find(6, format_args!("{what} has no cookie"));
         }
@@ -446,7 +450,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
     /// SH-7 (when there are sums) and SH-8 from the file's side.
     fn contents(&mut self, file: InodeId, sums: Option<&FileSums>) -> Result<(), TableError> {
         let (mut end, mut crc, mut gap) = (0u64, 0, None);
-        let mut counts: BTreeMap<BlockServiceId, u32> = BTreeMap::new();
+        let mut counts = self.deferred_counts(file)?;
         self.view.scan_spans(file, |_, value| {
             // A span that does not decode is found when its turn comes; here it leaves a gap.
             let Ok(span) = pb::Span::decode(value.clone()) else { return Ok(true) };
@@ -480,6 +484,15 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             }
         }
         Ok(())
+    }
+
+    /// How many deferred objects of the file each block service has.
+    fn deferred_counts(&self, file: InodeId) -> Result<BTreeMap<BlockServiceId, u32>, TableError> {
+        if !is_deferred(file) {
+            return Ok(BTreeMap::new());
+        }
+        let row = self.look::<pb::EdenRow>(&schema::eden_key(file))?;
+        Ok(block_index::count(&row.unwrap_or_default().garbage))
     }
 
     fn span(&mut self, file: InodeId, last: u64, value: Bytes) -> Result<(), TableError> {
@@ -605,7 +618,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
     fn blocks(&mut self, service: BlockServiceId, file: InodeId, value: Bytes) -> Result<(), TableError> {
         let what = format!("count of blocks of {file} on {service}");
         let Some(row) = self.decode::<pb::BlockCountRow>(&what, value) else { return Ok(()) };
-        let mut found = false;
+        let mut found = self.deferred_counts(file)?.contains_key(&service);
         self.view.scan_spans(file, |_, value| {
             let span = pb::Span::decode(value.clone()).unwrap_or_default();
             found |= span.all_blocks().any(|block| block.block_service == service.0);

@@ -38,6 +38,7 @@ pub(crate) struct Service {
     pub domain: Domain,
     /// Its blocks are not coming back, or go with it.
     pub gone: bool,
+    pub is_bucket: bool,
 }
 
 /// A failure domain, by a number instead of its name.
@@ -73,7 +74,8 @@ impl Cluster {
             let next = Domain(domains.len());
             let domain = *domains.entry(&info.failure_domain).or_insert(next);
             let gone = info.flags & (flags::DECOMMISSIONED | flags::LOST) != 0;
-            if cluster.services.insert(info.id, Service { key, domain, gone }).is_some() {
+            let is_bucket = flags::is_bucket(info.flags);
+            if cluster.services.insert(info.id, Service { key, domain, gone, is_bucket }).is_some() {
                 continue;
             }
             if key.is_some() && flags::writable(info.flags) && !info.read_only {
@@ -81,11 +83,7 @@ impl Cluster {
                     id: BlockServiceId(info.id),
                     domain,
                     capacity_bytes: info.capacity_bytes,
-                    available_bytes: if flags::is_bucket(info.flags) {
-                        BUCKET_ROOM
-                    } else {
-                        info.available_bytes
-                    },
+                    available_bytes: if is_bucket { BUCKET_ROOM } else { info.available_bytes },
                 });
             }
         }
@@ -106,6 +104,10 @@ impl Cluster {
     /// this map: that it is not, the janitor has made sure.
     pub(crate) fn is_gone(&self, service: BlockServiceId) -> bool {
         self.services.get(&service.0).is_none_or(|service| service.gone)
+    }
+
+    pub(crate) fn is_bucket(&self, service: BlockServiceId) -> bool {
+        self.services.get(&service.0).is_some_and(|service| service.is_bucket)
     }
 
     /// The secret of a block service; `None` when the map does not have it.

@@ -131,8 +131,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return self.tx.delete(schema::eden_key(file));
         }
         self.count_file(file, -1)?;
-        row.expired = true;
-        self.put(schema::eden_key(file), &row)
+        self.put_expired(file, row)
     }
 }
 

@@ -6,26 +6,32 @@
 //!
 //! A file whose first spans have no blocks is listed with a block of id 0 on the service of id 0, which no cluster has: to
 //! forget that is to let go of those spans, and of its pieces. While it has loans, these stand for it instead.
+//!
+//! Blocks may have to wait for backups ([`crate::horizon`]). Loans never do.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{BlockServiceId, InodeId, pb};
 
-use crate::context::{Context, Stop, read_meta};
+use crate::cluster::Cluster;
+use crate::context::{Context, read_meta};
+use crate::horizon::{NO_SERVICE, Waiting, is_deferred};
 use crate::read::page_limit;
 use crate::schema::{self, Key, ShardTable};
 use crate::{block_index, eden, loans};
 
 /// Spans one page of garbage is of, and one command to forget looks at: the forgotten blocks of a page are found by it.
 pub(crate) const SPANS_MAX: usize = 4096;
+/// Rows that one page looks at, if the janitor sends a horizon. All of them may wait.
+const ROWS_MAX: usize = 4096;
 
 /// The garbage of one file that the janitor has dealt with.
 #[derive(Debug, Default)]
 pub(crate) struct Cleared {
-    /// Block service and block.
+    /// Block service and block. With [`NO_SERVICE`], the block is deferred.
     pub erased: BTreeSet<(u64, u64)>,
     /// Lender and borrower.
     pub returned: BTreeSet<(u64, u64)>,
@@ -36,43 +42,76 @@ pub(crate) fn is_listed_in(row: &pb::EdenRow) -> bool {
     row.pending.is_some() || !row.garbage.is_empty() || !row.lenders.is_empty() || row.composition.is_some()
 }
 
-pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGarbage) -> Result<pb::ListGarbageReply, Stop> {
+/// A page of garbage. It must be signed with the same `cluster`, since an unknown bucket is taken for a disk.
+pub(crate) fn list<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::ListGarbage,
+    cluster: &Cluster,
+) -> Result<pb::ListGarbageReply, TableError> {
     let limit = page_limit(op.limit);
     let mut reply = pb::ListGarbageReply::default();
     let mut spans = SPANS_MAX;
+    // Janitors that send no horizon go on after the last file that is listed, so their pages cannot end anywhere.
+    let mut rows = if op.horizon.is_some() { ROWS_MAX } else { usize::MAX };
+    let mut looked_at = 0;
     let from = after(&schema::eden_key(InodeId(op.after_file)));
     scan(view, &from, &prefix_end(&[schema::EDEN]), |key, value| {
-        let row: pb::EdenRow = schema::decode(value.clone())?;
-        if !row.expired {
-            return Ok(true);
-        }
         let Some(Key::Eden(file)) = Key::parse(key) else {
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
+        let row: pb::EdenRow = schema::decode(value.clone())?;
+        let waiting = Waiting::of(&row, op.horizon);
+        if is_deferred(file) && waiting != Waiting::Nothing {
+            return Ok(false);
+        }
         let listed = reply.blocks.len() + reply.loans.len();
-        reply.more = listed >= limit || spans == 0;
+        reply.more = rows == 0 || row.expired && (listed >= limit || spans == 0);
         if reply.more {
             return Ok(false);
         }
-        let loan = |&lender| pb::GarbageLoan { file: file.0, lender, borrower: loans::borrower(file, &row) };
-        let mut loans: Vec<_> = row.lenders.iter().filter(|_| op.with_loans).map(loan).collect();
-        let mut blocks = of_file(view, file, row, &mut spans)?;
-        // A file too large for a page of its own is listed in part: the rest when that is erased.
-        reply.more = listed > 0 && listed + blocks.len() + loans.len() > limit;
-        if !reply.more {
+        rows -= 1;
+        if row.expired {
+            let borrower = loans::borrower(file, &row);
+            let loan = |&lender| pb::GarbageLoan { file: file.0, lender, borrower };
+            let mut loans: Vec<_> = row.lenders.iter().filter(|_| op.with_loans).map(loan).collect();
+            let mut blocks = match waiting {
+                Waiting::Nothing => of_file(view, file, row, &mut spans)?,
+                Waiting::Objects => deferring_objects(of_file(view, file, row, &mut spans)?, cluster),
+                Waiting::All => Vec::new(),
+            };
+            reply.is_waiting |= waiting == Waiting::All;
+            // A file too large for a page of its own is listed in part: the rest when that is erased.
+            reply.more = listed > 0 && listed + blocks.len() + loans.len() > limit;
+            if reply.more {
+                return Ok(false);
+            }
             blocks.truncate(limit);
             reply.blocks.append(&mut blocks);
             // These do not wait for its blocks, whose disks may be away.
             loans.truncate(limit);
             reply.loans.append(&mut loans);
         }
-        Ok(!reply.more)
+        looked_at = file.0;
+        Ok(true)
     })?;
+    if reply.more && op.horizon.is_some() {
+        reply.looked_at = looked_at;
+    }
     if op.with_loans {
         reply.has_marked = !view.page(&[schema::MARK], &prefix_end(&[schema::MARK]), 1)?.is_empty();
         reply.loans_unsure_since = read_meta(view)?.loans_unsure_since;
     }
     Ok(reply)
+}
+
+/// Lists the blocks that are in buckets on no block service, so that the janitor has them deferred and not erased.
+fn deferring_objects(mut blocks: Vec<pb::GarbageBlock>, cluster: &Cluster) -> Vec<pb::GarbageBlock> {
+    for block in &mut blocks {
+        if cluster.is_bucket(BlockServiceId(block.block_service)) {
+            block.block_service = NO_SERVICE;
+        }
+    }
+    blocks
 }
 
 /// What an expired file lists, as far as `spans` goes.
@@ -106,21 +145,29 @@ fn of_file<T: Table + ?Sized>(
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten.
+    /// Takes blocks and loans off the lists of a file; of what lives, or has a writer, nothing is forgotten. Returns the blocks
+    /// that were not erased, and must be deferred.
     pub fn forget(
         &mut self,
         file: InodeId,
         Cleared { erased, returned }: &Cleared,
         spans: &mut usize,
-    ) -> Result<(), TableError> {
+    ) -> Result<Vec<pb::Block>, TableError> {
         let row: Option<pb::EdenRow> = schema::get(&*self.tx, &schema::eden_key(file))?;
-        let Some(mut row) = row.filter(|row| row.expired) else { return Ok(()) };
+        let Some(mut row) = row.filter(|row| row.expired) else { return Ok(Vec::new()) };
         let borrower = loans::borrower(file, &row);
         row.lenders.retain(|&lender| !returned.contains(&(lender, borrower)));
-        let is_left = |block: &pb::Block| !erased.contains(&(block.block_service, block.block));
-        let mut found = row.garbage.extract_if(.., |block| !is_left(block)).count();
+        let may_defer = self.has_horizon();
+        let is_erased = |block: &pb::Block| erased.contains(&(block.block_service, block.block));
+        let is_left = |block: &pb::Block| {
+            !(is_erased(block) || may_defer && erased.contains(&(NO_SERVICE, block.block)))
+        };
+        let mut found: Vec<pb::Block> = row.garbage.extract_if(.., |block| !is_left(block)).collect();
+        if is_deferred(file) {
+            self.recount(file, &found, &[])?;
+        }
         if let Some(blocks) = row.pending.as_mut().and_then(|pending| pending.blocks.as_mut()) {
-            found += blocks.blocks.extract_if(.., |block| !is_left(block)).count();
+            found.extend(blocks.blocks.extract_if(.., |block| !is_left(block)));
             if blocks.blocks.is_empty() {
                 row.pending = None;
             }
@@ -128,7 +175,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         let (mut gone, mut changed, mut left) = (Vec::new(), Vec::new(), false);
         self.tx.scan_spans(file, |key, value| {
             // All are found: what follows is left as it is.
-            if *spans == 0 || found + gone.len() >= erased.len() {
+            if *spans == 0 || found.len() + gone.len() >= erased.len() {
                 left = true;
                 return Ok(false);
             }
@@ -159,9 +206,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         self.recount(file, &gone, &[])?;
         *spans -= self.drop_pieces(file, &mut row.composition, *spans)?;
         if left || is_listed_in(&row) {
-            return self.put(schema::eden_key(file), &row);
+            self.put(schema::eden_key(file), &row)?;
+        } else {
+            self.count_gone(file);
+            self.tx.delete(schema::eden_key(file))?;
         }
-        self.count_gone(file);
-        self.tx.delete(schema::eden_key(file))
+        Ok(found.into_iter().chain(gone).filter(|block| may_defer && !is_erased(block)).collect())
     }
 }

@@ -26,7 +26,8 @@
 //!   a second size and CRC for them. The pending span
 //!   of a file in writing begins at its size; that of copies of blocks holds just these. An expired file lists the blocks
 //!   that are not erased yet.
-//! - **SH-8** B holds, for every block service and file, how many blocks of the file's spans are there.
+//! - **SH-8** B holds, for every block service and file, how many blocks of the file's spans are there, or how many of its deferred
+//!   objects.
 //! - **SH-9** Inodes and blocks made by this shard have ids below its counters; nothing in it is dated
 //!   later than its clock.
 //! - **SH-10** A lock on an edge or a directory is of a transaction whose step that locks it is remembered as done.
@@ -43,7 +44,8 @@
 //! - **SH-16** Of the edges that lead or led to an inode, one owns it: the living one, or the dead one marked so. While a
 //!   coordinator's transaction changes which, that one is locked, or the transaction is not over.
 //! - **SH-17** Leave to erase is given for the blocks of expired eden files only. What such a file lists never becomes part of
-//!   a file again, and is listed until its erasure is proven or its block service is gone for good.
+//!   a file again, and is listed until its erasure is proven or its block service is gone for good. From level 4 on, such a file
+//!   says when it has expired, and a listing with a horizon gives no leave for later ones (BK-2).
 //! - **SH-18** The contents of a published file never change. Its blocks do: by proven copies of the blocks that are there, or
 //!   all at once by spans of the same size and CRC; in the same step the old ones are listed as garbage.
 //! - **SH-19** The blocks of a span are on different block services.
@@ -106,6 +108,7 @@ mod full_disk;
 mod garbage;
 mod gc_schedule;
 pub mod holds;
+mod horizon;
 mod inherit;
 pub mod inventory;
 pub mod leases;

@@ -40,7 +40,7 @@ macro_rules! read {
         }
         { $($other:ident $other_text:literal $other_present:ident $other_asker:ident;)* }
     ) => {
-        /// Answers every read of one shard but walks and status; [`crate::list_due`] is about several.
+        /// Answers every read of one shard but walks, garbage, logs and status; [`crate::list_due`] is about several.
         ///
         /// # Errors
         /// The state cannot be read. Everything else is an answer.

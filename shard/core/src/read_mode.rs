@@ -109,6 +109,7 @@ pub fn instant(op: &Op) -> Time {
         | Op::GetTotals(_)
         | Op::ListChildren(_)
         | Op::ListUntold(_)
+        | Op::ReadLog(_)
         | Op::Status(_)
         | Op::Write(_) => 0,
     })
@@ -129,6 +130,7 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     let (view, views) = (views(shard)?, &views);
     read_access::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
+        Op::ListGarbage(op) => crate::garbage::list(view, op, cluster).map(Reply::ListGarbage),
         Op::ListDue(due) => list_due(views, due).map(Reply::ListDue),
         Op::ListUntold(op) => {
             crate::totals::read::list_unpropagated(views, |_| false, op, now).map(Reply::ListUntold)

@@ -5,6 +5,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 
 use crate::context::Stop;
+use crate::horizon::is_deferred;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
 use crate::{block_index, pieces, uncopied};
@@ -47,7 +48,7 @@ pub(crate) fn list_files<T: Table + ?Sized>(
 }
 
 /// Those whose blocks spans have are in an index. Blocks that are being written no span has yet: they are looked for in the
-/// files in writing.
+/// files in writing. So is garbage that may wait for a backup, because its disk is not empty until it is erased (BK-2).
 pub(crate) fn list_service_files<T: Table + ?Sized>(
     view: &T,
     op: &pb::ListServiceFiles,
@@ -74,14 +75,10 @@ pub(crate) fn list_service_files<T: Table + ?Sized>(
         _ => prefix_end(&[schema::EDEN]),
     };
     // One more than fits, so that it is known whether there are more.
-    for (file, blocks, deadline) in being_written(view, service, InodeId(op.after_file), &to, limit + 1)? {
-        match reply.files.binary_search_by_key(&file.0, |listed| listed.file) {
-            Ok(at) => reply.files[at].blocks += blocks,
-            Err(at) => {
-                reply
-                    .files
-                    .insert(at, pb::ServiceFile { file: file.0, blocks, deadline, ..Default::default() });
-            }
+    for found in outside_spans(view, service, InodeId(op.after_file), &to, limit + 1)? {
+        match reply.files.binary_search_by_key(&found.file, |listed| listed.file) {
+            Ok(at) => reply.files[at].blocks += found.blocks,
+            Err(at) => reply.files.insert(at, found),
         }
     }
     reply.more |= reply.files.len() > limit;
@@ -96,22 +93,28 @@ fn unpublished<T: Table + ?Sized>(view: &T, listed: pb::ServiceFile) -> Result<p
     Ok(pb::ServiceFile { deadline: row.deadline, expired: row.expired, ..listed })
 }
 
-/// Files after `after_file` with blocks of a span in progress on a service, no more than `limit`; how many, and the deadline.
-fn being_written<T: Table + ?Sized>(
+/// Files after `after_file` with blocks on a service that B does not count, no more than `limit`.
+fn outside_spans<T: Table + ?Sized>(
     view: &T,
     service: BlockServiceId,
     after_file: InodeId,
     to: &[u8],
     limit: usize,
-) -> Result<Vec<(InodeId, u32, u64)>, TableError> {
+) -> Result<Vec<pb::ServiceFile>, TableError> {
     let mut files = Vec::new();
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else { return Err(not_a_key()) };
+        if is_deferred(file) {
+            return Ok(false);
+        }
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        let pending = row.pending.iter().filter(|_| !row.expired).flat_map(block_index::blocks);
-        let blocks = pending.filter(|block| block.block_service == service.0).count();
+        let may_wait = row.expired_at != 0;
+        let pending = row.pending.iter().filter(|_| !row.expired || may_wait).flat_map(block_index::blocks);
+        let all = pending.chain(row.garbage.iter().filter(|_| may_wait));
+        let blocks = all.filter(|block| block.block_service == service.0).count() as u32;
         if blocks > 0 {
-            files.push((file, blocks as u32, row.deadline));
+            let pb::EdenRow { deadline, expired, .. } = row;
+            files.push(pb::ServiceFile { file: file.0, blocks, deadline, expired, ..Default::default() });
         }
         Ok(files.len() < limit)
     })?;

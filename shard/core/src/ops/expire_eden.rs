@@ -1,12 +1,13 @@
 //! ExpireEden: files in writing past their deadline lose their writer. Housekeeping: it needs no
 //! secret, since it does only what time has already decided.
 
-use eggs_machine::table::{after, prefix_end};
+use eggs_machine::table::after;
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::{InodeId, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::eden::overdue;
+use crate::horizon::first_deferred_key;
 use crate::schema::{self, Key};
 
 /// Rows one command looks at: it goes round the table from call to call.
@@ -15,7 +16,7 @@ pub(crate) const ROWS_MAX: usize = 1024;
 /// The rows that a command looks at after one that ended with the file `last` (0: the first, or one that reached the end).
 pub(crate) fn next_rows<T: Table + ?Sized>(view: &T, last: u64) -> Result<Vec<Row>, TableError> {
     let from = if last == 0 { vec![schema::EDEN] } else { after(&schema::eden_key(InodeId(last))) };
-    view.page(&from, &prefix_end(&[schema::EDEN]), ROWS_MAX)
+    view.page(&from, &first_deferred_key(), ROWS_MAX)
 }
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ExpireEden) -> Answer {

@@ -1,14 +1,15 @@
 //! ForgetGarbage: blocks of expired eden files are erased, which the leader has verified; what lists them lists them no more.
-//! So it is with returned loans. An eden file of which nothing is left goes.
+//! So it is with returned loans. An eden file of which nothing is left goes. Objects that must wait for long are deferred.
 
 use std::collections::BTreeMap;
 
 use eggs_machine::Table;
 use eggs_proto::limits::PAGE_ENTRIES_MAX;
-use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::garbage::{Cleared, SPANS_MAX};
+use crate::horizon::NO_SERVICE;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::ForgetGarbage) -> Answer {
     if op.blocks.len() > PAGE_ENTRIES_MAX as usize {
@@ -22,9 +23,16 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     for loan in &op.loans {
         cleared.entry(context.local(loan.file)?).or_default().returned.insert((loan.lender, loan.borrower));
     }
+    let is_deferred = |block: &pb::ErasedBlock| block.block_service == NO_SERVICE && block.block != 0;
+    let defers = context.has_horizon() && op.blocks.iter().any(is_deferred);
+    let deferred_to = defers.then(|| context.new_inode(InodeType::Symlink)).transpose()?;
     let mut spans = SPANS_MAX;
+    let mut deferred = Vec::new();
     for (file, cleared) in cleared {
-        context.forget(file, &cleared, &mut spans)?;
+        deferred.extend(context.forget(file, &cleared, &mut spans)?);
+    }
+    if let Some(file) = deferred_to {
+        context.defer(file, &deferred)?;
     }
     done()
 }

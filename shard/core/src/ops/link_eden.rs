@@ -131,11 +131,10 @@ fn keep_garbage<T: Table + ?Sized>(
         deadline: context.time.0,
         note: format!("replaced blocks of {file}"),
         created_at: context.time.0,
-        expired: true,
         garbage: std::mem::take(&mut row.garbage),
         borrower: if row.unused_lenders.is_empty() { 0 } else { file.0 },
         lenders: std::mem::take(&mut row.unused_lenders),
         ..Default::default()
     };
-    Ok(context.put(schema::eden_key(id), &left)?)
+    Ok(context.put_expired(id, left)?)
 }

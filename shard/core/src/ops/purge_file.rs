@@ -13,7 +13,7 @@ use crate::{garbage, pieces};
 /// Spans without blocks that go at once; with more of them a file is left for the eraser.
 const SPANS_AT_ONCE: usize = 64;
 /// A cookie nobody was given: nobody writes it.
-pub(super) const NO_WRITER: u64 = 1;
+pub(crate) const NO_WRITER: u64 = 1;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::PurgeFile) -> Answer {
     let file = context.local(op.file)?;
@@ -93,14 +93,13 @@ fn remove<T: Table + ?Sized>(
         created_at: row.created_at,
         size,
         crc,
-        expired: true,
         composition: row.composition,
         lenders: row.lenders,
         ..Default::default()
     };
     let lenders = context.stop_borrowing(file, &mut eden)?;
     match left || garbage::is_listed_in(&eden) {
-        true => context.put(schema::eden_key(file), &eden)?,
+        true => context.put_expired(file, eden)?,
         false => context.count_gone(file),
     }
     Ok(lenders)

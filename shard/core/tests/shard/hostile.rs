@@ -531,12 +531,17 @@ fn reads() -> impl Strategy<Value = Read> {
             }
         ),
         (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListEden(pb::ListEden { after_file, limit })),
-        (ids(), numbers())
-            .prop_map(|(after_file, limit)| Read::ListFiles(pb::ListFiles { after_file, limit })),
+        (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListFiles(pb::ListFiles {
+            after_file,
+            limit,
+            uncopied_since: (limit % 2 == 1).then_some(after_file)
+        })),
         (ids(), numbers()).prop_map(|(after_file, limit)| Read::ListGarbage(pb::ListGarbage {
             after_file,
             limit,
-            with_loans: limit % 2 == 0
+            with_loans: limit % 2 == 0,
+            horizon: (limit % 3 == 0)
+                .then_some(pb::GarbageHorizon { disks: after_file, buckets: limit.into() }),
         })),
         (times(), ids(), numbers()).prop_map(|(block_service, after_file, limit)| {
             Read::ListServiceFiles(pb::ListServiceFiles { block_service, after_file, limit })

@@ -114,7 +114,7 @@ impl Shard {
     }
 
     fn garbage_loans(&self) -> Vec<pb::GarbageLoan> {
-        ask!(self, ListGarbage { after_file: 0, limit: 0, with_loans: true }).loans
+        ask!(self, ListGarbage { with_loans: true, ..Default::default() }).loans
     }
 
     fn erase_garbage(&mut self) {

@@ -6,6 +6,7 @@ mod dead;
 mod fsck;
 mod garbage;
 mod golden;
+mod horizon;
 mod hostile;
 mod leases;
 mod links;

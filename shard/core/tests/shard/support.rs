@@ -178,6 +178,11 @@ impl Shard {
     }
 
     pub fn read(&self, op: Read) -> Reply {
+        if let Read::ListGarbage(_) = op {
+            let views = |_| Some(&self.table);
+            let found = eggs_shard_core::look(views, self.shard, (&op, None), &self.cluster, Time(self.now));
+            return found.unwrap().unwrap();
+        }
         eggs_shard_core::read(self.shard, &self.table, &op, Time(self.now)).unwrap()
     }
 
@@ -283,7 +288,7 @@ impl Shard {
     /// A page of garbage, signed.
     pub fn garbage_page(&self, after_file: u64, limit: u32) -> pb::ListGarbageReply {
         let Reply::ListGarbage(mut reply) =
-            self.read(Read::ListGarbage(pb::ListGarbage { after_file, limit, with_loans: false }))
+            self.read(Read::ListGarbage(pb::ListGarbage { after_file, limit, ..Default::default() }))
         else {
             panic!("no garbage")
         };

@@ -8,10 +8,10 @@ use eggs_proto::{ShardError, flags, pb};
 use crate::garbage::erase;
 use crate::support::*;
 
-const BUCKET: u64 = 9;
+pub const BUCKET: u64 = 9;
 
 /// Eight disks, a bucket, and a file of one span on six of the disks.
-fn with_file(mut shard: Shard) -> (Shard, u64) {
+pub fn with_file(mut shard: Shard) -> (Shard, u64) {
     shard.cluster = cluster_with(BUCKET, |info| {
         if info.id == BUCKET {
             (info.storage_class, info.flags, info.available_bytes) = (CLASS_CLOUD.into(), flags::BUCKET, 0);
@@ -30,18 +30,18 @@ fn object(size: u32, crc: u32) -> pb::NewSpan {
 }
 
 /// Writes a span into an eden file. Also returns the id of its first block.
-fn written(shard: &mut Shard, span: pb::NewSpan) -> (pb::AddCopy, u64) {
+pub fn written(shard: &mut Shard, span: pb::NewSpan) -> (pb::AddCopy, u64) {
     let eden = eden(shard.ok(start(ROOT, Some(span))));
     let certify = Some(pb::CertifySpan { offset: 0, proofs: Shard::proofs(&eden.blocks) });
     (pb::AddCopy { eden: eden.file, cookie: eden.cookie, certify }, eden.blocks[0].block)
 }
 
-fn swap(file: u64, change: Change) -> Op {
+pub fn swap(file: u64, change: Change) -> Op {
     Op::SwapSpan(pb::SwapSpan { file, offset: 0, change: Some(change) })
 }
 
 /// Returns the id of the copy.
-fn copy(shard: &mut Shard, file: u64) -> u64 {
+pub fn copy(shard: &mut Shard, file: u64) -> u64 {
     let (add, id) = written(shard, object(1000, 77));
     shard.ok(swap(file, Change::Add(add)));
     shard.verify();

@@ -23,6 +23,7 @@ use eggs_proto::pb::swap_span::Change;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, InodeId, ServiceError, ShardId, flags, pb};
 
+use super::backing::{Backer, Role};
 use super::calls::{Calls, GaveUp, refusal};
 use super::collecting::Collector;
 use super::files::FileError;
@@ -30,6 +31,7 @@ use super::port::Port;
 use super::propagating::Propagator;
 use super::sharing::Member;
 use super::workload::Common;
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, request_header};
@@ -57,6 +59,8 @@ pub(crate) struct Janitor {
     share: Rc<Cell<Share>>,
     /// It also gives up disks, collects and erases.
     does_the_rest: bool,
+    /// In the workload `backups`. A janitor that has one also erases.
+    backer: Option<Rc<Backer>>,
     watch: Watch,
     /// Blocks that were found not to be right; true: not to be there.
     bad: BTreeMap<BlockOnDisk, bool>,
@@ -88,6 +92,8 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     let mut janitor = Janitor::new(port, Rc::clone(&common)).await;
     janitor.does_the_rest = number == 0;
     janitor.share.set(Share::NONE);
+    janitor.back_up_as([Role::Chosen, Role::Relieved].get(number).copied());
+    let mut backups = janitor.backer.clone().map(|backer| Box::pin(backer.run()));
     let (calls, share) = (janitor.calls.clone(), Rc::clone(&janitor.share));
     let mut member = pin!(Member { calls, common, host: format!("janitor{number}"), share }.run());
     let mut rounds = pin!(async {
@@ -99,6 +105,7 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     });
     poll_fn(|context| {
         let _ = member.as_mut().poll(context);
+        let _ = backups.as_mut().map(|backups| backups.as_mut().poll(context));
         rounds.as_mut().poll(context)
     })
     .await;
@@ -108,6 +115,7 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
 pub(crate) async fn finish(port: Port, common: Rc<Common>, rounds: usize) -> Result<(), Findings> {
     let mut janitor = Janitor::new(port, common).await;
     janitor.thorough = true;
+    janitor.back_up_as(Some(Role::Finishing));
     janitor.give_up_after = Duration::from_secs(3);
     let mut last = Findings::default();
     for _ in 0..rounds {
@@ -135,12 +143,18 @@ impl Janitor {
             common,
             share: Rc::new(Cell::new(Share::ALL)),
             does_the_rest: true,
+            backer: None,
             watch: Watch::default(),
             bad: BTreeMap::new(),
             rounds: 0,
             thorough: false,
             give_up_after: GIVE_UP_AFTER,
         }
+    }
+
+    fn back_up_as(&mut self, role: Option<Role>) {
+        let role = role.filter(|_| self.calls.port.cluster.workload == WorkloadKind::Backups);
+        self.backer = role.map(|role| Backer::new(self.calls.clone(), Rc::clone(&self.common), role));
     }
 
     fn until(&self) -> u64 {
@@ -182,8 +196,11 @@ impl Janitor {
                 self.common.history.borrow_mut().fail(Check::Repair, what);
             }
         }
-        if !self.does_the_rest {
+        if !self.does_the_rest && self.backer.is_none() {
             return found;
+        }
+        if let Some(backer) = self.backer.as_ref().filter(|_| self.thorough) {
+            found.silent += usize::from(!backer.round().await);
         }
         for shard in self.calls.port.cluster.shards() {
             match self.sweep(shard).await {
@@ -360,10 +377,15 @@ impl Janitor {
     async fn sweep(&self, shard: ShardId) -> Result<usize, GaveUp> {
         let (mut after_file, mut count) = (0, 0);
         loop {
-            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100, with_loans: true });
+            let promised = self.backer.as_ref().map(|backer| backer.horizon(shard));
+            let horizon = promised.as_ref().map(|promised| promised.horizon);
+            let op = Read::ListGarbage(pb::ListGarbage { after_file, limit: 100, with_loans: true, horizon });
             let Ok(ShardAnswer::ListGarbage(page)) = self.calls.read(shard, op, self.until()).await? else {
                 return Ok(count);
             };
+            if let Some(promised) = promised {
+                count += self.heed_backups(shard, &page, &promised.places).await?;
+            }
             if page.has_marked {
                 count += self.restripe_marked(shard).await?;
             }
@@ -380,6 +402,25 @@ impl Janitor {
                 return Ok(count);
             }
         }
+    }
+
+    /// Shows the checker what a horizon has let go. Returns 1 if garbage waits for a later one.
+    async fn heed_backups(
+        &self,
+        shard: ShardId,
+        page: &pb::ListGarbageReply,
+        places: &[BlockServiceId],
+    ) -> Result<usize, GaveUp> {
+        let listed = self.common.backups.borrow_mut().list(&page.blocks, places);
+        if let Err(what) = listed {
+            self.common.history.borrow_mut().fail(Check::Horizon, what);
+        }
+        // After a restore, fsck would first make the loans that are missing. None may be.
+        if page.loans_unsure_since != 0 {
+            let op = Op::TrustLoans(pb::TrustLoans { unsure_since: page.loans_unsure_since });
+            self.calls.write(shard, vec![op], self.until()).await?;
+        }
+        Ok(usize::from(page.is_waiting))
     }
 
     async fn return_loans(&self, listed_by: ShardId, loans: &[pb::GarbageLoan]) -> Result<(), GaveUp> {

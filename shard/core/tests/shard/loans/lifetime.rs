@@ -95,8 +95,11 @@ fn a_loan_is_garbage_once_it_is_over() {
     assert_eq!(shard.garbage_page(0, 1), pb::ListGarbageReply::default());
     let blocks = vec![pb::ErasedBlock { file: purged, ..Default::default() }];
     shard.ok(Op::ForgetGarbage(pb::ForgetGarbage { blocks, loans: Vec::new() }));
-    let first = ask!(shard, ListGarbage { after_file: 0, limit: 3, with_loans: true });
-    let second = ask!(shard, ListGarbage { after_file: first.loans[2].file, limit: 3, with_loans: true });
+    let first = ask!(shard, ListGarbage { after_file: 0, limit: 3, with_loans: true, ..Default::default() });
+    let second = ask!(
+        shard,
+        ListGarbage { after_file: first.loans[2].file, limit: 3, with_loans: true, ..Default::default() }
+    );
     assert_eq!((first.more, second.more), (true, false));
     let mut loans = [first.loans, second.loans].concat();
     loans.sort_by_key(|loan| loan.borrower);
@@ -109,7 +112,7 @@ fn a_loan_is_garbage_once_it_is_over() {
 fn a_recovered_shard_keeps_purged_files_until_its_loans_are_made_again() {
     let mut shard = Shard::raised();
     let [lent, other] = ["a", "b"].map(|name| shard.put(ROOT, name, b"x"));
-    let op = Some(pb::WriteOp { op: Some(Op::SkipNumbers(pb::SkipNumbers {})) });
+    let op = Some(pb::WriteOp { op: Some(Op::SkipNumbers(pb::SkipNumbers::default())) });
     shard.apply(&pb::ShardCommand {
         ops: vec![pb::ChosenOp { op, ..Default::default() }],
         by: String::new(),
