@@ -78,6 +78,7 @@ impl Handler {
                 let transactions = self.ask(Event::List).await?;
                 Ok(Answer::ListTransactions(pb::ListTransactionsReply { transactions }))
             }
+            Op::ReadLog(op) => self.shell.read_log(GROUP, op).await.map(Answer::ReadLog),
             Op::ResolveMove(op) => {
                 // This store leads at some moment after the request, so no other store has made an earlier decision
                 // that this driver does not know.

@@ -83,6 +83,7 @@ impl Handler {
         match op {
             Op::Write(write) => self.write(shard, &header, (caller.clone(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
+            Op::ReadLog(op) => self.shell.read_log(shard.into(), op).await.map(Answer::ReadLog),
             Op::AwaitChange(op) => Box::pin(self.await_change(shard, op, reach)).await,
             read => match eggs_shard_core::read_kind(&read) {
                 ReadKind::Present(present) => self.read(shard, read, present, reach).await,
@@ -196,6 +197,7 @@ impl Handler {
         reach: Reach,
     ) -> Result<Answer, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
+        let signer = Arc::clone(&cluster);
         let look = move |views: &Views<'_>, now| {
             let led = |shard: ShardId| views.get(shard.into());
             let Op::ListUntold(untold) = &op else {
@@ -213,7 +215,9 @@ impl Handler {
         };
         match answer {
             None => Err(self.shell.not_leader(shard.into()).await),
-            Some(answer) => answer.map(|answer| self.signed(answer)).map_err(|error| internal(shard, &error)),
+            Some(answer) => {
+                answer.map(|answer| signed(answer, &signer)).map_err(|error| internal(shard, &error))
+            }
         }
     }
 
@@ -229,17 +233,6 @@ impl Handler {
         let Some((waiter, longest)) = waiter.zip(leases::keeps(&op, &answer)) else { return Ok(answer) };
         waiter.wait(longest).await;
         self.read(shard, Op::AwaitChange(op), Present::Long, reach).await
-    }
-
-    fn signed(&self, mut answer: Answer) -> Answer {
-        match &mut answer {
-            Answer::ListGarbage(garbage) => {
-                eggs_shard_core::sign_garbage(garbage, &self.cluster.borrow());
-            }
-            Answer::StatEden(eden) => eggs_shard_core::sign_blocks(&mut eden.blocks, &self.cluster.borrow()),
-            _ => {}
-        }
-        answer
     }
 
     /// A read of the past. Each look says what must happen before the next one.
@@ -292,6 +285,16 @@ impl Handler {
             membership: Some((&status.membership).into()),
         }))
     }
+}
+
+/// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one (BK-2).
+fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
+    match &mut answer {
+        Answer::ListGarbage(garbage) => eggs_shard_core::sign_garbage(garbage, cluster),
+        Answer::StatEden(eden) => eggs_shard_core::sign_blocks(&mut eden.blocks, cluster),
+        _ => {}
+    }
+    answer
 }
 
 fn entropy() -> u64 {

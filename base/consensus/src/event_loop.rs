@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use eggs_consensus_core::reads::{Ended, Readable, Reads, Unconfirmed, Waiting};
 use eggs_consensus_core::{
-    Answer, Grant, GroupError, GroupId, Now, PeerBatch, Proposal, ProposalId, ProposeError, Role, Ticks, Turn,
+    Answer, Grant, GroupError, GroupId, Now, PeerBatch, Proposal, ProposalId, ProposeError, ReadTicket, Role,
+    Ticks, Turn,
 };
 use eggs_daemon::clock::wall;
 use eggs_daemon::watchdog::Pulse;
@@ -14,7 +15,7 @@ use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
 use eggs_proto::{SessionId, StoreId};
 
-use crate::handle::{Applied, Call, ConsensusError, Message, Prepare, Views, WriteAnswer};
+use crate::handle::{Applied, Call, ConsensusError, LogReader, Message, Prepare, Views, WriteAnswer};
 use crate::idle::IdleState;
 use crate::inbox::{Mail, Notices};
 use crate::labels::TurnMetrics;
@@ -25,6 +26,7 @@ use crate::shared::Shared;
 use crate::space::Space;
 use crate::transport::{COMMAND_BYTES_MAX, Outbox};
 
+mod log_reads;
 mod log_space;
 
 /// Requests that are taken in before a turn, to bound its length.
@@ -97,6 +99,7 @@ pub(crate) struct EventLoop<M: Machine, F> {
     waiting: BTreeMap<ProposalId, Proposed>,
     proposed_bytes: usize,
     reads: Reads<Box<dyn Reading>>,
+    log_readers: BTreeMap<ReadTicket, LogReader>,
     led: BTreeSet<GroupId>,
     /// Stores whose queue had no room for something.
     unsent: BTreeSet<StoreId>,
@@ -133,6 +136,7 @@ where
             waiting: BTreeMap::new(),
             proposed_bytes: 0,
             reads: Reads::default(),
+            log_readers: BTreeMap::new(),
             led: BTreeSet::new(),
             unsent: BTreeSet::new(),
             on_event,
@@ -169,7 +173,7 @@ where
     pub(crate) fn work(&mut self, notices: Notices) -> Result<Next, GroupError> {
         let stop = notices.stop;
         self.replicas.log().has_room().map_err(|error| GroupError { group: GroupId(0), error })?;
-        let rebuild = self.space.look(&mut self.replicas, self.name);
+        let rebuild = self.space.look(&mut self.replicas, self.name, self.started.elapsed());
         let mut busy = !notices.is_empty();
         self.pass_time();
         self.take_notices(notices)?;
@@ -231,7 +235,7 @@ where
         }
         self.ticks.plan(self.replicas.rest_ticks());
         let tick = self.replicas.needs_ticks().then(|| self.started + self.ticks.next());
-        [tick, self.stop_at, self.replicas.state().due(), self.space.due(&self.replicas)]
+        [tick, self.stop_at, self.replicas.state().due(), self.space.due(&self.replicas, self.started)]
             .into_iter()
             .flatten()
             .min()
@@ -320,6 +324,7 @@ where
                 Err(error) => drop(answer.send(Err(error))),
             },
             Message::Read { groups, reading } => self.read(groups, reading),
+            Message::ReadLog { group, op, answer } => self.read_log(group, *op, answer),
             Message::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),
             Message::Status(answer) => {
                 let _ =
@@ -425,7 +430,7 @@ where
             self.metrics.seconds.record(started.elapsed().as_secs_f64());
         }
         self.tell(turn);
-        Ok(())
+        self.answer_log_reads()
     }
 
     /// Passes on the results of half a turn. Roles come first: a new leader learns from the state what to do,
@@ -458,6 +463,11 @@ where
             Role::Leader { .. } => self.led.insert(group),
             Role::Follower { .. } | Role::Removed => self.led.remove(&group),
         };
+        // A state from a snapshot, or from opening the store again, came without answers. No reply may be earlier than what it shows
+        // (BK-1). If the row cannot be read, the next command fails.
+        if let Some(Ok(time)) = self.replicas.view(group).map(group::clock) {
+            self.shared.clock.raise(time);
+        }
         if matches!(role, Role::Leader { .. } | Role::Follower { leader: Some(_) }) {
             // A leader was elected.
             metrics::counter!("eggs_consensus_elections_total", self.shared.labels.iter()).increment(1);
@@ -554,6 +564,9 @@ where
         }
         for reading in self.reads.take_all() {
             reading.finish(Err(error.clone()));
+        }
+        for reader in std::mem::take(&mut self.log_readers).into_values() {
+            let _ = reader.send(Err(error.clone()));
         }
     }
 

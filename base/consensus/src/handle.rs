@@ -54,6 +54,7 @@ pub enum Applied {
 pub(crate) type Prepare = Box<dyn FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send>;
 pub(crate) type LocalRead = Box<dyn FnOnce(&Views<'_>, Time) + Send>;
 pub(crate) type WriteAnswer = oneshot::Sender<Result<Applied, ConsensusError>>;
+pub(crate) type LogReader = oneshot::Sender<Result<pb::ReadLogReply, ConsensusError>>;
 
 /// The request of a client that a write is made for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,6 +68,7 @@ pub(crate) struct Call {
 pub(crate) enum Message {
     Write { group: GroupId, call: Call, prepare: Prepare, answer: WriteAnswer },
     Read { groups: Vec<GroupId>, reading: Box<dyn Reading> },
+    ReadLog { group: GroupId, op: Box<pb::ReadLog>, answer: LogReader },
     Local(LocalRead),
     Status(oneshot::Sender<Vec<GroupStatus>>),
     Snapshot(GroupId),
@@ -191,6 +193,18 @@ impl Handle {
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
         self.ask_if_awake(Message::Read { groups, reading: reads::reading(read, answer) })?;
+        answered.await.unwrap_or(Err(ConsensusError::Stopped))
+    }
+
+    /// Reads the logs of the groups that this store leads, or a snapshot. `group` is the first one of `op`. The caller has
+    /// [observed](Handle::observe) `op.cut`.
+    pub async fn read_log(
+        &self,
+        group: GroupId,
+        op: pb::ReadLog,
+    ) -> Result<pb::ReadLogReply, ConsensusError> {
+        let (answer, answered) = oneshot::channel();
+        self.ask(Message::ReadLog { group, op: Box::new(op), answer })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 

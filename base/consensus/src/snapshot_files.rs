@@ -71,6 +71,8 @@ impl SnapshotFiles {
             installing: None,
         };
         files.remove_unfinished()?;
+        // The last run may have been killed before a new snapshot was durable. This one cuts the log behind it.
+        sync_directory(&files.directory)?;
         Ok(files)
     }
 

@@ -60,6 +60,7 @@ requests! {
     ListChildren(ListChildren) => ListChildren(ListChildrenReply), "totals";
     ListUntold(ListUntold) => ListUntold(ListUntoldReply), "totals";
     ListDue(ListDue) => ListDue(ListDueReply), "directories that are due";
+    ReadLog(ReadLog) => ReadLog(ReadLogReply), "the log";
 }
 
 requests! {
@@ -73,6 +74,7 @@ requests! {
     PurgeInode(PurgeInode) => PurgeInode(PurgeInodeReply), "purge";
     ResolveMove(ResolveMove) => ResolveMove(ResolveMoveReply), "resolve move";
     ListTransactions(ListTransactions) => ListTransactions(ListTransactionsReply), "transactions";
+    ReadLog(ReadLog) => ReadLog(ReadLogReply), "the log";
 }
 
 requests! {
@@ -102,6 +104,9 @@ requests! {
     ListAccessKeys(ListAccessKeys) => AccessKeys(AccessKeys), "access keys";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";
+    RenewUser(RenewUser) => Authority(Authority), "the cluster's authority";
+    RaiseReplicas(RaiseReplicas) => Registered(Registered), "the number of replicas";
+    ChangeBackups(ChangeBackups) => BackupSettings(BackupSettings), "backups";
     Join(Join) => Join(JoinReply), "the cluster secret";
     Close(Close) => Registered(Registered), "close";
     ListPins(ListPins) => ListPins(ListPinsReply), "snapshots";

@@ -6,7 +6,10 @@ mod claims;
 mod collecting;
 mod keepers;
 mod loans;
+mod logs;
 mod needs;
+mod places;
+mod presence;
 mod purge_check;
 mod repair;
 mod rewrite;
@@ -25,6 +28,7 @@ pub use collecting::DeadEntries;
 pub use eggs_client_core::needs::Need;
 pub use eggs_client_core::needs::redundancy::{Claim, Redundancy, Restripe, kept_on_disks_for, strongest};
 pub use keepers::Keepers;
+pub use places::ServedPlace;
 pub(crate) use purge_check::PurgeCheck;
 pub use repair::BlockVerdict;
 pub use rewrite::{Change, Rewrite};
@@ -43,5 +47,10 @@ impl Upkeep {
     /// With the connections of `client`.
     pub fn new(client: &Client) -> Upkeep {
         Upkeep { client: client.clone() }
+    }
+
+    /// Whether the client has the cluster secret.
+    pub fn has_secret(&self) -> bool {
+        self.client.shared.options.secret.is_some()
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use eggs_proto::access::Caller;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pb::crossdir_request::Op;
-use eggs_proto::{ClusterId, CrossdirError, ServiceError, Time, pb};
+use eggs_proto::{ClusterId, CrossdirError, GroupId, ServiceError, Time, pb};
 
 /// A request that was taken in.
 #[derive(Debug)]
@@ -39,15 +39,21 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(CrossdirError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    if !observe(Time(header.time)) {
+    // What the store proposes after a read of its log must be later than the reader's cut (BK-1).
+    let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
+    if !observe(Time(header.time.max(cut))) {
         return Err(CrossdirError::ClockAhead.bare());
     }
     let op = request.op.ok_or_else(|| CrossdirError::Malformed.with("a request without operation"))?;
     let needs = op.needs();
-    // The list of transactions has names of all directories.
-    let may_by_grant = caller.has_grant(needs.role) && !matches!(op, Op::ListTransactions(_));
+    // The list of transactions and the log have names of all directories.
+    let may_by_grant =
+        caller.has_grant(needs.role) && !matches!(op, Op::ListTransactions(_) | Op::ReadLog(_));
     if !caller.may(needs, false) && !may_by_grant && !is_secret(&header.secret) {
         return Err(caller.refusal(CrossdirError::Unauthorized.bare(), op.purpose(), needs));
+    }
+    if let Op::ReadLog(op) = &op {
+        op.check(GroupId::CROSSDIR).map_err(|why| CrossdirError::Malformed.with(why))?;
     }
     Ok(Admitted { header, op, placing })
 }
@@ -64,5 +70,6 @@ pub fn operation(op: &Op) -> &'static str {
         Op::PurgeInode(_) => "purge_inode",
         Op::ListTransactions(_) => "list_transactions",
         Op::ResolveMove(_) => "resolve_move",
+        Op::ReadLog(_) => "read_log",
     }
 }

@@ -17,7 +17,7 @@ pub fn directories(op: &Op) -> Vec<InodeId> {
         Op::Move(op) => (op.old_directory, op.new_directory),
         Op::Exchange(op) => (op.directory, op.other_directory),
         Op::UndeleteInode(op) => (op.directory, op.new_directory),
-        Op::ListTransactions(_) | Op::ResolveMove(_) => return Vec::new(),
+        Op::ListTransactions(_) | Op::ResolveMove(_) | Op::ReadLog(_) => return Vec::new(),
     };
     let mut directories = vec![InodeId(one), InodeId(other)];
     directories.dedup();

@@ -69,7 +69,7 @@ pub fn prepare<T: Table + ?Sized>(
             check_purge(purge)?;
             (Intent::PurgeInode(purge.clone()), ShardId(0))
         }
-        Op::ListTransactions(_) | Op::ResolveMove(_) => {
+        Op::ListTransactions(_) | Op::ResolveMove(_) | Op::ReadLog(_) => {
             return Err(CrossdirError::Malformed.with("not an operation"));
         }
     };

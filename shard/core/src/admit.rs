@@ -39,7 +39,9 @@ pub fn admit(
     if header.cluster_id != cluster.0[..] {
         return Err(ShardError::WrongCluster.with(format_args!("this is cluster {cluster}")));
     }
-    if !observe(Time(header.time)) {
+    // What the store proposes after a read of its logs must be later than the reader's cut (BK-1).
+    let cut = if let Some(Op::ReadLog(op)) = &request.op { op.cut } else { 0 };
+    if !observe(Time(header.time.max(cut))) {
         return Err(ShardError::ClockAhead.bare());
     }
     let shard = ShardId::try_from(request.shard)
@@ -49,6 +51,9 @@ pub fn admit(
     let may_by_grant = caller.has_grant(needs.role) && op.is_open_to_grants();
     if !caller.may(needs, authorized) && !may_by_grant {
         return Err(caller.refusal(ShardError::Unauthorized.bare(), op.purpose(), needs));
+    }
+    if let Op::ReadLog(op) = &op {
+        op.check(shard.into()).map_err(|why| ShardError::Malformed.with(why))?;
     }
     Ok(Admitted { header, shard, op, authorized })
 }
@@ -61,6 +66,7 @@ mod tests {
     use super::*;
 
     const CLUSTER: ClusterId = ClusterId([1; 16]);
+    const BELIEVED: Time = Time(1000);
 
     fn ask(op: Op, caller: &Caller, secret: &'static [u8]) -> Result<bool, pb::Error> {
         let header = pb::RequestHeader {
@@ -70,12 +76,33 @@ mod tests {
             ..Default::default()
         };
         let request = pb::ShardRequest { header: Some(header), shard: 1, op: Some(op) };
-        let admitted = admit(request, Some(CLUSTER), |_| true, caller, |shown| shown == "secret");
+        let admitted =
+            admit(request, Some(CLUSTER), |time| time <= BELIEVED, caller, |shown| shown == "secret");
         admitted.map(|admitted| admitted.authorized)
     }
 
     fn write(op: WriteOp) -> Op {
         Op::Write(pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() })
+    }
+
+    #[test]
+    fn only_daemons_read_the_log_of_the_shard_that_they_ask_and_with_a_believable_cut() {
+        let read = |groups: &[u32], cut| {
+            let groups = groups.iter().map(|&group| pb::LogCursor { group, ..Default::default() }).collect();
+            Op::ReadLog(pb::ReadLog { groups, cut, ..Default::default() })
+        };
+        let (daemon, admin) = (Caller::known("ann", Role::Daemon), Caller::known("ann", Role::Admin));
+        assert_eq!(ask(read(&[1, 2], BELIEVED.0), &daemon, b""), Ok(true));
+        for (op, caller, error) in [
+            (read(&[1], 0), &admin, ShardError::Unauthorized),
+            (read(&[1], 0), &Caller::Anybody, ShardError::Unauthorized),
+            (read(&[1], BELIEVED.next().0), &daemon, ShardError::ClockAhead),
+            (read(&[2, 1], 0), &daemon, ShardError::Malformed),
+            (read(&[], 0), &daemon, ShardError::Malformed),
+            (read(&[1; 257], 0), &daemon, ShardError::Malformed),
+        ] {
+            assert_eq!(ask(op.clone(), caller, b"").unwrap_err().code, error.code(), "{op:?}");
+        }
     }
 
     /// WI-9: what is refused here is never proposed.

@@ -48,13 +48,14 @@ macro_rules! transactions {
 
 eggs_proto::shard_requests!(reads);
 eggs_proto::shard_writes!(writes);
-transactions!(Mkdir MkdirPath Rmdir Move Exchange UndeleteInode PurgeInode ListTransactions ResolveMove);
+transactions!(Mkdir MkdirPath Rmdir Move Exchange UndeleteInode PurgeInode ListTransactions ResolveMove ReadLog);
 
 /// Operations that read no present name of a directory and change none, or that only a holder sends.
 const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces ListLoans GetLoanStates \
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
-    TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove";
+    TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove \
+    ReadLog";
 
 /// These rows must succeed, too, but need not recall the hold.
 const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];

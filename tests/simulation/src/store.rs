@@ -3,6 +3,8 @@
 mod check;
 mod crash;
 mod faults;
+mod log_bugs;
+mod log_reads;
 mod space;
 
 use std::collections::BTreeMap;
@@ -44,6 +46,7 @@ pub(crate) struct Store<M: Machine> {
     earlier: Option<MemoryState>,
     pub clock: HybridClock,
     waiting: BTreeMap<ProposalId, Waiter>,
+    log_readers: BTreeMap<ReadTicket, Waiter>,
     /// Where the other stores are: as a daemon keeps it, also over a restart.
     pub addresses: BTreeMap<StoreId, NodeId>,
     turn_due: bool,
@@ -128,6 +131,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
             earlier: None,
             clock: HybridClock::default(),
             waiting: BTreeMap::new(),
+            log_readers: BTreeMap::new(),
             addresses: BTreeMap::new(),
             turn_due: false,
             ticked: false,
@@ -467,6 +471,12 @@ impl<M: Machine + Clone + 'static> Store<M> {
                     self.clock.observe(group::clock(view).map_err(|error| error.to_string())?, Time::MAX);
                 }
             }
+        }
+        let changed =
+            turn.answers.iter().map(|answer| answer.group).chain(turn.roles.iter().map(|role| role.0));
+        for id in changed {
+            let clock = replicas.local_view(id).and_then(|view| group::clock(view).ok());
+            kernel.oracle.applied(id, kernel.now, clock.unwrap_or_default());
         }
         for answer in turn.answers.iter().filter(|answer| answer.proposal.is_some()) {
             if let Some(view) = replicas.local_view(answer.group) {

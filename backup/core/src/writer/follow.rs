@@ -201,13 +201,22 @@ impl<P: Place> Writer<P> {
     ) -> Result<Option<Base>, BackupError> {
         let mut run = self.begin_run(source);
         let mut position = Bytes::new();
+        // The beginning of a row that is too long for a reply.
+        let mut begun: Option<pb::StoredRow> = None;
         loop {
             let is_first = position.is_empty();
             let snapshot = Some(pb::SnapshotCursor { group: group.0.into(), index_min, position });
             let op = pb::ReadLog { snapshot, reader: self.plan.place.0, ..Default::default() };
             let reply = source.read_log(group, op).await.map_err(BackupError::Source)?;
             let Some(part) = reply.snapshot.filter(|part| part.is_first == is_first) else { return Ok(None) };
-            let record = pb::BackupRecord { group: group.0.into(), rows: part.rows, ..Default::default() };
+            let mut rows = part.rows;
+            if let Some((begun, rest)) = begun.take().zip(rows.first_mut()) {
+                rest.value = [&begun.value[..], &rest.value[..]].concat().into();
+            }
+            if part.is_cut {
+                begun = rows.pop();
+            }
+            let record = pb::BackupRecord { group: group.0.into(), rows, ..Default::default() };
             run.push(&self.place, &record).await?;
             if part.next.is_empty() {
                 let run = run.finish(&self.place).await?;

@@ -75,6 +75,10 @@ impl<L: LogStore> GroupLog<L> {
         self.before.0
     }
 
+    pub(crate) fn before_with_term(&self) -> (u64, u64) {
+        self.before
+    }
+
     pub(crate) fn hard(&self) -> &HardState {
         &self.hard
     }

@@ -41,12 +41,18 @@
 //!   full disk, it gets room again: no threshold keeps what is not needed, and no step is repeated in vain ([`space`]).
 //! - **CO-14** While a host serves, it deletes and replaces the state of a group in steps: a turn deletes a bounded
 //!   number of rows, and stores at most one page of a snapshot. No start uses a state that a crash left between two steps.
+//! - **CO-15** A leader keeps the entries after the cursor of a reader that has asked within two minutes, also if a snapshot covers them.
+//!   They are bounded, go first when the disk is tight, and cause no snapshot.
+//! - **CO-16** A read of a log has only applied entries, which continue the reader's cursor. If it reaches their end, it has all that was
+//!   committed before it came in.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod applying;
 mod group_log;
+pub mod held_logs;
 pub mod log_loss;
+pub mod log_reads;
 mod membership;
 pub mod memory;
 mod network;
@@ -58,6 +64,7 @@ pub mod reads;
 mod replica;
 mod replicas;
 mod restoring;
+mod snapshot_reads;
 mod snapshots;
 pub mod space;
 pub mod storage;

@@ -10,6 +10,7 @@ use raft::RawNode;
 use raft::eraftpb::HardState;
 
 use crate::group_log::GroupLog;
+use crate::held_logs::Start;
 use crate::membership::Membership;
 use crate::replica::{Replica, raft_failed};
 use crate::replicas::Replicas;
@@ -81,6 +82,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             )));
         }
         self.drop_other_history(id, &mut log_state, before)?;
+        if snapshot.is_some() && log_state.first <= before.0.min(log_state.last) {
+            // These may have been held for readers. The first turn removes them.
+            self.held.hold(id, Start { index: before.0, term: Some(before.1) }, 0);
+        }
         log_state.last = log_state.last.max(before.0);
         if log_state.hard.commit > log_state.last {
             return Err(StorageError::damaged(format!(
@@ -251,6 +256,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         replica.node.mut_store().restarted(index, term);
         replica.applied = applied;
         replica.log_bytes = 0;
+        self.held.forget(id);
         self.members_changed();
         Ok(())
     }

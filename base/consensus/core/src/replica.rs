@@ -49,6 +49,10 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) is_log_estimated: bool,
     /// The bytes of the log when the last snapshot failed. The next try waits for more.
     pub(crate) failed_at: Option<u64>,
+    /// When a reader last made this replica begin a snapshot.
+    pub(crate) snapshot_wanted_at: Option<Duration>,
+    /// A reader has met damage in the snapshot, so a new one is taken even if nothing was applied since.
+    pub(crate) is_snapshot_damaged: bool,
     /// (index, term, proposal), in rising order.
     pub(crate) waiting: VecDeque<(u64, u64, ProposalId)>,
     /// Proposals whose place in the log was taken by another entry.
@@ -118,6 +122,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             log_bytes: 0,
             is_log_estimated: false,
             failed_at: None,
+            snapshot_wanted_at: None,
+            is_snapshot_damaged: false,
             waiting: VecDeque::new(),
             lost: Vec::new(),
             change: None,

@@ -11,6 +11,8 @@ use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
 use eggs_proto::{Message, SessionId, StoreId, Time, pb};
 
+use crate::held_logs::HeldLogs;
+use crate::log_reads::LogReads;
 use crate::membership::Membership;
 use crate::peer::Now;
 use crate::peers::Peers;
@@ -226,6 +228,8 @@ pub struct Replicas<M, L: LogStore, S, P> {
     /// Index at which a group's state last differed from its leader's and was rebuilt.
     pub(crate) healed: BTreeMap<GroupId, u64>,
     pub(crate) truncations: u64,
+    pub(crate) log_reads: LogReads,
+    pub(crate) held: HeldLogs,
     pub(crate) snapshot_failed: Option<GroupError>,
     pub(crate) next_proposal: u64,
     pub(crate) next_ticket: u64,
@@ -285,6 +289,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             rebuilt: Vec::new(),
             healed: BTreeMap::new(),
             truncations: 0,
+            log_reads: LogReads::default(),
+            held: HeldLogs::default(),
             snapshot_failed: None,
             next_proposal: 1,
             next_ticket: 1,
@@ -407,11 +413,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             || !self.discarding.is_empty()
             || self.peers.has_mail()
             || !self.told.roles.is_empty()
+            || self.log_reads.has_work()
     }
 
     /// Whether the only work is to make snapshots durable.
     pub fn is_sealing(&self) -> bool {
         self.dirty.is_empty()
+            && !self.log_reads.has_work()
             && self.restoring.is_empty()
             && self.discarding.is_empty()
             && !self.peers.has_mail()
@@ -627,6 +635,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.restoring.remove(&id);
         self.transfers.forget(id);
         self.sealing.remove(&id);
+        self.held.forget(id);
         if self.taking.as_ref().is_some_and(|taking| taking.group == id) {
             self.taking = None;
         }

@@ -114,9 +114,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn step_snapshot(&mut self, id: GroupId) -> Result<u64, StorageError> {
         if self.taking.is_none() {
             self.outgrown.remove(id);
-            let Some(replica) = self.replicas.get(&id) else { return Ok(0) };
+            let Some(replica) = self.replicas.get_mut(&id) else { return Ok(0) };
             let AppliedRow { index, term, hash, membership } = replica.applied.clone();
-            if replica.snapshot.as_ref().is_some_and(|meta| meta.index >= index) {
+            let is_damaged = std::mem::take(&mut replica.is_snapshot_damaged);
+            if replica.snapshot.as_ref().is_some_and(|meta| meta.index >= index + u64::from(is_damaged)) {
                 return Ok(0);
             }
             self.snapshots.begin(id, replica.freeing_bytes())?;
@@ -132,20 +133,30 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(bytes + SEALING_BYTES)
     }
 
-    /// Cuts the log behind a snapshot that is durable.
+    /// Cuts the log behind a snapshot that is durable. The store keeps the entries that readers lack (CO-15).
     fn cut_log(&mut self, id: GroupId, meta: SnapshotMeta) -> Result<(), StorageError> {
-        let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
+        let (Some(start), Some(replica)) = (self.log_start(id), self.replicas.get_mut(&id)) else {
+            return Ok(());
+        };
         if replica.snapshot.as_ref().is_some_and(|newer| newer.index >= meta.index) {
             // One of another store was installed meanwhile.
             return Ok(());
         }
         self.truncations += 1;
-        self.log.truncate(id, meta.index + 1)?;
+        let is_held = self.held.first_cursor(id, start).is_some_and(|cursor| cursor < meta.index);
+        if !is_held {
+            self.log.truncate(id, meta.index + 1)?;
+            self.held.forget(id);
+        }
         let last = replica.node.store().last_index().unwrap_or(meta.index);
         // Entries that came in while the snapshot was taken stay in the log.
         let share = last.saturating_sub(meta.index);
         let whole = last.saturating_sub(replica.node.store().before()).max(1);
-        replica.log_bytes = replica.log_bytes / whole * share;
+        let left = replica.log_bytes / whole * share;
+        if is_held {
+            self.held.hold(id, start, replica.log_bytes.saturating_sub(left));
+        }
+        replica.log_bytes = left;
         (replica.failed_at, replica.is_log_estimated) = (None, false);
         replica.node.mut_store().truncated(meta.index, meta.term);
         replica.node.mut_store().set_snapshot(meta.clone());

@@ -85,6 +85,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
         }
         let confirmed = std::mem::take(&mut self.told.confirmed);
+        self.log_reads.settle(&confirmed, &[]);
         Ok((Turn { answers, confirmed, ..Turn::default() }, begun))
     }
 
@@ -110,8 +111,10 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             self.step_discard(group).map_err(|error| GroupError { group, error })?;
         }
         self.step_snapshots()?;
+        self.release_logs(now.monotonic);
         self.peers.flush(self.ticks, now, send);
         let Told { dropped, confirmed, lost, roles } = std::mem::take(&mut self.told);
+        self.log_reads.settle(&confirmed, &lost);
         Ok(Turn { answers, dropped, confirmed, lost, roles })
     }
 

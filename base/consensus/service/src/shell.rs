@@ -93,6 +93,15 @@ impl Shell {
         }
     }
 
+    /// Answers a request for the logs or a snapshot, whose first group is `group`.
+    pub fn read_log(
+        &self,
+        group: GroupId,
+        op: pb::ReadLog,
+    ) -> BoxFuture<'_, Result<pb::ReadLogReply, pb::Error>> {
+        Box::pin(self.agreed(group, self.consensus.read_log(group, op)))
+    }
+
     /// The refusal of a request for a group that is not led here.
     pub fn not_leader(&self, group: GroupId) -> BoxFuture<'_, pb::Error> {
         self.refusal(group, Some(ConsensusError::NotLeader { leader: None }))

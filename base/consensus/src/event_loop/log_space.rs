@@ -5,6 +5,9 @@
 //! megabytes. Hundreds of groups that write a little each would make a log of gigabytes before that. So when
 //! the log gets too long, their logs are cut earlier, all in a row. Only then is space given back, because
 //! raft-engine moves old entries that are still needed out of the way.
+//!
+//! Entries that are held for backups come on top of the limit, and have one of their own. Neither a snapshot nor a move would free them,
+//! so they do not count when the log is compared with its limit.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -23,6 +26,8 @@ const PURGE_EVERY_SHARE: u64 = 32;
 /// While cuts are on their way, giving back space waits for them until this many times the limit was written:
 /// raft-engine would copy all that is not cut yet of groups with few entries, however large these are.
 const WAIT_FOR_CUTS: u64 = 2;
+/// Up to this many times the limit is held for backups: 10 s of 14,000 files a second, with 4 KiB inline in each, are 570 MB.
+const HELD_LIMITS: u64 = 4;
 /// This soon after a start, the logs of all groups are shortened if they are too long, however little was
 /// written: the last run may have ended before it was time.
 const SHORTEN_AFTER: Duration = Duration::from_secs(60);
@@ -38,7 +43,9 @@ pub(crate) struct LogSpace {
     /// When the files were last added up, and [`changes`] by then; `None` if there is more to do anyway.
     measured: (Instant, Option<u64>),
     purging: Option<JoinHandle<()>>,
-    /// Bytes written, and how many times logs had been cut, when space was last given back.
+    /// The most that was held since space was last given back. The files may still have it.
+    held_most: u64,
+    /// Bytes written, and [`cuts`], when space was last given back.
     purged_at: (u64, u64),
     started: Instant,
     /// Bytes written when the logs of all groups were last shortened, and how many times logs will have been
@@ -46,9 +53,14 @@ pub(crate) struct LogSpace {
     shortened_at: Option<(u64, u64)>,
 }
 
+/// How many times logs were cut, at a snapshot or later.
+fn cuts<M: Machine>(replicas: &FileReplicas<M>) -> u64 {
+    replicas.truncations() + replicas.releases()
+}
+
 /// A number that grows when the log is written or cut.
 fn changes<M: Machine>(replicas: &FileReplicas<M>) -> u64 {
-    replicas.log().written_bytes() + replicas.truncations()
+    replicas.log().written_bytes() + cuts(replicas)
 }
 
 impl LogSpace {
@@ -59,30 +71,49 @@ impl LogSpace {
             looked: Instant::now(),
             measured: (Instant::now(), None),
             purging: None,
+            held_most: 0,
             purged_at: (0, 0),
             started: Instant::now(),
             shortened_at: None,
         }
     }
 
-    /// When [`LogSpace::look`] has something to do without a turn.
-    pub(crate) fn due<M: Machine>(&self, replicas: &FileReplicas<M>) -> Option<Instant> {
+    /// When [`LogSpace::look`] has something to do without a turn. The monotonic time of the replicas counts from `started`.
+    pub(crate) fn due<M: Machine>(&self, replicas: &FileReplicas<M>, started: Instant) -> Option<Instant> {
+        let release = replicas.held_until().map(|at| (started + at).max(self.looked + LOOK_INTERVAL));
+        self.measure_at(replicas).into_iter().chain(release).min()
+    }
+
+    fn measure_at<M: Machine>(&self, replicas: &FileReplicas<M>) -> Option<Instant> {
         (self.measured.1 != Some(changes(replicas))).then(|| self.measured.0 + MEASURE_INTERVAL)
     }
 
-    /// Call this before a turn, and when it is due. Returns whether the state must be rebuilt.
-    pub(crate) fn look<M: Machine>(&mut self, replicas: &mut FileReplicas<M>, name: &str) -> bool {
-        let is_due = self.due(replicas).is_some_and(|at| at <= Instant::now());
+    /// Call this before a turn, and when it is due. `now` is the monotonic time of the replicas. Returns whether the state must be
+    /// rebuilt.
+    pub(crate) fn look<M: Machine>(
+        &mut self,
+        replicas: &mut FileReplicas<M>,
+        name: &str,
+        now: Duration,
+    ) -> bool {
+        let is_due = self.measure_at(replicas).is_some_and(|at| at <= Instant::now());
         if !is_due && self.looked.elapsed() < LOOK_INTERVAL {
             return false;
         }
         self.looked = Instant::now();
-        self.purging.take_if(|purging| purging.is_finished());
+        if self.purging.take_if(|purging| purging.is_finished()).is_some() {
+            self.held_most = 0;
+        }
         let disk = if is_due { self.space.measure() } else { self.space.look() };
         if is_due {
             self.measured = (self.looked, Some(changes(replicas)));
         }
         let is_freeing = disk.is_tight() || self.freeing.goes_on();
+        let limit = replicas.log().limit.max(1);
+        // This comes before the remedies, which do not expect to move held entries.
+        replicas.hold_at_most(if is_freeing { 0 } else { HELD_LIMITS * limit }, now);
+        let held = replicas.held_bytes();
+        self.held_most = self.held_most.max(held);
         self.measured.1.take_if(|_| is_freeing || self.space.is_full() || self.purging.is_some());
         let (appended, log) = replicas.log().bytes();
         if is_due && self.purging.is_none() {
@@ -97,19 +128,19 @@ impl LogSpace {
             }
         }
         let (written, truncations) = (replicas.log().written_bytes(), replicas.truncations());
-        let limit = replicas.log().limit.max(1);
         let (since, cut) = self.shortened_at.unwrap_or_default();
         let cutting = truncations < cut && written - since < WAIT_FOR_CUTS * limit;
         let soon = self.shortened_at.is_none() && self.started.elapsed() >= SHORTEN_AFTER;
-        if log >= limit && !cutting && (soon || written - since >= limit / 4) {
-            self.shortened_at = Some((written, truncations + replicas.shorten_logs(log / limit)));
+        let times = log.saturating_sub(self.held_most) / limit;
+        if times > 0 && !cutting && (soon || written - since >= limit / 4) {
+            self.shortened_at = Some((written, truncations + replicas.shorten_logs(times)));
         }
         let grown = written - self.purged_at.0;
-        let due = grown >= limit / PURGE_EVERY_SHARE || truncations != self.purged_at.1;
+        let due = grown >= limit / PURGE_EVERY_SHARE || cuts(replicas) != self.purged_at.1;
         let cut = self.shortened_at.map_or(0, |(_, cut)| cut);
         let early = truncations < cut && grown < WAIT_FOR_CUTS * limit;
         // Entries that were moved count only once most of them are not needed, or else all others would be moved early too.
-        let is_long = || appended >= limit || log >= limit.max(3 * replicas.needs().log_bytes);
+        let is_long = || appended >= limit + held || log >= limit.max(3 * replicas.needs().log_bytes) + held;
         // On a full disk there may be no room for what is moved.
         if due && !early && !self.space.is_full() && self.purging.is_none() && is_long() {
             self.purge(replicas, name, false);
@@ -119,7 +150,7 @@ impl LogSpace {
 
     fn purge<M: Machine>(&mut self, replicas: &FileReplicas<M>, name: &str, all: bool) {
         let log = Arc::clone(replicas.log());
-        self.purged_at = (log.written_bytes(), replicas.truncations());
+        self.purged_at = (log.written_bytes(), cuts(replicas));
         let purging = std::thread::Builder::new().name(format!("{name}-log-purge")).spawn(move || {
             if let Err(error) = log.purge(all) {
                 tracing::warn!(%error, "log space could not be given back");

@@ -23,7 +23,7 @@ const LOG_BYTES_MAX: u64 = 352 << 20;
 const TOO_LONG: Duration = Duration::from_secs(120);
 
 /// Counts the commands.
-struct Count;
+pub struct Count;
 
 impl Machine for Count {
     type Effect = ();

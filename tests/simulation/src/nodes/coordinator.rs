@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_consensus_core::{Grant, GroupId, ReadTicket, Role};
+use eggs_consensus_core::{Grant, GroupId, ProposeError, ReadTicket, Role};
 use eggs_crossdir_core::driver::STEP_TIMEOUT;
 use eggs_crossdir_core::{
     Admitted, Awaited, Callers, CrossdirMachine, Driver, Effect, Input, Output, Received, Room, WAIT_MAX,
@@ -140,6 +140,13 @@ impl Coordinator {
                 Ok(admitted) => admitted,
                 Err(error) => return Ok(Some(Answer::Error(error))),
             };
+        if let Op::ReadLog(op) = op {
+            return match self.store.read_log(kernel, &self.me, GROUP, op, waiter) {
+                Ok(()) => Ok(None),
+                Err(ProposeError::Busy) => refused(CrossdirError::Busy),
+                Err(_) => Ok(Some(self.not_leader())),
+            };
+        }
         if self.driver.is_none() {
             return Ok(Some(self.not_leader()));
         }
@@ -191,7 +198,11 @@ impl Coordinator {
     fn turn(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
-        self.told(kernel, rest?)
+        self.told(kernel, rest?)?;
+        if let Some((waiter, read)) = self.store.answer_log_read(kernel, &self.me)? {
+            self.answer(kernel, waiter, read.reply.map_or_else(|| self.not_leader(), Answer::ReadLog));
+        }
+        Ok(())
     }
 
     /// What half a turn came to.

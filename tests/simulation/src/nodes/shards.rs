@@ -26,6 +26,7 @@ use prost::Message;
 use rand::RngCore;
 
 use super::{Cluster, Me, Process, RegistryLine, decode, encode, purge_check, reply_header, whole_map};
+use crate::bug::backups::lacks_clock;
 use crate::bug::{Bug, BuggyShard};
 use crate::kernel::{Envelope, Kernel, MILLISECOND, Rpc, Timer};
 use crate::release::Release;
@@ -205,8 +206,18 @@ impl ShardStore {
             Ok(admitted) => admitted,
             Err(error) => return Ok(Some(Answer::Error(error))),
         };
+        if let (Op::ReadLog(op), Some(Bug::StaleLog)) = (&op, self.cluster.bug)
+            && let Some(reply) = self.store.read_log_unconfirmed(op)
+        {
+            return Ok(Some(Answer::ReadLog(reply)));
+        }
         match op {
             Op::Write(write) => self.write(kernel, shard, &header, authorized, (write, checked), waiter),
+            Op::ReadLog(op) => Ok(match self.store.read_log(kernel, &self.me, shard.into(), op, waiter) {
+                Ok(()) => None,
+                Err(ProposeError::Busy) => Some(Answer::Error(ShardError::Busy.bare())),
+                Err(_) => Some(self.not_leader(shard)),
+            }),
             read if self.keep(kernel, waiter, shard, &read) => Ok(None),
             read => self.read(kernel, waiter, shard, read),
         }
@@ -327,6 +338,7 @@ impl ShardStore {
         if bug == Some(Bug::FullRefusesAll) && self.store.is_almost_full && !authorized {
             room = Err(ShardError::NoSpace.bare());
         }
+        let heard = lacks_clock(bug, header, &write).then(|| std::mem::take(&mut self.store.clock));
         let mut chosen = None;
         let prepare = |view: &MemoryTable, now| {
             room?;
@@ -344,7 +356,12 @@ impl ShardStore {
             chosen = Some((now, command.clone()));
             Ok(command)
         };
-        match self.store.write(shard.into(), session, header.sequence, wall, Some(waiter), prepare)? {
+        let offered =
+            self.store.write(shard.into(), session, header.sequence, wall, Some(waiter), prepare)?;
+        if let Some(heard) = heard {
+            self.store.clock = heard;
+        }
+        match offered {
             Offered::Proposed => {
                 self.store.go_on(kernel, &self.me);
                 if self.cluster.bug == Some(Bug::AckBeforeCommit) {
@@ -384,6 +401,10 @@ impl ShardStore {
         let (early, rest) = self.store.turn(kernel, &self.me)?;
         self.told(kernel, early)?;
         self.told(kernel, rest?)?;
+        if let Some((waiter, read)) = self.store.answer_log_read(kernel, &self.me)? {
+            let refusal = pb::Error { leader: self.store.hint(read.group), ..ShardError::NotLeader.bare() };
+            self.answer(kernel, waiter, read.reply.map_or(Answer::Error(refusal), Answer::ReadLog));
+        }
         self.look_again(kernel)
     }
 

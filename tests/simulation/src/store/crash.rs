@@ -2,9 +2,14 @@
 
 use std::sync::Arc;
 
+use eggs_consensus_core::eraftpb::HardState;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
-use eggs_consensus_core::{GroupId, Replicas, ReplicasOptions, Ticks};
-use eggs_machine::Machine;
+use eggs_consensus_core::{
+    GroupId, LogChange, LogStore, LogWrite, Membership, Replicas, ReplicasOptions, SnapshotMeta,
+    SnapshotStore, StorageError, Ticks,
+};
+use eggs_machine::hash::StateHash;
+use eggs_machine::{Machine, MemoryTable, Row};
 use eggs_proto::StoreId;
 use eggs_proto::time::HybridClock;
 use rand::{Rng, RngCore};
@@ -81,6 +86,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// Leaves only what is durable, and of the state store what chance leaves.
     pub fn crash(&mut self, kernel: &mut Kernel, me: &Me, state_after: StateAfter) {
         self.waiting.clear();
+        self.log_readers.clear();
         kernel.oracle.forget(self.id);
         let Some(mut replicas) = self.replicas.take() else { return };
         let mut state_after = state_after;
@@ -131,6 +137,25 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.id = StoreId(kernel.rng.next_u64() | 1);
         (self.spoiled, self.earlier, self.replicas) = (false, None, None);
         self.stores = Some(new_stores(self.bug));
+    }
+
+    /// Gives a store that has never run a group, as `eggs_consensus::NewStore` does: one snapshot, in which it is the only voter.
+    pub fn restore(&mut self, group: GroupId, table: &MemoryTable) -> Result<(), StorageError> {
+        let Some((log, _, snapshots)) = &mut self.stores else { return Err(StorageError::new("is open")) };
+        let membership = Membership::founding(&[self.id]);
+        let mut meta = SnapshotMeta { index: 2, term: 2, hash: StateHash::default(), bytes: 0, membership };
+        let rows: Vec<Row> = table.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
+        for (key, value) in &rows {
+            meta.hash.insert(key, value);
+            meta.bytes += (key.len() + value.len()) as u64;
+        }
+        let hard = Some(HardState { term: meta.term, commit: meta.index, ..HardState::default() });
+        snapshots.begin(group, 0)?;
+        snapshots.add(&rows)?;
+        snapshots.seal(meta)?;
+        snapshots.sealed();
+        let change = Some(LogChange::Restart { floor: (0, 0) });
+        log.write(vec![LogWrite { group, hard, entries: Vec::new(), change }])
     }
 
     /// The state store as it is now may be what a later crash leaves.

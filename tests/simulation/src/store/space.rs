@@ -69,6 +69,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// Takes the next step that frees space. To rebuild its state, the store stops.
     pub(super) fn free_space(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
         let (Some(replicas), space) = (&mut self.replicas, &mut self.space) else { return Ok(()) };
+        let is_freeing = space.disk.is_tight() || space.freeing.goes_on();
+        replicas.hold_at_most(if is_freeing { 0 } else { CAPACITY }, me.now(kernel).monotonic);
         if kernel.now < space.step_at {
             return Ok(());
         }

@@ -1,6 +1,7 @@
 //! Several hosts and a network between them. The files beside this one have the tests.
 
 mod elections;
+mod logs;
 mod members;
 mod reads;
 mod rest;
@@ -15,7 +16,7 @@ use eggs_consensus_core::{
 };
 use eggs_machine::group::Applied;
 use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
-use eggs_proto::{SessionId, StoreId, Time};
+use eggs_proto::{SessionId, StoreId, Time, pb};
 
 /// `key=value` stores a row and replies with the old value.
 struct KeyValue;
@@ -60,6 +61,7 @@ struct Net {
     dropped: BTreeSet<(u64, ProposalId)>,
     confirmed: BTreeSet<(u64, ReadTicket)>,
     lost: BTreeSet<(u64, ReadTicket)>,
+    log_replies: BTreeMap<(u64, ReadTicket), Option<pb::ReadLogReply>>,
     sent: u64,
     /// Turns that deleted or stored rows of a state that is removed or replaced.
     steps: u64,
@@ -86,6 +88,7 @@ impl Net {
             dropped: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             lost: BTreeSet::new(),
+            log_replies: BTreeMap::new(),
             sent: 0,
             steps: 0,
             kill_at: None,
@@ -159,6 +162,8 @@ impl Net {
         let turn = self.host(id).turn(now, &mut |to, batch| out.push((to, batch))).unwrap();
         let restored = self.host(id).state_mut().take_restored_rows();
         assert!(restored <= MemoryState::RESTORED_ROWS_MAX, "CO-14: {restored} rows in one turn");
+        let read = self.host(id).answer_log_read(now).unwrap();
+        self.log_replies.extend(read.map(|read| ((id, read.ticket), read.reply)));
         self.sent += out.len() as u64;
         self.mail.extend(out.into_iter().map(|(to, batch)| (id, to.0, batch)));
         let answers = turn.answers.into_iter();

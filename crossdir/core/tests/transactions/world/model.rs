@@ -162,7 +162,7 @@ impl Model {
             Op::Exchange(op) => self.exchange(op)?,
             Op::UndeleteInode(op) => self.undelete(op)?,
             Op::PurgeInode(op) => self.purge(op)?,
-            Op::ListTransactions(_) | Op::ResolveMove(_) => unreachable!("not begun"),
+            Op::ListTransactions(_) | Op::ResolveMove(_) | Op::ReadLog(_) => unreachable!("not begun"),
         }
         Ok(())
     }

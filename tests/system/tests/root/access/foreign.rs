@@ -536,7 +536,7 @@ fn every_operation_on_foreign_inodes_shows_nothing_and_changes_nothing() {
             }
             if let Some(op) = with_operation::<pb::CrossdirRequest>(number).op {
                 let is_tried = asked.iter().any(|asked| std::mem::discriminant(asked) == std::mem::discriminant(&op));
-                assert!(is_tried || matches!(op, Across::ResolveMove(_)), "{op:?}");
+                assert!(is_tried || matches!(op, Across::ResolveMove(_) | Across::ReadLog(_)), "{op:?}");
             }
         }
         assert_eq!(state(&scene).await, before);

@@ -1,0 +1,287 @@
+//! Answers `ReadLog`: the applied entries of the groups that this store leads, for backups (CO-16).
+//!
+//! A request first waits until each of its groups is confirmed or lost, as any read does (CO-7). Then the logs are read once. Requests are
+//! answered between turns, and each reads a bounded number of entries, so readers do not hold up the groups.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_machine::{Machine, group};
+use eggs_proto::limits::MESSAGE_BYTES_MAX;
+use eggs_proto::pb;
+use raft::eraftpb::{Entry, EntryType};
+
+use crate::held_logs::Start;
+use crate::open::FOUNDED;
+use crate::peer::Now;
+use crate::replica::Replica;
+use crate::replicas::{Grant, GroupError, ProposeError, ReadTicket, Replicas};
+use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
+
+/// The entries or rows of one reply, unless its first entry is longer.
+pub const REPLY_BYTES: usize = 2 << 20;
+/// Entries that one request reads. Each may cost a read of a page, which takes microseconds. A reader sends a request every few turns, so
+/// this must be several times what a turn takes in.
+const REPLY_ENTRIES: u64 = 4096;
+/// A longer entry may not fit a message, together with the ends of all other groups.
+const ENTRY_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (64 << 10);
+/// Requests that wait. Further ones are refused as busy.
+const WAITING_MAX: usize = 32;
+/// Groups that are not confirmed after this time are left out.
+const CONFIRM_MAX: Duration = Duration::from_secs(2);
+
+/// The end of a request of [`Replicas::read_log`].
+#[derive(Debug)]
+pub struct LogAnswer {
+    pub ticket: ReadTicket,
+    /// The request's first group.
+    pub group: GroupId,
+    /// `None`: this store does not lead that group any more.
+    pub reply: Option<pb::ReadLogReply>,
+}
+
+#[derive(Debug)]
+struct LogRead {
+    ticket: ReadTicket,
+    group: GroupId,
+    op: pb::ReadLog,
+    asked_at: Duration,
+    confirmed: BTreeSet<GroupId>,
+    unconfirmed: BTreeMap<ReadTicket, GroupId>,
+}
+
+/// The requests that wait, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct LogReads(VecDeque<LogRead>);
+
+impl LogReads {
+    pub(crate) fn has_work(&self) -> bool {
+        self.0.iter().any(|read| read.unconfirmed.is_empty())
+    }
+
+    /// Takes in the results of half a turn.
+    pub(crate) fn settle(&mut self, confirmed: &[ReadTicket], lost: &[ReadTicket]) {
+        for read in &mut self.0 {
+            read.confirmed.extend(confirmed.iter().filter_map(|ticket| read.unconfirmed.remove(ticket)));
+            for ticket in lost {
+                read.unconfirmed.remove(ticket);
+            }
+        }
+    }
+
+    fn take_ready(&mut self, now: Duration) -> Option<LogRead> {
+        let is_ready = |read: &LogRead| read.unconfirmed.is_empty() || now >= read.asked_at + CONFIRM_MAX;
+        let at = self.0.iter().position(is_ready)?;
+        self.0.remove(at)
+    }
+}
+
+/// What a reply may still take.
+#[derive(Debug)]
+struct Budget {
+    bytes: usize,
+    entries: u64,
+    /// The next part is the first one, which has an entry however long that is.
+    is_first: bool,
+}
+
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
+    /// Asks for the logs or a snapshot. `group` is the first one of `op` ([`pb::ReadLog::check`]), and the caller's clock has observed
+    /// `op.cut`. [`Replicas::answer_log_read`] returns the reply.
+    pub fn read_log(
+        &mut self,
+        group: GroupId,
+        op: pb::ReadLog,
+        now: Now,
+    ) -> Result<ReadTicket, ProposeError> {
+        if self.log_reads.0.len() >= WAITING_MAX {
+            return Err(ProposeError::Busy);
+        }
+        let mut grants = vec![(group, self.read(group, now)?)];
+        for id in op.groups.iter().filter_map(group_of).filter(|&id| id != group) {
+            grants.extend(self.read(id, now).ok().map(|grant| (id, grant)));
+        }
+        let (mut confirmed, mut unconfirmed) = (BTreeSet::new(), BTreeMap::new());
+        for (id, grant) in grants {
+            match grant {
+                Grant::Now => _ = confirmed.insert(id),
+                Grant::Later(ticket) => _ = unconfirmed.insert(ticket, id),
+            }
+        }
+        let ticket = ReadTicket(self.next_ticket);
+        self.next_ticket += 1;
+        let asked_at = now.monotonic;
+        self.log_reads.0.push_back(LogRead { ticket, group, op, asked_at, confirmed, unconfirmed });
+        Ok(ticket)
+    }
+
+    /// Answers one request that waits no longer. Call this after every turn.
+    ///
+    /// # Errors
+    /// If the log, the state or a snapshot cannot be read. The host must stop.
+    pub fn answer_log_read(&mut self, now: Now) -> Result<Option<LogAnswer>, GroupError> {
+        let Some(read) = self.log_reads.take_ready(now.monotonic) else { return Ok(None) };
+        let LogRead { ticket, group, op, confirmed: mut led, .. } = read;
+        led.retain(|&id| self.view(id).is_some());
+        if !led.contains(&group) {
+            return Ok(Some(LogAnswer { ticket, group, reply: None }));
+        }
+        let mut reply = pb::ReadLogReply::default();
+        match &op.snapshot {
+            Some(cursor) => {
+                let part = self.snapshot_part(group, cursor, now.monotonic);
+                reply.snapshot = part.map_err(|error| GroupError { group, error })?;
+            }
+            None => reply.parts = self.log_parts(&op.groups, led, now.monotonic)?,
+        }
+        self.note_reader(&op, group, &reply, now.monotonic);
+        self.release_logs(now.monotonic);
+        Ok(Some(LogAnswer { ticket, group, reply: Some(reply) }))
+    }
+
+    /// Notes from where a reader will go on. Those are the cursors of its request, because the reply may be lost.
+    fn note_reader(&mut self, op: &pb::ReadLog, group: GroupId, reply: &pb::ReadLogReply, now: Duration) {
+        let start = self.log_start(group).map_or(0, |start| start.index);
+        let Some(cursors) = self.held.asked(op.reader, now) else { return };
+        cursors.extend(op.groups.iter().filter_map(|cursor| Some((group_of(cursor)?, cursor.index))));
+        let gaps = reply.parts.iter().filter(|part| part.is_gap);
+        for part in gaps {
+            cursors.remove(&GroupId(part.group as u16));
+        }
+        if let Some(part) = &reply.snapshot {
+            // Until it has all rows, it may still go on from its cursor.
+            let cursor = cursors.get(&group).copied().filter(|&index| index >= start);
+            cursors.insert(group, cursor.unwrap_or(part.index).min(part.index));
+        }
+        // It tells only the leader of a group how far it is.
+        cursors.retain(|id, _| self.replicas.get(id).is_some_and(Replica::leads));
+    }
+
+    fn log_parts(
+        &mut self,
+        cursors: &[pb::LogCursor],
+        mut led: BTreeSet<GroupId>,
+        now: Duration,
+    ) -> Result<Vec<pb::LogPart>, GroupError> {
+        let mut budget = Budget { bytes: REPLY_BYTES, entries: REPLY_ENTRIES, is_first: true };
+        let mut parts = Vec::new();
+        for cursor in cursors {
+            let Some(id) = group_of(cursor).filter(|id| led.remove(id)) else { continue };
+            let part =
+                self.log_part(id, cursor, &mut budget).map_err(|error| GroupError { group: id, error })?;
+            budget.is_first = false;
+            match part {
+                Some(part) if part.entries.iter().any(|entry| entry.len() > ENTRY_BYTES_MAX) => {
+                    // The reader gets what this entry has done from a snapshot.
+                    self.want_snapshot(id, now);
+                    parts.push(gap(cursor));
+                }
+                part => parts.extend(part),
+            }
+        }
+        Ok(parts)
+    }
+
+    /// `None`: the reply has no room for this group.
+    fn log_part(
+        &self,
+        id: GroupId,
+        cursor: &pb::LogCursor,
+        budget: &mut Budget,
+    ) -> Result<Option<pb::LogPart>, StorageError> {
+        let (Some(replica), Some(start)) = (self.replicas.get(&id), self.log_start(id)) else {
+            return Ok(None);
+        };
+        let applied = &replica.applied;
+        if !(start.index..=applied.index).contains(&cursor.index) {
+            return Ok(Some(gap(cursor)));
+        }
+        let mut part = pb::LogPart { group: cursor.group, term: applied.term, ..Default::default() };
+        if cursor.index == applied.index {
+            if cursor.term != applied.term {
+                return Ok(Some(gap(cursor)));
+            }
+        } else {
+            if budget.bytes == 0 || budget.entries == 0 {
+                return Ok(None);
+            }
+            if cursor.term != self.term_at(id, start, cursor.index)? {
+                return Ok(Some(gap(cursor)));
+            }
+            let entries = self.entries_after(id, cursor.index, applied.index, budget)?;
+            let Some(last) = entries.last() else { return Ok(None) };
+            part.term = last.term;
+            part.entries = entries.into_iter().map(command_of).collect();
+        }
+        if cursor.index + part.entries.len() as u64 == applied.index {
+            part.end = Some(pb::LogEnd {
+                hash: Bytes::copy_from_slice(&applied.hash.to_bytes()),
+                clock: group::clock(self.state.table(id))?.0,
+                has_pending: replica.last_index() > applied.index,
+            });
+        }
+        Ok(Some(part))
+    }
+
+    /// The term of an applied entry that is not before `start`.
+    fn term_at(&self, id: GroupId, start: Start, index: u64) -> Result<u64, StorageError> {
+        match start.term {
+            Some(term) if index == start.index => Ok(term),
+            _ if index == FOUNDED.0 => Ok(FOUNDED.1),
+            _ => Ok(self.stored_entries(id, index, index, u64::MAX)?[0].term),
+        }
+    }
+
+    /// As many of the entries after `index`, up to `last`, as the budget allows. `last` is that of a leader, so it is after the founding.
+    fn entries_after(
+        &self,
+        id: GroupId,
+        index: u64,
+        last: u64,
+        budget: &mut Budget,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let first = index.max(FOUNDED.0) + 1;
+        let last = last.min(first + budget.entries - 1);
+        let mut entries = self.stored_entries(id, first, last, budget.bytes as u64)?;
+        let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+        let fits = bytes <= budget.bytes || budget.is_first;
+        budget.bytes = budget.bytes.saturating_sub(bytes);
+        budget.entries = budget.entries.saturating_sub(entries.len() as u64);
+        if !fits {
+            return Ok(Vec::new());
+        }
+        if index < FOUNDED.0 {
+            entries.insert(0, Entry { index: FOUNDED.0, term: FOUNDED.1, ..Entry::default() });
+        }
+        Ok(entries)
+    }
+
+    /// Entries `first..=last` as far as they fit `bytes_max`, and at least one.
+    fn stored_entries(
+        &self,
+        id: GroupId,
+        first: u64,
+        last: u64,
+        bytes_max: u64,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let entries = self.log.entries(id, first, last + 1, bytes_max)?;
+        if entries.first().is_none_or(|entry| entry.index != first) {
+            return Err(StorageError::damaged(format!("entry {first} is missing in the log")));
+        }
+        Ok(entries)
+    }
+}
+
+fn group_of(cursor: &pb::LogCursor) -> Option<GroupId> {
+    u16::try_from(cursor.group).ok().map(GroupId)
+}
+
+fn gap(cursor: &pb::LogCursor) -> pb::LogPart {
+    pb::LogPart { group: cursor.group, is_gap: true, ..Default::default() }
+}
+
+/// The encoded [`pb::LogEntry`]. It is empty for the entries of raft itself.
+fn command_of(entry: Entry) -> Bytes {
+    if entry.get_entry_type() == EntryType::EntryNormal { entry.data } else { Bytes::new() }
+}
