@@ -60,6 +60,10 @@ pub(crate) async fn run(context: &Context) {
         if round.is_unsure {
             context.unsure.notify_waiters();
         }
+        if round.erased > 0 && context.is_repairing() {
+            // A disk may be empty now.
+            context.damage.notify_one();
+        }
         let has_work = round.erased > 0 || !round.backed_up.is_empty();
         wait = if has_work { interval } else { (wait * 2).min(interval * AT_REST) };
         before = round;
@@ -164,7 +168,8 @@ async fn collect(
             *round.lock().waiting.entry(shard).or_default() += sorted.read_only;
         }
         let erased = erase(context, sorted).await;
-        let count = erased.len() as u64;
+        // Those on no block service stand for spans without blocks, or are only deferred.
+        let count = erased.iter().filter(|block| block.block_service != 0).count() as u64;
         context.upkeep.forget_garbage(shard, erased).await?;
         round.lock().erased += count;
         if !page.more {

@@ -96,6 +96,10 @@ async fn on_disk_of_shard(
         let page = context.upkeep.files_of_service(shard, service.0, after, PAGE).await?;
         let Some(last) = page.files.last() else { break };
         after = InodeId(last.file);
+        if page.files.iter().any(|file| file.expired && !file.published) && awaits_erasure(context, service) {
+            search.doubt();
+            context.garbage.notify_one();
+        }
         let (published, in_writing): (Vec<pb::ServiceFile>, Vec<_>) =
             page.files.into_iter().filter(|file| search.reads(file)).partition(|file| file.published);
         let mut offer = |file: &pb::ServiceFile, span: &Span| {
@@ -117,6 +121,12 @@ async fn on_disk_of_shard(
         }
     }
     Ok(waiting)
+}
+
+/// Whether the garbage of a disk must be erased before the disk is empty, because a backup may name it until then (BK-2).
+fn awaits_erasure(context: &Context, service: BlockServiceId) -> bool {
+    let erases = |disk: &Disk| disk.presence() == Presence::Here && !disk.read_only;
+    context.map.get().backup_settings.is_some() && context.disks().get(service).is_some_and(erases)
 }
 
 /// Finds the spans of a file in writing, or of one that its writer has left. They are moved like those of published
