@@ -39,6 +39,8 @@ pub const SHARDS: u16 = 256;
 pub const SKIPPED_NUMBERS: u64 = 1 << 40;
 /// The ids of each kind that are left out for each restore since a backup (BK-4).
 pub const SKIPPED_BY_RESTORE: u64 = 1 << 42;
+/// The same for directories. A mount's numbers have 41 bits of their counters, and tell the directory only as long as that is all of it.
+pub const DIRECTORIES_SKIPPED_BY_RESTORE: u64 = 1 << 32;
 /// The highest count of restores of a cluster and its ancestors. The counters of inodes have room for 128, and recoveries need some.
 pub const RESTORES_MAX: u32 = 100;
 /// How many replicas a group may be asked to have.
@@ -193,6 +195,7 @@ const _: () = {
     assert!(SHARDS as u32 == 1 << 8);
     assert!((RESTORES_MAX as u64 + 1) * SKIPPED_BY_RESTORE < crate::InodeId::COUNTER_MAX);
     // The weight of a shard is the remainder of its counters.
+    assert!((RESTORES_MAX as u64 + 1) * DIRECTORIES_SKIPPED_BY_RESTORE < SKIPPED_NUMBERS / 2);
     assert!(SKIPPED_BY_RESTORE.is_multiple_of(SKIPPED_NUMBERS));
     assert!(INLINE_BYTES_MAX < SPAN_BYTES_MAX);
     assert!(SPAN_BYTES_MAX < BLOCK_BYTES_MAX);

@@ -5,7 +5,7 @@
 //! replica that applies the command is the restored one. Ids of leases are instants, so they need no gap.
 
 use eggs_machine::Table;
-use eggs_proto::limits::{LEVEL_LOANS, NUMBER_END};
+use eggs_proto::limits::{DIRECTORIES_SKIPPED_BY_RESTORE, LEVEL_LOANS, NUMBER_END};
 use eggs_proto::pb;
 
 use super::take_numbers::GIVES_NUMBERS;
@@ -17,10 +17,13 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if meta.level >= LEVEL_LOANS {
         meta.loans_unsure_since = now.0.max(1);
     }
-    for next in [&mut meta.next_directory, &mut meta.next_file, &mut meta.next_symlink, &mut meta.next_block]
-    {
+    for next in [&mut meta.next_file, &mut meta.next_symlink, &mut meta.next_block] {
         *next = next.saturating_add(op.count());
     }
+    // Those of a restore count as gone, so that the shard's weight stays.
+    let gone = u64::from(op.restores) * DIRECTORIES_SKIPPED_BY_RESTORE;
+    meta.gone_directories = meta.gone_directories.saturating_add(gone);
+    meta.next_directory = meta.next_directory.saturating_add(if gone == 0 { op.count() } else { gone });
     if gives_numbers {
         // At the end none is given any more: better than one that somebody has.
         meta.next_number = meta.next_number.saturating_add(op.count()).min(NUMBER_END);

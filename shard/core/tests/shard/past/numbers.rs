@@ -1,6 +1,9 @@
 //! Shard 0 gives out numbers, each once.
 
-use eggs_proto::limits::{NUMBER_END, NUMBERS_TAKEN, RESTORES_MAX, SKIPPED_BY_RESTORE, SKIPPED_NUMBERS};
+use eggs_proto::limits::{
+    DIRECTORIES_SKIPPED_BY_RESTORE, NUMBER_END, NUMBERS_TAKEN, RESTORES_MAX, SKIPPED_BY_RESTORE,
+    SKIPPED_NUMBERS,
+};
 use eggs_proto::pb::write_result::Result as Answer;
 use eggs_proto::{ShardError, ShardId};
 use eggs_shard_core::schema;
@@ -33,8 +36,9 @@ fn each_restore_of_a_backup_has_its_own_ids() {
         let shard = restored(restores);
         let meta: pb::ShardMetaRow = schema::get(&shard.table, schema::META_KEY).unwrap().unwrap();
         let skipped = u64::from(restores) * SKIPPED_BY_RESTORE;
-        let counters = [meta.next_directory, meta.next_file, meta.next_symlink, meta.next_block];
-        assert_eq!((counters, meta.next_number), ([skipped + 1; 4], skipped));
+        let counters = [meta.next_file, meta.next_symlink, meta.next_block];
+        assert_eq!((counters, meta.next_number), ([skipped + 1; 3], skipped));
+        assert_eq!(meta.next_directory, u64::from(restores) * DIRECTORIES_SKIPPED_BY_RESTORE + 1);
         assert_eq!(eggs_shard_core::weight(&shard.table).unwrap(), 0);
     }
     assert_eq!(restored(u32::MAX).refused(Op::TakeNumbers(pb::TakeNumbers {})), ShardError::Internal);
