@@ -37,7 +37,7 @@ pub fn audited<T: Table + ?Sized>(
             format!("{} on {}", changes.collect::<Vec<_>>().join(", "), disks(view, &op.block_services)?)
         }
         Some(Command::ForgetBlockServices(op)) => disks(view, &op.block_services)?,
-        Some(Command::DeletePin(op)) => match schema::pin(view, op.directory, &op.name)? {
+        Some(Command::DeletePin(op)) if !op.breaks_lock => match schema::pin(view, op.directory, &op.name)? {
             Some(pin) if !pin.path.is_empty() => format!("snapshot {} of {}", pin.name, pin.path),
             _ => entry.object,
         },
