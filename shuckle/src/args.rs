@@ -38,7 +38,8 @@ impl FoundingArgs {
         let is_alone = self.peers.iter().all(|peer| peer == advertised);
         match self.founded && is_alone && !directory.join("FORMAT").exists() {
             true => Err(format!(
-                "{} is empty, but the cluster already exists: restore it, or run `eggsctl host replace {host}`",
+                "{} is empty, but the cluster already exists: run `eggsctl host replace {host}`, or `eggsctl restore` if no \
+                 other host has the metadata",
                 directory.display()
             )),
             false => Ok(()),

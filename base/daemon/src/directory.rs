@@ -244,6 +244,22 @@ impl Lock {
     }
 }
 
+/// Gives a directory that has its contents already a new `FORMAT`, durably. It must hold no store, whose id would change.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn label(path: &Path, kind: &str, cluster: ClusterId) -> Result<(), DirectoryError> {
+    let io = |source| DirectoryError { path: path.to_owned(), problem: Problem::Io(source) };
+    let store = new_store().map_err(io)?;
+    let format = Format { version: FORMAT_VERSION_MIN, kind: kind.to_owned(), cluster: Some(cluster), store };
+    write_format(path, &format).and_then(|()| sync_parent(path)).map_err(io)
+}
+
+/// Whether these bytes are no `FORMAT` file of any version.
+pub fn is_damaged_format(bytes: &[u8]) -> bool {
+    matches!(decode(bytes), Err(Problem::NotOurs | Problem::Damaged))
+}
+
 /// The free bytes and the size of the file system that holds `directory`. One that does not tell counts as endless.
 pub fn free_and_capacity(directory: &Path) -> io::Result<(u64, u64)> {
     let stat = rustix::fs::statvfs(directory)?;
@@ -451,9 +467,11 @@ impl fmt::Display for DirectoryError {
             Problem::NotOurs => {
                 write!(f, "directory {path} has a FORMAT file of something else: choose an empty directory")
             }
-            Problem::Damaged => {
-                write!(f, "data directory {path}: its FORMAT file is damaged, restore it from a backup")
-            }
+            Problem::Damaged => write!(
+                f,
+                "data directory {path}: its FORMAT file is damaged. Empty it if other hosts have replicas; \
+                 else restore the cluster with `eggsctl restore`"
+            ),
             Problem::NotADirectory => write!(f, "{path} is not a directory: choose another data directory"),
             Problem::TooSmall => {
                 write!(f, "{path} is on a file system of less than 1 GiB: choose a larger one")

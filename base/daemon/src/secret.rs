@@ -178,6 +178,11 @@ impl Secret {
     }
 }
 
+/// Whether a file with these bytes holds a secret.
+pub fn is_secret(bytes: &[u8]) -> bool {
+    std::str::from_utf8(bytes).is_ok_and(|text| parse(text.trim()).is_some())
+}
+
 /// Remembers that the cluster of the secret in `path` is closed.
 pub(crate) fn remember_closed(path: &Path) -> io::Result<()> {
     let marked = mark(path);

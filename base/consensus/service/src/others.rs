@@ -20,7 +20,7 @@ const ASK_MAX: Duration = Duration::from_secs(30);
 const ASK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) const NO_OTHER: &str =
-    "there is no other replica of what it held, restore the directory from a backup";
+    "there is no other replica of what it held, restore the cluster with `eggsctl restore`";
 
 /// What to do with a store that has forgotten what it held.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) async fn have_it(
         Err(_) => {
             return Err(format!(
                 "shuckle at {} cannot be reached to ask whether other replicas have what it held; start again when it can, \
-                 or restore the directory from a backup",
+                 or, if it is lost for good, restore the cluster with `eggsctl restore`",
                 shuckle.join(", ")
             ));
         }
@@ -69,7 +69,7 @@ pub(crate) async fn have_it(
         if Instant::now() >= deadline {
             return Err(format!(
                 "the other replicas may not have what it held: {why}; nothing was changed: start the other hosts, then this \
-                 one again, or restore the directory from a backup"
+                 one again; if they are lost for good, restore the cluster with `eggsctl restore`"
             ));
         }
         tokio::time::sleep(ASK_INTERVAL).await;
