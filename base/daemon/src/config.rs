@@ -261,10 +261,11 @@ fn from_file(
 fn with_home(arg: &Arg, value: OsString, home: Option<OsString>) -> OsString {
     let is_path = arg.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let has_class = arg.get_value_names().is_some_and(|names| names == ["PATH:CLASS"]);
+    let may_have_class = arg.get_value_names().is_some_and(|names| names == ["PATH[:CLASS]"]);
     let whole = Path::new(&value);
     let path = match value.to_str().and_then(|text| text.rsplit_once(':')) {
-        Some((path, _)) if has_class => Path::new(path),
-        _ if is_path => whole,
+        Some((path, _)) if has_class || may_have_class => Path::new(path),
+        _ if is_path || may_have_class => whole,
         _ => return value,
     };
     match (whole.strip_prefix("~"), home) {

@@ -10,9 +10,11 @@
 //! PATH/identity               what makes the folder a disk ([`eggs_blockd_core::identity`]), mode 0600
 //! PATH/segments/NNNNNNNN.seg  the blocks; numbers are hexadecimal and never used twice
 //! PATH/journal                where they lie, to open quickly ([`eggs_blockd_core::journal`])
+//! PATH/backup/NAME            files of backups, if the disk is a place ([`backups`])
 //! PATH                        itself is locked (flock) while a process has the disk
 //! ```
 
+mod backups;
 mod books;
 mod compact;
 mod files;
@@ -43,14 +45,17 @@ use rustix::fs::{self as rfs, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::limits::OPEN_SEGMENTS_MAX;
+use backups::Backups;
 use books::Books;
 use files::Underway;
 use segment::{Lane, Segment};
 
+pub(crate) use backups::BackupFolder;
 pub use books::JOURNAL;
 pub use eggs_blockd_core::Totals;
 pub use files::{DiskFile, Doing, Fault, Faults};
 pub use format::{Contents, OpenError, OpenProblem, format, inspect};
+pub(crate) use format::{check_owner, identity, lock, open_root, owned_identity, replace_identity};
 pub use incoming::{Begun, Incoming, Wanted};
 pub use open::{JOURNAL_BYTES_MAX, Options, numbers};
 pub use progress::Progress;
@@ -66,7 +71,7 @@ static CAPACITY_BYTES_MAX: LazyLock<u64> = LazyLock::new(|| {
     bytes
 });
 
-const SEGMENTS: &str = "segments";
+pub const SEGMENTS: &str = "segments";
 /// How long a request to erase waits for threads that are moving or writing its blocks.
 const CLAIM_WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -197,6 +202,7 @@ pub struct Store {
     unclaimed: Condvar,
     /// Bytes that blocks on their way may still need.
     promised: AtomicU64,
+    backups: Backups,
     pub counters: Counters,
 }
 

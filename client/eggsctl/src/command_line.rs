@@ -37,19 +37,21 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Parses the arguments, and exits after help or wrong usage. A mount also takes settings from a file and from variables.
+/// Parses the arguments, and exits after help or wrong usage. `mount` and `up` also take settings from a file and from variables.
 pub fn parse(mut arguments: Vec<OsString>) -> Result<Cli, ConfigError> {
     let cli = short_help::try_parse(&arguments).unwrap_or_else(|error| error.exit());
-    if !matches!(&cli.command, Command::Mount(mount) if mount.is_typed()) {
-        return Ok(cli);
-    }
+    let (name, prefix) = match &cli.command {
+        Command::Mount(mount) if mount.is_typed() => ("mount", "EGGS_MOUNT_"),
+        Command::Up(up) if up.is_typed() => ("up", "EGGS_UP_"),
+        _ => return Ok(cli),
+    };
     let mut all = Cli::command();
     let given = all.try_get_matches_from_mut(&arguments).unwrap_or_else(|error| error.exit());
-    let at = arguments.iter().skip(1).position(|argument| argument == "mount");
-    if let (Some(mount), Some(given), Some(at)) =
-        (all.find_subcommand("mount"), given.subcommand_matches("mount"), at)
+    let at = arguments.iter().skip(1).position(|argument| argument == name);
+    if let (Some(command), Some(given), Some(at)) =
+        (all.find_subcommand(name), given.subcommand_matches(name), at)
     {
-        let more = config::as_arguments(mount, given, "EGGS_MOUNT_", &|name| std::env::var_os(name))?;
+        let more = config::as_arguments(command, given, prefix, &|name| std::env::var_os(name))?;
         arguments.splice(at + 2..at + 2, more);
     }
     Ok(Cli::parse_from(arguments))
@@ -117,6 +119,7 @@ commands! {
     "History" {
         Log(log) = "log";
         Diff(diff) = "diff";
+        Watch(watch) = "watch";
         Undelete(undelete) = "undelete";
         Snapshot(snapshot) = "snapshot";
         Purge(purge) = "purge";
@@ -154,6 +157,8 @@ commands! {
         Shard(shard) = "shard";
         Repairs(repairs) = "repairs";
         Scrub(scrub) = "scrub";
+        Backup(backup) = "backup";
+        Restore(restore) = "restore";
         Recover(recover) = "recover";
     }
     "Diagnose" {
@@ -234,6 +239,12 @@ mod tests {
             &["host", "join", "eggs-invite-x"],
             &["user"],
             &["user", "role", "ann", "daemon"],
+            &["backup", "add", "/disk"],
+            &["backup", "verify", "--read", "1"],
+            &["backup", "verify", "--read", "101%"],
+            &["restore", "--data", "d"],
+            &["restore", "s4://b/p"],
+            &["restore", "/a", "--at", "nightly"],
             &["chown", "1:", "/a"],
             &["chown", "", "/a"],
             &["chown", "4294967295", "/a"],
@@ -270,6 +281,12 @@ mod tests {
             &["restripe", "cancel", "0"],
             &["up", "--scrub-period", "1s"],
             &["sync", "only-source"],
+            &["sync", "--follow", "eggs:/a", "eggs:/a"],
+            &["sync", "--follow", "--source-login", "f", "--at", "1h", "eggs:/a", "eggs:/a"],
+            &["sync", "--follow", "--source-login", "f", "--exclude", "x", "eggs:/a", "eggs:/a"],
+            &["sync", "--yes", "a", "eggs:/a"],
+            &["watch"],
+            &["watch", "/a", "--every", "0"],
             &["find", "/", "--name", "[a"],
             &["du", "-s", "-d", "1", "/"],
             &["cat", "--at", "", "/a"],
@@ -312,6 +329,12 @@ mod tests {
             &["host", "join", "eggs-invite-x", "--secret-file", "s"],
             &["user", "add", "ann", "--role", "writer"],
             &["user", "rm", "ann"],
+            &["user", "renew", "ann"],
+            &["shard", "set-replicas", "3"],
+            &["backup", "now", "--json"],
+            &["backup", "verify", "s3://b/p", "--read", "0.5%", "--scratch", "d"],
+            &["restore", "/a", "s3://b/p", "az://c/p:CLOUD", "--data", "d", "--at", "2h", "--yes"],
+            &["backup", "add", "s3://b/p", "--keep", "30d", "--yes", "--plain"],
             &["user", "ls", "--json"],
             &["login"],
             &["login", "eggs-login-x"],
@@ -388,6 +411,8 @@ mod tests {
             &["checksum", "--at", "1700000000000000000", "/a"],
             &["log", "-n", "5", "-h", "/a", "--json"],
             &["log", "--at", "2h", "/a"],
+            &["watch", "/a", "--from", "2h", "--cursor", "c", "--json", "--", "wc", "-l"],
+            &["sync", "--follow", "--source-login", "f", "--every", "1min", "--yes", "eggs:/a", "eggs:/a"],
             &["publish", "/new", "/a"],
             &["undelete", "-r", "/a", "--at", "5min", "--copy", "--dry-run"],
             &["touch", "-d", "1969-07-20", "/a"],

@@ -1,5 +1,6 @@
 //! Starting, supervising and stopping all hosts of a cluster.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,15 +9,17 @@ use eggs_client::{AttributeChanges, Client, ClientBuilder, ClientError, ClusterS
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
 use eggs_proto::limits::{REPLICAS, SHARDS};
-use eggs_proto::{ClusterId, pb};
+use eggs_proto::{BlockServiceId, ClusterId, pb};
 use futures_util::future::{join_all, select_all};
 use tokio::net::TcpListener;
 
-use crate::error::StartError;
+use crate::error::{StartError, refused};
 use crate::host::RunningHost;
 use crate::hosts::Hosts;
 use crate::layout::Layout;
-use crate::manifest::{DISKS_MAX, Manifest};
+use crate::manifest::DISKS_MAX;
+use crate::named::{DiskPath, Named, State};
+use crate::{copies, loss, mend, plan};
 
 /// All of it must be serving by then.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
@@ -58,6 +61,10 @@ pub struct More {
     pub advertise: Option<(String, Option<u16>)>,
     /// The certificate that the dashboards show to browsers.
     pub certificate: eggs_dashboard::CertificateArgs,
+    /// Disks anywhere, in place of [`Config::disks`]. They are added to those that the cluster has, and remembered.
+    pub disks: Vec<DiskPath>,
+    /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.
+    pub replaced: Vec<BlockServiceId>,
 }
 
 /// A running cluster. Stop it with [`Cluster::stop`]; dropped, it ends as in a crash (nothing
@@ -93,18 +100,20 @@ impl Cluster {
             descriptors::raise_limit();
             metrics::install();
             check(&config, &more)?;
+            let data = plan::absolute(&config.data);
+            loss::check(&data, &plan::absolute_paths(&more))?;
+            mend::mend(&data)?;
             // Whichever can refuse without leaving a trace goes first.
-            let (directory, listeners, manifest) = if config.data.join("FORMAT").exists() {
-                let directory = DataDirectory::open(&config.data, "embedded")?;
-                let manifest = read_manifest(&config.data)?;
-                let hosts = manifest.as_ref().map_or(config.replicas.unwrap_or(1), |manifest| manifest.hosts);
-                (directory, bind(config.listen, hosts).await?, manifest)
+            let (directory, listeners, layout) = if data.join("FORMAT").exists() {
+                let directory = DataDirectory::open(&data, "embedded")?;
+                let layout = Layout::plan(&data, directory.cluster(), &config, &more)?;
+                (directory, bind(config.listen, layout.hosts).await?, layout)
             } else {
-                let listeners = bind(config.listen, config.replicas.unwrap_or(1)).await?;
-                (DataDirectory::open(&config.data, "embedded")?, listeners, None)
+                DataDirectory::peek(&data, "embedded")?;
+                let layout = Layout::plan(&data, None, &config, &more)?;
+                let listeners = bind(config.listen, layout.hosts).await?;
+                (DataDirectory::open(&data, "embedded")?, listeners, layout)
             };
-            let data = std::path::absolute(&config.data).unwrap_or(config.data);
-            let layout = Layout::of(&data, manifest.as_ref(), config.replicas, config.disks)?;
             layout.check(directory.cluster())?;
             let secret = Secret::load_or_create(&data.join("secret"))?;
             let io_error = |error| StartError::Io { path: data.clone(), error };
@@ -119,18 +128,15 @@ impl Cluster {
                 janitor: config.janitor,
                 more,
             };
-            let mut cluster = Cluster::open(common, listeners, directory).await?;
-            let manifest = Manifest::new(cluster.common.layout.hosts, cluster.common.layout.disks);
-            let ready = async {
-                manifest.write(&data).map_err(io_error)?;
-                cluster.wait_until_ready().await
-            };
-            if let Err(error) = ready.await {
+            let layout = common.layout.clone();
+            let opened = Cluster::open(common, listeners, directory).await;
+            let mut cluster = opened.map_err(|error| loss::explain(&layout, error))?;
+            if let Err(error) = cluster.complete().await {
                 cluster.stop().await;
                 return Err(error);
             }
             cluster.took = started.elapsed();
-            cluster.note_free_places().await;
+            cluster.take_notes().await;
             Ok(cluster)
         })
     }
@@ -182,25 +188,60 @@ impl Cluster {
         }
     }
 
-    /// Remembers for the next start which disks are gone for good: it may make new ones in their places.
-    async fn note_free_places(&self) {
+    /// Records what the cluster consists of, and waits until all of it serves.
+    async fn complete(&mut self) -> Result<(), StartError> {
+        self.common.layout.learn_new_disks()?;
         let layout = &self.common.layout;
-        // One that never was ready is not complete: it has no manifest yet.
-        if self.took.is_zero() || layout.vacant().is_empty() {
-            return;
+        if layout.has_foreign_disks() {
+            let silent = || StartError::NotReady { what: "the registry does not answer".to_owned() };
+            layout.refuse_unlisted(&self.map(READY_MAX).await.ok_or_else(silent)?)?;
         }
+        let written = layout.manifest(BTreeSet::new()).write(&layout.data);
+        written.map_err(|error| StartError::Io { path: layout.data.clone(), error })?;
+        copies::refresh(layout);
+        layout.leave_notes();
+        self.wait_until_ready().await
+    }
+
+    async fn map(&self, limit: Duration) -> Option<pb::ClusterMapReply> {
         let addresses = self.common.shuckles();
         let map = async {
             let secret = Some(self.common.secret.clone());
             let registry = Registry::join(&addresses, secret, Some(self.id), &self.stop).await.ok()?;
-            registry.map(false).await.ok()
+            loop {
+                match registry.map(false).await {
+                    Ok(map) => return Some(map),
+                    Err(error) if error.is_fatal() => return None,
+                    Err(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+                }
+            }
         };
-        let Ok(Some(map)) = tokio::time::timeout(NOTE_MAX, map).await else { return };
-        let manifest = Manifest::new(layout.hosts, layout.disks).with_free(layout.free(&map));
+        tokio::time::timeout(limit, map).await.ok().flatten()
+    }
+
+    /// Writes down what the next start needs.
+    async fn take_notes(&self) {
+        // One that never was ready may have no manifest yet.
+        if !self.took.is_zero() {
+            self.note_free_places().await;
+            copies::refresh(&self.common.layout);
+        }
+    }
+
+    /// Remembers for the next start which disks are gone for good: it may make new ones in their places.
+    async fn note_free_places(&self) {
+        let layout = &self.common.layout;
+        let vacant = layout.vacant();
+        if vacant.is_empty() && layout.named.is_empty() {
+            return;
+        }
+        let Some(map) = self.map(NOTE_MAX).await else { return };
+        let manifest = layout.manifest(layout.free(&map));
+        let places = Vec::from_iter(vacant.into_iter().filter(|n| manifest.free.contains(n)));
         if let Err(error) = manifest.write(&layout.data) {
             tracing::warn!(%error, "cannot record which disks were removed");
-        } else if !manifest.free.is_empty() {
-            tracing::info!(places = ?manifest.free, "disks were removed: the next start creates new ones in their places");
+        } else if !places.is_empty() {
+            tracing::info!(?places, "disks were removed: the next start creates new ones in their places");
         }
     }
 
@@ -298,7 +339,24 @@ impl Cluster {
 
     /// How many disks it has, lost ones too.
     pub fn disks(&self) -> usize {
-        self.common.layout.disks
+        let layout = &self.common.layout;
+        (0..layout.disks).filter(|&n| !layout.is_retired(n)).count()
+    }
+
+    /// Whether some of its disks are from [`More::disks`].
+    pub fn has_named_disks(&self) -> bool {
+        !self.common.layout.named.is_empty()
+    }
+
+    /// One line for people about each of those that was missing at the start.
+    pub fn missing_disks(&self) -> Vec<String> {
+        let line = |named: &Named| match &named.state {
+            State::Missing(why) => {
+                Some(format!("disk {} is missing at {}: {why}", named.id, named.path.display()))
+            }
+            _ => None,
+        };
+        self.common.layout.named.values().filter_map(line).collect()
     }
 
     /// The web dashboard.
@@ -357,7 +415,7 @@ impl Cluster {
     /// Takes no new requests, finishes those in flight, makes everything durable.
     pub fn stop(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.note_free_places().await;
+            self.take_notes().await;
             self.stop.cancel();
             join_all(self.hosts.into_iter().flatten().map(|host| host.stop(false))).await;
         })
@@ -368,6 +426,12 @@ fn check(config: &Config, more: &More) -> Result<(), StartError> {
     if let Some(asked) = config.disks.filter(|disks| !(1..=DISKS_MAX).contains(disks)) {
         return Err(StartError::DiskCount { asked });
     }
+    if let (Some(count), Some(disk)) = (config.disks, more.disks.first()) {
+        let why = format!(
+            "--disk does not go with --disks {count}, which makes folders in the data directory: give only one of them"
+        );
+        return Err(refused(&disk.path, why));
+    }
     if let Some(asked) = config.replicas.filter(|replicas| !REPLICAS.contains(replicas)) {
         return Err(StartError::ReplicaCount(asked));
     }
@@ -375,10 +439,6 @@ fn check(config: &Config, more: &More) -> Result<(), StartError> {
         return Err(StartError::Unspecified(config.listen));
     }
     Ok(())
-}
-
-fn read_manifest(data: &Path) -> Result<Option<Manifest>, StartError> {
-    Manifest::read(data).map_err(|error| StartError::Io { path: data.to_owned(), error })
 }
 
 /// A port for each host, in a row.

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use eggs_daemon::directory::DirectoryError;
 use eggs_daemon::registry::{JoinError, RegistryCallError};
@@ -26,7 +26,9 @@ pub enum StartError {
     Directory(#[from] DirectoryError),
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("{} is missing: restore it, or start with another --data directory", .0.display())]
+    #[error(
+        "{} is missing: bring the cluster back with `eggsctl restore`, or start with another --data directory", .0.display()
+    )]
     PartMissing(PathBuf),
     #[error(
         "{} is a copy of {}: two replicas of one name would contradict each other. Empty one of them, and it is filled \
@@ -62,4 +64,9 @@ pub enum StartError {
     NotReady { what: String },
     #[error("a part of the cluster ended: {0}")]
     Ended(String),
+}
+
+/// Says why a path cannot be used. Programs match [`StartError`] exhaustively, so that cannot grow.
+pub(crate) fn refused(path: &Path, why: impl Into<String>) -> StartError {
+    StartError::Io { path: path.to_owned(), error: io::Error::other(why.into()) }
 }

@@ -85,7 +85,7 @@ impl RunningHost {
             .router()
             .merge(shard.router())
             .merge(crossdir.router())
-            .merge(blockd.router())
+            .merge(blockd.router_with(&parts.secret))
             .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)));
         let close = CancellationToken::new();
         let routes = Routes::from(router).with(peer_streams(vec![
@@ -125,6 +125,10 @@ impl RunningHost {
                 Err(JoinError::Stopped { .. }) => return Ok(()),
                 joined => joined?,
             };
+            let Some(opened) = stop.run_until_cancelled(service.take_over_disks(&registry)).await else {
+                return Ok(());
+            };
+            opened?;
             tokio::select! {
                 ended = service.run_registration(&registry, host, address, stop) => Ok(ended?),
                 why = service.run_buckets(&registry, &secret) => Err(StartError::Io { path: "bucket".into(), error: std::io::Error::other(why) }),
@@ -146,6 +150,10 @@ impl RunningHost {
 
     /// How many disks it has that are well, or were since its start.
     pub fn disks(&self) -> usize {
+        // Disks that wait to be taken over are opened and registered together, or refused.
+        if self.blockd.is_waiting() {
+            return 1;
+        }
         self.blockd
             .registration("")
             .block_services
@@ -247,7 +255,7 @@ async fn open_services(
     let buckets = parts.buckets.clone();
     let shard = tokio::task::spawn_blocking(|| eggs_shard::Service::open(shard));
     let crossdir = tokio::task::spawn_blocking(|| eggs_crossdir::Service::open(crossdir));
-    let blockd = tokio::task::spawn_blocking(|| eggs_blockd::Service::open_with(blockd, buckets));
+    let blockd = tokio::task::spawn_blocking(|| eggs_blockd::Service::open_or_wait(blockd, buckets));
     let panicked = |error: tokio::task::JoinError| StartError::Ended(error.to_string());
     let (shard, crossdir, blockd) = tokio::join!(shard, crossdir, blockd);
     let shard = shard.map_err(panicked)?.map_err(StartError::Shard)?;

@@ -7,12 +7,14 @@ use eggs_blockd::{DiskConfig, Vacant};
 use eggs_daemon::DataDirectory;
 use eggs_daemon::directory::{DirectoryError, Problem};
 use eggs_proto::flags::{LOST, STALE};
-use eggs_proto::limits::CLASS_FLASH;
-use eggs_proto::{ClusterId, pb};
+use eggs_proto::limits::{CLASS_FLASH, REPLICAS};
+use eggs_proto::{BlockServiceId, ClusterId, pb};
 use eggs_shuckle_core::repairs::{Emptying, emptying};
 
-use crate::error::StartError;
-use crate::manifest::{DISKS_MAX, Manifest, disks_default};
+use crate::error::{StartError, refused};
+use crate::manifest::{Manifest, NamedRow};
+use crate::named::{Named, State};
+use crate::survey::survey;
 
 /// The parts of a host that hold replicas.
 pub(crate) const PARTS: [&str; 3] = ["shuckle", "shard", "crossdir"];
@@ -23,40 +25,72 @@ pub(crate) struct Layout {
     pub data: PathBuf,
     pub hosts: u32,
     pub disks: usize,
+    /// By their numbers. The others are in the default folders.
+    pub named: BTreeMap<usize, Named>,
     /// Disks that were there before.
     held: usize,
     /// Of those the places whose disk is gone for good.
     free: BTreeSet<usize>,
     /// It was complete once.
     pub complete: bool,
+    /// `eggsctl restore` has made it.
+    pub is_restored: bool,
 }
 
 impl Layout {
-    /// What the directory has, or what is asked of a new one.
-    pub fn of(
-        data: &Path,
-        manifest: Option<&Manifest>,
-        replicas: Option<u32>,
-        disks: Option<usize>,
-    ) -> Result<Layout, StartError> {
-        let path = || data.to_owned();
-        let hosts = match (manifest, replicas) {
-            (Some(manifest), Some(asked)) if asked != manifest.replicas => {
-                return Err(StartError::OtherReplicas { path: path(), held: manifest.replicas, asked });
-            }
-            (Some(manifest), _) => manifest.hosts,
-            (None, asked) => asked.unwrap_or(1),
+    /// Of a directory that was never complete; it has no disks yet.
+    pub fn new(data: &Path, hosts: u32) -> Layout {
+        Layout {
+            data: data.to_owned(),
+            hosts,
+            disks: 0,
+            named: BTreeMap::new(),
+            held: 0,
+            free: BTreeSet::new(),
+            complete: false,
+            is_restored: false,
+        }
+    }
+
+    /// What the directory has.
+    pub fn remembered(data: &Path, manifest: &Manifest) -> Layout {
+        let named = |row: &NamedRow| Named {
+            path: data.join(&row.path),
+            id: row.id.parse().unwrap_or(BlockServiceId(0)),
+            class: row.class,
+            mount: row.mount.clone(),
+            state: State::Present,
         };
-        let held = manifest.map_or(0, |manifest| manifest.disks);
-        let disks = disks.unwrap_or(if held == 0 { disks_default(hosts) } else { held });
-        if !(1..=DISKS_MAX).contains(&disks) {
-            return Err(StartError::DiskCount { asked: disks });
+        Layout {
+            disks: manifest.disks,
+            named: manifest.rows.iter().map(|row| (row.number, named(row))).collect(),
+            held: manifest.disks,
+            free: manifest.free.clone(),
+            complete: true,
+            is_restored: manifest.restored,
+            ..Layout::new(data, manifest.hosts)
         }
-        if disks < held {
-            return Err(StartError::FewerDisks { path: path(), held, asked: disks });
-        }
-        let free = manifest.map(|manifest| manifest.free.clone()).unwrap_or_default();
-        Ok(Layout { data: path(), hosts, disks, held, free, complete: manifest.is_some() })
+    }
+
+    /// What the next start should know. `free`: as from [`Layout::free`].
+    pub fn manifest(&self, mut free: BTreeSet<usize>) -> Manifest {
+        let row = |(&number, named): (&usize, &Named)| NamedRow {
+            number,
+            class: named.class,
+            id: named.id.to_string(),
+            mount: named.mount.clone(),
+            // The data directory may be moved with the disks in it.
+            path: named.path.strip_prefix(&self.data).unwrap_or(&named.path).to_owned(),
+        };
+        free.extend((0..self.disks).filter(|&n| self.is_retired(n)));
+        let rows = self.named.iter().map(row).collect();
+        Manifest::new(self.hosts, self.disks).with_free(free).with_named(rows, self.is_restored)
+    }
+
+    /// Where the hosts are if there are several, however many.
+    pub fn host_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
+        let most = REPLICAS.iter().copied().max().unwrap_or(1);
+        (0..most).map(move |host| data.join(Layout::name(host)))
     }
 
     /// As a host is called.
@@ -71,30 +105,54 @@ impl Layout {
 
     /// A host's disks.
     pub fn disks_of(&self, host: u32) -> Vec<DiskConfig> {
-        let hosts = self.hosts as usize;
         let disk = |n: usize| DiskConfig {
             path: self.place(n),
-            storage_class: CLASS_FLASH,
-            // In one process nothing can fail alone but a disk; with several hosts, it is they that are stopped.
-            failure_domain: if hosts == 1 { format!("disk-{n:02}") } else { Layout::name(host) },
-            vacant: match n < self.held && !(self.free.contains(&n) && is_vacant(&self.place(n))) {
-                true => Vacant::Lost,
-                false => Vacant::Format,
-            },
+            storage_class: self.named.get(&n).map_or(CLASS_FLASH, |named| named.class),
+            failure_domain: self.domain(n),
+            vacant: if self.is_new(n) { Vacant::Format } else { Vacant::Lost },
             options: Default::default(),
         };
-        (0..self.disks).filter(|n| n % hosts == host as usize).map(disk).collect()
+        let own = (0..self.disks).filter(|n| n % self.hosts as usize == host as usize);
+        own.filter(|&n| !self.is_retired(n)).map(disk).collect()
     }
 
     /// A disk's folder; all disks are numbered from 0.
-    fn place(&self, n: usize) -> PathBuf {
-        let host = (n % self.hosts as usize) as u32;
-        self.folder(host).join("disks").join(format!("{n:02}"))
+    pub fn place(&self, n: usize) -> PathBuf {
+        match self.named.get(&n) {
+            Some(named) => named.path.clone(),
+            None => self.folder(self.host_of(n)).join("disks").join(format!("{n:02}")),
+        }
     }
 
-    /// Places without a disk.
+    /// In one process nothing can fail alone but a disk; with several hosts, it is they that are stopped.
+    pub fn domain(&self, n: usize) -> String {
+        if self.hosts == 1 { format!("disk-{n:02}") } else { Layout::name(self.host_of(n)) }
+    }
+
+    fn host_of(&self, n: usize) -> u32 {
+        (n % self.hosts as usize) as u32
+    }
+
+    /// Whether a disk may be made in this place.
+    fn is_new(&self, n: usize) -> bool {
+        match self.named.get(&n) {
+            Some(named) => named.state == State::New,
+            None => n >= self.held || (self.is_free(n) && is_vacant(&self.place(n))),
+        }
+    }
+
+    /// Whether the disk of this place was gone for good when the cluster last ran.
+    pub fn is_free(&self, n: usize) -> bool {
+        self.free.contains(&n)
+    }
+
+    pub fn is_retired(&self, n: usize) -> bool {
+        self.named.get(&n).is_some_and(|named| named.state == State::Retired)
+    }
+
+    /// Default folders without a disk.
     pub fn vacant(&self) -> Vec<usize> {
-        (0..self.disks).filter(|&n| is_vacant(&self.place(n))).collect()
+        (0..self.disks).filter(|n| !self.named.contains_key(n) && is_vacant(&self.place(*n))).collect()
     }
 
     /// Of the places without a disk those whose disk is not missed: it was forgotten, or given up and nothing is on it any more.
@@ -112,12 +170,20 @@ impl Layout {
             .filter(|info| !empty.contains(&info.id))
             .map(|info| info.path.as_str())
             .collect();
+        let is_needed = |id: u64| !empty.contains(&id) && map.block_services.iter().any(|info| info.id == id);
+        let unneeded = self.named.iter().filter(|(_, named)| !is_needed(named.id.0));
+        let (numbers, places): (Vec<usize>, Vec<PathBuf>) =
+            unneeded.map(|(&n, named)| (n, named.path.clone())).unzip();
+        // A disk that was made a moment ago is not in the map yet.
+        let left = numbers.into_iter().zip(survey(&places)).filter(|(_, site)| site.disk().is_none());
+        let mut free: BTreeSet<usize> = left.map(|(n, _)| n).collect();
         let paths: Vec<String> = (0..self.disks).map(|n| self.place(n).display().to_string()).collect();
         // Of a disk that was elsewhere nobody knows which place it had.
         if map.listening || missed.iter().any(|missed| !paths.iter().any(|path| path == missed)) {
-            return BTreeSet::new();
+            return free;
         }
-        self.vacant().into_iter().filter(|&n| !missed.contains(paths[n].as_str())).collect()
+        free.extend(self.vacant().into_iter().filter(|&n| !missed.contains(paths[n].as_str())));
+        free
     }
 
     /// Refuses parts that are missing or not of this cluster while none has been opened: opening changes them.
@@ -155,7 +221,8 @@ impl Layout {
         }
         let secret = self.data.join("secret");
         if self.complete && !secret.exists() {
-            return Err(StartError::PartMissing(secret));
+            let why = "it is missing: copy it back, or make a new one, which ends all logins (docs/operate/access.md#a-new-secret)";
+            return Err(refused(&secret, why));
         }
         Ok(())
     }
@@ -172,11 +239,12 @@ fn is_vacant(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::manifest::disks_default;
     use eggs_proto::flags::{DECOMMISSIONED, NO_READ};
     use eggs_proto::limits::NOTHING_AT_RISK;
 
     fn layout(hosts: u32, disks: usize) -> Layout {
-        Layout { data: "/d".into(), hosts, disks, held: 0, free: BTreeSet::new(), complete: false }
+        Layout { disks, ..Layout::new(Path::new("/d"), hosts) }
     }
 
     #[test]

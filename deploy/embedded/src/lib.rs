@@ -15,7 +15,11 @@
 //! one host:                             several:
 //! DIR/shuckle/ shard/ crossdir/         DIR/host-1/shuckle/ shard/ crossdir/     DIR/host-2/ …
 //! DIR/disks/00 01 …                     DIR/host-1/disks/00 03 …                 disk n is on host n modulo hosts
+//!                                       DIR/host-1/copies/                       of the files at the top
 //! ```
+//!
+//! Disks may also be anywhere else ([`More::disks`]). A start first looks for lost metadata (`loss`), then mends what it can (`mend`), and
+//! then decides which disk is where (`plan`, `named`).
 //!
 //! A disk is a failure domain where there is one host; else the host is.
 //!
@@ -24,15 +28,24 @@
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod cluster;
+mod copies;
 mod error;
 mod host;
 mod hosts;
 mod last_host;
 mod layout;
 mod locate;
+mod loss;
 mod manifest;
+mod mend;
+mod metadata_only;
+mod named;
 mod one_host;
+mod plan;
 mod process;
+mod restored;
+mod stores;
+mod survey;
 
 pub use cluster::{Cluster, Config, More};
 pub use eggs_blockd::args::{bucket, open_buckets};
@@ -40,5 +53,9 @@ pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
 pub use last_host::{Fates, LastHost, LastHostError};
 pub use locate::{data_of, default_data, load_secret};
+pub use manifest::DISKS_MAX;
+pub use metadata_only::MetadataOnly;
+pub use named::DiskPath;
 pub use one_host::HostSettings;
 pub use process::{PidFile, Running, StopError};
+pub use restored::write_restored;

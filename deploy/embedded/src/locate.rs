@@ -1,26 +1,51 @@
 //! Finds the data directory of a cluster on this host, and the secret in it.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_client::ClusterSecret;
-use eggs_daemon::Secret;
 use eggs_daemon::secret::SecretError;
+use eggs_daemon::{DataDirectory, Secret};
 use eggs_proto::{ClusterId, pb};
 
-use crate::manifest::Manifest;
+use crate::survey::at_once;
 
 /// From a disk's folder up to the data directory, with hosts of their own in between.
 const LEVELS_MAX: usize = 4;
+/// A file in a named disk, with the path of the data directory.
+const NOTE: &str = "data-directory";
 
 /// The data directory of the cluster that has this map; `None`: it does not run here, or not in one process.
 pub fn data_of(cluster: ClusterId, map: &pb::ClusterMapReply) -> Option<PathBuf> {
-    map.block_services.iter().map(|service| Path::new(&service.path)).find_map(|disk| {
-        // Another host may have another cluster at the same path.
-        let identity = eggs_blockd::inspect::identity(disk).ok()?;
-        let above = disk.ancestors().take(LEVELS_MAX);
-        let is_data = |path: &&Path| matches!(Manifest::read(path), Ok(Some(_)));
-        above.filter(|_| identity.cluster == cluster).find(is_data).map(Path::to_owned)
-    })
+    let mut disks = Vec::from_iter(&map.block_services);
+    // A disk that is lost may hang.
+    disks.sort_by_key(|disk| !eggs_proto::flags::readable(disk.flags));
+    disks.into_iter().find_map(|disk| data_of_disk(Path::new(&disk.path), cluster))
+}
+
+/// The data directory of `cluster`, if the disk at this path is one of its own.
+pub(crate) fn data_of_disk(disk: &Path, cluster: ClusterId) -> Option<PathBuf> {
+    // Another host may have another cluster at the same path.
+    eggs_blockd::offline::peek(disk).filter(|peeked| peeked.owner.cluster == cluster)?;
+    let noted = std::fs::read(disk.join(NOTE)).ok().map(|bytes| PathBuf::from(OsString::from_vec(bytes)));
+    let above = disk.ancestors().take(LEVELS_MAX).map(Path::to_owned);
+    let is_data =
+        |path: &PathBuf| DataDirectory::peek(path, "embedded").is_ok_and(|own| own == Some(cluster));
+    above.chain(noted).find(is_data)
+}
+
+/// Notes in each of these disks where the data directory is. Without that, commands only need `--data` or `--secret-file`.
+pub(crate) fn leave_notes(disks: &[PathBuf], data: &Path) {
+    let text = data.as_os_str().as_encoded_bytes().to_vec();
+    at_once(disks, move |disk| {
+        let note = disk.join(NOTE);
+        if std::fs::read(&note).ok().as_ref() != Some(&text)
+            && let Err(error) = std::fs::write(&note, &text)
+        {
+            tracing::warn!(%error, file = %note.display(), "cannot note where the data directory is");
+        }
+    });
 }
 
 /// The data directory of this user, so that a cluster is found from any working directory. Without a home it is `eggs-data`.

@@ -24,6 +24,8 @@ mod past;
 mod placeholders;
 mod publish;
 mod quotas;
+mod real_disks;
+mod restore;
 mod s3;
 mod snapshots;
 mod sync;
@@ -31,5 +33,6 @@ mod together;
 mod totals;
 mod tour;
 mod verify;
+mod watch;
 
 eggs_testkit::isolate_process!();

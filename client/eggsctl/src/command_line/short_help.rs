@@ -16,7 +16,7 @@ const COLUMNS: usize = 80;
 const INDENT: usize = 21;
 /// The options that `up -h` shows.
 const FIRST_OPTIONS: [&str; 8] =
-    ["data", "listen", "advertise", "closed", "disks", "replicas", "detach", "s3"];
+    ["data", "listen", "advertise", "closed", "disk", "replicas", "detach", "s3"];
 
 const FOOTER: &str = "\
 To begin:

@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use eggs_embedded::{Cluster, Config, JanitorSettings, PidFile};
+use eggs_embedded::{Cluster, Config, DiskPath, JanitorSettings, PidFile};
+use eggs_proto::BlockServiceId;
 use eggs_s3::Gateway;
 use eggs_trees::About;
 use eggs_trees::path::quoted;
@@ -30,7 +31,9 @@ use crate::output::count;
 /// separate services. With --replicas 3 it has three hosts. It runs until Ctrl-C, SIGTERM or `eggsctl down`, and the
 /// data survives restarts.
 ///
-/// Disks are the directories disks/00, disks/01, … in the data directory. If such a directory is missing, its disk is lost.
+/// Give it real disks with --disk. It remembers them, and keeps backups of the metadata on them for `eggsctl restore`.
+///
+/// Else its disks are the directories disks/00, disks/01, … in the data directory. If such a directory is missing, its disk is lost.
 /// The cluster creates a new disk there at its next start only if the old one was drained or removed and is empty (`eggsctl
 /// disk ls`), or is off the list (`eggsctl disk forget`).
 #[derive(Debug, Args)]
@@ -50,14 +53,20 @@ pub struct Up {
     #[arg(long)]
     closed: bool,
 
-    /// Number of disks, each a failure domain of its own [default: 8 in a new directory, else those it has]. Files over
+    /// Number of disks in the data directory, each a failure domain of its own [default: 8 in a new directory, else those it has]. Files over
     /// 64 KiB need 6
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     disks: Option<u16>,
 
-    /// A bucket beside the disks, as in s3://bucket/prefix:CLOUD. Give it at every start, with its credentials in the environment
-    #[arg(long = "disk", value_name = "BUCKET:CLOUD", value_parser = eggs_embedded::bucket)]
-    buckets: Vec<eggs_cloud::Address>,
+    /// A disk: an empty directory, as in /mnt/a or /mnt/a:HDD, or the new path of one that has moved. Can be repeated, and is
+    /// remembered. Or a bucket beside the disks, as in s3://bucket/prefix:CLOUD: give that at every start, with its credentials in
+    /// the environment
+    #[arg(long, value_name = "PATH[:CLASS]", value_parser = disk)]
+    disk: Vec<Disk>,
+
+    /// The id of a disk of --disk that is permanently lost, so that a new one is made in its empty directory. Can be repeated
+    #[arg(long, value_name = "ID")]
+    replaced: Vec<BlockServiceId>,
 
     /// Replicas of all metadata, each on a host of its own within this process: 1, 3 or 5 [default: 1 in a new
     /// directory, else those it has]. The hosts listen on the port of --listen and the following ones
@@ -75,6 +84,11 @@ pub struct Up {
     /// Run no janitor: nothing is repaired, checked or erased unless a separate eggs-janitor runs
     #[arg(long)]
     no_janitor: bool,
+
+    /// A TOML file with more options, such as `disk = ["/mnt/a", "/mnt/b"]`. Variables such as EGGS_UP_DISK override it, and the
+    /// command line overrides both
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
 
     #[command(flatten)]
     certificate: eggs_dashboard::CertificateArgs,
@@ -94,7 +108,19 @@ pub struct Up {
     background: bool,
 }
 
+/// One `--disk`.
+#[derive(Debug, Clone)]
+enum Disk {
+    Folder(DiskPath),
+    Bucket(eggs_cloud::Address),
+}
+
 impl Up {
+    /// Whether people have started this process. The one in the background gets all settings as flags.
+    pub fn is_typed(&self) -> bool {
+        !self.background
+    }
+
     pub async fn run(self, context: &Context) -> Outcome {
         let data = data_directory(self.data.as_deref())?;
         let stop = eggs_daemon::signal::shutdown().about("signals")?;
@@ -120,14 +146,7 @@ impl Up {
         let log = data.join("log/eggsctl.log");
         held.go_on_in(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
-        let (needed, _) = eggs_proto::policy::default_blocks();
-        if cluster.disks() < needed {
-            eprintln!(
-                "eggsctl: up: {}: files over {} KiB need {needed} (RS(4,2)) and cannot be written; start with --disks {needed} or more",
-                count(cluster.disks() as u64, "disk", "disks"),
-                eggs_proto::policy::DEFAULT_MIRROR_BYTES >> 10,
-            );
-        }
+        warn_of_disks(&cluster);
         let seconds = started.elapsed().as_secs_f64();
         let usual = context.global.shuckle();
         let is_open = cluster.is_open();
@@ -178,7 +197,15 @@ impl Up {
         let mut more = eggs_embedded::More::default();
         (more.closed, more.advertise) = (self.closed, self.advertise.clone());
         more.certificate = self.certificate.clone();
-        more.buckets = eggs_embedded::open_buckets(&self.buckets, &self.janitor.cloud)
+        more.replaced = self.replaced.clone();
+        let mut buckets = Vec::new();
+        for disk in self.disk.iter().cloned() {
+            match disk {
+                Disk::Folder(folder) => more.disks.push(folder),
+                Disk::Bucket(address) => buckets.push(address),
+            }
+        }
+        more.buckets = eggs_embedded::open_buckets(&buckets, &self.janitor.cloud)
             .map_err(|why| Failure::refused("", why))?;
         let cluster = Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
         if self.closed && cluster.is_open() {
@@ -225,7 +252,16 @@ impl Up {
         if let Some(replicas) = self.replicas {
             command.arg("--replicas").arg(replicas.to_string());
         }
-        command.args(self.buckets.iter().map(|bucket| format!("--disk={bucket}:CLOUD")));
+        for disk in self.disk.iter().cloned() {
+            command.arg(match disk {
+                Disk::Folder(mut folder) => {
+                    folder.path = std::path::absolute(&folder.path)?;
+                    format!("--disk={folder}")
+                }
+                Disk::Bucket(address) => format!("--disk={address}:CLOUD"),
+            });
+        }
+        command.args(self.replaced.iter().map(|id| format!("--replaced={id}")));
         command.args(self.read_lease.then_some("--read-lease")).args(self.closed.then_some("--closed"));
         if let Some((host, port)) = &self.advertise {
             command.arg(format!(
@@ -241,6 +277,32 @@ impl Up {
         command.current_dir("/").env(PROGRAM, program());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn()
     }
+}
+
+fn disk(text: &str) -> Result<Disk, String> {
+    match text.contains("://") {
+        true => eggs_embedded::bucket(text).map(Disk::Bucket),
+        false => text.parse().map(Disk::Folder),
+    }
+}
+
+fn warn_of_disks(cluster: &Cluster) {
+    for line in cluster.missing_disks() {
+        eprintln!("eggsctl: up: {line}");
+    }
+    let (needed, _) = eggs_proto::policy::default_blocks();
+    if cluster.disks() >= needed {
+        return;
+    }
+    let advice = match cluster.has_named_disks() {
+        true => "add more with --disk, or choose fewer blocks with `eggsctl policy set`".to_owned(),
+        false => format!("start with --disks {needed} or more"),
+    };
+    eprintln!(
+        "eggsctl: up: {}: files over {} KiB need {needed} (RS(4,2)) and cannot be written; {advice}",
+        count(cluster.disks() as u64, "disk", "disks"),
+        eggs_proto::policy::DEFAULT_MIRROR_BYTES >> 10,
+    );
 }
 
 fn advertised(text: &str) -> Result<(String, Option<u16>), String> {

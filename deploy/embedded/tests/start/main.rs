@@ -1,5 +1,7 @@
 //! Starting and refusing to start.
 
+mod losses;
+
 use std::fs;
 use std::path::Path;
 

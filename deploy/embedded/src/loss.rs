@@ -1,0 +1,154 @@
+//! Refuses to start where the metadata is lost, and says how to get it back. Nothing here changes a file.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use eggs_daemon::DataDirectory;
+use eggs_proto::ClusterId;
+use eggs_proto::limits::REPLICAS;
+use eggs_trees::path::quoted;
+
+use crate::error::{StartError, refused};
+use crate::layout::Layout;
+use crate::stores::Lost;
+use crate::survey::{Disk, Site, resolve, survey};
+use crate::{copies, locate, stores};
+
+/// The folder in which `eggsctl restore` works until it has finished.
+const RESTORING: &str = "restoring";
+
+/// Refuses a directory whose restore is unfinished, or that lacks the metadata of disks: its own, or the `given` ones.
+pub(crate) fn check(data: &Path, given: &[PathBuf]) -> Result<(), StartError> {
+    if data.join(RESTORING).is_dir() {
+        let why = "a restore into this directory has not finished: run the same `eggsctl restore` again, or wait if it still runs";
+        return Err(refused(data, why));
+    }
+    let manifest = copies::manifest(data);
+    let lost = match &manifest {
+        Some(manifest) => stores::lost(&Layout::remembered(data, manifest)),
+        None if REPLICAS.iter().any(|&hosts| stores::lost(&Layout::new(data, hosts)).is_none()) => None,
+        None => stores::lost(&Layout::new(data, 1)),
+    };
+    let Some(mut lost) = lost else { return Ok(()) };
+    let sites = disks(data, given);
+    let cluster = DataDirectory::peek(data, "embedded").ok().flatten();
+    let is_unused =
+        |disk: &Disk| Some(disk.owner.cluster) == cluster && !disk.has_backup && !disk.has_segments;
+    // A first start that was cut short has made some disks and not all stores.
+    let is_new = manifest.is_none() && sites.iter().filter_map(Site::disk).all(is_unused);
+    if sites.is_empty() || is_new {
+        return Ok(());
+    }
+    if !data.exists() {
+        "the directory does not exist".clone_into(&mut lost.what);
+    }
+    Err(elsewhere(data, &sites).unwrap_or_else(|| without_metadata(data, &lost, &sites)))
+}
+
+/// Adds the way back to an error that says that the only replica of some metadata is damaged.
+pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
+    use eggs_shard::StartError::Damaged;
+    use eggs_shuckle::OpenError;
+    let (what, store) = match &error {
+        _ if layout.hosts > 1 => return error,
+        StartError::Shard(Damaged { path, why, .. })
+        | StartError::Crossdir(Damaged { path, why, .. })
+        | StartError::Shuckle(OpenError::Start(Damaged { path, why, .. })) => {
+            (format!("the log in {} is damaged ({why})", path.display()), path.clone())
+        }
+        StartError::Shuckle(damaged @ OpenError::Damaged { directory, .. }) => {
+            (damaged.to_string(), directory.into())
+        }
+        StartError::Shuckle(OpenError::Alone { directory, .. }) => {
+            (format!("{directory} has lost the registry"), directory.into())
+        }
+        _ => return error,
+    };
+    let sites = disks(&layout.data, &[]);
+    if sites.is_empty() {
+        error
+    } else {
+        without_metadata(&layout.data, &Lost { what, left: vec![store] }, &sites)
+    }
+}
+
+/// Refuses a cluster from whose disks a later one was restored. `sites`: what is in the places of `layout`.
+pub(crate) fn refuse_taken_over(
+    layout: &Layout,
+    cluster: ClusterId,
+    sites: &[Site],
+) -> Result<(), StartError> {
+    let own = sites.iter().filter_map(Site::disk).filter(|disk| disk.owner.cluster == cluster);
+    let restores = own.map(|disk| disk.owner.restores).max().unwrap_or(0);
+    let is_taken = |disk: &Disk| {
+        // The disks of a restored cluster were formatted by an earlier one.
+        let was_ours = disk.formatted_by == cluster || layout.is_restored;
+        was_ours && disk.owner.cluster != cluster && disk.owner.restores > restores
+    };
+    let taken = Vec::from_iter(sites.iter().filter(|site| site.disk().is_some_and(is_taken)));
+    let Some(first) = taken.first() else { return Ok(()) };
+    let next = match first.disk().and_then(|disk| locate::data_of_disk(&first.path, disk.owner.cluster)) {
+        Some(other) => format!("Start the restored one: eggsctl up --data {}", word(&other)),
+        None => "Start the restored one, with the --data of that restore".to_owned(),
+    };
+    let why = format!(
+        "`eggsctl restore` has taken over {} of the disks of this cluster, such as {}, so it cannot run any more. {next}",
+        taken.len(),
+        first.path.display()
+    );
+    Err(refused(&layout.data, why))
+}
+
+/// The disks that are given, that the directory remembers, or that are in its folders; each once.
+fn disks(data: &Path, given: &[PathBuf]) -> Vec<Site> {
+    let mut paths = given.to_vec();
+    if let Some(manifest) = copies::manifest(data) {
+        paths.extend(Layout::remembered(data, &manifest).named.into_values().map(|named| named.path));
+    }
+    for host in std::iter::once(data.to_owned()).chain(Layout::host_folders(data)) {
+        let folders = host.join("disks").read_dir().into_iter().flatten().flatten();
+        paths.extend(BTreeSet::from_iter(folders.map(|folder| folder.path())));
+    }
+    let mut seen = BTreeSet::new();
+    survey(&paths).into_iter().filter(|site| site.id().is_some_and(|id| seen.insert(id))).collect()
+}
+
+/// The refusal for disks whose cluster has another data directory.
+fn elsewhere(data: &Path, sites: &[Site]) -> Option<StartError> {
+    let (_, here) = resolve(data);
+    sites.iter().find_map(|site| {
+        let disk = site.disk()?;
+        let other = locate::data_of_disk(&site.path, disk.owner.cluster)?;
+        let how = if disk.owner.restores > 0 { "was restored into" } else { "has its data in" };
+        let why = format!(
+            "this disk belongs to a cluster that {how} another directory: eggsctl up --data {}",
+            word(&other)
+        );
+        (resolve(&other).1 != here).then(|| refused(&site.path, why))
+    })
+}
+
+/// `sites` is not empty, and has only disks.
+fn without_metadata(data: &Path, lost: &Lost, sites: &[Site]) -> StartError {
+    let has_backup = sites.iter().filter_map(Site::disk).any(|disk| disk.has_backup);
+    let how = match has_backup {
+        true => "Else restore it from the backup on the disks",
+        false => {
+            "These disks have no backup of it, so add the cluster's other disks, or name its bucket instead, and restore it"
+        }
+    };
+    let paths = Vec::from_iter(sites.iter().map(|site| word(&site.path))).join(" ");
+    let aside = |store: &PathBuf| format!("mv {} {} && ", word(store), word(&store.with_extension("old")));
+    let (what, first) = (&lost.what, String::from_iter(lost.left.iter().map(aside)));
+    let why = format!(
+        "the disks belong to a cluster whose metadata is not here: {what}. No new cluster was created. If the metadata is only \
+         not mounted, or elsewhere, start with it. {how}: {first}eggsctl restore {paths} --data {}",
+        word(data)
+    );
+    refused(data, why)
+}
+
+/// For a shell.
+fn word(path: &Path) -> String {
+    quoted(path.as_os_str().as_encoded_bytes())
+}

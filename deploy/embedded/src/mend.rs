@@ -1,0 +1,64 @@
+//! Before a start, mends what a data directory has lost and can do without.
+
+use std::path::{Path, PathBuf};
+
+use eggs_daemon::DataDirectory;
+use eggs_daemon::directory::{self, Lock, Problem};
+use eggs_proto::ClusterId;
+
+use crate::error::{StartError, refused};
+use crate::layout::Layout;
+use crate::{copies, stores};
+
+/// Changes nothing unless the directory has a cluster with a majority of its stores.
+pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
+    let Some(manifest) = copies::manifest(data) else { return Ok(()) };
+    let layout = Layout::remembered(data, &manifest);
+    if stores::lost(&layout).is_some() {
+        return Ok(());
+    }
+    let files = copies::lost(data);
+    let has_copy = files.iter().any(|(file, _)| file.name == "FORMAT");
+    let label = if has_copy { None } else { missing_label(&layout)? };
+    let unlabelled = stores::unlabelled(&layout);
+    if files.is_empty() && label.is_none() && unlabelled.is_empty() {
+        return Ok(());
+    }
+    let _lock = Lock::take(data)?;
+    for (file, bytes) in files {
+        let path = data.join(file.name);
+        file.write(data, &bytes).map_err(|error| StartError::Io { path: path.clone(), error })?;
+        tracing::warn!(file = %path.display(), "a file was missing or damaged, and was put back from its copies");
+    }
+    if let Some(cluster) = label {
+        directory::label(data, "embedded", cluster)?;
+    }
+    unlabelled.iter().try_for_each(|store| put_aside(store))
+}
+
+/// The cluster of the stores, if the `FORMAT` at the top is missing. It says nothing else.
+fn missing_label(layout: &Layout) -> Result<Option<ClusterId>, StartError> {
+    let of_host = |host| DataDirectory::peek(&layout.folder(host).join("shuckle"), "shuckle").ok().flatten();
+    match DataDirectory::peek(&layout.data, "embedded").map_err(|error| error.problem) {
+        Err(Problem::Foreign { .. }) => Ok((0..layout.hosts).find_map(of_host)),
+        Err(Problem::Damaged | Problem::NotOurs) => Err(refused(
+            &layout.data,
+            "its FORMAT file is damaged: delete it, and the next start writes it again",
+        )),
+        _ => Ok(None),
+    }
+}
+
+/// Makes room for a new store, which the other hosts fill. A log without its id must never vote again (DA-6).
+fn put_aside(store: &Path) -> Result<(), StartError> {
+    let name = |n: u32| store.with_extension(format!("damaged-{n}"));
+    let aside: PathBuf = (1..=u32::MAX).map(name).find(|aside| !aside.exists()).unwrap_or_else(|| name(0));
+    if let Err(error) = std::fs::rename(store, &aside) {
+        let why = format!(
+            "its FORMAT file is lost, and it cannot be moved aside ({error}): empty it, and the other hosts fill it again"
+        );
+        return Err(refused(store, why));
+    }
+    tracing::warn!(folder = %aside.display(), "a store has lost its FORMAT file: it was moved aside, and the other hosts fill a new one");
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! Disks that people have named with `--disk`: which place each path is, and where a new disk may be made.
+//!
+//! Every disk of a cluster has a number, which decides its host. A named one also has a path and an id. So it is recognised at another
+//! path, and an empty folder at its own path is taken for a mount point whose disk is missing (BL-6).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use eggs_blockd::args::DiskSpec;
+use eggs_proto::limits::CLASS_FLASH;
+use eggs_proto::policy::class_name;
+use eggs_proto::{BlockServiceId, ClusterId};
+
+use crate::error::{StartError, refused};
+use crate::layout::Layout;
+use crate::manifest::DISKS_MAX;
+use crate::survey::{Disk, Found, Site};
+
+/// The folder of a disk, as in `/mnt/a` or `/mnt/a:HDD`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskPath {
+    pub path: PathBuf,
+    /// Unset: what the disk has, FLASH for a new one.
+    pub storage_class: Option<u8>,
+}
+
+impl From<PathBuf> for DiskPath {
+    fn from(path: PathBuf) -> DiskPath {
+        DiskPath { path, storage_class: None }
+    }
+}
+
+impl FromStr for DiskPath {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<DiskPath, String> {
+        if text.is_empty() {
+            return Err("a directory is expected, as in /mnt/a or /mnt/a:HDD".to_owned());
+        }
+        let has_class = text.rsplit('/').next().is_some_and(|name| name.contains(':'));
+        if has_class && !Path::new(text).is_dir() {
+            let DiskSpec { path, storage_class } = text.parse()?;
+            return Ok(DiskPath { path, storage_class: Some(storage_class) });
+        }
+        eggs_daemon::args::folder(text.into()).map(DiskPath::from)
+    }
+}
+
+/// As it is parsed.
+impl fmt::Display for DiskPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.storage_class {
+            Some(class) => write!(f, "{}:{class}", self.path.display()),
+            // The slash keeps a colon in the name from being taken for that of a class.
+            None => write!(f, "{}/", self.path.display()),
+        }
+    }
+}
+
+/// The place of a named disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Named {
+    pub path: PathBuf,
+    /// 0 until a new disk is made.
+    pub id: BlockServiceId,
+    pub class: u8,
+    /// As in [`Site`], when the disk was last there.
+    pub mount: String,
+    pub state: State,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum State {
+    Present,
+    /// This start makes it.
+    New,
+    /// It is of another cluster. This one was restored, and takes it over if its backup lists it.
+    Foreign,
+    /// It is lost until it is back. For people: why, and what they can do.
+    Missing(String),
+    /// It is gone and not missed, so it is not served.
+    Retired,
+}
+
+impl Named {
+    /// The disk that is at `site`.
+    pub fn found(site: &Site, disk: &Disk, state: State) -> Named {
+        Named { path: site.path.clone(), id: disk.id, class: disk.class, mount: site.mount.clone(), state }
+    }
+
+    fn new(site: &Site, class: u8) -> Named {
+        let (path, mount) = (site.path.clone(), site.mount.clone());
+        Named { path, id: BlockServiceId(0), class, mount, state: State::New }
+    }
+}
+
+/// One `--disk`.
+#[derive(Debug, Clone)]
+pub(crate) struct Given {
+    pub site: Site,
+    pub class: Option<u8>,
+}
+
+/// Fits the disks that were given into a layout. It reads and changes no files.
+pub(crate) struct Naming<'a> {
+    pub layout: &'a mut Layout,
+    /// What is in each place of the layout.
+    pub sites: Vec<Site>,
+    /// The data directory, without symlinks.
+    pub data: PathBuf,
+    /// `None` for a new one.
+    pub cluster: Option<ClusterId>,
+    pub replaced: &'a [BlockServiceId],
+}
+
+impl Naming<'_> {
+    pub fn apply(mut self, given: &[Given]) -> Result<(), StartError> {
+        let mount_of = |(&n, named): (&usize, &Named)| (self.sites[n].real.clone(), named.mount.clone());
+        let mounts: BTreeMap<PathBuf, String> = self.layout.named.iter().map(mount_of).collect();
+        for (index, disk) in given.iter().enumerate() {
+            check_given(disk, &given[..index])?;
+        }
+        self.follow_swaps();
+        for disk in given {
+            self.follow_move(&disk.site)?;
+        }
+        for n in Vec::from_iter(self.layout.named.keys().copied()) {
+            let again = given.iter().find(|disk| disk.site.real == self.sites[n].real);
+            let named = self.judge(n, again);
+            self.layout.named.insert(n, named);
+        }
+        for disk in given {
+            if self.place_of(&disk.site).is_none() {
+                self.add(disk, mounts.get(&disk.site.real))?;
+            }
+        }
+        given.iter().try_for_each(|disk| self.check_nesting(&disk.site))
+    }
+
+    fn place_of(&self, site: &Site) -> Option<usize> {
+        self.sites.iter().position(|place| place.real == site.real)
+    }
+
+    fn is_ours(&self, disk: &Disk) -> bool {
+        Some(disk.owner.cluster) == self.cluster
+    }
+
+    /// Follows disks that were mounted in each other's places. One that was displaced and is missing gets the place that became empty.
+    fn follow_swaps(&mut self) {
+        let numbers = Vec::from_iter(self.layout.named.keys().copied());
+        for &n in &numbers {
+            let id = Some(self.layout.named[&n].id);
+            let found = numbers.iter().find(|&&other| self.sites[other].id() == id);
+            let Some(&other) = found.filter(|_| self.sites[n].id() != id) else { continue };
+            self.sites.swap(n, other);
+            let (one, two) = (self.layout.named[&n].clone(), self.layout.named[&other].clone());
+            self.layout
+                .named
+                .insert(n, Named { path: two.path.clone(), mount: two.mount.clone(), ..one.clone() });
+            self.layout.named.insert(other, Named { path: one.path, mount: one.mount, ..two });
+        }
+    }
+
+    /// If a disk of the layout is at this new path, makes that its place.
+    fn follow_move(&mut self, site: &Site) -> Result<(), StartError> {
+        let Some(disk) = site.disk().filter(|_| self.place_of(site).is_none()) else { return Ok(()) };
+        if let Some(original) = self.sites.iter().find(|place| place.id() == Some(disk.id)) {
+            return Err(is_copy(site, original));
+        }
+        let by_id = self.layout.named.iter().find(|(_, named)| named.id == disk.id).map(|(&n, _)| n);
+        // The ids of the default folders are not recorded.
+        let was_here = |n: &usize| {
+            let is_left = !self.layout.named.contains_key(n) && matches!(self.sites[*n].found, Found::Vacant);
+            is_left && self.is_ours(disk) && self.layout.domain(*n) == disk.domain
+        };
+        if let Some(n) = by_id.or_else(|| (0..self.sites.len()).find(was_here)) {
+            self.layout.named.insert(n, Named::found(site, disk, State::Present));
+            self.sites[n] = site.clone();
+        }
+        Ok(())
+    }
+
+    /// What becomes of a named place. `again`: it was given at this start, too.
+    fn judge(&self, n: usize, again: Option<&Given>) -> Named {
+        let (named, site) = (&self.layout.named[&n], &self.sites[n]);
+        let is_free = self.layout.is_free(n);
+        let is_replaced = self.replaced.contains(&named.id) || (is_free && again.is_some());
+        let why = match &site.found {
+            Found::Disk(disk) if self.is_ours(disk) || disk.id == named.id => {
+                return Named::found(site, disk, State::Present);
+            }
+            _ if is_free && !is_replaced => return Named { state: State::Retired, ..named.clone() },
+            Found::Disk(disk) => {
+                format!("the disk there belongs to another cluster ({})", disk.owner.cluster)
+            }
+            Found::Unusable(why) => why.clone(),
+            Found::Vacant if site.mount != named.mount => not_mounted(&named.mount),
+            Found::Vacant if !is_replaced => {
+                format!("if it is dead, and a new one is in its place, start with --replaced {}", named.id)
+            }
+            Found::Vacant if !site.is_writable => NOT_WRITABLE.to_owned(),
+            Found::Vacant => {
+                return Named::new(site, again.and_then(|disk| disk.class).unwrap_or(named.class));
+            }
+        };
+        Named { state: State::Missing(why), ..named.clone() }
+    }
+
+    /// Gives a path the next number. `mount`: a disk that has moved away was on this file system there.
+    fn add(&mut self, given: &Given, mount: Option<&String>) -> Result<(), StartError> {
+        let site = &given.site;
+        let refuse = |why: &str| Err(refused(&site.path, why));
+        let named = match &site.found {
+            Found::Disk(disk) if self.is_ours(disk) => Named::found(site, disk, State::Present),
+            Found::Disk(disk) if self.layout.is_restored => Named::found(site, disk, State::Foreign),
+            Found::Disk(disk) => return Err(is_foreign(&site.path, disk.owner.cluster)),
+            Found::Unusable(why) => return refuse(why),
+            Found::Vacant if site.real.starts_with(&self.data) => {
+                return refuse("it is in the data directory: choose a place outside, or use --disks N");
+            }
+            Found::Vacant if let Some(mount) = mount.filter(|mount| **mount != site.mount) => {
+                return refuse(&not_mounted(mount));
+            }
+            Found::Vacant if !site.is_writable => return refuse(NOT_WRITABLE),
+            Found::Vacant => Named::new(site, given.class.unwrap_or(CLASS_FLASH)),
+        };
+        if self.layout.disks == DISKS_MAX {
+            return refuse(&format!("a cluster in one process has at most {DISKS_MAX} disks"));
+        }
+        self.layout.named.insert(self.layout.disks, named);
+        self.layout.disks += 1;
+        self.sites.push(site.clone());
+        Ok(())
+    }
+
+    /// A disk has its folder to itself.
+    fn check_nesting(&self, site: &Site) -> Result<(), StartError> {
+        if self.data.starts_with(&site.real) {
+            let why = "the data directory must not be in a disk: give each a directory of its own";
+            return Err(refused(&site.path, why));
+        }
+        let mut used = self.sites.iter().enumerate().filter(|(n, _)| !self.layout.is_retired(*n));
+        match used.find(|(_, other)| other.real != site.real && overlap(site, other)) {
+            Some((_, other)) => Err(is_nested(site, other)),
+            None => Ok(()),
+        }
+    }
+}
+
+const NOT_WRITABLE: &str = "this user cannot write there";
+
+/// Checks what needs no layout.
+fn check_given(given: &Given, earlier: &[Given]) -> Result<(), StartError> {
+    let site = &given.site;
+    if site.path.to_str().is_none_or(|path| path.contains(char::is_control)) {
+        return Err(refused(&site.path, "the path of a disk must be UTF-8, without control characters"));
+    }
+    for other in earlier.iter().map(|other| &other.site) {
+        if other.real == site.real {
+            return Err(refused(&site.path, "it is given twice"));
+        } else if overlap(site, other) {
+            return Err(is_nested(site, other));
+        } else if site.id().is_some() && site.id() == other.id() {
+            return Err(is_copy(site, other));
+        }
+    }
+    match (site.disk(), given.class) {
+        (Some(disk), Some(class)) if class != disk.class => {
+            let why =
+                format!("it was formatted as {}, and that does not change", class_name(disk.class.into()));
+            Err(refused(&site.path, why))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn overlap(one: &Site, other: &Site) -> bool {
+    one.real.starts_with(&other.real) || other.real.starts_with(&one.real)
+}
+
+fn not_mounted(mount: &str) -> String {
+    format!("its file system was mounted at {mount}, and is not any more")
+}
+
+fn is_nested(site: &Site, other: &Site) -> StartError {
+    refused(
+        &site.path,
+        format!("{} is a disk, too, and one must not be inside the other", other.path.display()),
+    )
+}
+
+fn is_copy(site: &Site, original: &Site) -> StartError {
+    let why = format!(
+        "it is the same disk as {}, or a copy: only one of them can be used",
+        original.path.display()
+    );
+    refused(&site.path, why)
+}
+
+pub(crate) fn is_foreign(path: &Path, cluster: ClusterId) -> StartError {
+    let why = format!(
+        "it is a disk of another cluster ({cluster}). Empty it if you no longer need that; `eggsctl restore` brings a cluster \
+         back from its disks"
+    );
+    refused(path, why)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! Makes the layout for a start, from what the directory remembers, what is asked, and what is on the disks.
+
+use std::path::{Path, PathBuf};
+
+use eggs_daemon::DataDirectory;
+use eggs_proto::{ClusterId, pb};
+
+use crate::cluster::{Config, More};
+use crate::error::{StartError, refused};
+use crate::layout::Layout;
+use crate::manifest::{Manifest, disks_default};
+use crate::named::{Given, Named, Naming, State, is_foreign};
+use crate::survey::{resolve, survey};
+use crate::{locate, loss};
+
+impl Layout {
+    /// Changes nothing. `cluster`: that of the directory, if it has one.
+    pub fn plan(
+        data: &Path,
+        cluster: Option<ClusterId>,
+        config: &Config,
+        more: &More,
+    ) -> Result<Layout, StartError> {
+        let manifest =
+            Manifest::read(data).map_err(|error| StartError::Io { path: data.to_owned(), error })?;
+        let mut layout = match &manifest {
+            Some(manifest) => Layout::remembered(data, manifest),
+            None => Layout::new(data, config.replicas.unwrap_or(1)),
+        };
+        if let Some(asked) = config.replicas.filter(|&asked| asked != layout.hosts) {
+            return Err(StartError::OtherReplicas { path: data.to_owned(), held: layout.hosts, asked });
+        }
+        if more.disks.is_empty() {
+            layout.count_folders(config.disks)?;
+        }
+        let sites = survey(&Vec::from_iter((0..layout.disks).map(|n| layout.place(n))));
+        let given = survey(&absolute_paths(more)).into_iter().zip(&more.disks);
+        let given = Vec::from_iter(given.map(|(site, disk)| Given { site, class: disk.storage_class }));
+        if let Some(cluster) = cluster {
+            loss::refuse_taken_over(&layout, cluster, &sites)?;
+        }
+        let (_, real) = resolve(data);
+        Naming { layout: &mut layout, sites, data: real, cluster, replaced: &more.replaced }.apply(&given)?;
+        Ok(layout)
+    }
+
+    /// Applies `--disks`.
+    fn count_folders(&mut self, asked: Option<usize>) -> Result<(), StartError> {
+        let held = self.disks;
+        self.disks = asked.unwrap_or(if held == 0 { disks_default(self.hosts) } else { held });
+        if self.disks < held {
+            return Err(StartError::FewerDisks { path: self.data.clone(), held, asked: self.disks });
+        }
+        if self.disks > held && !self.named.is_empty() {
+            let why = "its disks were named with --disk PATH, so add others in that way: --disks would make folders here";
+            return Err(refused(&self.data, why));
+        }
+        if !self.complete && self.has_served_without_folders() {
+            return Err(refused(
+                &self.data,
+                "cluster.toml is missing, which lists the disks: name them all with --disk",
+            ));
+        }
+        Ok(())
+    }
+
+    /// A store of shards learns its cluster only after the disks of its host were made.
+    fn has_served_without_folders(&self) -> bool {
+        let has_served = matches!(DataDirectory::peek(&self.folder(0).join("shard"), "shard"), Ok(Some(_)));
+        has_served && !self.folder(0).join("disks").exists()
+    }
+
+    /// Learns the ids of the disks that this start has made.
+    pub fn learn_new_disks(&mut self) -> Result<(), StartError> {
+        let new = Vec::from_iter(self.named.values_mut().filter(|named| named.state == State::New));
+        let sites = survey(&Vec::from_iter(new.iter().map(|named| named.path.clone())));
+        for (named, site) in new.into_iter().zip(sites) {
+            let disk = site.disk().ok_or_else(|| refused(&site.path, "it could not be formatted"))?;
+            *named = Named::found(&site, disk, State::Present);
+        }
+        Ok(())
+    }
+
+    pub fn has_foreign_disks(&self) -> bool {
+        self.named.values().any(|named| named.state == State::Foreign)
+    }
+
+    /// Refuses a disk of another cluster that the backup of this one did not list.
+    pub fn refuse_unlisted(&self, map: &pb::ClusterMapReply) -> Result<(), StartError> {
+        let is_listed = |named: &Named| map.block_services.iter().any(|disk| disk.id == named.id.0);
+        let unlisted = self.named.values().filter(|named| named.state == State::Foreign && !is_listed(named));
+        let sites = survey(&Vec::from_iter(unlisted.map(|named| named.path.clone())));
+        let refusal = sites.iter().find_map(|site| Some(is_foreign(&site.path, site.disk()?.owner.cluster)));
+        refusal.map_or(Ok(()), Err)
+    }
+
+    /// Lets each named disk say where its data directory is.
+    pub fn leave_notes(&self) {
+        let there =
+            self.named.values().filter(|named| matches!(named.state, State::Present | State::Foreign));
+        locate::leave_notes(&Vec::from_iter(there.map(|named| named.path.clone())), &self.data);
+    }
+}
+
+/// The paths of `--disk`.
+pub(crate) fn absolute_paths(more: &More) -> Vec<PathBuf> {
+    more.disks.iter().map(|disk| absolute(&disk.path)).collect()
+}
+
+/// Also without a slash at the end.
+pub(crate) fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).as_deref().unwrap_or(path).components().collect()
+}

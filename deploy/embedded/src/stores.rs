@@ -1,0 +1,58 @@
+//! Finds the stores of a cluster that are lost, without opening any.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use eggs_daemon::DataDirectory;
+use eggs_daemon::directory::Problem;
+
+use crate::layout::{Layout, PARTS};
+
+/// A part of the metadata that has no majority of its stores.
+#[derive(Debug)]
+pub(crate) struct Lost {
+    /// For people.
+    pub what: String,
+    /// Its other stores. `eggsctl restore` refuses a directory in which every part has one that looks whole.
+    pub left: Vec<PathBuf>,
+}
+
+pub(crate) fn lost(layout: &Layout) -> Option<Lost> {
+    PARTS.into_iter().find_map(|part| {
+        let (mut losses, mut left) = (Vec::new(), Vec::new());
+        for store in (0..layout.hosts).map(|host| layout.folder(host).join(part)) {
+            match loss(&store, part) {
+                Some(loss) => losses.push(loss),
+                None => left.push(store),
+            }
+        }
+        (losses.len() >= left.len()).then(|| Lost { what: losses.join(", "), left })
+    })
+}
+
+/// The stores that have a log, and no `FORMAT` that says whose it is.
+pub(crate) fn unlabelled(layout: &Layout) -> Vec<PathBuf> {
+    let all = (0..layout.hosts).flat_map(|host| PARTS.map(|part| (layout.folder(host).join(part), part)));
+    all.filter(|(path, part)| has_contents(path) && loss(path, part).is_some())
+        .map(|(path, _)| path)
+        .collect()
+}
+
+/// For people: what a store lacks. One that is of another kind or version, or of another user, is refused when it is opened.
+fn loss(path: &Path, part: &str) -> Option<String> {
+    let shown = path.display();
+    match DataDirectory::peek_store(path, part).map_err(|error| error.problem) {
+        Ok(Some(_)) => (!has_contents(path)).then(|| format!("{shown}/log is missing")),
+        Ok(None) if !path.exists() => Some(format!("{shown} is missing")),
+        Ok(None) | Err(Problem::Foreign { .. }) => Some(format!("{shown}/FORMAT is missing")),
+        Err(Problem::Damaged | Problem::NotOurs) => Some(format!("{shown}/FORMAT is damaged")),
+        Err(Problem::Io(error)) if error.kind() != ErrorKind::PermissionDenied => {
+            Some(format!("{shown} cannot be read ({error})"))
+        }
+        Err(_) => None,
+    }
+}
+
+fn has_contents(store: &Path) -> bool {
+    ["log", "snapshots"].iter().any(|name| store.join(name).exists())
+}

@@ -1,0 +1,132 @@
+//! Looks at the places of disks, without waiting for one that hangs.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Instant;
+
+use eggs_blockd::Owner;
+use eggs_blockd::limits::CHECK_MAX;
+use eggs_blockd::offline::peek;
+use eggs_blockd::store::{Contents, SEGMENTS, inspect};
+use eggs_proto::{BlockServiceId, ClusterId};
+use rustix::fs::Access;
+
+/// A path, and what is there.
+#[derive(Debug, Clone)]
+pub(crate) struct Site {
+    pub path: PathBuf,
+    /// The path without symlinks.
+    pub real: PathBuf,
+    /// Where the file system is mounted that has it, or would get it.
+    pub mount: String,
+    pub is_writable: bool,
+    pub found: Found,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Found {
+    /// An empty folder, or none.
+    Vacant,
+    Disk(Disk),
+    /// For people: why it is no disk, and cannot become one.
+    Unusable(String),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Disk {
+    pub id: BlockServiceId,
+    pub class: u8,
+    /// The failure domain that it was formatted in.
+    pub domain: String,
+    pub formatted_by: ClusterId,
+    pub owner: Owner,
+    pub has_backup: bool,
+    /// It has had a block.
+    pub has_segments: bool,
+}
+
+impl Site {
+    pub fn disk(&self) -> Option<&Disk> {
+        match &self.found {
+            Found::Disk(disk) => Some(disk),
+            Found::Vacant | Found::Unusable(_) => None,
+        }
+    }
+
+    pub fn id(&self) -> Option<BlockServiceId> {
+        self.disk().map(|disk| disk.id)
+    }
+
+    fn at(path: &Path) -> Site {
+        let (existing, real) = resolve(path);
+        let device = |folder: &Path| folder.metadata().ok().map(|found| found.dev());
+        let mount = existing.ancestors().take_while(|above| device(above) == device(&existing)).last();
+        Site {
+            path: path.to_owned(),
+            real,
+            mount: mount.unwrap_or(&existing).display().to_string(),
+            is_writable: rustix::fs::access(&existing, Access::WRITE_OK | Access::EXEC_OK).is_ok(),
+            found: find(path),
+        }
+    }
+
+    fn silent(path: &Path) -> Site {
+        let found = Found::Unusable("it does not answer".to_owned());
+        Site { path: path.to_owned(), real: path.to_owned(), mount: String::new(), is_writable: false, found }
+    }
+}
+
+/// What is at each of these absolute paths. Changes nothing.
+pub(crate) fn survey(paths: &[PathBuf]) -> Vec<Site> {
+    let sites = at_once(paths, Site::at).into_iter().zip(paths);
+    sites.map(|(site, path)| site.unwrap_or_else(|| Site::silent(path))).collect()
+}
+
+/// The longest part of an absolute path that exists, and the whole path, both without symlinks.
+pub(crate) fn resolve(path: &Path) -> (PathBuf, PathBuf) {
+    let resolved = |above: &Path| {
+        let existing = above.canonicalize().ok()?;
+        let real = existing.components().chain(path.strip_prefix(above).ok()?.components()).collect();
+        Some((existing, real))
+    };
+    path.ancestors().find_map(resolved).unwrap_or_else(|| (path.to_owned(), path.to_owned()))
+}
+
+/// Runs `work` for all paths, each on a thread. `None` where it takes longer than [`CHECK_MAX`].
+pub(crate) fn at_once<T: Send + 'static>(
+    paths: &[PathBuf],
+    work: impl Fn(&Path) -> T + Clone + Send + 'static,
+) -> Vec<Option<T>> {
+    let deadline = Instant::now() + CHECK_MAX;
+    let mut results = Vec::new();
+    for path in paths {
+        let (sender, result) = mpsc::channel();
+        let (path, work) = (path.clone(), work.clone());
+        // A thread that cannot be started drops its sender, and so gives `None`. One that hangs cannot be joined.
+        let _ = std::thread::Builder::new().name("survey".to_owned()).spawn(move || {
+            let _ = sender.send(work(&path));
+        });
+        results.push(result);
+    }
+    let left = || deadline.saturating_duration_since(Instant::now());
+    results.into_iter().map(|result| result.recv_timeout(left()).ok()).collect()
+}
+
+fn find(path: &Path) -> Found {
+    let identity = match inspect(path) {
+        Ok(Contents::Disk(identity)) => identity,
+        Ok(Contents::Absent | Contents::Empty) => return Found::Vacant,
+        Err(error) => return Found::Unusable(error.problem.to_string()),
+    };
+    let Some(peeked) = peek(path) else { return Found::Unusable("its owner cannot be read".to_owned()) };
+    Found::Disk(Disk {
+        id: identity.service,
+        class: identity.storage_class,
+        domain: identity.failure_domain,
+        formatted_by: peeked.formatted_by,
+        owner: peeked.owner,
+        has_backup: peeked.has_backup,
+        has_segments: path.join(SEGMENTS).read_dir().is_ok_and(|mut segments| segments.next().is_some()),
+    })
+}
