@@ -75,7 +75,7 @@
 //! - **RG-30** The map says that one host does not reach another only if heartbeats of both have kept coming while that lasted. So a
 //!   host that dies, hangs or starts again is never part of a cut. A new leader of the registry does not call a cluster of several
 //!   hosts healthy until it can tell whether there is a cut.
-//! - **RG-28** The cluster survives the loss of as many hosts or disks as it says that it can lose, with the spans that were certified when
+//! - **RG-28** The cluster survives the loss of as many hosts, disks or devices as it says that it can lose, with the spans that were certified when
 //!   the shards last counted. It gives no number unless the leader of every shard has reported counts that go by the disks of the map.
 //! - **RG-33** The history is bounded: 744 samples, 5,000 events, 4,096 problems and 10,000 entries of the audit log. A sample has no
 //!   traffic of a time that no leader has watched. A problem has one event for its beginning, whoever leads.

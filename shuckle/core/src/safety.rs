@@ -2,7 +2,9 @@
 //! read (RG-28).
 //!
 //! The shards count spans by their shapes, which do not say on which disks a span is. So a disk that is missing counts against every
-//! span, and the answer may be less than the truth, but not more.
+//! span, and the answer may be less than the truth, but not more. Disks that share a physical device are counted in `devices`.
+
+mod devices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,6 +12,7 @@ use std::fmt;
 use eggs_proto::spread::{domain_id, has_room};
 use eggs_proto::{Time, flags, pb};
 
+pub use self::devices::{Devices, Restore};
 use crate::repairs::{Emptying, count, emptying};
 
 /// Failure domains named one by one; more are counted.
@@ -19,6 +22,8 @@ const NAMED_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Safety {
     pub spare: Result<Spare, Unknown>,
+    /// Known when `spare` is.
+    pub devices: Option<Devices>,
     /// Failure domains that expose files, and how many files would be lost with each; the most first.
     pub needed: Vec<(String, u64)>,
     /// `None` below level 3.
@@ -75,12 +80,36 @@ impl Spans {
 
 impl Safety {
     pub fn of(map: &pb::ClusterMapReply) -> Safety {
-        let spare = match &map.spans {
+        let counted = match &map.spans {
             None => Err(Unknown::Upgrade),
             Some(spans) if spans.shards_unknown > 0 => Err(Unknown::Shards(spans.shards_unknown)),
             Some(_) => Ok(spare(map)),
         };
-        Safety { spare, needed: needed(map), spans: Spans::of(map) }
+        let (spare, devices) = match counted {
+            Ok((spare, devices)) => (Ok(spare), Some(devices)),
+            Err(unknown) => (Err(unknown), None),
+        };
+        Safety { spare, devices, needed: needed(map), spans: Spans::of(map) }
+    }
+
+    /// The devices, if fewer of them may fail than disks. They are then counted in place of the disks.
+    pub fn shared_devices(&self) -> Option<&Devices> {
+        let disks = self.spare.ok()?.disks;
+        self.devices.as_ref().filter(|devices| devices.spare < disks)
+    }
+
+    /// What the devices and the replicas of the metadata add to the numbers.
+    fn remarks(&self) -> Vec<String> {
+        let (Ok(spare), Some(devices)) = (self.spare, &self.devices) else { return Vec::new() };
+        let shared = self.shared_devices().filter(|devices| !devices.has_everything);
+        let shared = shared.map(|devices| format!("{} disks share one device", devices.disks_max));
+        let outcome = devices.outcome();
+        let metadata = match (spare.metadata_hosts, devices.metadata_spare) {
+            (0, _) if outcome.is_none() || !devices.is_single => Some("the metadata has no replica to spare"),
+            (1.., 0) if outcome.is_none() => Some("replicas of the metadata share one device"),
+            _ => None,
+        };
+        [shared, metadata.map(str::to_owned), outcome].into_iter().flatten().collect()
     }
 }
 
@@ -88,24 +117,25 @@ impl Safety {
 impl fmt::Display for Safety {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hosts = |hosts: u32| count(hosts.into(), "host", "hosts");
-        let disks = |disks: u32| count(disks.into(), "disk", "disks");
-        match self.spare.map(|spare| (spare.hosts, spare.disks)) {
+        let shared = self.shared_devices();
+        let (one, several) = if shared.is_some() { ("device", "devices") } else { ("disk", "disks") };
+        let disks = |disks: u32| count(disks.into(), one, several);
+        match self.spare.map(|spare| (spare.hosts, shared.map_or(spare.disks, |devices| devices.spare))) {
             Err(Unknown::Upgrade) => write!(f, "not known until all hosts are upgraded")?,
             Err(Unknown::Shards(shards)) => write!(f, "not known yet: {}", uncounted(shards))?,
             Ok((0, None)) => write!(f, "no host")?,
-            Ok((0, Some(0))) => write!(f, "no host and no disk")?,
+            Ok((0, Some(0))) => write!(f, "no host and no {one}")?,
             Ok((0, Some(spare))) => write!(f, "any {}, but no host", disks(spare))?,
             Ok((spare, None)) => write!(f, "any {}", hosts(spare))?,
+            Ok((spare, Some(0))) => write!(f, "any {}, but no {one}", hosts(spare))?,
             Ok((spare, Some(or))) => write!(f, "any {} or {}", hosts(spare), disks(or))?,
         }
         let without = self.spans.map(|spans| spans.without_parity).filter(|&spans| spans > 0);
         let without = without.map(|spans| format!("{} no parity", count(spans, "span has", "spans have")));
-        let metadata = self.spare.is_ok_and(|spare| spare.metadata_hosts == 0);
-        let metadata = metadata.then(|| "the metadata has no replica to spare".to_owned());
         // The shards count files as if no disk were missing.
         let at_least = if self.spare.is_ok_and(|spare| spare.disks == Some(0)) { "at least " } else { "" };
         let needed = needed_words(&self.needed).map(|words| format!("{at_least}{words}"));
-        [needed, without, metadata].into_iter().flatten().try_for_each(|why| write!(f, "; {why}"))
+        [needed, without].into_iter().flatten().chain(self.remarks()).try_for_each(|why| write!(f, "; {why}"))
     }
 }
 
@@ -156,7 +186,7 @@ fn needed(map: &pb::ClusterMapReply) -> Vec<(String, u64)> {
     needed
 }
 
-fn spare(map: &pb::ClusterMapReply) -> Spare {
+fn spare(map: &pb::ClusterMapReply) -> (Spare, Devices) {
     let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
     let empty: BTreeSet<u64> = empty.map(|(disk, _)| disk.id).collect();
     let used = || {
@@ -170,14 +200,14 @@ fn spare(map: &pb::ClusterMapReply) -> Spare {
     let most = domains_of.values().map(BTreeSet::len).max().unwrap_or(1) as u32;
     // A reported block may belong to any span, and so may a whole disk.
     let is_missing = |disk: &&pb::BlockServiceInfo| !flags::readable(disk.flags) || disk.reported_blocks > 0;
-    let missing: Vec<&pb::BlockServiceInfo> = used().filter(is_missing).collect();
+    let (missing, present): (Vec<&pb::BlockServiceInfo>, Vec<_>) = used().partition(is_missing);
     let left: Vec<pb::Shape> = shapes(map).map(|(shape, _)| without(shape, &missing)).collect();
     let metadata_hosts = metadata_hosts(map);
     let buckets = map
         .block_services
         .iter()
         .filter(|info| flags::is_bucket(info.flags) && info.blocks > 0 && !empty.contains(&info.id));
-    Spare {
+    let spare = Spare {
         hosts: left
             .iter()
             .map(|shape| shape.spare_domains() / most)
@@ -185,7 +215,8 @@ fn spare(map: &pb::ClusterMapReply) -> Spare {
             .fold(metadata_hosts, u32::min),
         disks: left.iter().map(pb::Shape::spare_disks).min(),
         metadata_hosts,
-    }
+    };
+    (spare, Devices::of(map, &present, &left))
 }
 
 /// How many of the hosts that serve a bucket can fail.
@@ -198,11 +229,20 @@ fn spare_servers(bucket: &pb::BlockServiceInfo) -> u32 {
 fn without(shape: &pb::Shape, missing: &[&pb::BlockServiceInfo]) -> pb::Shape {
     let missing = || missing.iter().filter(|disk| disk.storage_class == shape.storage_class);
     let domains: BTreeSet<&str> = missing().map(|disk| &disk.failure_domain[..]).collect();
-    let fullest = |shared: &[u32], places: usize| {
-        shared.iter().copied().chain(std::iter::repeat(1)).take(places).fold(0, u32::saturating_add)
-    };
     let lost = fullest(&shape.in_domains, domains.len()).min(fullest(&shape.on_disks, missing().count()));
     pb::Shape { parity: shape.parity.saturating_sub(lost), ..shape.clone() }
+}
+
+/// The most blocks of a span that `places` disks or domains have. `shared`: as in its shape.
+fn fullest(shared: &[u32], places: usize) -> u32 {
+    shared.iter().copied().chain(std::iter::repeat(1)).take(places).fold(0, u32::saturating_add)
+}
+
+/// How many hosts or devices a group can lose. `voters`: how many of its living voters each has.
+fn spare_places(group: &pb::GroupPlace, voters: impl Iterator<Item = usize>) -> u32 {
+    let voters = Vec::from_iter(voters);
+    let spare = voters.iter().sum::<usize>().saturating_sub(group.voters.len() / 2 + 1);
+    (spare / voters.into_iter().max().unwrap_or(1)) as u32
 }
 
 /// How many hosts can fail so that every group keeps a majority of its voters.
@@ -220,8 +260,7 @@ fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
                 on_host.remove(&cut.to[..]);
             }
         }
-        let spare = on_host.values().sum::<usize>().saturating_sub(place.voters.len() / 2 + 1);
-        (spare / on_host.into_values().max().unwrap_or(1)) as u32
+        spare_places(place, on_host.into_values())
     };
     map.groups.iter().map(spare).min().unwrap_or(0)
 }

@@ -2,8 +2,10 @@
 //! this one have the tests, by subject.
 
 mod away;
+mod backups;
 mod buckets;
 mod cuts;
+mod devices;
 mod disks;
 mod findings;
 mod history;
@@ -11,6 +13,7 @@ mod hostile;
 mod level;
 mod maps;
 mod members;
+mod restored;
 mod safety;
 mod stores;
 mod summary;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::CreateOptions;
 use eggs_tests::{
-    Ctl, Hosts, HostsConfig, PARTS, Process, assert_same_tree, bytes, get, json, program, run, runtime,
+    Ctl, Hosts, HostsConfig, PARTS, Process, Up, assert_same_tree, bytes, get, json, program, run, runtime,
     scratch, seed, sized, until,
 };
 
@@ -29,6 +29,13 @@ fn janitor(hosts: &Hosts) -> Process {
 
 fn can_lose(ctl: &Ctl) -> String {
     ctl.ok("status --json").json()["can_lose"]["text"].as_str().unwrap().to_owned()
+}
+
+/// The hosts of a test are all on one device.
+fn assert_a_host_may_fail(ctl: &Ctl) {
+    let said = &ctl.ok("status --json").json()["can_lose"];
+    assert_eq!([&said["hosts"], &said["disks"], &said["devices"]], [1, 2, 0], "{said}");
+    assert!(said["text"].as_str().unwrap().starts_with("any 1 host, but no device; all "), "{said}");
 }
 
 fn wait(ctl: &Ctl) {
@@ -92,7 +99,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     store(&ctl, folder.path(), files);
     let mut first = janitor(&hosts);
     wait(&ctl);
-    assert_eq!(can_lose(&ctl), "any 1 host or 2 disks");
+    assert_a_host_may_fail(&ctl);
 
     let all = (0..3).flat_map(|host| PARTS.map(|part| (host, part)));
     let all: Vec<u32> = all.map(|(host, part)| hosts.process(host, part).id()).chain([first.id()]).collect();
@@ -112,7 +119,9 @@ fn the_next_host_may_stop_when_status_has_waited() {
         let is_all = status["problems"].as_array().unwrap().iter().all(|text| {
             ["exposed: ", "the janitor "].iter().any(|start| text.as_str().unwrap().starts_with(start))
         });
-        (is_all && status["can_lose"]["text"] == format!("any 2 disks, but no host; {exposed}")).then_some(())
+        let said = status["can_lose"]["text"].as_str().unwrap();
+        let is_said = said.starts_with(&format!("no host and no device; {exposed}; all "));
+        (is_all && is_said && status["can_lose"]["disks"] == 2).then_some(())
     });
     assert!(ctl.run(["status", "--check"]).code(1).text().contains(&format!("exposed: {exposed}")));
     assert!(ctl.run(["doctor"]).code(1).text().contains(&exposed));
@@ -136,7 +145,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     wait(&ctl);
     println!("{files} files: safe {:.1?} after the host was started", back.elapsed());
     assert!(asked(&hosts, &[0, 1, 2]) > 0);
-    assert_eq!(can_lose(&ctl), "any 1 host or 2 disks");
+    assert_a_host_may_fail(&ctl);
     assert!(ctl.ok("stat /data/0").text().contains(" crowded ("));
 
     hosts.stop_host(0);
@@ -144,4 +153,17 @@ fn the_next_host_may_stop_when_status_has_waited() {
     assert!(ctl.ok("cat /open/file").stdout == contents);
     let _ = ctl.run(["get", "-r", "/data", "back"]).code(0);
     assert_same_tree(&source, &folder.path().join("back"));
+}
+
+#[test]
+fn a_backup_on_another_device_is_the_way_back() {
+    let (folder, memory) = (scratch(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let disks = ["a", "b", "c"].map(|name| format!("--disk={}/{name}", memory.path().display()));
+    let up = Up::start_with(&folder.path().join("data"), &disks.each_ref().map(String::as_str));
+    let ctl = up.ctl();
+    ctl.run_with(["put", "-", "/f"], &bytes(5000, 1)).ok();
+    let said = "no host and no device; 3 disks share one device; if the metadata's device is lost, restore from the backup of ";
+    until("a backup counts", LIMIT, || can_lose(&ctl).starts_with(said).then_some(()));
+    wait(&ctl);
+    up.stop();
 }

@@ -1,0 +1,152 @@
+//! What is lost together with a physical device: several disks may be folders on one, and the metadata may be there, too.
+//!
+//! A disk or store that reports no device counts as one of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_proto::text::duration;
+use eggs_proto::{flags, pb};
+
+use super::fullest;
+use crate::backups::{Backups, Place};
+
+/// The physical devices of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Devices {
+    /// How many devices with blocks may fail at once. `None`: no file has blocks.
+    pub spare: Option<u32>,
+    /// How many the metadata can lose without a restore.
+    pub metadata_spare: u32,
+    /// The most disks that share one.
+    pub disks_max: usize,
+    /// One has all disks and all metadata.
+    pub has_everything: bool,
+    /// The way back for metadata that is lost with one device. `None` also if it has replicas on others.
+    pub restore: Option<Restore>,
+    /// The metadata has only one replica.
+    pub(super) is_single: bool,
+    /// A bucket that should have backups, and has no complete one yet.
+    unfinished_bucket: Option<String>,
+}
+
+/// A backup that outlives the metadata's device, as do the blocks that it names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restore {
+    pub age: Duration,
+    /// `None`: it is on a disk.
+    pub bucket: Option<String>,
+}
+
+/// The disks of one device.
+type Device<'a> = Vec<&'a pb::BlockServiceInfo>;
+
+impl Devices {
+    /// `disks`: those that may have blocks, and are not missing. `shapes`: with the parity that the missing ones have left.
+    pub(super) fn of(
+        map: &pb::ClusterMapReply,
+        disks: &[&pb::BlockServiceInfo],
+        shapes: &[pb::Shape],
+    ) -> Devices {
+        let mut devices: BTreeMap<Result<u64, u64>, Device<'_>> = BTreeMap::new();
+        for &disk in disks {
+            let device = if disk.device == 0 { Err(disk.id) } else { Ok(disk.device) };
+            devices.entry(device).or_default().push(disk);
+        }
+        let stores = map.stores.iter().filter(|store| store.alive || store.device != 0);
+        let of_metadata = BTreeSet::from_iter(stores.map(|store| store.device));
+        let is_in_one = of_metadata.len() == 1 && !of_metadata.contains(&0);
+        let is_single = map.replicas == 1;
+        let beside_metadata = || of_metadata.iter().filter_map(|&device| devices.get(&Ok(device)));
+        let has_blocks_left =
+            beside_metadata().all(|device| shapes.iter().all(|shape| spare(shape, [device]).is_none()));
+        let is_elsewhere =
+            |disk: &pb::BlockServiceInfo| disk.device != 0 && !of_metadata.contains(&disk.device);
+        let mut others = map.block_services.iter().filter(|disk| !flags::is_bucket(disk.flags));
+        let backups = Backups::of(map);
+        let bucket = backups.as_ref().and_then(Backups::bucket);
+        let outlives = |place: &&Place| {
+            has_blocks_left && disks.iter().any(|disk| disk.id == place.id.0 && is_elsewhere(disk))
+        };
+        let on_disk =
+            backups.iter().flat_map(Backups::disks).filter(outlives).filter_map(|place| place.age).min();
+        let in_bucket = || Some(Restore { age: bucket?.contents_age?, bucket: Some(bucket?.path.clone()) });
+        let restore = on_disk.map(|age| Restore { age, bucket: None }).or_else(in_bucket);
+        let spare_of =
+            |shape: &pb::Shape| spare(shape, devices.values()).unwrap_or(u32::MAX).min(shape.spare_disks());
+        Devices {
+            spare: shapes.iter().map(spare_of).min(),
+            metadata_spare: metadata_spare(map),
+            disks_max: devices.values().map(Vec::len).max().unwrap_or(0),
+            has_everything: is_in_one
+                && devices.len() == 1
+                && beside_metadata().count() == 1
+                && !others.any(is_elsewhere),
+            restore: restore.filter(|_| is_single || is_in_one),
+            is_single,
+            unfinished_bucket: bucket
+                .filter(|place| place.contents_age.is_none())
+                .map(|place| place.path.clone()),
+        }
+    }
+
+    /// For people: what the loss of the metadata's device means, if it takes everything or there is a way back.
+    pub fn outcome(&self) -> Option<String> {
+        let restore = self.restore.as_ref().map(|Restore { age, bucket }| {
+            let place = bucket.as_ref().map(|bucket| format!(" in {bucket}")).unwrap_or_default();
+            format!("restore from the backup of {} ago{place}", duration(age.as_secs()))
+        });
+        if !self.has_everything {
+            return restore.map(|restore| format!("if the metadata's device is lost, {restore}"));
+        }
+        let disks = match self.disks_max {
+            1 => "the only disk".to_owned(),
+            disks => format!("all {disks} disks"),
+        };
+        let then = match (restore, &self.unfinished_bucket) {
+            (Some(restore), _) => format!("if it is lost, {restore}"),
+            (None, Some(bucket)) => {
+                format!("losing it loses everything until the backup in {bucket} is complete")
+            }
+            (None, None) => "losing it loses everything; add a bucket or use --disk".to_owned(),
+        };
+        Some(format!("{disks} and the metadata are on one device: {then}"))
+    }
+}
+
+/// How many of these devices a span of this shape can lose, whichever they are. `None`: all of them.
+fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>>) -> Option<u32> {
+    let (mut disks, mut domains) = (Vec::new(), Vec::new());
+    for device in devices {
+        let of_class = device.iter().filter(|disk| disk.storage_class == shape.storage_class);
+        disks.push(of_class.clone().count());
+        domains.push(BTreeSet::from_iter(of_class.map(|disk| &disk.failure_domain)).len());
+    }
+    disks.sort_unstable_by(|a, b| b.cmp(a));
+    domains.sort_unstable_by(|a, b| b.cmp(a));
+    let (mut lost_disks, mut lost_domains) = (0, 0);
+    for (survived, (disks, domains)) in (0..).zip(disks.into_iter().zip(domains)) {
+        lost_disks += disks;
+        lost_domains += domains;
+        if fullest(&shape.on_disks, lost_disks).min(fullest(&shape.in_domains, lost_domains)) > shape.parity {
+            return Some(survived);
+        }
+    }
+    None
+}
+
+/// How many devices can fail so that every group keeps a majority of its voters.
+fn metadata_spare(map: &pb::ClusterMapReply) -> u32 {
+    let alive = map.stores.iter().filter(|store| store.alive);
+    let devices: BTreeMap<u64, Result<u64, u64>> = alive
+        .map(|store| (store.id, if store.device == 0 { Err(store.id) } else { Ok(store.device) }))
+        .collect();
+    let spare = |place: &pb::GroupPlace| {
+        let mut on_device: BTreeMap<_, usize> = BTreeMap::new();
+        for device in place.voters.iter().filter_map(|voter| devices.get(voter)) {
+            *on_device.entry(device).or_default() += 1;
+        }
+        super::spare_places(place, on_device.into_values())
+    };
+    map.groups.iter().map(spare).min().unwrap_or(0)
+}
