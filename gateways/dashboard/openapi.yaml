@@ -803,11 +803,15 @@ components:
         administer: {type: boolean, description: 'Hosts, disks, users and the audit log.'}
     CanLose:
       type: object
-      required: [text, hosts, disks, exposed]
+      required: [text, hosts, disks, devices, metadata_devices, is_on_one_device, restore_age_ms, exposed]
       properties:
         text: {type: string}
         hosts: {type: [integer, 'null']}
         disks: {type: [integer, 'null']}
+        devices: {type: [integer, 'null'], description: Physical devices with blocks. One may have several disks.}
+        metadata_devices: {type: [integer, 'null'], description: The devices that the metadata can lose without a restore.}
+        is_on_one_device: {type: boolean, description: One device has all disks and all metadata.}
+        restore_age_ms: {type: [integer, 'null'], description: Of the backup that would bring all files back if the metadata's device were lost.}
         exposed: {type: array, items: {$ref: '#/components/schemas/Exposed'}}
     Exposed:
       type: object
@@ -815,14 +819,55 @@ components:
       properties:
         failure_domain: {type: string}
         files: {type: integer}
+    Backups:
+      type: object
+      description: As `eggsctl backup status --json`.
+      required: [text, age_seconds, overdue, places, drill]
+      properties:
+        text: {type: string}
+        age_seconds: {type: [integer, 'null'], description: Of the newest backup.}
+        overdue: {type: boolean, description: No disk has got a backup for an hour.}
+        places: {type: array, items: {$ref: '#/components/schemas/BackupPlace'}}
+        drill: {oneOf: [{$ref: '#/components/schemas/BackupDrill'}, {type: 'null'}]}
+    BackupPlace:
+      type: object
+      required: [block_service, name, host, path, encrypted, age_seconds, late, cut_ns, cut, oldest_cut_ns, oldest_cut, complete_at_ns, complete_at,
+        keep_seconds, bytes, problem]
+      properties:
+        block_service: {type: string}
+        name: {type: string, description: 'HOST:PATH, or the address of the bucket.'}
+        host: {type: [string, 'null']}
+        path: {type: string}
+        encrypted: {type: boolean}
+        age_seconds: {type: [integer, 'null'], description: The changes of this last time may be missing. Null if it has no backup yet.}
+        late: {type: boolean}
+        cut_ns: {type: [integer, 'null']}
+        cut: {type: [string, 'null'], description: The instant of its newest backup.}
+        oldest_cut_ns: {type: [integer, 'null']}
+        oldest_cut: {type: [string, 'null']}
+        complete_at_ns: {type: [integer, 'null']}
+        complete_at: {type: [string, 'null'], description: The bucket has the contents of all files as of this instant.}
+        keep_seconds: {type: [integer, 'null']}
+        bytes: {type: integer}
+        problem: {type: [string, 'null']}
+    BackupDrill:
+      type: object
+      description: The last `eggsctl backup verify`.
+      required: [place, age_seconds, ended_at, problem]
+      properties:
+        place: {type: string}
+        age_seconds: {type: integer}
+        ended_at: {type: [string, 'null']}
+        problem: {type: [string, 'null'], description: Null if it has passed.}
     Answer:
       type: object
-      required: [state, headline, detail, can_lose, problems, is_empty, now]
+      required: [state, headline, detail, can_lose, backups, problems, is_empty, now]
       properties:
         state: {type: string, enum: [safe, attention, at_risk, lost, unavailable, unknown]}
         headline: {type: string, description: As in "All files are safe."}
         detail: {type: string, description: As in "You can lose any 1 host or 2 disks."}
         can_lose: {oneOf: [{$ref: '#/components/schemas/CanLose'}, {type: 'null'}]}
+        backups: {oneOf: [{$ref: '#/components/schemas/Backups'}, {type: 'null'}], description: Null until all hosts are upgraded.}
         problems: {type: array, items: {$ref: '#/components/schemas/Problem'}, description: The worst first.}
         is_empty: {type: boolean, description: No name was ever stored.}
         now: {$ref: '#/components/schemas/Instant'}

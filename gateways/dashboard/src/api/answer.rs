@@ -15,10 +15,10 @@ use eggs_client::ListOptions;
 use eggs_proto::access::Role;
 use eggs_proto::pb::{BlockServiceInfo, ClusterMapReply, Policies};
 use eggs_proto::{InodeId, Time, flags, policy};
-use eggs_report::{CanLose, doctor};
+use eggs_report::{Backups, CanLose, doctor};
 use eggs_shuckle_core::findings::{self, Finding};
 use eggs_shuckle_core::repairs::{self, Emptying, count, emptying};
-use eggs_shuckle_core::safety::{Safety, Spare, Unknown};
+use eggs_shuckle_core::safety::{Devices, Safety, Spare, Unknown};
 use eggs_shuckle_core::{Kind, State as Health, away};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -97,6 +97,7 @@ async fn answer(State(state): State<Arc<Shared>>, who: Who) -> Result<Json<Value
         "headline": headline,
         "detail": detail,
         "can_lose": trouble.is_none().then(|| CanLose::from(Safety::of(&map))),
+        "backups": Backups::of(&map).filter(|_| trouble.is_none()),
         "problems": problems,
         "is_empty": last.root.as_ref().is_some_and(|root| root.is_empty),
         "now": text::Instant(Time(map.now)),
@@ -116,7 +117,7 @@ async fn root(state: &Shared, who: Who) -> Result<Root> {
     Ok(Root { policies: caller.client.policies("/").await?.effective, is_empty, began })
 }
 
-/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a disk to spare for each of them.
+/// The verdict, and its two sentences. Files are called safe only if the safety model has a host and a device to spare for each of them.
 fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Verdict, String, String) {
     let safety = Safety::of(map);
     let at_risk = repairs::files_at_risk(map).unwrap_or_default();
@@ -160,7 +161,7 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
                 (Verdict::Attention, "some files have no redundancy".to_owned(), can_lose)
             }
             Ok(spare) => {
-                let (headline, detail) = all_readable(map, spare, can_lose);
+                let (headline, detail) = all_readable(map, &safety, spare, can_lose);
                 (if has_problems { Verdict::Attention } else { Verdict::Safe }, headline.to_owned(), detail)
             }
         }
@@ -169,19 +170,33 @@ fn judge(map: &ClusterMapReply, trouble: Option<&str>, found: &[Finding]) -> (Ve
 }
 
 /// The two sentences for a cluster that has a disk to spare, or no blocks.
-fn all_readable(map: &ClusterMapReply, spare: Spare, can_lose: String) -> (&'static str, String) {
-    if spare.hosts > 0 {
+fn all_readable(
+    map: &ClusterMapReply,
+    safety: &Safety,
+    spare: Spare,
+    can_lose: String,
+) -> (&'static str, String) {
+    let devices = safety.devices.as_ref();
+    let outcome = devices.and_then(Devices::outcome);
+    if devices.is_some_and(|devices| devices.has_everything) {
+        return ("all files are readable, on one device", outcome.unwrap_or(can_lose));
+    }
+    if spare.hosts > 0
+        && devices.is_some_and(|devices| devices.spare != Some(0) && devices.metadata_spare > 0)
+    {
         return ("all files are safe", can_lose);
     }
     let with_metadata = BTreeSet::from_iter(map.stores.iter().map(|store| &store.host));
     let with_blocks = BTreeSet::from_iter(map.block_services.iter().map(away::host));
-    if map.replicas > 1 || with_metadata.len() > 1 || with_blocks.len() > 1 {
+    let is_one_host = map.replicas <= 1 && with_metadata.len() <= 1 && with_blocks.len() <= 1;
+    if !is_one_host || safety.shared_devices().is_some() {
         return ("all files are readable", can_lose);
     }
-    let names = "names and directories are on one disk only, so keep a backup";
+    let names =
+        outcome.unwrap_or_else(|| "names and directories are on one disk only, so keep a backup".to_owned());
     let detail = match spare.disks.map(|disks| count(disks.into(), "disk", "disks")) {
         Some(disks) => format!("contents survive the loss of any {disks}; {names}"),
-        None => names.to_owned(),
+        None => names,
     };
     ("all files are readable, on one host", detail)
 }
@@ -263,6 +278,17 @@ mod tests {
             (verdict, &*headline),
             (Verdict::Unavailable, "Files that are only in s3://cold cannot be read.")
         );
+    }
+
+    #[test]
+    fn files_are_only_readable_without_a_device_to_spare() {
+        let mut map = map();
+        map.stores.iter_mut().for_each(|store| store.device = 1);
+        assert_eq!(judge(&map, None, &[]).1, "All files are readable.");
+        map.block_services.iter_mut().for_each(|disk| disk.device = 1);
+        let (verdict, headline, detail) = judge(&map, None, &[]);
+        assert_eq!((verdict, &*headline), (Verdict::Safe, "All files are readable, on one device."));
+        assert!(detail.starts_with("All 12 disks and the metadata are on one device"), "{detail}");
     }
 
     #[test]

@@ -30,8 +30,9 @@ await run(browser, faults, {
   async "all files are readable, and each disk has a bay"() {
     await open(page, "#/hosts");
     await until(async () => assert.equal((await api(page, "/cluster")).total.blocks, 18));
-    assert.equal((await answered(/^safe$/)).headline, "All files are readable, on one host.");
+    assert.equal((await answered(/^safe$/)).headline, "All files are readable, on one device.");
     assert.equal(await page.locator(".bay.good").count(), 7);
+    await until(async () => assert.equal(await page.locator('[aria-label="Places of backups"] tbody tr').count(), 3));
   },
 
   async "a drain says its effect first, and Cancel changes nothing"() {

@@ -7,6 +7,7 @@ type Schemas = components["schemas"];
 export type AccessKey = Schemas["AccessKey"];
 export type Action = Schemas["Action"];
 export type Answer = Schemas["Answer"];
+export type Backups = Schemas["Backups"];
 export type Change = Schemas["Change"];
 export type Cluster = Schemas["Cluster"];
 export type Disk = Schemas["Disk"];

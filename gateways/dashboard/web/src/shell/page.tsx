@@ -9,6 +9,7 @@ import { learnTime } from "../api/time";
 import type { Cluster, Session } from "../api/types";
 import { Files } from "../files/files";
 import { Granted } from "../files/granted";
+import { BackupsCard } from "../hosts/backups";
 import { Hosts } from "../hosts/hosts";
 import { Internals } from "../internals/internals";
 import { Events } from "../records/events";
@@ -138,6 +139,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         <div class="tab" ref={content} tabIndex={-1}>
           {tab === "files" && !whyNot && answer.data?.is_empty && <FirstSteps />}
           <Tab key={tab}>{whyNot ? <Trouble text={`${whyNot}.`} /> : allowed}</Tab>
+          {tab === "hosts" && answer.data?.backups && <BackupsCard backups={answer.data.backups} />}
         </div>
       </main>
       <footer>

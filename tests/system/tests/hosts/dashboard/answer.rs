@@ -27,11 +27,11 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     let well = answer_with(&browser, "the files are counted", is_well);
     assert_eq!(
         (&well["headline"], &well["is_empty"]),
-        (&json!("All files are readable, on one host."), &json!(false))
+        (&json!("All files are readable, on one device."), &json!(false))
     );
     assert_eq!(
         well["detail"],
-        "Contents survive the loss of any 2 disks; names and directories are on one disk only, so keep a backup."
+        "All 7 disks and the metadata are on one device: losing it loses everything; add a bucket or use --disk."
     );
 
     remove_folder(up.data().join("disks/02"));
