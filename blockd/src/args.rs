@@ -10,6 +10,7 @@ use eggs_daemon::args::{ClusterArgs, CommonArgs, HostArgs, folder};
 use eggs_proto::BlockServiceId;
 use eggs_proto::limits::{CLASS_CLOUD, CLASS_FLASH, CLASS_HDD, CLASS_INLINE};
 
+use crate::bucket::BucketKey;
 use crate::disk::{DiskConfig, Vacant};
 
 /// Serves the disks of a host to an EggsFS cluster
@@ -106,11 +107,14 @@ pub fn bucket(text: &str) -> Result<Address, String> {
 /// Takes the credentials for these buckets from the environment.
 ///
 /// # Errors
-/// For people: which ones are missing.
+/// For people: which ones are missing, or why the key for encryption is invalid.
 pub fn open_buckets(
     addresses: &[Address],
     settings: &eggs_cloud::Settings,
 ) -> Result<Vec<eggs_cloud::Bucket>, String> {
+    if !addresses.is_empty() {
+        BucketKey::from_environment()?;
+    }
     let open = |(index, address): (usize, &Address)| match addresses[..index].contains(address) {
         true => Err(format!("{address}: it is given twice")),
         false => {

@@ -1,9 +1,13 @@
 //! A bucket as a block service: each block is one object, `blocks/ID`. Nothing of it is on this host, so several hosts may serve it.
 //!
 //! This file has the requests. `bucket/watch` finds out which block service the bucket is, and whether it answers.
-//! `bucket/owner` finds out whether this cluster may change it.
+//! `bucket/owner` finds out whether this cluster may change it, and `bucket/coding` encrypts.
 
-mod owner;
+pub(crate) mod backups;
+mod coding;
+pub(crate) mod identity;
+mod key;
+pub(crate) mod owner;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -12,6 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_blockd_core::admission::{Receiving, admit_erase};
+use eggs_blockd_core::bucket_identity::BucketIdentity;
 use eggs_blockd_core::{Identity, WriteAdmission};
 use eggs_cloud::{ErrorKind, Metadata, Upload};
 use eggs_daemon::meter::Meter;
@@ -24,6 +29,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::timeout;
 
+pub(crate) use self::coding::Coding;
+use self::coding::Encoder;
+use self::identity::Unusable;
+pub(crate) use self::key::BucketKey;
+use self::watch::Expected;
+pub(crate) use self::watch::LOOK_EVERY;
 use crate::disk::Refusal;
 use crate::limits::{
     BUCKET_REQUESTS_MAX, BUCKET_UPLOADS_BYTES_MAX, CHECK_REQUEST_MAX, REFUSED_PAUSE, SILENCE_MAX, WAIT_MAX,
@@ -41,10 +52,13 @@ type Answer<T> = Result<T, Refusal>;
 pub(crate) struct Bucket {
     objects: eggs_cloud::Bucket,
     identity: OnceLock<Identity>,
+    expected: OnceLock<Expected>,
+    /// Known once the object `identity` was read.
+    coding: OnceLock<Coding>,
     registry: OnceLock<Registry>,
     state: Mutex<State>,
     /// When the last look at the owner began, and its outcome.
-    owner_look: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
+    owner_look: tokio::sync::Mutex<Option<(Instant, Result<(), Unusable>)>>,
     /// Bytes that streams of blocks hold until the bucket has them.
     uploads: Semaphore,
     requests: Semaphore,
@@ -62,8 +76,10 @@ struct State {
     refused_until: Option<Instant>,
     /// Those of this cluster's registry.
     birthmarks: BTreeSet<u64>,
-    /// This cluster does not own it, and only reads.
-    is_foreign: bool,
+    /// The object `identity` at the last look.
+    seen: Option<BucketIdentity>,
+    /// Why this cluster does not own it, and only reads.
+    foreign: Option<String>,
     /// A block that two clusters have written, until the bucket has a record of that.
     conflict: Option<u64>,
     erased_blocks: pb::ErasedBlocks,
@@ -73,8 +89,20 @@ fn path(block: u64) -> String {
     format!("{BLOCKS}{block:016x}")
 }
 
-fn metadata(crc: u32) -> Metadata {
-    [(CRC.to_owned(), format!("{crc:08x}"))].into()
+/// A block on its way to the bucket.
+struct Sending {
+    admission: WriteAdmission,
+    encoder: Encoder,
+    upload: Upload,
+}
+
+impl Sending {
+    async fn write(&mut self, piece: Bytes) -> eggs_cloud::Result<()> {
+        for bytes in self.encoder.push(piece)? {
+            self.upload.write(bytes).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Bucket {
@@ -84,6 +112,8 @@ impl Bucket {
         Arc::new(Bucket {
             objects,
             identity: OnceLock::new(),
+            expected: OnceLock::new(),
+            coding: OnceLock::new(),
             registry: OnceLock::new(),
             state: Mutex::default(),
             owner_look: tokio::sync::Mutex::default(),
@@ -108,7 +138,8 @@ impl Bucket {
             path: self.objects.address().to_string(),
             used_bytes: state.used_bytes,
             blocks: state.blocks,
-            read_only: state.is_foreign,
+            read_only: state.foreign.is_some(),
+            is_encrypted: self.coding.get().is_some_and(Coding::is_encrypted),
             erased_blocks: state.erased_blocks.into(),
             problem: state.problem.clone().unwrap_or_default(),
             ..Default::default()
@@ -138,43 +169,44 @@ impl Bucket {
     where
         S: Stream<Item = Result<pb::WriteBlockRequest, E>> + Unpin,
     {
-        let (admission, mut upload) = self.begin(start)?;
-        let _memory = self.take(&self.uploads, Upload::memory(start.size.into()) as u32).await?;
+        let mut sending = self.begin(start)?;
+        let memory = Upload::memory(self.coding()?.stored_size(start.size.into()));
+        let _memory = self.take(&self.uploads, memory as u32).await?;
         let mut receiving = Receiving::new(start.size, start.crc);
         while receiving.missing() > 0
             && let Some(Part::Data(piece)) = next_part(messages, deadline).await?
         {
             receiving.push(&piece).map_err(|error| self.refusal(error, "a block"))?;
-            upload.write(piece).await.map_err(|error| self.failure(&error))?;
+            sending.write(piece).await.map_err(|error| self.failure(&error))?;
         }
-        self.finish(admission, receiving, upload).await
+        self.finish(sending, receiving).await
     }
 
     pub async fn write_whole(&self, block: pb::WholeBlock) -> Answer<mac::Mac> {
         let pb::WholeBlock { block_service, block, crc, certificate, data } = block;
         let size = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        let (admission, mut upload) =
+        let mut sending =
             self.begin(&pb::WriteStart { header: None, block_service, block, size, crc, certificate })?;
         let mut receiving = Receiving::new(size, crc);
         receiving.push_all(&data).map_err(|error| self.refusal(error, "a block"))?;
-        upload.write(data).await.map_err(|error| self.failure(&error))?;
-        self.finish(admission, receiving, upload).await
+        sending.write(data).await.map_err(|error| self.failure(&error))?;
+        self.finish(sending, receiving).await
     }
 
-    fn begin(&self, start: &pb::WriteStart) -> Answer<(WriteAdmission, Upload)> {
+    fn begin(&self, start: &pb::WriteStart) -> Answer<Sending> {
         let admission = WriteAdmission::decide(self.identity()?, start)
             .map_err(|error| self.refusal(error, "a block"))?;
         self.check_owner()?;
-        let upload = self.objects.upload(&path(start.block), start.size.into(), metadata(start.crc));
-        Ok((admission, upload.map_err(|error| self.failure(&error))?))
+        let coding = self.coding()?;
+        let (path, size) = (path(start.block), u64::from(start.size));
+        let metadata = Metadata::from([(CRC.to_owned(), coding.noted_crc(&path, start.crc))]);
+        let upload = self.objects.upload(&path, coding.stored_size(size), metadata);
+        let upload = upload.map_err(|error| self.failure(&error))?;
+        Ok(Sending { admission, encoder: coding.encoder(&path, size), upload })
     }
 
-    async fn finish(
-        &self,
-        admission: WriteAdmission,
-        receiving: Receiving,
-        upload: Upload,
-    ) -> Answer<mac::Mac> {
+    async fn finish(&self, sending: Sending, receiving: Receiving) -> Answer<mac::Mac> {
+        let Sending { admission, upload, .. } = sending;
         receiving.finish().map_err(|error| self.refusal(error, admission.block))?;
         let _place = self.take(&self.requests, 1).await?;
         match upload.finish_new().await {
@@ -234,23 +266,38 @@ impl Bucket {
         if range.is_empty() || range.end > u64::from(BLOCK_BYTES_MAX) {
             return Err(self.refusal(BlockError::OutOfRange, path(block)));
         }
+        let (coding, path) = (self.coding()?, path(block));
+        let too_short = || self.refusal(BlockError::Corrupt, format_args!("{path} is too short"));
         let _place = self.take(&self.requests, 1).await?;
-        let mut stream = match self.objects.download(&path(block), range.clone()).await {
-            Ok((object, stream)) if range.end <= object.size => stream,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(self.missing(block).await),
-            Err(error) if error.kind() != ErrorKind::Changed => return Err(self.failure(&error)),
-            _ => return Err(self.refusal(BlockError::Corrupt, format_args!("{} is too short", path(block)))),
+        let (object, mut stream) = match self.objects.download(&path, coding.stored_range(&range)).await {
+            Ok(download) => download,
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Err(self.damage(BlockError::UnknownBlock, &path).await);
+            }
+            Err(error) if error.kind() == ErrorKind::Changed => return Err(too_short()),
+            Err(error) => return Err(self.failure(&error)),
         };
+        let mut decoder = coding.decoder(&path, object.size, range).ok_or_else(too_short)?;
         let mut hasher = crc32fast::Hasher::new();
-        while let Some(mut bytes) =
+        let mut sent = 0;
+        while let Some(stored) =
             stream.try_next().await.map_err(|error| self.refusal(BlockError::Busy, error))?
         {
-            hasher.update(&bytes);
-            while !bytes.is_empty() {
-                if !give(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
-                    return Err(self.refusal(BlockError::Busy, "the reader does not keep up"));
+            let Some(pieces) = decoder.push(stored) else {
+                return Err(self.damage(BlockError::Corrupt, &path).await);
+            };
+            for mut bytes in pieces {
+                hasher.update(&bytes);
+                sent += bytes.len();
+                while !bytes.is_empty() {
+                    if !give(bytes.split_to(bytes.len().min(DATA_MESSAGE_BYTES))).await {
+                        return Err(self.refusal(BlockError::Busy, "the reader does not keep up"));
+                    }
                 }
             }
+        }
+        if sent != length as usize {
+            return Err(self.refusal(BlockError::Busy, "its answer has ended early"));
         }
         telemetry::read(&self.meter.cloud_read_bytes, service, 1, length.into());
         Ok(hasher.finalize())
@@ -259,11 +306,7 @@ impl Bucket {
     pub async fn erase(&self, request: pb::EraseBlock) -> Answer<mac::Mac> {
         let path = path(request.block);
         let proof = admit_erase(self.identity()?, &request).map_err(|error| self.refusal(error, &path))?;
-        let _place = self.take(&self.requests, 1).await?;
-        // Another host may just have met a conflict about this block.
-        self.look_at_owner().await.map_err(|why| self.refusal(BlockError::Busy, why))?;
-        self.check_owner()?;
-        self.objects.delete(&path).await.map_err(|error| self.failure(&error))?;
+        self.delete(path).await?;
         let mut state = self.state.lock();
         // The size of the block is not known here. The next listing corrects this.
         state.used_bytes -= state.used_bytes / state.blocks.max(1);
@@ -271,34 +314,44 @@ impl Bucket {
         Ok(proof)
     }
 
+    async fn delete(&self, path: String) -> Answer<()> {
+        let _place = self.take(&self.requests, 1).await?;
+        // A restore may just have taken the bucket over, or another host may have met a conflict about this block.
+        self.confirm_owner().await?;
+        self.objects.delete(&path).await.map_err(|error| self.failure(&error))
+    }
+
     /// Compares the size and the noted CRC, since a cloud charges for reading the bytes.
     pub async fn check(&self, expected: pb::ExpectedBlock) -> Answer<()> {
         self.identity()?;
+        let (coding, path) = (self.coding()?, path(expected.block));
         let _place = self.take(&self.requests, 1).await?;
         // The answers of the disks in the same request wait for this one.
-        let found = self
-            .objects
-            .within(2 * CHECK_REQUEST_MAX)
-            .head(&path(expected.block))
-            .await
-            .map_err(|error| self.failure(&error))?;
-        let Some(found) = found else { return Err(self.missing(expected.block).await) };
+        let found = self.objects.within(2 * CHECK_REQUEST_MAX).head(&path).await;
+        let Some(found) = found.map_err(|error| self.failure(&error))? else {
+            return Err(self.damage(BlockError::UnknownBlock, &path).await);
+        };
         // A tool that has copied the bucket may have left the metadata out.
-        let has_other_crc = found.metadata.get(CRC).is_some_and(|crc| *crc != metadata(expected.crc)[CRC]);
-        match found.size == u64::from(expected.size) && !has_other_crc {
+        let has_other_crc =
+            found.metadata.get(CRC).is_some_and(|crc| *crc != coding.noted_crc(&path, expected.crc));
+        match found.size == coding.stored_size(expected.size.into()) && !has_other_crc {
             true => Ok(()),
-            false => Err(self.refusal(BlockError::Corrupt, path(expected.block))),
+            false => Err(self.refusal(BlockError::Corrupt, path)),
         }
     }
 
+    /// The sizes are those of the blocks, except for objects that cannot be one.
     pub async fn list(&self, page: String) -> Answer<pb::ListObjectsReply> {
+        let coding = self.coding()?;
         let page = self
             .objects
             .list(BLOCKS, Some(page).filter(|page| !page.is_empty()))
             .await
             .map_err(|error| self.failure(&error))?;
-        let objects =
-            page.objects.into_iter().map(|object| pb::ListedObject { name: object.name, size: object.size });
+        let objects = page.objects.into_iter().map(|object| pb::ListedObject {
+            size: coding.contents_size(object.size).unwrap_or(object.size),
+            name: object.name,
+        });
         Ok(pb::ListObjectsReply {
             objects: objects.collect(),
             next_page: page.next.unwrap_or_default(),
@@ -306,12 +359,17 @@ impl Bucket {
         })
     }
 
-    /// A block counts as missing only if the bucket is still there. Otherwise all of them would, and the janitor would drop their copies.
-    async fn missing(&self, block: u64) -> Refusal {
+    /// An object counts as missing or corrupt only if the bucket is still the same. Otherwise all of them would, and the janitor would
+    /// drop their copies.
+    async fn damage(&self, code: BlockError, path: &str) -> Refusal {
         match self.look().await {
-            Ok(()) => self.refusal(BlockError::UnknownBlock, path(block)),
+            Ok(()) => self.refusal(code, path),
             Err(why) => self.refusal(BlockError::Busy, why),
         }
+    }
+
+    fn coding(&self) -> Answer<&Coding> {
+        self.coding.get().ok_or_else(|| self.refusal(BlockError::Busy, "its identity was not read yet"))
     }
 
     fn identity(&self) -> Answer<&Identity> {

@@ -17,9 +17,11 @@ use crate::limits::{
     WRITES_PER_DISK_MAX,
 };
 use crate::store::{
-    CheckError, Contents, OpenError, OpenProblem, Options, Store, StoreError, Totals, format, inspect,
+    CheckError, Contents, OpenError, OpenProblem, Options, Store, StoreError, Totals, check_owner, format,
+    inspect, owned_identity,
 };
 
+mod takeover;
 mod vacancy;
 
 pub(crate) use vacancy::Asker;
@@ -82,6 +84,10 @@ struct State {
     known: Option<(BlockServiceId, mac::Key)>,
     /// There is no disk, but the cluster remembers this one.
     missed: Option<BlockServiceId>,
+    /// The last opening has found a disk of another cluster.
+    is_foreign: bool,
+    /// Why the last attempt to take that over has failed.
+    not_taken_over: Option<String>,
     /// The last check failed because this process has no file descriptors or memory left.
     blind: bool,
     /// It is not served any more, whatever the checks find.
@@ -114,6 +120,8 @@ pub struct Report {
     pub physical_device: u64,
     pub space: Space,
     pub totals: Totals,
+    /// What its folder `backup` holds. `totals` does not count that.
+    pub backup_bytes: u64,
     /// It takes no writes.
     pub read_only: bool,
     /// It is there, and will be served once its contents are known.
@@ -133,6 +141,8 @@ impl Disk {
                 store: Err("it is being opened".to_owned()),
                 known: None,
                 missed: None,
+                is_foreign: false,
+                not_taken_over: None,
                 blind: false,
                 closed: false,
                 // Before it is opened, nothing else checks it.
@@ -272,7 +282,11 @@ impl Disk {
         let error = |problem| OpenError { path: self.config.path.clone(), problem };
         // If it is not a disk, the opening says why.
         let mut claimed = None;
-        if let Ok(Contents::Disk(identity)) = inspect(&self.config.path) {
+        let found = owned_identity(&self.config.path);
+        let is_foreign = found.as_ref().is_some_and(|(_, owner)| owner.cluster != self.cluster);
+        self.state.lock().is_foreign = is_foreign;
+        if let Some((identity, owner)) = found {
+            check_owner(owner, self.cluster).map_err(error)?;
             self.claim(&identity).map_err(error)?;
             claimed = Some(identity.service);
         }
@@ -290,11 +304,8 @@ impl Disk {
         opened
     }
 
-    /// Makes it the only disk with its id in this process. Refuses another disk than the expected one.
+    /// Makes a disk of this cluster the only one with its id in this process. Refuses another disk than the expected one.
     pub fn claim(&self, identity: &Identity) -> Result<(), OpenProblem> {
-        if identity.cluster != self.cluster {
-            return Err(OpenProblem::AnotherCluster { theirs: identity.cluster, ours: self.cluster });
-        }
         if identity.storage_class != self.config.storage_class {
             return Err(OpenProblem::Mismatch(format!(
                 "it was formatted with storage class {}, but is configured with {}",
@@ -499,6 +510,7 @@ impl Disk {
             physical_device: state.physical_device,
             space: state.space,
             totals: state.store.as_ref().map_or(state.totals, |_| fresh.unwrap_or(state.totals)),
+            backup_bytes: state.store.as_ref().map_or(0, |store| store.backup_bytes()),
             read_only: state.read_only || opening.is_some(),
             opening: opening.is_some(),
             io_errors: self.io_errors.load(Ordering::Relaxed),

@@ -17,6 +17,7 @@ use eggs_blockd_core::{Identity, Location, journal};
 use eggs_proto::BlockId;
 use eggs_proto::text;
 
+use crate::offline::peek;
 use crate::store::{DiskFile, JOURNAL, JOURNAL_BYTES_MAX, numbers, segment_path};
 
 /// A block of a disk.
@@ -148,6 +149,13 @@ fn show(out: &mut impl Write, path: &Path, mut count: impl FnMut(InspectedBlock)
         "disk {} of cluster {}, class {}, domain {}",
         identity.service, identity.cluster, identity.storage_class, identity.failure_domain
     )?;
+    let peeked = peek(path);
+    if let Some(owner) = peeked.map(|peeked| peeked.owner).filter(|owner| owner.has_taken_over()) {
+        writeln!(out, "taken over by cluster {}, in restore {}", owner.cluster, owner.restores)?;
+    }
+    if peeked.is_some_and(|peeked| peeked.has_backup) {
+        writeln!(out, "it has a backup of the metadata, which `eggsctl restore` reads")?;
+    }
     writeln!(out, "{:16} {:8} {:>10} {:>10} {:8} verdict", "block", "segment", "offset", "size", "crc")?;
     inspect(path, |found| {
         count(found);

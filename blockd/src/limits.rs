@@ -9,6 +9,7 @@
 //!   stream that a connection has not sent yet;
 //! - requests about several blocks: [`BATCHES_BYTES_MAX`] of contents, twice while they are arranged as records, and
 //!   [`BATCHES_RECEIVED_MAX`] incomplete messages of 8 MiB (4 MiB from our clients);
+//! - files of backups: [`BACKUPS_RECEIVED_MAX`] of 4 MiB, three times while they are encrypted or compared;
 //! - a bucket: [`BUCKET_UPLOADS_BYTES_MAX`], and about a megabyte for each of [`BUCKET_REQUESTS_MAX`];
 //! - compaction: [`COMPACTION_BATCH_BYTES`] for each disk, twice;
 //! - the index: at most 56 bytes for each block and 16 M blocks for each disk (`eggs_blockd_core::index`), and the same
@@ -98,6 +99,11 @@ pub const BATCHES_RECEIVED_MAX: usize = 32;
 pub const CHECKS_PER_DISK_MAX: usize = 2;
 /// A request for checks is answered after this time, with the results so far.
 pub const CHECK_REQUEST_MAX: Duration = Duration::from_secs(5);
+
+/// Requests about backups that are received or handled at the same time. A janitor sends one for each place.
+pub const BACKUPS_RECEIVED_MAX: usize = 16;
+/// The names in one page of a disk's backups: less than a megabyte.
+pub const BACKUP_NAMES_MAX: usize = 16 << 10;
 
 /// Bytes of blocks that wait for one bucket: a dozen spans of the usual size.
 pub const BUCKET_UPLOADS_BYTES_MAX: usize = 512 << 20;

@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use clap::Parser;
 use eggs_blockd::args::{BlockdArgs, InspectArgs};
-use eggs_blockd::{Config, DiskConfig, Service, known_cluster, refuse_other_cluster};
+use eggs_blockd::{Config, Service, known_cluster};
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
+use eggs_proto::ClusterId;
 
 #[global_allocator]
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
@@ -26,6 +27,30 @@ fn main() -> ExitCode {
 
 async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> {
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
+    // Formatted disks are served even if shuckle does not answer: the secret knows whether the cluster is closed.
+    let mut result = serve_cluster(&args, known_cluster(&disks), &stop).await;
+    if matches!(join_error(&result), Some(JoinError::AnotherCluster { .. })) {
+        // That cluster takes the disks over if it was restored from theirs. Otherwise the refusal names the first of them.
+        result = serve_cluster(&args, None, &stop).await;
+    }
+    match join_error(&result) {
+        Some(JoinError::Stopped { .. }) => Ok(()),
+        _ => result,
+    }
+}
+
+fn join_error(result: &anyhow::Result<()>) -> Option<&JoinError> {
+    result.as_ref().err()?.downcast_ref()
+}
+
+/// Serves the disks for the cluster `known`, or else for that of shuckle.
+async fn serve_cluster(
+    args: &BlockdArgs,
+    known: Option<ClusterId>,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let stop = stop.child_token();
+    let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
     let buckets = args.disks.buckets().map_err(anyhow::Error::msg)?;
     let secret = Secret::load(&args.cluster.secret_file)?;
     let shuckle = &args.cluster.shuckle;
@@ -33,25 +58,19 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
     let bound = listener.local_addr()?;
     let advertised = args.common.advertised(bound, shuckle).await.map_err(anyhow::Error::msg)?;
     let join = |cluster| Registry::join(shuckle, Some(secret.clone()), cluster, &stop);
-    // Formatted disks are served even if shuckle does not answer: the secret knows whether the cluster is closed.
-    let (cluster, registry) = match known_cluster(&disks) {
+    let (cluster, registry) = match known {
         Some(cluster) => (cluster, None),
         None => {
             systemd::ready();
-            let registry = match join(None).await {
-                Err(JoinError::Stopped { .. }) => return Ok(()),
-                joined => joined?,
-            };
-            refuse_other_cluster(&disks, registry.cluster())?;
+            let registry = join(None).await?;
             (registry.cluster(), Some(registry))
         }
     };
-    let configured = disks.clone();
-    let service =
-        tokio::task::spawn_blocking(move || Service::open_with(Config { cluster, disks }, buckets)).await??;
+    let config = Config { cluster, disks };
+    let service = tokio::task::spawn_blocking(move || Service::open_or_wait(config, buckets)).await??;
 
     let health = service.health();
-    let router = service.router().merge(metrics::router(health));
+    let router = service.router_with(&secret).merge(metrics::router(health));
     let known = Arc::new(OnceLock::from(cluster));
     let routes = Routes::from(router).encrypted(&secret, &known, &advertised);
     let served = tokio::spawn(server::serve(listener, routes, stop.clone()));
@@ -60,8 +79,12 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
     let result = async {
         let registry = match registry {
             Some(registry) => registry,
-            None => join(Some(cluster)).await.map_err(|error| name_disk(error, &configured))?,
+            None => join(Some(cluster)).await?,
         };
+        let Some(opened) = stop.run_until_cancelled(service.take_over_disks(&registry)).await else {
+            return Ok(());
+        };
+        opened?;
         // With --failure-domain, the host needs no name.
         let host = args.host.name().unwrap_or_default();
         tokio::select! {
@@ -73,17 +96,5 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
     stop.cancel();
     served.await?;
     service.stop().await;
-    match result {
-        Err(error) if matches!(error.downcast_ref(), Some(JoinError::Stopped { .. })) => Ok(()),
-        result => result,
-    }
-}
-
-/// Names the first disk of the other cluster, so that people see which cluster it belongs to.
-fn name_disk(error: JoinError, disks: &[DiskConfig]) -> anyhow::Error {
-    let foreign = match &error {
-        JoinError::AnotherCluster { theirs, .. } => refuse_other_cluster(disks, *theirs).err(),
-        _ => None,
-    };
-    foreign.map_or_else(|| error.into(), Into::into)
+    result
 }

@@ -4,19 +4,37 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use eggs_blockd_core::Identity;
+use eggs_blockd_core::{Identity, Owner};
 use eggs_daemon::descriptors;
-use eggs_proto::ClusterId;
+use eggs_proto::{ClusterId, pb};
 
 use crate::disk::{Disk, DiskConfig, Ids};
 use crate::limits::{CHECK_MAX, OPEN_MAX, open_segments_max};
-use crate::store::{Contents, OpenError, OpenProblem, inspect};
+use crate::store::{OpenError, OpenProblem, check_owner, owned_identity};
+
+/// What each path has; `None` where there is no disk, or none that answers.
+type Identities = Vec<Option<(Identity, Owner)>>;
+
+/// What to do if there are disks, but only of other clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Foreign {
+    Refuse,
+    /// Open and format nothing until the cluster has said whether it was restored from theirs.
+    Wait,
+}
+
+/// Whether the disks were opened, or wait for [`take_over_and_open`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Opened {
+    Now,
+    Later,
+}
 
 /// The cluster that the formatted disks belong to. `None` if no disk is formatted, or if they belong to several
 /// clusters. Changes nothing.
 pub fn known_cluster(disks: &[DiskConfig]) -> Option<ClusterId> {
-    let identities = identities(disks);
-    let mut known = identities.iter().flatten().map(|identity| identity.cluster);
+    let identities = identities(&paths(disks));
+    let mut known = identities.iter().flatten().map(|(_, owner)| owner.cluster);
     let first = known.next()?;
     known.all(|other| other == first).then_some(first)
 }
@@ -27,24 +45,20 @@ pub fn known_cluster(disks: &[DiskConfig]) -> Option<ClusterId> {
 /// # Errors
 /// The first of these disks.
 pub fn refuse_other_cluster(disks: &[DiskConfig], ours: ClusterId) -> Result<(), OpenError> {
-    refuse_foreign(disks, &identities(disks), ours)
+    let paths = paths(disks);
+    refuse_foreign(&paths, &identities(&paths), ours)
 }
 
-fn refuse_foreign(
-    disks: &[DiskConfig],
-    identities: &[Option<Identity>],
-    ours: ClusterId,
-) -> Result<(), OpenError> {
-    let clusters = || identities.iter().map(|identity| Some(identity.as_ref()?.cluster));
-    if clusters().any(|cluster| cluster == Some(ours)) {
+fn refuse_foreign(paths: &[Arc<Path>], identities: &Identities, ours: ClusterId) -> Result<(), OpenError> {
+    if identities.iter().flatten().any(|(_, owner)| owner.cluster == ours) {
         return Ok(());
     }
-    match disks.iter().zip(clusters()).find_map(|(disk, theirs)| Some((disk, theirs?))) {
-        Some((disk, theirs)) => {
-            Err(OpenError { path: disk.path.clone(), problem: OpenProblem::AnotherCluster { theirs, ours } })
+    for (path, found) in paths.iter().zip(identities) {
+        if let Some((_, owner)) = found {
+            check_owner(*owner, ours).map_err(|problem| OpenError { path: path.to_path_buf(), problem })?;
         }
-        None => Ok(()),
     }
+    Ok(())
 }
 
 fn refuse_same_paths(disks: &[DiskConfig]) -> Result<(), OpenError> {
@@ -61,31 +75,47 @@ fn refuse_same_paths(disks: &[DiskConfig]) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Opens the disks, and makes new ones where the settings allow it. Slow ones are served later, when they are open.
+/// The disks of a process, not opened yet.
 ///
 /// # Errors
-/// If no disk can be served, and one of them needs people.
-pub(crate) fn open_all(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<Arc<Disk>>, OpenError> {
+/// If one is given twice.
+pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<Arc<Disk>>, OpenError> {
     refuse_same_paths(&disks)?;
-    let identities = identities(&disks);
-    refuse_foreign(&disks, &identities, cluster)?;
-    let max = disks.iter().filter_map(|disk| disk.options.open_max).min().unwrap_or(OPEN_MAX);
     let (ids, open_segments) = (Ids::default(), open_segments_max(disks.len(), descriptors::limit()));
     let disk = |mut disk: DiskConfig| {
         disk.options.open_segments_max.get_or_insert(open_segments);
         disk.path = std::path::absolute(&disk.path).unwrap_or(disk.path);
         Arc::new(Disk::new(disk, cluster, Arc::clone(&ids)))
     };
-    let disks: Vec<Arc<Disk>> = disks.into_iter().map(disk).collect();
+    Ok(disks.into_iter().map(disk).collect())
+}
+
+/// Opens the disks, and makes new ones where the settings allow it. Slow ones are served later, when they are open.
+///
+/// # Errors
+/// If no disk can be served, and one of them needs people.
+pub(crate) fn open_all(
+    disks: &[Arc<Disk>],
+    cluster: ClusterId,
+    foreign: Foreign,
+) -> Result<Opened, OpenError> {
+    let paths = paths(disks.iter().map(|disk| disk.config()));
+    let identities = identities(&paths);
+    if let Err(error) = refuse_foreign(&paths, &identities, cluster) {
+        // A cluster never gets a disk back that a restore has taken from it.
+        let may_be_restored = identities.iter().flatten().any(|(identity, _)| identity.cluster != cluster);
+        return if foreign == Foreign::Wait && may_be_restored { Ok(Opened::Later) } else { Err(error) };
+    }
     // Of two copies, the first one in the settings is served, whichever opens sooner.
-    for (disk, identity) in disks.iter().zip(&identities) {
-        if let Some(identity) = identity {
+    for (disk, found) in disks.iter().zip(&identities) {
+        if let Some((identity, _)) = found.as_ref().filter(|(_, owner)| owner.cluster == cluster) {
             // If this fails, the opening says why.
             let _ = disk.claim(identity);
         }
     }
+    let max = disks.iter().filter_map(|disk| disk.config().options.open_max).min().unwrap_or(OPEN_MAX);
     let mut refusal = None;
-    for (disk, opened) in disks.iter().zip(at_once(&disks, max, Disk::open)) {
+    for (disk, opened) in disks.iter().zip(at_once(disks, max, Disk::open)) {
         match opened {
             Some(error) => {
                 refusal = refusal.or(error.filter(|error| !disk.is_waited_for(&error.problem)));
@@ -97,23 +127,46 @@ pub(crate) fn open_all(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec
     }
     match refusal {
         Some(error) if disks.iter().all(|disk| disk.is_missing() && !disk.is_looked_at()) => Err(error),
-        _ => Ok(disks),
+        _ => Ok(Opened::Now),
     }
 }
 
-/// The identities of the disks; `None` where there is no disk, or none that answers.
-fn identities(disks: &[DiskConfig]) -> Vec<Option<Identity>> {
-    let paths: Vec<Arc<Path>> = disks.iter().map(|disk| Arc::from(disk.path.as_path())).collect();
-    let identity = |path: &Path| match inspect(path) {
-        Ok(Contents::Disk(identity)) => Some(identity),
-        _ => None,
+/// Takes over the disks that the cluster with this map may take over, and opens all.
+///
+/// # Errors
+/// As [`open_all`].
+pub(crate) fn take_over_and_open(
+    disks: &[Arc<Disk>],
+    cluster: ClusterId,
+    map: pb::ClusterMapReply,
+) -> Result<(), OpenError> {
+    let map = Arc::new(map);
+    at_once(disks, OPEN_MAX, move |disk: &Disk| disk.take_over(&map));
+    let not_taken_over = |disk: &Arc<Disk>| {
+        let problem = OpenProblem::Mismatch(format!("it cannot be taken over: {}", disk.not_taken_over()?));
+        Some(OpenError { path: disk.path().to_owned(), problem })
     };
-    at_once(&paths, CHECK_MAX, identity).into_iter().map(Option::flatten).collect()
+    match open_all(disks, cluster, Foreign::Refuse) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(disks.iter().find_map(not_taken_over).unwrap_or(error)),
+    }
+}
+
+fn paths<'a>(disks: impl IntoIterator<Item = &'a DiskConfig>) -> Vec<Arc<Path>> {
+    disks.into_iter().map(|disk| Arc::from(disk.path.as_path())).collect()
+}
+
+fn identities(paths: &[Arc<Path>]) -> Identities {
+    at_once(paths, CHECK_MAX, owned_identity).into_iter().map(Option::flatten).collect()
 }
 
 /// Works on all of them at once. Work that takes longer than `max` continues in the background, and its result is
 /// `None` here.
-fn at_once<D, T>(disks: &[Arc<D>], max: Duration, work: fn(&D) -> T) -> Vec<Option<T>>
+fn at_once<D, T>(
+    disks: &[Arc<D>],
+    max: Duration,
+    work: impl Fn(&D) -> T + Clone + Send + 'static,
+) -> Vec<Option<T>>
 where
     D: Send + Sync + ?Sized + 'static,
     T: Send + 'static,
@@ -121,10 +174,10 @@ where
     let deadline = Instant::now() + max;
     let begin = |disk: &Arc<D>| {
         let (told, heard) = mpsc::channel();
-        let (there, tell) = (Arc::clone(disk), told.clone());
+        let (there, tell, in_thread) = (Arc::clone(disk), told.clone(), work.clone());
         let begun = std::thread::Builder::new().name("open-disk".to_owned()).spawn(move || {
             // After a long time, nobody waits for the result.
-            let _ = tell.send(work(&there));
+            let _ = tell.send(in_thread(&there));
         });
         if begun.is_err() {
             let _ = told.send(work(disk));

@@ -15,12 +15,16 @@ use parking_lot::Mutex;
 
 use crate::disk::{Asker, Disk};
 use crate::limits::MAKE_MAX;
+use crate::opening::take_over_and_open;
 use crate::service::Service;
+use crate::store::OpenError;
 use crate::telemetry;
 
 const PROBLEM_BYTES_MAX: usize = 1000;
 /// How often the cluster is asked about a missing disk, which may have been forgotten meanwhile.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause before a service whose disks wait for the map asks again.
+const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// The last request about the places of missing disks.
 #[derive(Debug, Clone)]
@@ -62,7 +66,35 @@ impl Service {
         })
     }
 
-    /// Serves the buckets until this is dropped. It ends only if one that is new to the cluster cannot be used, and then says why.
+    /// After [`Service::open_or_wait`]: takes over the disks that a restored cluster lists, and opens all. It waits for the registry
+    /// only if no disk was opened.
+    ///
+    /// # Errors
+    /// As [`Service::open`].
+    pub fn take_over_disks<'a>(&'a self, registry: &'a Registry) -> BoxFuture<'a, Result<(), OpenError>> {
+        Box::pin(async move {
+            if !self.is_waiting() {
+                return Ok(());
+            }
+            let map = loop {
+                match registry.map(true).await {
+                    Ok(map) => break map,
+                    // A cluster that refuses this host gets no disk.
+                    Err(error) if error.is_fatal() => break pb::ClusterMapReply::default(),
+                    Err(_) => tokio::time::sleep(MAP_PAUSE).await,
+                }
+            };
+            let service = self.clone();
+            let opening = move || take_over_and_open(service.disks(), service.cluster(), map);
+            let opened = tokio::task::spawn_blocking(opening).await;
+            opened.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+            self.end_waiting();
+            Ok(())
+        })
+    }
+
+    /// Serves the buckets until this is dropped. It ends only if one that is new to the cluster cannot be used, or the key of one is
+    /// missing or wrong, and then says why.
     pub fn run_buckets<'a>(&'a self, registry: &'a Registry, secret: &'a Secret) -> BoxFuture<'a, String> {
         Box::pin(async move {
             match try_join_all(self.buckets().iter().map(|bucket| bucket.watch(registry, secret))).await {
@@ -135,7 +167,7 @@ impl Service {
                 path: disk.path().display().to_string(),
                 capacity_bytes: report.space.capacity_bytes / share,
                 available_bytes: report.space.available_bytes() / share,
-                used_bytes: report.totals.used_bytes,
+                used_bytes: report.totals.used_bytes + report.backup_bytes,
                 blocks: report.totals.blocks,
                 io_errors: report.io_errors,
                 problem: shortened(report.problem),
@@ -144,14 +176,15 @@ impl Service {
                 opening: report.opening,
                 device: report.physical_device,
                 erased_blocks: pb::ErasedBlocks::Freed.into(),
-                ..Default::default()
+                backup_bytes: report.backup_bytes,
+                is_encrypted: false,
             })
         });
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()
     }
 
-    /// Asks the cluster about places without a disk: the ids of disks that were gone before this process started, and
-    /// where a new disk may be made.
+    /// Asks the cluster about places without a disk: the ids of disks that were gone before this process started,
+    /// where a new disk may be made, and which disks of another cluster are taken over.
     async fn settle(&self, registry: &Registry, address: &str, asked: &Mutex<Option<Asked>>) {
         // A disk that is being checked or made may hang.
         let is_vacant = |disk: &&Arc<Disk>| disk.is_missing() && !disk.is_looked_at();
@@ -162,7 +195,7 @@ impl Service {
             return;
         }
         let map = match registry.map(true).await {
-            Ok(map) => map,
+            Ok(map) => Arc::new(map),
             // The next heartbeat will report the problem.
             Err(error) => {
                 return tracing::debug!(%error, "what was in the place of missing disks is not known yet");
@@ -171,8 +204,14 @@ impl Service {
         let asker =
             before.map_or_else(|| Asker { address: address.to_owned(), since: map.now }, |asked| asked.asker);
         *asked.lock() = Some(Asked { at: Instant::now(), asker: asker.clone() });
-        let new = missing.into_iter().filter(|disk| disk.settle(&map, &asker));
-        let made = new.map(|disk| tokio::task::spawn_blocking(move || disk.make_new()));
+        let made = missing.into_iter().filter_map(|disk| {
+            let is_new = disk.settle(&map, &asker);
+            if disk.is_foreign() {
+                let map = Arc::clone(&map);
+                return Some(tokio::task::spawn_blocking(move || disk.take_over_and_serve(&map)));
+            }
+            is_new.then(|| tokio::task::spawn_blocking(move || disk.make_new()))
+        });
         // A disk that hangs must not delay the heartbeat of the others.
         let _ = tokio::time::timeout(MAKE_MAX, join_all(made)).await;
     }

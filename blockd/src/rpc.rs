@@ -6,8 +6,9 @@ use std::task::{Context, Poll};
 
 use axum::extract::State;
 use axum::middleware::{Next, from_fn_with_state};
-use eggs_daemon::audit;
-use eggs_daemon::server::{Replies, caller_of, calls, grpc};
+use eggs_daemon::server::{Replies, caller_of, calls, grpc, shown_pass};
+use eggs_daemon::{Secret, audit};
+use eggs_proto::access::Caller;
 use eggs_proto::limits::{CELL_PART_BYTES_MAX, ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::block_calls_server::{BlockCalls, BlockCallsServer};
 use eggs_proto::pb::block_service_server::{BlockService, BlockServiceServer};
@@ -22,21 +23,49 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::limits::{BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX};
+use crate::limits::{BACKUPS_RECEIVED_MAX, BATCHES_RECEIVED_MAX, TRANSFER_MAX, WAIT_MAX};
 use crate::service::Service;
 use crate::tickets::Tickets;
 
 impl Service {
-    /// Its routes, to be merged with others on one port.
+    /// Its routes, to be merged with others on one port. In an open cluster, they answer no request about backups.
     pub fn router(&self) -> axum::Router {
+        self.routes(None)
+    }
+
+    /// The same for a cluster with this secret, whose daemons may ask for backups.
+    pub fn router_with(&self, secret: &Secret) -> axum::Router {
+        self.routes(Some(secret.clone()))
+    }
+
+    fn routes(&self, secret: Option<Secret>) -> axum::Router {
         let server = BlockServiceServer::new(Rpc(self.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let receiving = Arc::new(Semaphore::new(BATCHES_RECEIVED_MAX));
+        let admission = Arc::new(Admission {
+            secret,
+            batches: Semaphore::new(BATCHES_RECEIVED_MAX),
+            backups: Semaphore::new(BACKUPS_RECEIVED_MAX),
+        });
         let calls = BlockCallsServer::new(Rpc(self.clone())).max_decoding_message_size(ENVELOPE_BYTES_MAX);
         grpc(WithoutCopies(self.clone(), server))
             .merge(grpc(calls))
-            .layer(from_fn_with_state(receiving, admitted))
+            .layer(from_fn_with_state(admission, admitted))
+    }
+}
+
+struct Admission {
+    secret: Option<Secret>,
+    /// Places for requests that are long messages.
+    batches: Semaphore,
+    backups: Semaphore,
+}
+
+impl Admission {
+    /// The daemon that shows its pass. The port of an open cluster looks at no pass.
+    fn daemon(&self, request: &axum::extract::Request) -> Option<Caller> {
+        let shown = std::str::from_utf8(shown_pass(request.headers())?).ok()?;
+        Some(self.secret.as_ref()?.gate().open(shown)?.caller()).filter(Caller::is_daemon)
     }
 }
 
@@ -45,7 +74,7 @@ impl Service {
 /// A request with the contents of many blocks is assembled in memory before our code sees it. So it gets its place
 /// before it is read, and until then it waits at the sender, behind the window of its stream (BL-9).
 async fn admitted(
-    State(receiving): State<Arc<Semaphore>>,
+    State(admission): State<Arc<Admission>>,
     request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
@@ -53,19 +82,24 @@ async fn admitted(
     let Some((needs, purpose)) = permission::of_block_call(call) else {
         return Status::unimplemented("the block services have no such call").into_http();
     };
-    let caller = caller_of(request.extensions());
+    let daemon = if needs.secret { admission.daemon(&request) } else { None };
+    let caller = daemon.unwrap_or_else(|| caller_of(request.extensions()));
     // The other calls are about single blocks, for which they need tickets or certificates.
     let may_by_grant = caller.has_grant(needs.role) && !matches!(call, "Stats" | "List");
     if !caller.may(needs, false) && !may_by_grant {
         audit::refused(&caller, call, "");
-        return Status::permission_denied(caller.refusal(pb::Error::default(), purpose, needs).message)
+        let message = format!("permission denied: {purpose} needs the cluster secret");
+        let in_open_cluster = pb::Error { message, ..Default::default() };
+        return Status::permission_denied(caller.refusal(in_open_cluster, purpose, needs).message)
             .into_http();
     }
-    if call != "WriteMany" {
-        return next.run(request).await;
-    }
+    let receiving = match call {
+        "WriteMany" => &admission.batches,
+        "Backup" => &admission.backups,
+        _ => return next.run(request).await,
+    };
     let busy = || Status::resource_exhausted("too many blocks in flight").into_http();
-    let Ok(Ok(_place)) = timeout(WAIT_MAX, receiving.acquire_owned()).await else { return busy() };
+    let Ok(Ok(_place)) = timeout(WAIT_MAX, receiving.acquire()).await else { return busy() };
     timeout(TRANSFER_MAX, next.run(request)).await.unwrap_or_else(|_| busy())
 }
 
@@ -202,9 +236,9 @@ impl BlockService for Rpc {
 
     async fn backup(
         &self,
-        _: Request<pb::BackupFilesRequest>,
+        request: Request<pb::BackupFilesRequest>,
     ) -> Result<Response<pb::BackupFilesReply>, Status> {
-        Err(Status::unimplemented("backup"))
+        Ok(Response::new(self.0.backup_files(request.into_inner()).await))
     }
 
     async fn stats(

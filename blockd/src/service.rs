@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use crate::limits::{
     BATCHES_BYTES_MAX, CHECK_INTERVAL, DRAIN_MAX, MAINTENANCE_INTERVAL, MAINTENANCE_PAUSE, PIECES_QUEUED,
     READS_MAX, SILENCE_MAX, TRANSFER_MAX, WAIT_MAX, WAITING_MAX, WRITES_MAX, WRITES_PER_DISK_MAX,
 };
-use crate::opening::open_all;
+use crate::opening::{Foreign, Opened, open_all, prepare};
 use crate::store::{OpenError, segment_path};
 use crate::telemetry;
 use crate::transfer::{forward, give, next_part, outcome, receive, send};
@@ -54,6 +55,8 @@ struct Inner {
     /// Random, to distinguish this process from one that has, or had, copies of its disks.
     boot: u64,
     disks: Vec<Arc<Disk>>,
+    /// They are not opened before [`Service::take_over_disks`].
+    is_waiting: AtomicBool,
     buckets: Vec<Arc<Bucket>>,
     meter: Arc<Meter>,
     writes: Arc<Semaphore>,
@@ -91,8 +94,22 @@ impl Service {
     /// # Errors
     /// As [`Service::open`].
     pub fn open_with(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
+        Service::new(config, buckets, Foreign::Refuse)
+    }
+
+    /// The same for a cluster that may have been restored: if all formatted disks are of other clusters, none is opened or made before
+    /// [`Service::take_over_disks`].
+    ///
+    /// # Errors
+    /// As [`Service::open`].
+    pub fn open_or_wait(config: Config, buckets: Vec<eggs_cloud::Bucket>) -> Result<Service, OpenError> {
+        Service::new(config, buckets, Foreign::Wait)
+    }
+
+    fn new(config: Config, buckets: Vec<eggs_cloud::Bucket>, foreign: Foreign) -> Result<Service, OpenError> {
         let Config { cluster, disks } = config;
-        let disks = open_all(disks, cluster)?;
+        let disks = prepare(disks, cluster)?;
+        let opened = open_all(&disks, cluster, foreign)?;
         let (closing, mut monitors) = (CancellationToken::new(), JoinSet::new());
         for disk in &disks {
             // These end when the service closes, and do not wait for a hung disk then.
@@ -107,6 +124,7 @@ impl Service {
                 // Without entropy it is 0, which means unknown.
                 boot: getrandom::u64().unwrap_or(0),
                 disks,
+                is_waiting: AtomicBool::new(opened == Opened::Later),
                 buckets: buckets.into_iter().map(|bucket| Bucket::new(bucket, Arc::clone(&meter))).collect(),
                 meter,
                 writes: Arc::new(Semaphore::new(WRITES_MAX)),
@@ -124,6 +142,15 @@ impl Service {
     /// The cluster it serves.
     pub fn cluster(&self) -> ClusterId {
         self.inner.cluster
+    }
+
+    /// Whether its disks wait for [`Service::take_over_disks`].
+    pub fn is_waiting(&self) -> bool {
+        self.inner.is_waiting.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn end_waiting(&self) {
+        self.inner.is_waiting.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn meter(&self) -> &Arc<Meter> {

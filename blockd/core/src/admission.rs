@@ -132,6 +132,16 @@ impl Space {
         let wanted = bytes.saturating_add(promised_bytes);
         if wanted <= self.available_bytes() { Ok(()) } else { Err(BlockError::NoSpace) }
     }
+
+    /// Whether a file of a backup fits. It may take half of the reserve, since a full disk frees its garbage only after a backup. The
+    /// other half stays for the journal, and for metadata on the same file system.
+    ///
+    /// # Errors
+    /// `NoSpace`.
+    pub fn admit_backup(self, bytes: u64) -> Result<(), BlockError> {
+        let room = self.free_bytes.saturating_sub(reserve(self.capacity_bytes) / 2);
+        if bytes <= room { Ok(()) } else { Err(BlockError::NoSpace) }
+    }
 }
 
 /// The bytes of one block while they arrive: counts them and computes their CRC.
@@ -296,6 +306,8 @@ mod tests {
         assert_eq!(space(enough - 1).admit(100, 0), Err(BlockError::NoSpace));
         assert_eq!(space(enough).admit(100, 1), Err(BlockError::NoSpace));
         assert_eq!(space(0).available_bytes(), 0);
+        assert_eq!(space(9 << 20).admit_backup(1 << 20), Ok(()));
+        assert_eq!(space(9 << 20).admit_backup((1 << 20) + 1), Err(BlockError::NoSpace));
         assert_eq!(space(u64::MAX).admit(100, u64::MAX), Err(BlockError::NoSpace));
     }
 

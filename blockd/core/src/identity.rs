@@ -1,29 +1,35 @@
 //! The identity file: what makes a folder a disk of a cluster.
 //!
-//! Each disk has one small file, which is written when the disk is formatted and never changes. It is binary because
-//! nobody should edit it: the certificates of all blocks depend on the id and the key. Its CRC distinguishes a damaged
-//! file from a different one. All integers are little-endian.
+//! Each disk has one small file, which is written when the disk is formatted, and again only when a restore takes
+//! the disk over ([`crate::fence`]). It is binary because nobody should edit it: the certificates of all blocks depend on
+//! the id and the key. Its CRC distinguishes a damaged file from a different one. All integers are little-endian.
 //!
 //! ```text
 //! offset  size  field
 //!      0     8  magic "EGGSDISK"
 //!      8     4  format version; a newer one is refused before anything after it is looked at
 //!     12     4  length of the whole file in bytes, CRC included
-//!     16    16  cluster id
+//!     16    16  id of the cluster that has formatted it; records have this one
 //!     32     8  block service id, never 0
 //!     40    32  secret key of the certificates
 //!     72     8  when it was formatted, nanoseconds since the Unix epoch
 //!     80     1  storage class, 2 and up
 //!     81     1  n: bytes of the failure domain, 1 to 64
 //!     82     n  failure domain it was formatted in, UTF-8 (for people: the configured one is what counts)
-//!   82+n     4  CRC-32 (ISO-HDLC) of all the bytes before
+//!   82+n    16  only in version 4: id of the cluster that has taken it over
+//!   98+n     4  only in version 4: that cluster's count of restores, never 0
+//!    end     4  CRC-32 (ISO-HDLC) of all the bytes before
 //! ```
 
 use eggs_proto::limits::{CLASS_INLINE, FAILURE_DOMAIN_BYTES_MAX};
 use eggs_proto::{BlockServiceId, ClusterId, Time, mac};
 
+use crate::fence::Owner;
+
 /// Version of everything on a disk: 3 has segments, 2 had a file per block and is refused, as is what is newer.
 pub const DISK_FORMAT: u32 = 3;
+/// Version of the identity of a disk that was taken over, which earlier programs must refuse. All else on it keeps [`DISK_FORMAT`].
+const OWNED_FORMAT: u32 = 4;
 
 /// Name of the identity file in the folder of a disk.
 pub const IDENTITY_FILE: &str = "identity";
@@ -31,15 +37,17 @@ pub const IDENTITY_FILE: &str = "identity";
 /// disk.
 pub const IDENTITY_FILE_NEW: &str = "identity.new";
 /// The longest identity file of this version.
-pub const IDENTITY_BYTES_MAX: usize = FIXED + FAILURE_DOMAIN_BYTES_MAX + CRC;
+pub const IDENTITY_BYTES_MAX: usize = FIXED + FAILURE_DOMAIN_BYTES_MAX + OWNER + CRC;
 
 const MAGIC: [u8; 8] = *b"EGGSDISK";
 const FIXED: usize = 82;
+const OWNER: usize = 20;
 const CRC: usize = 4;
 
 /// What a disk knows of itself.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
+    /// The cluster that has formatted it, which may not be its [`Owner`].
     pub cluster: ClusterId,
     pub service: BlockServiceId,
     pub key: mac::Key,
@@ -65,7 +73,7 @@ impl std::fmt::Debug for Identity {
 /// Why bytes are no identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    #[error("format version {found} is newer than this program's ({DISK_FORMAT})")]
+    #[error("format version {found} is newer than this program's ({OWNED_FORMAT})")]
     Newer { found: u32 },
     #[error(
         "format version {found} is not read any more (this program's is {DISK_FORMAT}): empty the disk, or use the program that wrote it"
@@ -83,12 +91,24 @@ impl Identity {
     /// # Errors
     /// `Invalid` if a field could not be read back.
     pub fn encode(&self) -> Result<Vec<u8>, IdentityError> {
+        self.encode_owned(Owner::first(self.cluster))
+    }
+
+    /// The same for a disk that a restore may have taken over.
+    ///
+    /// # Errors
+    /// As [`Identity::encode`].
+    pub fn encode_owned(&self, owner: Owner) -> Result<Vec<u8>, IdentityError> {
         self.validate().map_err(IdentityError::Invalid)?;
+        if owner.cluster.0 == [0; 16] || !owner.has_taken_over() && owner.cluster != self.cluster {
+            return Err(IdentityError::Invalid("its owner is not a restored cluster"));
+        }
+        let version = if owner.has_taken_over() { OWNED_FORMAT } else { DISK_FORMAT };
         let domain = self.failure_domain.as_bytes();
-        let length = FIXED + domain.len() + CRC;
+        let length = FIXED + domain.len() + owner_bytes(version) + CRC;
         let mut bytes = Vec::with_capacity(length);
         bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&DISK_FORMAT.to_le_bytes());
+        bytes.extend_from_slice(&version.to_le_bytes());
         bytes.extend_from_slice(&(length as u32).to_le_bytes());
         bytes.extend_from_slice(&self.cluster.0);
         bytes.extend_from_slice(&self.service.0.to_le_bytes());
@@ -97,6 +117,10 @@ impl Identity {
         bytes.push(self.storage_class);
         bytes.push(domain.len() as u8);
         bytes.extend_from_slice(domain);
+        if owner.has_taken_over() {
+            bytes.extend_from_slice(&owner.cluster.0);
+            bytes.extend_from_slice(&owner.restores.to_le_bytes());
+        }
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         debug_assert_eq!(bytes.len(), length);
@@ -106,12 +130,20 @@ impl Identity {
     /// # Errors
     /// `Newer` when a later version wrote it, `Damaged` for anything else that is not an identity.
     pub fn decode(bytes: &[u8]) -> Result<Identity, IdentityError> {
+        Identity::decode_owned(bytes).map(|(identity, _)| identity)
+    }
+
+    /// The same with the owner of the disk.
+    ///
+    /// # Errors
+    /// As [`Identity::decode`].
+    pub fn decode_owned(bytes: &[u8]) -> Result<(Identity, Owner), IdentityError> {
         let damaged = IdentityError::Damaged;
         if bytes.get(..8) != Some(&MAGIC[..]) {
             return Err(damaged("it does not begin with EGGSDISK"));
         }
         let version = u32_at(bytes, 8).ok_or(damaged("it is cut off"))?;
-        if version > DISK_FORMAT {
+        if version > OWNED_FORMAT {
             return Err(IdentityError::Newer { found: version });
         }
         if version == 0 {
@@ -128,9 +160,10 @@ impl Identity {
         if u32_at(crc, 0) != Some(crc32fast::hash(body)) {
             return Err(damaged("its CRC is wrong"));
         }
-        if body.len() != FIXED + usize::from(body[81]) {
+        if body.len() != FIXED + usize::from(body[81]) + owner_bytes(version) {
             return Err(damaged("its failure domain is not as long as it says"));
         }
+        let (body, owner) = body.split_at(body.len() - owner_bytes(version));
         let identity = Identity {
             cluster: ClusterId::from_bytes(&body[16..32]).ok_or(damaged("its cluster id is null"))?,
             service: BlockServiceId(u64_at(body, 32).ok_or(damaged("it is cut off"))?),
@@ -142,7 +175,11 @@ impl Identity {
                 .to_owned(),
         };
         identity.validate().map_err(damaged)?;
-        Ok(identity)
+        let owner = match version {
+            OWNED_FORMAT => decode_owner(owner).ok_or(damaged("its owner is not a restored cluster"))?,
+            _ => Owner::first(identity.cluster),
+        };
+        Ok((identity, owner))
     }
 
     fn validate(&self) -> Result<(), &'static str> {
@@ -170,6 +207,16 @@ pub fn failure_domain(domain: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
+fn owner_bytes(version: u32) -> usize {
+    if version == OWNED_FORMAT { OWNER } else { 0 }
+}
+
+fn decode_owner(bytes: &[u8]) -> Option<Owner> {
+    let cluster = ClusterId::from_bytes(bytes.get(..16)?)?;
+    let owner = Owner { cluster, restores: u32_at(bytes, 16)? };
+    owner.has_taken_over().then_some(owner)
+}
+
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
@@ -182,6 +229,8 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    const RESTORED: Owner = Owner { cluster: ClusterId([0x77; 16]), restores: 2 };
 
     fn identity() -> Identity {
         Identity {
@@ -216,21 +265,30 @@ mod tests {
         );
         assert_eq!(hex(&bytes), golden);
         assert_eq!(Identity::decode(&bytes), Ok(identity()));
+
+        let owned = identity().encode_owned(RESTORED).unwrap();
+        let owner = concat!("77777777777777777777777777777777", "02000000");
+        let same = &golden[32..golden.len() - 8];
+        assert_eq!(
+            hex(&owned),
+            ["454747534449534b", "04000000", "70000000", same, owner, "a8e64e36"].concat()
+        );
+        assert_eq!(Identity::decode_owned(&owned), Ok((identity(), RESTORED)));
     }
 
     #[test]
     fn the_longest_identity_fits() {
         let longest = Identity { failure_domain: "d".repeat(64), ..identity() };
-        assert_eq!(longest.encode().unwrap().len(), IDENTITY_BYTES_MAX);
+        assert_eq!(longest.encode_owned(RESTORED).unwrap().len(), IDENTITY_BYTES_MAX);
     }
 
     #[test]
     fn a_newer_version_is_told_from_damage() {
         let mut bytes = identity().encode().unwrap();
-        bytes[8] = 4;
-        assert_eq!(Identity::decode(&bytes), Err(IdentityError::Newer { found: 4 }));
+        bytes[8] = 5;
+        assert_eq!(Identity::decode(&bytes), Err(IdentityError::Newer { found: 5 }));
         // The contents of a newer version after its version number are not read.
-        assert_eq!(Identity::decode(&bytes[..12]), Err(IdentityError::Newer { found: 4 }));
+        assert_eq!(Identity::decode(&bytes[..12]), Err(IdentityError::Newer { found: 5 }));
         bytes[8] = 2;
         assert_eq!(Identity::decode(&bytes), Err(IdentityError::Older { found: 2 }));
         bytes[8] = 0;
@@ -248,18 +306,20 @@ mod tests {
         ] {
             assert!(matches!(bad.encode(), Err(IdentityError::Invalid(_))), "{bad:?}");
         }
+        assert!(identity().encode_owned(Owner { restores: 0, ..RESTORED }).is_err());
     }
 
     #[test]
     fn every_flipped_bit_and_every_cut_is_found() {
-        let good = identity().encode().unwrap();
-        for bit in 0..good.len() * 8 {
-            let mut bytes = good.clone();
-            bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(Identity::decode(&bytes).is_err(), "bit {bit}");
-        }
-        for length in 0..good.len() {
-            assert!(Identity::decode(&good[..length]).is_err(), "{length} bytes");
+        for good in [identity().encode().unwrap(), identity().encode_owned(RESTORED).unwrap()] {
+            for bit in 0..good.len() * 8 {
+                let mut bytes = good.clone();
+                bytes[bit / 8] ^= 1 << (bit % 8);
+                assert!(Identity::decode(&bytes).is_err(), "bit {bit}");
+            }
+            for length in 0..good.len() {
+                assert!(Identity::decode(&good[..length]).is_err(), "{length} bytes");
+            }
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Read [`identity`] (what makes a folder a disk), [`record`] (how a block lies in a segment), [`index`] (where each
 //! block lies), [`journal`] (the same on disk) and [`recovery`] (how the contents of a disk are found when it is
-//! opened). Then read [`admission`] (which requests are accepted).
+//! opened). Then read [`admission`] (which requests are accepted), and [`fence`] (which cluster may use a disk). A bucket
+//! has [`bucket_identity`] and [`owner`].
 //!
 //! # Invariants
 //! - **BL-1** A proof of a write leaves only after the block's bytes, the headers that lead to it and the name of its
@@ -15,8 +16,8 @@
 //! - **BL-6** A disk is formatted once, if its folder is empty and the cluster remembers no other disk there. A missing
 //!   disk is lost until it returns with the same identity, or until people say that another disk should take its place.
 //!   Its folder, identity and segment folder are never made again.
-//! - **BL-7** A disk of another cluster or another format is refused and left as it is. Only one process at a time uses
-//!   a disk.
+//! - **BL-7** A disk of another cluster or another format is refused and left as it is, unless a restored cluster lists it
+//!   and takes it over. Only one process at a time uses a disk.
 //! - **BL-8** A fetch returns the requested range after each of its pages was compared with the checksum from its
 //!   write, and the CRC of what was read. Damaged bytes are an error, never data with a good CRC.
 //! - **BL-9** A disk that fails, fills or hangs holds only its own share of the process: blocks in flight and their
@@ -31,10 +32,14 @@
 //!   caller must try again, and the state of the disk does not change.
 //! - **BL-13** Of the copies of a cluster, only the one that a bucket names as its owner writes and erases there. If a write
 //!   meets other bytes under the id of its block, the bucket has no owner until people decide.
+//! - **BL-14** A prefix of a bucket is encrypted from its beginning or never. An encrypted one has no byte of a block or a backup in plain
+//!   text, and a changed or swapped object there is corrupt. A host without its key serves nothing of it, and reports no damage.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 pub mod admission;
+pub mod bucket_identity;
+pub mod fence;
 pub mod identity;
 pub mod index;
 pub mod journal;
@@ -43,6 +48,7 @@ pub mod record;
 pub mod recovery;
 
 pub use admission::{Receiving, WriteAdmission};
+pub use fence::Owner;
 pub use identity::{DISK_FORMAT, Identity, IdentityError};
 pub use index::{Index, Location, Totals};
 pub use record::{Extent, Record};

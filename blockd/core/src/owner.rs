@@ -48,6 +48,18 @@ pub fn disputed(block: u64) -> String {
     format!("EggsFS conflict 1\nblock {block:016x}\n")
 }
 
+/// The text of `owner` or `conflict` in a bucket that has the count `restores` in its identity.
+pub fn stamped(text: String, restores: u32) -> String {
+    if restores == 0 { text } else { format!("{text}restores {restores}\n") }
+}
+
+/// Whether `owner` or `conflict` is of a cluster from which the bucket was taken over. It then counts as missing, so neither a killed
+/// takeover nor a late write of an old host keeps the restored cluster out.
+pub fn is_outdated(text: &str, restores: u32) -> bool {
+    let stamp = text.lines().find_map(|line| line.strip_prefix("restores ")?.parse().ok());
+    stamp.unwrap_or(0) < restores
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,6 +81,17 @@ mod tests {
         assert!(owner.len() as u64 <= OWNER_BYTES_MAX);
         assert_eq!(decide(Some(&owner), &[500].into()), Ownership::Ours);
         assert_eq!(decide(Some(&owner), &[501, 502].into()), Ownership::Foreign);
+    }
+
+    #[test]
+    fn a_takeover_outdates_what_earlier_clusters_have_written() {
+        let first = stamped(claim(None, &[1]), 0);
+        let restored = stamped(claim(None, &[2]), 1);
+        assert_eq!(first, claim(None, &[1]));
+        assert_eq!(restored, "EggsFS owner 1\nregistry 0000000000000002\nrestores 1\n");
+        assert_eq!([0, 1].map(|restores| is_outdated(&first, restores)), [false, true]);
+        assert_eq!([0, 1, 2].map(|restores| is_outdated(&restored, restores)), [false, false, true]);
+        assert_eq!(decide(Some(&restored), &[2].into()), Ownership::Ours);
     }
 
     #[test]

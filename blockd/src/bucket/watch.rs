@@ -1,31 +1,30 @@
 //! Which block service a bucket is, whether it answers, how much it has, and whether it frees what is erased.
 //!
 //! The object `identity` names the cluster and the block service. Hosts that meet a new bucket at the same time write the same one. The key
-//! of the certificates is not in the bucket: it follows from the cluster secret, and stays in the registry.
+//! of the certificates is not in the bucket: it follows from the cluster secret, and stays in the registry. A restored
+//! registry has no keys, so its hosts derive a new one.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use eggs_blockd_core::Identity;
+use eggs_blockd_core::fence::{Verdict, decide, is_listed};
 use eggs_blockd_core::owner::birthmarks;
-use eggs_cloud::{ErrorKind, OldVersions};
+use eggs_blockd_core::{Identity, Owner};
+use eggs_cloud::OldVersions;
 use eggs_daemon::Secret;
 use eggs_daemon::registry::Registry;
 use eggs_proto::limits::{CLASS_CLOUD, HEARTBEAT_INTERVAL, LEVEL_NEEDS, LEVEL_TIERS};
-use eggs_proto::{BlockServiceId, ClusterId, Time, flags, mac, pb};
+use eggs_proto::{BlockServiceId, Time, flags, mac, pb};
 use tokio::time::sleep;
 
-use super::{BLOCKS, Bucket};
+use super::identity::{self, IDENTITY, LOOK_MAX, Unusable};
+use super::key::KEY;
+use super::{BLOCKS, Bucket, BucketKey, Coding, owner};
 
-const IDENTITY: &str = "identity";
-const IDENTITY_BYTES_MAX: u64 = 256;
-const OF_ANOTHER: &str = "it belongs to another cluster, or to a newer version";
 const FAILURE_DOMAIN: &str = "cloud";
 /// How often identity and owner are read while the bucket answers, and while it does not. The first costs a few dollars a year.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A bucket that does not answer for this long is down.
-pub(super) const LOOK_MAX: Duration = Duration::from_secs(10);
 /// The pause after the blocks were counted: at least this, and so much for each page of the listing.
 const COUNT_PAUSE_MIN: Duration = Duration::from_secs(60);
 const COUNT_PAUSE_PER_PAGE: Duration = Duration::from_secs(10);
@@ -35,15 +34,31 @@ const VERSIONS_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A look may list all blocks, so the pause is longer by one second for each this many.
 const VERSIONS_PER_SECOND: u64 = 100;
 
-fn identity_text(cluster: ClusterId, service: BlockServiceId) -> String {
-    format!("EggsFS bucket 1\ncluster {cluster}\nservice {service}\n")
+/// What the object `identity` is compared with.
+#[derive(Debug)]
+pub(super) struct Expected {
+    service: BlockServiceId,
+    ours: Owner,
+    /// The registry had the block service when this process started.
+    is_listed: bool,
+    key: Option<BucketKey>,
+}
+
+/// Whose a bucket is that this cluster knows.
+#[derive(Debug)]
+pub(super) enum Standing {
+    /// With the count of restores in its identity.
+    Ours { restores: u32 },
+    /// A restore has taken it from this cluster; with a text for people.
+    TakenOver(String),
 }
 
 impl Bucket {
     /// Serves the bucket from now on.
     ///
     /// # Errors
-    /// If it cannot be used, and the cluster does not know it. One that the cluster knows is reported as down until it is back.
+    /// If its key is missing or wrong, or if it cannot be used and the cluster does not know it. One that the cluster knows is reported
+    /// as down until it is back.
     pub async fn watch(&self, registry: &Registry, secret: &Secret) -> Result<Infallible, String> {
         let address = self.objects.address();
         let map = loop {
@@ -56,16 +71,23 @@ impl Bucket {
                 _ => sleep(HEARTBEAT_INTERVAL).await,
             }
         };
-        let identity = self
-            .identify(&map, registry.cluster(), secret)
-            .await
-            .map_err(|why| format!("{address}: {why}"))?;
+        let key = BucketKey::from_environment()?;
+        let ours = Owner::of_map(registry.cluster(), &map);
+        let identified = Box::pin(self.identify(&map, ours, secret, key.as_ref())).await;
+        let identity = identified.map_err(|why| format!("{address}: {why}"))?;
+        let service = identity.service;
+        self.expected.get_or_init(|| Expected { service, ours, is_listed: is_listed(&map, service), key });
         self.registry.get_or_init(|| registry.clone());
         self.learn_birthmarks(&map);
-        self.note(self.look_at_all(&identity).await.err());
-        let identity = self.identity.get_or_init(|| identity);
+        match self.look_at_owner().await {
+            Err(why @ (Unusable::KeyMissing | Unusable::WrongKey)) => {
+                return Err(format!("{address}: {why}"));
+            }
+            looked => self.note(looked),
+        }
+        self.identity.get_or_init(|| identity);
         tokio::select! {
-            never = self.keep_looking(identity) => Ok(never),
+            never = self.keep_looking() => Ok(never),
             never = self.keep_counting() => Ok(never),
             never = self.keep_looking_for_versions() => Ok(never),
         }
@@ -74,9 +96,10 @@ impl Bucket {
     async fn identify(
         &self,
         map: &pb::ClusterMapReply,
-        cluster: ClusterId,
+        ours: Owner,
         secret: &Secret,
-    ) -> Result<Identity, String> {
+        bucket_key: Option<&BucketKey>,
+    ) -> Result<Identity, Unusable> {
         let (path, buckets) = (
             self.objects.address().to_string(),
             map.block_services.iter().filter(|info| flags::is_bucket(info.flags)),
@@ -84,7 +107,7 @@ impl Bucket {
         let known = buckets.clone().find(|info| info.path == path);
         let service = match known {
             Some(known) => BlockServiceId(known.id),
-            None => self.find_or_write_identity(cluster, &path).await?,
+            None => self.find_or_write_identity(map, ours, bucket_key).await?,
         };
         let known = buckets.clone().find(|info| info.id == service.0);
         if let Some(known) = known {
@@ -98,7 +121,7 @@ impl Bucket {
             .unwrap_or_else(|| mac::bucket_key(&secret.to_array(), service));
         let failure_domain = FAILURE_DOMAIN.to_owned();
         Ok(Identity {
-            cluster,
+            cluster: ours.cluster,
             service,
             key,
             formatted_at: Time::ZERO,
@@ -110,72 +133,88 @@ impl Bucket {
     /// A bucket that was copied to another address keeps its block service.
     async fn find_or_write_identity(
         &self,
-        cluster: ClusterId,
-        address: &str,
-    ) -> Result<BlockServiceId, String> {
-        let Some(text) = self.read_identity().await? else {
-            let objects = self.objects.within(LOOK_MAX);
-            if !objects.list(BLOCKS, None).await.map_err(|error| error.to_string())?.objects.is_empty() {
-                return Err(format!("it has objects in {BLOCKS}, but no object {IDENTITY}"));
-            }
-            let service = mac::bucket_id(cluster, address);
-            let text = vec![identity_text(cluster, service).into()];
-            return objects
-                .put(IDENTITY, text, &Default::default())
-                .await
-                .map(|()| service)
-                .map_err(|error| error.to_string());
+        map: &pb::ClusterMapReply,
+        ours: Owner,
+        key: Option<&BucketKey>,
+    ) -> Result<BlockServiceId, Unusable> {
+        let found = match identity::read(&self.objects).await {
+            Err(Unusable::NoIdentity) => identity::create(&self.objects, ours.cluster, key).await?,
+            found => found?,
         };
-        let service = text.lines().find_map(|line| line.strip_prefix("service ")?.parse().ok());
-        service
-            .filter(|&service| text == identity_text(cluster, service))
-            .ok_or_else(|| OF_ANOTHER.to_owned())
-    }
-
-    async fn read_identity(&self) -> Result<Option<String>, String> {
-        self.read_text(IDENTITY, IDENTITY_BYTES_MAX).await.map_err(|error| error.to_string())
-    }
-
-    pub(super) async fn read_text(&self, path: &str, bytes_max: u64) -> eggs_cloud::Result<Option<String>> {
-        match self.objects.within(LOOK_MAX).read(path, 0, bytes_max).await {
-            Ok((_, pieces)) => Ok(Some(String::from_utf8_lossy(&pieces.concat()).into_owned())),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
+        match decide(found.owner, ours, is_listed(map, found.service)) {
+            Verdict::Use | Verdict::TakeOver => Ok(found.service),
+            Verdict::Refuse => Err(Unusable::Failed(found.owner.refusal(ours.cluster))),
         }
     }
 
-    /// Checks that the bucket answers, and is the same.
-    pub(super) async fn look(&self) -> Result<(), String> {
-        self.look_for(self.identity.get().ok_or("it is being opened")?).await
-    }
-
-    async fn look_for(&self, identity: &Identity) -> Result<(), String> {
-        match self.read_identity().await? {
-            Some(text) if text == identity_text(identity.cluster, identity.service) => Ok(()),
-            Some(_) => Err(OF_ANOTHER.to_owned()),
-            None => Err(format!("its object {IDENTITY} is missing: it was emptied, or is another bucket")),
+    /// Checks that the bucket answers, is the same, and was not taken over.
+    pub(super) async fn look(&self) -> Result<(), Unusable> {
+        match Box::pin(self.look_at_identity()).await? {
+            Standing::Ours { .. } => Ok(()),
+            Standing::TakenOver(why) => Err(Unusable::Failed(why)),
         }
     }
 
-    async fn look_at_all(&self, identity: &Identity) -> Result<(), String> {
-        self.look_for(identity).await?;
-        self.look_at_owner().await
+    /// Reads the identity, and takes the bucket over if this cluster was restored from its owner (BK-5).
+    pub(super) async fn look_at_identity(&self) -> Result<Standing, Unusable> {
+        let expected =
+            self.expected.get().ok_or_else(|| Unusable::Failed("it is being opened".to_owned()))?;
+        let mut found = identity::read(&self.objects).await?;
+        let verdict = decide(found.owner, expected.ours, expected.is_listed);
+        if found.service != expected.service || verdict == Verdict::Refuse && !found.owner.has_taken_over() {
+            return Err(Unusable::Unknown);
+        }
+        self.learn_coding(&Coding::of(&found, expected.key.as_ref())?, expected)?;
+        match verdict {
+            Verdict::Refuse => return Ok(Standing::TakenOver(found.owner.refusal(expected.ours.cluster))),
+            Verdict::TakeOver => {
+                found.owner = expected.ours;
+                identity::write(&self.objects, &found).await?;
+                let bucket = self.objects.address();
+                tracing::info!(%bucket, "bucket is taken over from the cluster before the restore");
+                for path in owner::outdated(&self.objects, found.owner.restores).await? {
+                    self.objects.within(LOOK_MAX).delete(path).await?;
+                }
+            }
+            Verdict::Use => {}
+        }
+        let restores = found.owner.restores;
+        self.state.lock().seen = Some(found);
+        Ok(Standing::Ours { restores })
     }
 
-    async fn keep_looking(&self, identity: &Identity) -> Infallible {
-        let mut probe = Some(identity_text(identity.cluster, identity.service));
+    /// The coding that was seen first stays (BL-14).
+    fn learn_coding(&self, found: &Coding, expected: &Expected) -> Result<(), Unusable> {
+        let known = self.coding.get_or_init(|| {
+            if expected.key.is_some() && !found.is_encrypted() {
+                let bucket = self.objects.address();
+                tracing::warn!(%bucket, "bucket is not encrypted, because it was first used without {KEY}");
+            }
+            found.clone()
+        });
+        match known == found {
+            true => Ok(()),
+            false => Err(Unusable::Failed(format!("the encryption in its object {IDENTITY} was changed"))),
+        }
+    }
+
+    async fn keep_looking(&self) -> Infallible {
+        let mut has_probed = false;
         loop {
             let is_down = self.state.lock().problem.is_some();
-            if let Some(text) = probe.take_if(|_| !is_down && self.check_owner().is_ok()) {
-                self.objects.within(LOOK_MAX).try_conditions(IDENTITY, text.into()).await;
+            let seen = self.state.lock().seen.clone();
+            if let Some(seen) = seen.filter(|_| !has_probed && !is_down && self.check_owner().is_ok()) {
+                has_probed = true;
+                self.objects.within(LOOK_MAX).try_conditions(IDENTITY, seen.encode().into()).await;
             }
             sleep(if is_down { LOOK_AGAIN } else { LOOK_EVERY }).await;
             self.refresh_birthmarks().await;
-            self.note(self.look_at_all(identity).await.err());
+            self.note(self.look_at_owner().await);
         }
     }
 
-    fn note(&self, problem: Option<String>) {
+    fn note(&self, looked: Result<(), Unusable>) {
+        let problem = looked.err().map(|why| why.to_string());
         let bucket = self.objects.address();
         match (std::mem::replace(&mut self.state.lock().problem, problem.clone()), &problem) {
             (before, Some(why)) if before != problem => tracing::error!(%bucket, why, "bucket is down"),

@@ -1,16 +1,18 @@
-//! Finds out what a folder is, and makes it a disk.
+//! Finds out what a folder is, makes it a disk, or gives it to another cluster.
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_blockd_core::identity::{IDENTITY_BYTES_MAX, IDENTITY_FILE, IDENTITY_FILE_NEW};
-use eggs_blockd_core::{Identity, IdentityError};
+use eggs_blockd_core::{Identity, IdentityError, Owner};
 use eggs_proto::ClusterId;
-use rustix::fs::{self as rfs, Dir, FlockOperation, Mode, OFlags};
+use rustix::fs::{self as rfs, AtFlags, Dir, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::SEGMENTS;
+use super::backups::BACKUP;
 
 /// Why a folder cannot be used as a disk. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
@@ -94,9 +96,33 @@ pub fn inspect(path: &Path) -> Result<Contents, OpenError> {
         Err(error) => return Err(problem(OpenProblem::io("open the directory")(error))),
     };
     match identity(&root) {
-        Ok((identity, _)) => Ok(Contents::Disk(identity)),
+        Ok((identity, ..)) => Ok(Contents::Disk(identity)),
         Err(OpenProblem::NotFormatted) => check_blank(&root).map(|()| Contents::Empty).map_err(problem),
         Err(error) => Err(problem(error)),
+    }
+}
+
+pub(crate) fn open_root(path: &Path) -> Result<OwnedFd, OpenProblem> {
+    rfs::open(path, DIRECTORY, Mode::empty()).map_err(|error| match error {
+        Errno::NOENT => OpenProblem::Missing,
+        error => OpenProblem::io("open the directory")(error),
+    })
+}
+
+/// `None` if there is no disk at `path`, or it cannot be read.
+pub(crate) fn owned_identity(path: &Path) -> Option<(Identity, Owner)> {
+    let (identity, owner, _) = identity(&open_root(path).ok()?).ok()?;
+    Some((identity, owner))
+}
+
+/// Refuses a disk of another cluster (BL-7, BK-5).
+pub(crate) fn check_owner(owner: Owner, ours: ClusterId) -> Result<(), OpenProblem> {
+    if owner.cluster == ours {
+        Ok(())
+    } else if owner.has_taken_over() {
+        Err(OpenProblem::Mismatch(owner.refusal(ours)))
+    } else {
+        Err(OpenProblem::AnotherCluster { theirs: owner.cluster, ours })
     }
 }
 
@@ -135,6 +161,29 @@ fn write_new(root: &OwnedFd, identity: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
+/// Replaces the identity of a locked disk, atomically and durably.
+pub(crate) fn replace_identity(root: &OwnedFd, identity: &[u8]) -> Result<(), OpenProblem> {
+    let replace = || {
+        let old = rfs::statat(root, IDENTITY_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
+        match rfs::unlinkat(root, IDENTITY_FILE_NEW, AtFlags::empty()) {
+            Ok(()) | Err(Errno::NOENT) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let file = rfs::openat(root, IDENTITY_FILE_NEW, flags, Mode::from_raw_mode(0o600))?;
+        let mut file = std::fs::File::from(file);
+        // Root may restore disks that the user of the services must read afterwards.
+        if file.metadata()?.uid() != old.st_uid {
+            std::os::unix::fs::fchown(&file, Some(old.st_uid), Some(old.st_gid))?;
+        }
+        io::Write::write_all(&mut file, identity)?;
+        file.sync_all()?;
+        rfs::renameat(root, IDENTITY_FILE_NEW, root, IDENTITY_FILE)?;
+        Ok(rfs::fsync(root)?)
+    };
+    replace().map_err(|source| OpenProblem::Io { what: "replace its identity file", source })
+}
+
 /// Makes the name of the folder durable, and those of the folders that were made with it.
 fn parents_durable(path: &Path) -> io::Result<()> {
     for parent in std::path::absolute(path)?.ancestors().skip(1).take(2) {
@@ -147,7 +196,7 @@ fn parents_durable(path: &Path) -> io::Result<()> {
 }
 
 /// Locks the folder itself, so that only one process uses the disk. The lock needs no file, and ends with the process.
-pub(super) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
+pub(crate) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
     match rfs::flock(root, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(Errno::WOULDBLOCK) => Err(OpenProblem::InUse),
@@ -155,13 +204,15 @@ pub(super) fn lock(root: &OwnedFd) -> Result<(), OpenProblem> {
     }
 }
 
-pub(super) fn identity(root: &OwnedFd) -> Result<(Identity, Vec<u8>), OpenProblem> {
+/// What the identity file says, and its bytes.
+pub(crate) fn identity(root: &OwnedFd) -> Result<(Identity, Owner, Vec<u8>), OpenProblem> {
     let bytes = match read_identity(root) {
         Ok(bytes) => bytes,
         Err(Errno::NOENT) => return Err(OpenProblem::NotFormatted),
         Err(error) => return Err(OpenProblem::io("read its identity file")(error)),
     };
-    Ok((Identity::decode(&bytes)?, bytes))
+    let (identity, owner) = Identity::decode_owned(&bytes)?;
+    Ok((identity, owner, bytes))
 }
 
 /// The bytes of the identity file. If that is too long, they are longer than any identity.
@@ -182,7 +233,8 @@ pub(super) fn read_identity(root: &OwnedFd) -> Result<Vec<u8>, Errno> {
     Ok(bytes)
 }
 
-/// Checks that a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting.
+/// Checks that a folder may be formatted: it has nothing but files of mkfs or of an interrupted formatting. Backups are
+/// never formatted away, also if the rest of their disk is gone.
 fn check_blank(root: &OwnedFd) -> Result<(), OpenProblem> {
     let unreadable = |error| OpenProblem::io("read the directory")(error);
     for entry in Dir::read_from(root).map_err(unreadable)? {
@@ -190,7 +242,7 @@ fn check_blank(root: &OwnedFd) -> Result<(), OpenProblem> {
         let usual = match entry.file_name().to_bytes() {
             b"." | b".." | b"lost+found" => true,
             name if name == IDENTITY_FILE_NEW.as_bytes() => true,
-            name if name == SEGMENTS.as_bytes() => {
+            name if name == SEGMENTS.as_bytes() || name == BACKUP.as_bytes() => {
                 let folder = rfs::openat(root, name, DIRECTORY | OFlags::NOFOLLOW, Mode::empty());
                 let mut inside = folder.and_then(Dir::read_from).map_err(unreadable)?;
                 inside.all(|entry| {

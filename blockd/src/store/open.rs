@@ -19,9 +19,12 @@ use parking_lot::{Condvar, Mutex};
 use rustix::fs::{self as rfs, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
+use super::backups::Backups;
 use super::books::{Books, JOURNAL, JournalFile};
 use super::files::{DiskFile, Faults};
-use super::format::{DIRECTORY, OpenError, OpenProblem, identity, lock as lock_folder};
+use super::format::{
+    DIRECTORY, OpenError, OpenProblem, check_owner, identity, lock as lock_folder, open_root,
+};
 use super::progress::Progress;
 use super::segment::{Lane, Segment};
 use super::{Counters, OpenSegments, SEGMENTS, Store, StoreError, segment_name, segment_number};
@@ -70,15 +73,15 @@ impl Store {
 }
 
 fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>, OpenProblem> {
-    let root = rfs::open(path, DIRECTORY, Mode::empty()).map_err(|error| match error {
-        Errno::NOENT => OpenProblem::Missing,
-        error => OpenProblem::io("open the directory")(error),
-    })?;
-    let (identity, identity_bytes) = identity(&root)?;
-    if identity.cluster != cluster {
-        return Err(OpenProblem::AnotherCluster { theirs: identity.cluster, ours: cluster });
-    }
+    let root = open_root(path)?;
+    let ours = || {
+        let (identity, owner, bytes) = identity(&root)?;
+        check_owner(owner, cluster).map(|()| (identity, bytes))
+    };
+    // A disk of another cluster is not even locked. But a restore may take this one over until it is.
+    ours()?;
     lock_folder(&root)?;
+    let (identity, identity_bytes) = ours()?;
     options.progress.begin(&identity);
     let segments = match rfs::openat(&root, SEGMENTS, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
         Ok(folder) => folder,
@@ -112,6 +115,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
         claims: Mutex::default(),
         unclaimed: Condvar::new(),
         promised: AtomicU64::new(0),
+        backups: Backups::default(),
         counters: Counters::default(),
     };
     let known = store.read_journal()?;
@@ -139,6 +143,7 @@ fn open(path: &Path, cluster: ClusterId, options: Options) -> Result<Arc<Store>,
     if !store.read_only {
         store.put_right(&to_erase, unfinished, rewrite).map_err(open_problem)?;
     }
+    store.open_backups();
     Ok(store)
 }
 

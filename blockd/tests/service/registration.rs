@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 /// A shuckle that accepts everything except the disks and secrets that it is told to refuse.
 #[derive(Clone)]
-struct FakeShuckle {
+pub struct FakeShuckle {
     cluster: ClusterId,
     map: pb::ClusterMapReply,
     refused: Arc<Mutex<Vec<u64>>>,
@@ -78,7 +78,7 @@ impl FakeShuckle {
         (!ids.is_empty()).then(|| pb::Error { block_services: ids, ..RegistryError::Conflict.bare() })
     }
 
-    async fn start(cluster: ClusterId, map: pb::ClusterMapReply) -> (FakeShuckle, String) {
+    pub async fn start(cluster: ClusterId, map: pb::ClusterMapReply) -> (FakeShuckle, String) {
         let shuckle = FakeShuckle {
             cluster,
             map,
@@ -94,7 +94,10 @@ impl FakeShuckle {
         (shuckle, address)
     }
 
-    async fn hears(&self, wanted: impl Fn(&pb::RegisterBlockServices) -> bool) -> pb::RegisterBlockServices {
+    pub async fn hears(
+        &self,
+        wanted: impl Fn(&pb::RegisterBlockServices) -> bool,
+    ) -> pb::RegisterBlockServices {
         for _ in 0..12_000 {
             if let Some(heard) = self.heard.lock().unwrap().take()
                 && wanted(&heard)
@@ -294,7 +297,7 @@ async fn a_foreign_disk_is_named_and_the_others_are_served() {
     assert_eq!((code, said.contains("/foreign: it belongs to another cluster")), (Some(1), true), "{said}");
 }
 
-fn command(folder: &Path, shuckle: &str, disks: &[&str]) -> Command {
+pub fn command(folder: &Path, shuckle: &str, disks: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_eggs-blockd"));
     command.env_clear().stdout(Stdio::piped()).stderr(Stdio::piped());
     command.args(["--listen", "127.0.0.1:0", "--shuckle", shuckle, "--failure-domain", "rack"]);
@@ -306,7 +309,7 @@ fn command(folder: &Path, shuckle: &str, disks: &[&str]) -> Command {
 }
 
 /// Runs a daemon that must not start, and returns its exit code and output.
-async fn refused(mut command: Command) -> (Option<i32>, String) {
+pub async fn refused(mut command: Command) -> (Option<i32>, String) {
     let waited = tokio::task::spawn_blocking(move || command.output().unwrap());
     let Output { status, stderr, .. } =
         tokio::time::timeout(Duration::from_secs(60), waited).await.unwrap().unwrap();
@@ -314,7 +317,7 @@ async fn refused(mut command: Command) -> (Option<i32>, String) {
 }
 
 /// Ends the daemon when the test ends, however that happens.
-struct Running(Child);
+pub struct Running(pub Child);
 
 impl Running {
     async fn terminate(mut self) -> Option<i32> {

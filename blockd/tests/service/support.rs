@@ -6,13 +6,14 @@ use bytes::Bytes;
 use eggs_blockd::{Config, DiskConfig, Service, Vacant};
 use eggs_blockd_core::{Extent, Identity};
 use eggs_daemon::channel::{self, Channel};
-use eggs_daemon::{CancellationToken, server};
+use eggs_daemon::{CancellationToken, Secret, server};
 use eggs_proto::limits::{MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
 use eggs_proto::pb::block_service_client::BlockServiceClient;
 use eggs_proto::pb::write_block_request::Part;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ClusterId, ServiceError, ShardId, mac, pb};
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
+pub const SECRET: [u8; 32] = [5; 32];
 
 pub fn disk(path: impl AsRef<Path>) -> DiskConfig {
     DiskConfig {
@@ -82,7 +83,8 @@ impl Daemon {
         let listener = server::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
-        let served = tokio::spawn(server::serve(listener, service.router(), stop.clone()));
+        let router = service.router_with(&Secret::from_bytes(SECRET));
+        let served = tokio::spawn(server::serve(listener, router, stop.clone()));
         let client = client(&address);
         Daemon { service, address, client, stop, served }
     }

@@ -16,6 +16,8 @@ pub(crate) struct Map {
     hosts: BTreeMap<Arc<str>, String>,
     /// With their flags and storage classes.
     services: BTreeMap<u64, (Peer, u32, u32)>,
+    /// The addresses of all hosts that serve each bucket.
+    bucket_hosts: BTreeMap<u64, Vec<String>>,
     /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
     pub has_level_past: bool,
     /// The same for [`LEVEL_PLACEHOLDERS`].
@@ -44,6 +46,11 @@ impl Map {
         let services = services
             .filter_map(|info| Some((info.id, (peer(address_of(info))?, info.flags, info.storage_class))))
             .collect();
+        let buckets = reply.block_services.iter().filter(|info| flags::is_bucket(info.flags));
+        let bucket_hosts = buckets.map(|info| {
+            let hosts = [&info.address].into_iter().chain(&info.also_at);
+            (info.id, hosts.filter(|address| !address.is_empty()).cloned().collect())
+        });
         let has_level_past = reply.level >= LEVEL_PAST;
         let has_level_placeholders = reply.level >= LEVEL_PLACEHOLDERS;
         let cloud =
@@ -53,6 +60,7 @@ impl Map {
         Map {
             hosts,
             services,
+            bucket_hosts: bucket_hosts.collect(),
             has_level_past,
             has_level_placeholders,
             has_level_needs: reply.level >= LEVEL_NEEDS,
@@ -70,6 +78,14 @@ impl Map {
 
     pub fn service(&self, service: BlockServiceId) -> Option<&Peer> {
         self.services.get(&service.0).map(|(peer, ..)| peer)
+    }
+
+    /// The addresses of the hosts that serve it. Only a bucket has several.
+    pub fn hosts_of(&self, service: BlockServiceId) -> Vec<&str> {
+        match self.bucket_hosts.get(&service.0) {
+            Some(hosts) => hosts.iter().map(String::as_str).collect(),
+            None => Vec::from_iter(self.service(service).map(|peer| &*peer.address)),
+        }
     }
 
     /// Whether the registry thinks that the service is worth asking for blocks.

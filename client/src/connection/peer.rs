@@ -20,7 +20,8 @@ const CALLS: Purpose = Purpose {
     pings_idle: true,
 };
 /// Connections that move blocks: pings wait behind these.
-const BLOCKS: Purpose = Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
+pub(crate) const BLOCKS: Purpose =
+    Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
 
 /// One daemon: a connection for metadata, and one for blocks so that the first never waits behind them.
 #[derive(Debug, Clone)]

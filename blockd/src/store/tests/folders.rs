@@ -8,6 +8,7 @@ fn only_empty_folders_are_formatted() {
     let path = folder.path().join("a/b");
     assert_eq!(inspect(&path).unwrap(), Contents::Absent);
     fs::create_dir_all(path.join("lost+found")).unwrap();
+    fs::create_dir(path.join("backup")).unwrap();
     // As an interrupted formatting leaves it.
     fs::create_dir(path.join("segments")).unwrap();
     fs::write(path.join("identity.new"), b"half").unwrap();
@@ -18,9 +19,10 @@ fn only_empty_folders_are_formatted() {
 
     // A disk is not formatted again, nor is a folder with anything in it.
     assert!(matches!(format(&path, &identity()).unwrap_err().problem, OpenProblem::NotEmpty));
-    for file in ["mine.txt", "segments/x", "journal"] {
+    for file in ["mine.txt", "segments/x", "journal", "backup/manifest-000000000001"] {
         let other = folder.path().join("other");
         fs::create_dir_all(other.join("segments")).unwrap();
+        fs::create_dir_all(other.join("backup")).unwrap();
         fs::write(other.join(file), b"precious").unwrap();
         assert!(matches!(inspect(&other).unwrap_err().problem, OpenProblem::NotEmpty));
         assert!(matches!(format(&other, &identity()).unwrap_err().problem, OpenProblem::NotEmpty));
@@ -41,9 +43,9 @@ fn what_is_not_our_disk_is_refused_untouched() {
     let file = folder.path().join("identity");
     let good = fs::read(&file).unwrap();
     let mut newer = good.clone();
-    newer[8] = 4;
+    newer[8] = 5;
     fs::write(&file, &newer).unwrap();
-    assert!(matches!(problem(folder.path()), OpenProblem::Identity(IdentityError::Newer { found: 4 })));
+    assert!(matches!(problem(folder.path()), OpenProblem::Identity(IdentityError::Newer { found: 5 })));
     // As it was with a file per block.
     newer[8] = 2;
     fs::write(&file, &newer).unwrap();

@@ -3,6 +3,7 @@
 mod attributes;
 mod compat;
 mod copies;
+mod encrypted;
 mod export;
 mod holds;
 mod needs;

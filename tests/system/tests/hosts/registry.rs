@@ -9,7 +9,7 @@ use std::time::Duration;
 use eggs_client::{Client, ClusterSecret, CreateOptions, MountReport, Options};
 use eggs_daemon::Secret;
 use eggs_proto::limits::MOUNT_HEARTBEAT;
-use eggs_proto::{GroupId, InodeId, StoreId, Time};
+use eggs_proto::{GroupId, InodeId, StoreId, Time, pb};
 use eggs_tests::{
     Hosts, HostsConfig, TOO_LONG, Up, bytes, get, json, problems, remove_folder, runtime, scratch, until,
 };
@@ -143,18 +143,28 @@ fn used_bytes(ctl: &eggs_tests::Ctl) -> u64 {
     ctl.ok("df --json").json()["classes"][0]["used_bytes"].as_u64().unwrap()
 }
 
+fn disks_of(up: &Up) -> Vec<pb::BlockServiceInfo> {
+    runtime().block_on(async { up.client().await.cluster_map().await }).unwrap().block_services
+}
+
+/// Backups grow while a test looks.
+fn bytes_of_blocks(disks: &[pb::BlockServiceInfo]) -> u64 {
+    disks.iter().map(|disk| disk.used_bytes - disk.backup_bytes).sum()
+}
+
 #[test]
 fn a_lost_disk_keeps_its_used_space_and_says_when_its_repair_begins() {
     let folder = scratch();
     let data = folder.path().join("data");
     let up = Up::start(&data);
     up.ctl().run_with(["put", "-", "/f"], &bytes(1_000_000, 1)).ok();
-    let used = until("all blocks are counted", TOO_LONG, || {
-        Some(used_bytes(&up.ctl())).filter(|&used| used >= 1_500_000)
+    let disks = until("all blocks and backups are counted", TOO_LONG, || {
+        let disks = disks_of(&up);
+        let places = disks.iter().filter(|disk| disk.backup_bytes > 0).count();
+        (places >= 3 && bytes_of_blocks(&disks) >= 1_500_000).then_some(disks)
     });
-    let disks = up.ctl().ok("df --json").json()["disks"].clone();
-    let disk = disks.as_array().unwrap().iter().find(|disk| disk["blocks"] != 0).unwrap();
-    let (host, path) = (disk["host"].as_str().unwrap(), disk["path"].as_str().unwrap());
+    let disk = disks.iter().find(|disk| disk.blocks != 0 && disk.backup_bytes == 0).unwrap();
+    let (host, path) = (&disk.host, &disk.path);
     up.stop();
     remove_folder(path);
 
@@ -165,13 +175,15 @@ fn a_lost_disk_keeps_its_used_space_and_says_when_its_repair_begins() {
             .find(|text| text.contains("repair begins in 1"))
     });
     assert!(said.starts_with(&format!("1 disk lost: {host}:{path} (")), "{said}");
-    assert_eq!(used_bytes(&up.ctl()), used);
-    assert_eq!(runtime().block_on(async { up.client().await.space().await }).unwrap().unwrap().used, used);
-    for (series, value) in
-        [("eggs_shuckle_used_bytes{class=\"FLASH\"}", used as f64), ("eggs_shuckle_lost_spans", 0.0)]
-    {
-        until(series, TOO_LONG, || (metric(up.address(), series) == Some(value)).then_some(()));
-    }
+    assert_eq!(bytes_of_blocks(&disks_of(&up)), bytes_of_blocks(&disks));
+    until("all show the same used space, and no lost spans", TOO_LONG, || {
+        let used: u64 = disks_of(&up).iter().map(|disk| disk.used_bytes).sum();
+        let space = runtime().block_on(async { up.client().await.space().await }).unwrap().unwrap();
+        let series = ["eggs_shuckle_used_bytes{class=\"FLASH\"}", "eggs_shuckle_lost_spans"];
+        let metrics = series.map(|series| metric(up.address(), series));
+        let is_same = [used_bytes(&up.ctl()), space.used] == [used; 2];
+        (is_same && metrics == [Some(used as f64), Some(0.0)]).then_some(())
+    });
     up.stop();
 }
 

@@ -21,7 +21,7 @@ fn places(ctl: &Ctl, path: &str) -> Vec<&'static str> {
     ctl.ok(&format!("stat --json {path}")).json()["spans"].as_array().unwrap().iter().map(place).collect()
 }
 
-fn until_all_in(place: &str, ctl: &Ctl, path: &str) {
+pub(super) fn until_all_in(place: &str, ctl: &Ctl, path: &str) {
     until(&format!("{path} is in {place}"), TOO_LONG, || {
         places(ctl, path).iter().all(|found| *found == place).then_some(())
     });
@@ -33,7 +33,7 @@ fn assert_reads(cloud: &Cloud, ctl: &Ctl, directory: &str) {
     remove_folder(cloud.path("back"));
 }
 
-fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
+pub(super) fn put(ctl: &Ctl, path: &str, contents: &[u8]) {
     ctl.run_with(["put", "-", path], contents).ok();
 }
 

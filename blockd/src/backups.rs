@@ -1,0 +1,132 @@
+//! The requests about the folder `backup` of a disk or a bucket. `rpc` lets only daemons send them.
+//!
+//! A failure here is an answer to the janitor, and never counts against the disk.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_backup_core::place::DELETE_MAX;
+use eggs_proto::pb::backup_files_request::Op;
+use eggs_proto::{BlockError, pb};
+
+use crate::bucket::Bucket;
+use crate::disk::Refusal;
+use crate::limits::{BACKUP_NAMES_MAX, TRANSFER_MAX};
+use crate::service::{Service, reply_header};
+use crate::store::{Store, StoreError};
+use crate::telemetry;
+use crate::transfer::outcome;
+
+/// What has become of a file that was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Put {
+    /// Now, or by an earlier attempt.
+    Stored,
+    /// Another file has its name, and stays.
+    HasOtherBytes,
+}
+
+/// A request whose names and sizes are valid.
+#[derive(Debug)]
+enum Request {
+    Put(Name, Bytes),
+    Get(Name),
+    List { page: String },
+    Delete(Vec<Name>),
+}
+
+impl Request {
+    fn parse(op: Option<Op>) -> Result<Request, Refusal> {
+        let malformed = |what: &str| Refusal::new(BlockError::Malformed, what);
+        let name = |text: &str| Name::parse(text).ok_or_else(|| malformed("backups have no such name"));
+        match op.ok_or_else(|| malformed("no operation"))? {
+            Op::Put(file) if file.data.len() > FILE_BYTES_MAX => Err(malformed("the file is too long")),
+            Op::Put(file) if crc32fast::hash(&file.data) != file.crc => {
+                Err(Refusal::new(BlockError::WrongCrc, "a file of a backup"))
+            }
+            Op::Put(file) => Ok(Request::Put(name(&file.name)?, file.data)),
+            Op::Get(text) => Ok(Request::Get(name(&text)?)),
+            Op::List(page) => Ok(Request::List { page }),
+            Op::Delete(delete) if delete.names.len() > DELETE_MAX => Err(malformed("too many names")),
+            Op::Delete(delete) => {
+                delete.names.iter().map(|text| name(text)).collect::<Result<_, _>>().map(Request::Delete)
+            }
+        }
+    }
+}
+
+impl Service {
+    /// Stores, reads, lists or removes files of backups. The caller must be a daemon.
+    pub async fn backup_files(&self, request: pb::BackupFilesRequest) -> pb::BackupFilesReply {
+        let begun = Instant::now();
+        let result = self.try_backup_files(request).await;
+        telemetry::done("backup", begun, result.as_ref().err());
+        let refused =
+            |refusal: Refusal| pb::BackupFilesReply { error: Some(refusal.into()), ..Default::default() };
+        pb::BackupFilesReply { header: Some(reply_header()), ..result.unwrap_or_else(refused) }
+    }
+
+    async fn try_backup_files(&self, sent: pb::BackupFilesRequest) -> Result<pb::BackupFilesReply, Refusal> {
+        self.check_request(sent.header.as_ref())?;
+        let request = Request::parse(sent.op)?;
+        if let Some(bucket) = self.bucket(sent.block_service) {
+            return Box::pin(in_bucket(bucket, request)).await;
+        }
+        let disk = self.disk(sent.block_service)?;
+        let store = disk.store()?;
+        let slot = match request {
+            Request::Put(..) | Request::Delete(_) => self.write_place(&disk).await?,
+            Request::Get(_) | Request::List { .. } => self.read_place(&disk).await?,
+        };
+        let what = || format!("disk {}", disk.path().display());
+        let prefix = what();
+        let task = tokio::task::spawn_blocking(move || {
+            let _slot = slot;
+            on_disk(&store, request).map_err(|error| match error {
+                StoreError::Refused(code) => Refusal::new(code, prefix),
+                error => Refusal::new(error.code(), format!("{prefix}: {error}")),
+            })
+        });
+        outcome(task, Instant::now() + TRANSFER_MAX, what).await
+    }
+}
+
+fn on_disk(store: &Store, request: Request) -> Result<pb::BackupFilesReply, StoreError> {
+    let mut reply = pb::BackupFilesReply::default();
+    match request {
+        Request::Put(name, bytes) => {
+            reply.has_other_bytes = store.put_backup(name, &bytes)? == Put::HasOtherBytes;
+        }
+        Request::Get(name) => reply.data = store.get_backup(name)?,
+        Request::List { page } => {
+            // A page is named by the last name before it.
+            let after = Name::parse(&page);
+            if after.is_none() && !page.is_empty() {
+                return Err(BlockError::Malformed.into());
+            }
+            let mut later = store.list_backups()?.into_iter().filter(|&name| Some(name) > after);
+            reply.names = later.by_ref().take(BACKUP_NAMES_MAX).map(|name| name.to_string()).collect();
+            reply.next_page = later.next().and(reply.names.last().cloned()).unwrap_or_default();
+        }
+        Request::Delete(names) => store.delete_backups(&names)?,
+    }
+    Ok(reply)
+}
+
+async fn in_bucket(bucket: &Bucket, request: Request) -> Result<pb::BackupFilesReply, Refusal> {
+    let mut reply = pb::BackupFilesReply::default();
+    match request {
+        Request::Put(name, bytes) => {
+            reply.has_other_bytes = bucket.put_backup(name, bytes).await? == Put::HasOtherBytes;
+        }
+        Request::Get(name) => reply.data = bucket.get_backup(name).await?,
+        Request::List { page } => {
+            let listed = bucket.list_backups(Some(page).filter(|page| !page.is_empty())).await?;
+            reply.names = listed.names;
+            reply.next_page = listed.next.unwrap_or_default();
+        }
+        Request::Delete(names) => bucket.delete_backups(names).await?,
+    }
+    Ok(reply)
+}

@@ -1,0 +1,114 @@
+//! The folder `backup` of a bucket: one object for each file ([`eggs_backup_core::Place`]).
+
+use bytes::Bytes;
+use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_cloud::{ErrorKind, Metadata};
+use eggs_proto::BlockError;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::coding::Coding;
+use super::{Answer, Bucket};
+use crate::backups::Put;
+use crate::limits::BUCKET_BATCH_MAX;
+
+const BACKUP: &str = "backup/";
+
+/// What a bucket has under the name of a file.
+#[derive(Debug)]
+pub(crate) enum Found {
+    File(Bytes),
+    Missing,
+    Corrupt,
+}
+
+/// A page of the names of files.
+#[derive(Debug)]
+pub(crate) struct Page {
+    pub names: Vec<String>,
+    /// `None`: this is the last page.
+    pub next: Option<String>,
+}
+
+fn path(name: Name) -> String {
+    format!("{BACKUP}{name}")
+}
+
+/// Objects with foreign names are left out.
+pub(crate) async fn list(objects: &eggs_cloud::Bucket, page: Option<String>) -> eggs_cloud::Result<Page> {
+    let page = objects.list(BACKUP, page).await?;
+    let names = page.objects.into_iter().map(|object| object.name);
+    Ok(Page { names: names.filter(|name| Name::parse(name).is_some()).collect(), next: page.next })
+}
+
+pub(crate) async fn read(
+    objects: &eggs_cloud::Bucket,
+    coding: &Coding,
+    name: Name,
+) -> eggs_cloud::Result<Found> {
+    let path = path(name);
+    let bytes_max = coding.stored_size(FILE_BYTES_MAX as u64);
+    let pieces = match objects.read(&path, 0, bytes_max).await {
+        Ok((object, _)) if object.size > bytes_max => return Ok(Found::Corrupt),
+        Ok((_, pieces)) => pieces,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Found::Missing),
+        Err(error) if error.kind() == ErrorKind::Away => return Err(error),
+        // Servers refuse a range of an empty object, each in its own way.
+        Err(error) => match objects.head(&path).await? {
+            Some(object) if object.size == 0 => Vec::new(),
+            _ => return Err(error),
+        },
+    };
+    Ok(coding.decode(&path, pieces).map_or(Found::Corrupt, Found::File))
+}
+
+async fn write(
+    objects: &eggs_cloud::Bucket,
+    coding: &Coding,
+    name: Name,
+    bytes: Bytes,
+) -> eggs_cloud::Result<Put> {
+    let path = path(name);
+    let pieces = coding.encoder(&path, bytes.len() as u64).push(bytes.clone())?;
+    match objects.put_new(&path, pieces, &Metadata::new()).await {
+        Err(error) if error.kind() == ErrorKind::Exists => {}
+        stored => return stored.map(|()| Put::Stored),
+    }
+    match read(objects, coding, name).await? {
+        Found::File(found) if found == bytes => Ok(Put::Stored),
+        Found::File(_) | Found::Corrupt => Ok(Put::HasOtherBytes),
+        Found::Missing => {
+            Err(eggs_cloud::Error::new(ErrorKind::Away, "another request is changing the object"))
+        }
+    }
+}
+
+impl Bucket {
+    pub async fn put_backup(&self, name: Name, bytes: Bytes) -> Answer<Put> {
+        self.identity()?;
+        let _place = self.take(&self.requests, 1).await?;
+        self.confirm_owner().await?;
+        write(&self.objects, self.coding()?, name, bytes).await.map_err(|error| self.failure(&error))
+    }
+
+    pub async fn get_backup(&self, name: Name) -> Answer<Bytes> {
+        self.identity()?;
+        let _place = self.take(&self.requests, 1).await?;
+        match read(&self.objects, self.coding()?, name).await.map_err(|error| self.failure(&error))? {
+            Found::File(bytes) => Ok(bytes),
+            Found::Missing => Err(self.damage(BlockError::UnknownBlock, &path(name)).await),
+            Found::Corrupt => Err(self.damage(BlockError::Corrupt, &path(name)).await),
+        }
+    }
+
+    pub async fn list_backups(&self, page: Option<String>) -> Answer<Page> {
+        self.identity()?;
+        let _place = self.take(&self.requests, 1).await?;
+        list(&self.objects, page).await.map_err(|error| self.failure(&error))
+    }
+
+    pub async fn delete_backups(&self, names: Vec<Name>) -> Answer<()> {
+        self.identity()?;
+        let deletions = Vec::from_iter(names.into_iter().map(|name| self.delete(path(name))));
+        stream::iter(deletions).buffer_unordered(BUCKET_BATCH_MAX).try_collect().await
+    }
+}

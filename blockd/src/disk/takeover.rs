@@ -1,0 +1,55 @@
+//! Takes over a disk of the cluster from which this one was restored, if the restore itself did not have it (BK-5).
+
+use eggs_blockd_core::Owner;
+use eggs_blockd_core::fence::{Verdict, decide, is_listed};
+use eggs_proto::pb;
+
+use super::Disk;
+use crate::offline::OfflineDisk;
+use crate::store::owned_identity;
+
+impl Disk {
+    /// Whether the last look has found a disk of another cluster, which a restored cluster may take over.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.state.lock().is_foreign
+    }
+
+    /// Makes this cluster the owner if its map allows that, and otherwise changes nothing. Returns whether it did. Blocks.
+    pub(crate) fn take_over(&self, map: &pb::ClusterMapReply) -> bool {
+        let ours = Owner::of_map(self.cluster, map);
+        let may = |service, owner| decide(owner, ours, is_listed(map, service)) == Verdict::TakeOver;
+        // A disk that stays foreign is not even locked.
+        if !owned_identity(self.path()).is_some_and(|(identity, owner)| may(identity.service, owner)) {
+            return false;
+        }
+        let taken = OfflineDisk::open(self.path()).and_then(|disk| match may(disk.service(), disk.owner()) {
+            true => disk.take_over(ours).map(|()| true),
+            false => Ok(false),
+        });
+        let path = self.path().display();
+        let why = taken.as_ref().err().map(ToString::to_string);
+        let before = std::mem::replace(&mut self.state.lock().not_taken_over, why.clone());
+        match taken {
+            Ok(true) => tracing::info!(%path, "disk is taken over from the cluster before the restore"),
+            Err(_) if before != why => tracing::error!(%path, why, "disk cannot be taken over"),
+            _ => {}
+        }
+        taken == Ok(true)
+    }
+
+    /// The same for a missing disk of a running service, which is then served. Returns at once if it is being checked already.
+    pub(crate) fn take_over_and_serve(&self, map: &pb::ClusterMapReply) {
+        if !self.begin_to_look() {
+            return;
+        }
+        if self.take_over(map) {
+            self.look_for();
+        }
+        self.looked();
+    }
+
+    /// Why a disk that this cluster should take over is still foreign.
+    pub(crate) fn not_taken_over(&self) -> Option<String> {
+        self.state.lock().not_taken_over.clone()
+    }
+}

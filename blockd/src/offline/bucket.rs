@@ -1,0 +1,130 @@
+//! A bucket without its daemon. A bucket has no lock, so hosts of the old cluster may still serve it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_backup_core::files::Name;
+use eggs_backup_core::{Place, PlaceError};
+use eggs_blockd_core::Owner;
+use eggs_blockd_core::bucket_identity::BucketIdentity;
+use eggs_proto::{BlockServiceId, ClusterId};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::{OfflineError, next_owner, only_read};
+use crate::bucket::backups::{self, Found};
+use crate::bucket::{BucketKey, Coding, LOOK_EVERY, identity, owner};
+
+/// Within this time an old host has given up asking its registry, has looked at the identity, and has its answer.
+const NOTICE_MAX: Duration = LOOK_EVERY.saturating_add(Duration::from_secs(5));
+
+/// A bucket of any cluster.
+#[derive(Debug)]
+pub struct OfflineBucket {
+    objects: eggs_cloud::Bucket,
+    coding: Coding,
+    identity: Mutex<BucketIdentity>,
+}
+
+impl OfflineBucket {
+    /// Reads the identity, and takes the key from `EGGS_BUCKET_KEY` or `EGGS_BUCKET_KEY_FILE`. Changes nothing.
+    ///
+    /// # Errors
+    /// `NoIdentity`, `KeyMissing`, `WrongKey`, `Newer`, or `Failed` if the key is invalid or the bucket does not answer.
+    pub fn open(objects: eggs_cloud::Bucket) -> BoxFuture<'static, Result<OfflineBucket, OfflineError>> {
+        Box::pin(async move {
+            let key = BucketKey::from_environment().map_err(OfflineError::Failed)?;
+            let identity = identity::read(&objects).await?;
+            let coding = Coding::of(&identity, key.as_ref())?;
+            Ok(OfflineBucket { objects, coding, identity: Mutex::new(identity) })
+        })
+    }
+
+    pub fn service(&self) -> BlockServiceId {
+        self.identity.lock().service
+    }
+
+    pub fn formatted_by(&self) -> ClusterId {
+        self.identity.lock().formatted_by
+    }
+
+    pub fn owner(&self) -> Owner {
+        self.identity.lock().owner
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.coding.is_encrypted()
+    }
+
+    /// Gives the bucket to a restored cluster, and waits until hosts of the old one have noticed. If this is interrupted, it can be repeated.
+    ///
+    /// # Errors
+    /// `TakenOver` if another cluster has it with at least this count of restores, and `Failed` if the bucket does not answer.
+    pub fn take_over(&self, new: Owner) -> BoxFuture<'_, Result<(), OfflineError>> {
+        Box::pin(async move {
+            let restores = self.write_owner(new).await?.restores;
+            // The old claim goes last, so a repetition waits unless this wait was over.
+            let outdated = owner::outdated(&self.objects, restores).await?;
+            if !outdated.is_empty() {
+                tokio::time::sleep(NOTICE_MAX).await;
+                // A host that starts writes the identity again, to find out whether the server has conditional puts.
+                self.write_owner(new).await?;
+            }
+            for path in outdated {
+                self.objects.delete(path).await?;
+            }
+            Ok(())
+        })
+    }
+
+    async fn write_owner(&self, new: Owner) -> Result<Owner, OfflineError> {
+        let found = identity::read(&self.objects).await?;
+        let opened = self.identity.lock().clone();
+        let next = BucketIdentity { owner: next_owner(found.owner, new)?, ..opened };
+        if (found.service, found.fingerprint) != (next.service, next.fingerprint) {
+            return Err(OfflineError::Failed("its object 'identity' was replaced meanwhile".to_owned()));
+        }
+        if found != next {
+            identity::write(&self.objects, &next).await?;
+        }
+        let owner = next.owner;
+        *self.identity.lock() = next;
+        Ok(owner)
+    }
+}
+
+fn failure(error: eggs_cloud::Error) -> PlaceError {
+    PlaceError::Failed(error.to_string())
+}
+
+impl Place for OfflineBucket {
+    async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
+        Err(only_read())
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
+        let name = Name::parse(name).ok_or(PlaceError::Missing)?;
+        match backups::read(&self.objects, &self.coding, name).await.map_err(failure)? {
+            Found::File(bytes) => Ok(bytes),
+            Found::Missing => Err(PlaceError::Missing),
+            Found::Corrupt => Err(PlaceError::Corrupt),
+        }
+    }
+
+    async fn list(&self) -> Result<Vec<String>, PlaceError> {
+        let mut names = Vec::new();
+        let mut next = None;
+        loop {
+            let page = backups::list(&self.objects, next).await.map_err(failure)?;
+            names.extend(page.names);
+            next = page.next;
+            if next.is_none() {
+                return Ok(names);
+            }
+        }
+    }
+
+    async fn delete(&self, _: &[String]) -> Result<(), PlaceError> {
+        Err(only_read())
+    }
+}

@@ -1,0 +1,105 @@
+//! A disk without its daemon. All functions here block, also the async ones, which need no runtime.
+
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use bytes::Bytes;
+use eggs_backup_core::files::Name;
+use eggs_backup_core::{Place, PlaceError};
+use eggs_blockd_core::{Identity, Owner};
+use eggs_proto::{BlockServiceId, ClusterId};
+use parking_lot::Mutex;
+
+use super::{OfflineError, next_owner, only_read};
+use crate::store::{self, BackupFolder, OpenProblem, StoreError};
+
+/// What a folder says of itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Peeked {
+    pub formatted_by: ClusterId,
+    pub owner: Owner,
+    /// It has a manifest.
+    pub has_backup: bool,
+}
+
+/// Looks at a disk that may be in use. `None`: there is no disk that this version can read.
+pub fn peek(path: &Path) -> Option<Peeked> {
+    let root = store::open_root(path).ok()?;
+    let (identity, owner, _) = store::identity(&root).ok()?;
+    let names = BackupFolder::list(&root).unwrap_or_default();
+    let has_backup = names.iter().any(|name| matches!(name, Name::Manifest(_)));
+    Some(Peeked { formatted_by: identity.cluster, owner, has_backup })
+}
+
+/// A locked disk of any cluster.
+#[derive(Debug)]
+pub struct OfflineDisk {
+    root: OwnedFd,
+    identity: Identity,
+    owner: Mutex<Owner>,
+}
+
+impl OfflineDisk {
+    /// Locks the disk until the result is dropped. Changes nothing.
+    ///
+    /// # Errors
+    /// `NotADisk`, `InUse`, `Damaged`, `Newer`, or `Failed` with an error of the disk.
+    pub fn open(path: &Path) -> Result<OfflineDisk, OfflineError> {
+        let root = store::open_root(path)?;
+        store::lock(&root)?;
+        let (identity, owner, _) = store::identity(&root)?;
+        Ok(OfflineDisk { root, identity, owner: Mutex::new(owner) })
+    }
+
+    pub fn service(&self) -> BlockServiceId {
+        self.identity.service
+    }
+
+    pub fn formatted_by(&self) -> ClusterId {
+        self.identity.cluster
+    }
+
+    pub fn owner(&self) -> Owner {
+        *self.owner.lock()
+    }
+
+    /// Gives the disk to a restored cluster, durably. If this is interrupted, the disk has the old owner or the new one.
+    ///
+    /// # Errors
+    /// `TakenOver` if another cluster has it with at least this count of restores, and `Failed` with an error of the disk.
+    pub fn take_over(&self, new: Owner) -> Result<(), OfflineError> {
+        let mut owner = self.owner.lock();
+        let next = next_owner(*owner, new)?;
+        let bytes = self.identity.encode_owned(next).map_err(OpenProblem::from)?;
+        store::replace_identity(&self.root, &bytes)?;
+        *owner = next;
+        Ok(())
+    }
+}
+
+fn failure(error: StoreError) -> PlaceError {
+    match error {
+        StoreError::Corrupt(_) => PlaceError::Corrupt,
+        error => PlaceError::Failed(error.to_string()),
+    }
+}
+
+impl Place for OfflineDisk {
+    async fn put(&self, _: &str, _: Bytes) -> Result<(), PlaceError> {
+        Err(only_read())
+    }
+
+    async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
+        let name = Name::parse(name).ok_or(PlaceError::Missing)?;
+        let folder = BackupFolder::open(&self.root).map_err(failure)?.ok_or(PlaceError::Missing)?;
+        folder.read(name).map_err(failure)?.ok_or(PlaceError::Missing)
+    }
+
+    async fn list(&self) -> Result<Vec<String>, PlaceError> {
+        Ok(BackupFolder::list(&self.root).map_err(failure)?.iter().map(Name::to_string).collect())
+    }
+
+    async fn delete(&self, _: &[String]) -> Result<(), PlaceError> {
+        Err(only_read())
+    }
+}

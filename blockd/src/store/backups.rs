@@ -1,0 +1,224 @@
+//! The folder `backup` of a disk: files that never change ([`eggs_backup_core::Place`]).
+//!
+//! A file is written under one fixed name, and gets its own when it is durable. One thread at a time changes the folder, and one process
+//! has the disk, so a free name stays free until the rename. These writes do not count as [`super::files::Underway`]: the blocks decide
+//! whether a disk is lost.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use eggs_backup_core::files::{FILE_BYTES_MAX, Name};
+use eggs_proto::BlockError;
+use parking_lot::Mutex;
+use rustix::fs::{self as rfs, AtFlags, Dir, Mode, OFlags};
+use rustix::io::Errno;
+
+use super::files::{DiskFile, Faults};
+use super::format::DIRECTORY;
+use super::{Store, StoreError, io_error};
+use crate::backups::Put;
+
+pub(super) const BACKUP: &str = "backup";
+/// The name of a file while it is written.
+const UNFINISHED: &str = "unfinished";
+
+/// What the folder of an open disk holds.
+#[derive(Debug, Default)]
+pub(super) struct Backups {
+    /// How many files `bytes` counts. It is locked while the folder changes.
+    files: Mutex<usize>,
+    bytes: AtomicU64,
+}
+
+/// The open folder.
+#[derive(Debug)]
+pub(crate) struct BackupFolder {
+    folder: OwnedFd,
+    faults: Option<Arc<Faults>>,
+}
+
+impl BackupFolder {
+    /// `None`: the disk at `root` has no such folder.
+    pub fn open(root: &OwnedFd) -> Result<Option<BackupFolder>, StoreError> {
+        match rfs::openat(root, BACKUP, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
+            Ok(folder) => Ok(Some(BackupFolder { folder, faults: None })),
+            Err(Errno::NOENT) => Ok(None),
+            Err(error) => Err(io_error("open the directory of backups")(error)),
+        }
+    }
+
+    /// The files of the disk at `root`, in order. Those with foreign names are left out.
+    pub fn list(root: &OwnedFd) -> Result<Vec<Name>, StoreError> {
+        BackupFolder::open(root)?.map_or(Ok(Vec::new()), |folder| folder.names())
+    }
+
+    fn names(&self) -> Result<Vec<Name>, StoreError> {
+        let mut names = Vec::new();
+        for entry in Dir::read_from(&self.folder).map_err(io_error("list the backups"))? {
+            let entry = entry.map_err(io_error("list the backups"))?;
+            names.extend(entry.file_name().to_str().ok().and_then(Name::parse));
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// `None`: there is no such file. One with a bad sector is corrupt, so that its writer replaces it.
+    pub fn read(&self, name: Name) -> Result<Option<Bytes>, StoreError> {
+        let file = match self.file(&name.to_string(), OFlags::RDONLY) {
+            Ok(file) => file,
+            Err(Errno::NOENT) => return Ok(None),
+            Err(error) => return Err(io_error("open a file of a backup")(error)),
+        };
+        let (length, _) = file.lengths().map_err(io_error("look at a file of a backup"))?;
+        if length > FILE_BYTES_MAX as u64 {
+            return Err(StoreError::Corrupt(format!("{name} is too long")));
+        }
+        match file.read(0, length as usize) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+                Err(StoreError::Corrupt(format!("{name} cannot be read: {error}")))
+            }
+            Err(error) => Err(io_error("read a file of a backup")(error)),
+        }
+    }
+
+    /// The name is not durable yet.
+    fn write(&self, name: Name, bytes: &[u8]) -> Result<(), StoreError> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC;
+        let file = self.file(UNFINISHED, flags).map_err(io_error("make a file of a backup"))?;
+        file.write_all(bytes, 0).map_err(io_error("write a file of a backup"))?;
+        file.sync().map_err(io_error("make a file of a backup durable"))?;
+        rfs::renameat(&self.folder, UNFINISHED, &self.folder, name.to_string())
+            .map_err(io_error("name a file of a backup"))
+    }
+
+    fn file(&self, name: &str, flags: OFlags) -> Result<DiskFile, Errno> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = rfs::openat(&self.folder, name, flags, Mode::from_raw_mode(0o600))?;
+        Ok(DiskFile::new(file, format!("{BACKUP}/{name}"), Arc::default(), self.faults.clone()))
+    }
+
+    /// 0 if it is missing.
+    fn length(&self, name: Name) -> u64 {
+        let stat = rfs::statat(&self.folder, name.to_string(), AtFlags::SYMLINK_NOFOLLOW);
+        stat.map_or(0, |stat| stat.st_size as u64)
+    }
+
+    /// Returns whether the file was there.
+    fn remove(&self, name: &str) -> Result<bool, StoreError> {
+        match rfs::unlinkat(&self.folder, name, AtFlags::empty()) {
+            Ok(()) => Ok(true),
+            Err(Errno::NOENT) => Ok(false),
+            Err(error) => Err(io_error("remove a file of a backup")(error)),
+        }
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        rfs::fsync(&self.folder).map_err(io_error("make the names of backups durable"))
+    }
+}
+
+impl Store {
+    /// The bytes of all files of backups. This never waits for the disk.
+    pub(crate) fn backup_bytes(&self) -> u64 {
+        self.backups.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Removes what a killed process has left, and counts the rest. The blocks are served even if this fails.
+    pub(super) fn open_backups(&self) {
+        let opened = self.backup_folder().and_then(|folder| {
+            if let Some(folder) = folder.filter(|_| !self.read_only) {
+                folder.remove(UNFINISHED)?;
+            }
+            self.list_backups()
+        });
+        if let Err(error) = opened {
+            tracing::warn!(path = %self.path.display(), %error, "the backups of the disk cannot be used");
+        }
+    }
+
+    /// Stores a file durably, unless another one has its name.
+    pub(crate) fn put_backup(&self, name: Name, bytes: &[u8]) -> Result<Put, StoreError> {
+        let mut files = self.backups.files.lock();
+        let folder = self.make_backup_folder()?;
+        match folder.read(name) {
+            Ok(None) => {}
+            // The first attempt may have ended before the name was durable.
+            Ok(Some(found)) if found == bytes => return folder.sync().map(|()| Put::Stored),
+            Ok(Some(_)) | Err(StoreError::Corrupt(_)) => return Ok(Put::HasOtherBytes),
+            Err(error) => return Err(error),
+        }
+        self.space()?.admit_backup(bytes.len() as u64)?;
+        if let Err(error) = folder.write(name, bytes) {
+            // If this fails too, the next file or the next opening replaces it.
+            let _ = folder.remove(UNFINISHED);
+            return Err(error);
+        }
+        *files += 1;
+        self.backups.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        folder.sync().map(|()| Put::Stored)
+    }
+
+    pub(crate) fn get_backup(&self, name: Name) -> Result<Bytes, StoreError> {
+        let read = self.backup_folder()?.map_or(Ok(None), |folder| folder.read(name));
+        // On a disk that has vanished, a failure says nothing about the file.
+        self.still_there()?;
+        read?.ok_or(BlockError::UnknownBlock.into())
+    }
+
+    /// All files, in order.
+    pub(crate) fn list_backups(&self) -> Result<Vec<Name>, StoreError> {
+        let mut files = self.backups.files.lock();
+        let folder = self.backup_folder()?;
+        let names = folder.as_ref().map_or(Ok(Vec::new()), BackupFolder::names)?;
+        self.still_there()?;
+        // The disk was just opened, or people have removed files.
+        if *files != names.len() {
+            let bytes = folder.map_or(0, |folder| names.iter().map(|&name| folder.length(name)).sum());
+            *files = names.len();
+            self.backups.bytes.store(bytes, Ordering::Relaxed);
+        }
+        Ok(names)
+    }
+
+    /// Removes files durably.
+    pub(crate) fn delete_backups(&self, names: &[Name]) -> Result<(), StoreError> {
+        let mut files = self.backups.files.lock();
+        self.check_writable()?;
+        let Some(folder) = self.backup_folder()? else { return Ok(()) };
+        for &name in names {
+            let length = folder.length(name);
+            if folder.remove(&name.to_string())? {
+                *files = files.saturating_sub(1);
+                self.backups.bytes.store(self.backup_bytes().saturating_sub(length), Ordering::Relaxed);
+            }
+        }
+        folder.sync()
+    }
+
+    fn check_writable(&self) -> Result<(), StoreError> {
+        self.still_there()?;
+        match self.read_only || self.mounted_read_only() {
+            true => Err(BlockError::ReadOnly.into()),
+            false => Ok(()),
+        }
+    }
+
+    fn backup_folder(&self) -> Result<Option<BackupFolder>, StoreError> {
+        let folder = BackupFolder::open(&self.root)?;
+        Ok(folder.map(|folder| BackupFolder { faults: self.options.faults.clone(), ..folder }))
+    }
+
+    fn make_backup_folder(&self) -> Result<BackupFolder, StoreError> {
+        self.check_writable()?;
+        match rfs::mkdirat(&self.root, BACKUP, Mode::from_raw_mode(0o700)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(io_error("make the directory of backups")(error)),
+        }
+        // Also if it was there: the attempt that has made it may have ended before this.
+        rfs::fsync(&self.root).map_err(io_error("make the directory of backups durable"))?;
+        self.backup_folder()?.ok_or_else(|| io_error("open the directory of backups")(Errno::NOENT))
+    }
+}
