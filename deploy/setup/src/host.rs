@@ -170,13 +170,13 @@ impl Setup<'_> {
         Ok(joined)
     }
 
-    /// Makes this machine a further host.
+    /// Makes this machine a further host. A restored cluster takes over those of its disks that the backup lists.
     ///
     /// # Errors
     /// As [`Setup::init`], and if the cluster has a host of this name.
     pub async fn join(&mut self, host: &Host, invitation: &Invitation) -> Result<Joined> {
         let (services, client, map) = self.be_let_in(host, invitation).await?;
-        if !machine::has_data() && is_known(&map, &services.name) {
+        if !machine::has_data() && is_known(&map, &services.name) && !is_awaited(&map, &services.name) {
             let name = &services.name;
             return Err(Error::Refused(format!(
                 "the cluster has a host {name}: give this one another --name, or run `eggsctl host replace {name}` with the same line"
@@ -247,6 +247,7 @@ impl Setup<'_> {
         machine::check()?;
         secret::obtain(invitation, self.start_timeout()).await?;
         let client = secret::connect(&invitation.addresses, self.start_timeout()).await?;
+        machine::check_cluster(client.cluster_id())?;
         let map = heard_map(&client).await?;
         // Hosts may have joined since the invitation was made.
         let registries = map
@@ -303,6 +304,14 @@ impl Setup<'_> {
 fn is_known(map: &pb::ClusterMapReply, name: &str) -> bool {
     map.stores.iter().any(|store| store.host == name)
         || map.block_services.iter().any(|info| is_on(info, name))
+}
+
+/// Whether a restored cluster knows this host only by its disks, which have not come back yet.
+fn is_awaited(map: &pb::ClusterMapReply, name: &str) -> bool {
+    let mut disks = map.block_services.iter().filter(|info| is_on(info, name));
+    map.backup_settings.as_ref().is_some_and(|settings| settings.restores > 0)
+        && map.stores.iter().all(|store| store.host != name)
+        && disks.all(|info| info.flags & (flags::STALE | flags::LOST) != 0)
 }
 
 /// Root has the secret anyway. With a login, commands find the cluster, and the audit log has a name.

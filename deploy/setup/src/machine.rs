@@ -79,6 +79,26 @@ pub(crate) fn has_data() -> bool {
     Path::new(STATE).join("shuckle/FORMAT").exists()
 }
 
+/// Refuses to join `cluster` with the metadata of another one.
+pub(crate) fn check_cluster(cluster: eggs_proto::ClusterId) -> Result {
+    // The services say what is wrong with a directory that cannot be read.
+    match eggs_daemon::DataDirectory::peek(&Path::new(STATE).join("shuckle"), "shuckle") {
+        Ok(Some(own)) if own != cluster => Err(Error::Refused(format!(
+            "{STATE} has the metadata of another cluster ({own}). {}",
+            after_restore()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// For people: how a host of a lost cluster joins the restored one.
+pub(crate) fn after_restore() -> String {
+    format!(
+        "To join a cluster that was restored from it, stop eggsfs.target, move secret, shuckle, shard and crossdir out of {STATE}, \
+         and run this command again. The disks stay as they are"
+    )
+}
+
 /// That of a machine which has just one, beside loopback.
 fn only_address() -> Option<IpAddr> {
     let listed = Command::new("hostname").arg("--all-ip-addresses").output().ok()?.stdout;

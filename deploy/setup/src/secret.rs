@@ -38,8 +38,9 @@ pub(crate) async fn obtain(invitation: &Invitation, timeout: Duration) -> Result
     if path.exists() {
         let other = || {
             Error::Refused(format!(
-                "{} is the secret of another cluster: this host is part of that one",
-                path.display()
+                "{} is the secret of another cluster: this host is part of that one. {}",
+                path.display(),
+                machine::after_restore()
             ))
         };
         (load(path)?.trust().authority() == invitation.authority).then_some(()).ok_or_else(other)?;
