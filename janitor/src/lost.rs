@@ -7,7 +7,7 @@ use eggs_janitor_core::lost::{Limits, Watch, count_hosts, silent};
 use eggs_janitor_core::{Disks, Presence};
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::text::count;
-use eggs_proto::{BlockServiceId, Time, flags, pb};
+use eggs_proto::{BlockServiceId, Time, backups, flags, pb};
 
 use crate::context::Context;
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(context: &Context) {
             let (disks, empty) = (Disks::of(&map), context.empty());
             let gone = |id: BlockServiceId| disks.presence(id) == Presence::Gone && !empty.contains(&id);
             let given_up = disks.to_be_emptied().filter(|&id| gone(id)).collect();
-            let verdict = watch.look(&disks, &given_up, &limits, now);
+            let verdict = watch.look(&disks, &given_up, &in_force(limits, &map), now);
             if !verdict.give_up.is_empty() {
                 give_up(context, &map, &verdict.give_up).await;
             }
@@ -38,6 +38,11 @@ pub(crate) async fn run(context: &Context) {
         }
         tokio::time::sleep(LOOK).await;
     }
+}
+
+/// After a restore, disks are away until people bring them back, so none is given up before an admin has looked (RG-39).
+fn in_force(limits: Limits, map: &pb::ClusterMapReply) -> Limits {
+    Limits { after: limits.after.filter(|_| !backups::awaits_review(map)), ..limits }
 }
 
 /// How many disks are given up at once without being asked, in words.
@@ -122,6 +127,17 @@ mod tests {
             "{text}"
         );
         assert!(too_many(1, 2, &unasked).starts_with("1 disk is down"));
+    }
+
+    /// RG-39.
+    #[test]
+    fn no_disk_is_given_up_after_a_restore_until_an_admin_has_looked() {
+        let after = |unreviewed| {
+            let backup_settings = Some(pb::BackupSettings { restores: 1, unreviewed, ..Default::default() });
+            in_force(Limits::default(), &pb::ClusterMapReply { backup_settings, ..Default::default() }).after
+        };
+        assert_eq!(after(Some(pb::UnreviewedRestore::default())), None);
+        assert_eq!(after(None), Limits::default().after);
     }
 
     #[test]

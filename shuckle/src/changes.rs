@@ -211,6 +211,13 @@ mod tests {
         );
         let kind = pb::JanitorTaskKind::JanitorTaskCollect.into();
         let collect = Op::PutJob(pb::PutJob { kind, ..Default::default() });
+        let backups = |change| Op::ChangeBackups(pb::ChangeBackups { change: Some(change) });
+        assert!(has_entry(backups(BackupChange::RemoveBucket(true)), Role::Admin));
+        for change in
+            [BackupChange::Ask(true), BackupChange::HoldNs(1), BackupChange::EndDrill(Default::default())]
+        {
+            assert!(!has_entry(backups(change), Role::Admin), "RG-38");
+        }
         for op in [put("s", "daily=7"), put("export-1-5", "export"), delete("export-1-5"), collect] {
             assert!(!has_entry(op.clone(), Role::Daemon), "{op:?}");
         }

@@ -81,7 +81,7 @@ pub struct Config {
     /// the others if all have moved.
     pub peers: Vec<String>,
     /// The number of replicas that every group should have. It is used when the cluster is founded and must stay the
-    /// same. 0: that of the cluster (when founding: 1, or 3 with three or more peers).
+    /// same, also after `eggsctl shard set-replicas`. 0: that of the cluster (when founding: 1, or 3 with three or more peers).
     pub replicas: u32,
     /// Found a closed cluster, which answers only those that it knows. It has no effect on a cluster that exists.
     pub closed: bool,

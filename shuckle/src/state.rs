@@ -95,6 +95,7 @@ impl Known {
     pub fn record(&self) {
         record_findings(&self.map);
         record_damage(&self.map);
+        record_backups(&self.map);
         let summary = self.summary();
         record_safety(&safety::Safety::of(&self.map));
         let shards = summary.shard_counts;
@@ -169,6 +170,23 @@ fn record_damage(map: &pb::ClusterMapReply) {
     metrics::gauge!("eggs_shuckle_reported_blocks").set(reported);
     let is_alive = map.janitor.as_ref().is_some_and(|janitor| janitor.alive);
     metrics::gauge!("eggs_shuckle_janitor_alive").set(f64::from(u8::from(is_alive)));
+}
+
+/// What is not known is left out.
+fn record_backups(map: &pb::ClusterMapReply) {
+    // Places come and go.
+    eggs_daemon::metrics::withdraw(|name| name.contains("_shuckle_backup_"));
+    let Some(backups) = eggs_shuckle_core::backups::Backups::of(map) else { return };
+    let seconds = |age: Option<Duration>| age.map_or(f64::NAN, |age| age.as_secs_f64());
+    for place in &backups.places {
+        let kind = if place.is_bucket { "bucket" } else { "disk" };
+        metrics::gauge!("eggs_shuckle_backup_age_seconds", "kind" => kind, "place" => place.name())
+            .set(seconds(place.age));
+    }
+    let contents_age = backups.bucket().and_then(|bucket| bucket.contents_age);
+    metrics::gauge!("eggs_shuckle_backup_contents_age_seconds").set(seconds(contents_age));
+    let drill_age = backups.drill.map(|drill| drill.age);
+    metrics::gauge!("eggs_shuckle_backup_drill_age_seconds").set(seconds(drill_age));
 }
 
 /// What the cluster can lose now. What is not known is NaN.

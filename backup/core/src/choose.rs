@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+pub use eggs_proto::backups::DISK_PLACES;
+use eggs_proto::backups::takes_backups;
 use eggs_proto::{BlockServiceId, flags, pb};
-
-/// A backup survives the loss of two disks, as files do by default.
-pub const DISK_PLACES: usize = 3;
 
 /// The disks that should have backups. They share no failure domain, no device, and no device with the metadata, as far as the cluster
 /// allows. Among equals, the `current` ones stay. Those that are `failing` are the last choice.
@@ -42,10 +41,6 @@ pub fn abandoned(map: &pb::ClusterMapReply, chosen: &BTreeSet<BlockServiceId>) -
         |disk: &&pb::BlockServiceInfo| disk.flags & (flags::STALE | flags::LOST) == 0 && !disk.read_only;
     let with_backups = map.block_services.iter().filter(is_there).filter(|disk| disk.backup_bytes > 0);
     with_backups.map(|disk| BlockServiceId(disk.id)).filter(|id| !chosen.contains(id)).collect()
-}
-
-fn takes_backups(disk: &pb::BlockServiceInfo) -> bool {
-    flags::writable(disk.flags) && !flags::is_bucket(disk.flags) && !disk.read_only
 }
 
 #[cfg(test)]

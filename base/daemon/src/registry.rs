@@ -99,7 +99,7 @@ impl Registry {
         self.cluster
     }
 
-    /// The number of replicas that every group of the cluster should have, when this daemon joined.
+    /// The number of replicas that the cluster was created with.
     pub fn replicas(&self) -> u32 {
         self.wanted
     }

@@ -93,6 +93,7 @@ impl Backups {
         pb::BackupReport {
             places: state.disks.values().chain(&state.bucket).map(place).collect(),
             held_until,
+            ..Default::default()
         }
     }
 
@@ -213,7 +214,9 @@ impl Backups {
     fn change(&self, id: BlockServiceId, change: impl FnOnce(&mut Progress)) {
         self.state.send_modify(|state| {
             let bucket = state.bucket.as_mut().filter(|bucket| bucket.is_of(id));
-            state.disks.get_mut(&id).or(bucket).map_or((), change);
+            if let Some(progress) = state.disks.get_mut(&id).or(bucket) {
+                change(progress);
+            }
         });
     }
 }

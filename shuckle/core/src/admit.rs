@@ -128,6 +128,15 @@ mod tests {
         assert_eq!(ask(close(), &Caller::Anybody, b""), Err(RegistryError::Unauthorized.bare()));
         let keys = || Op::Map(pb::ClusterMap { with_keys: true, known_version: 0, ..Default::default() });
         assert!(ask(keys(), &known(Role::Admin), b"").is_err(), "RG-8");
+        assert!(ask(Op::ReadRegistry(pb::ReadRegistry::default()), &known(Role::Admin), b"").is_err());
+        for op in [
+            Op::ChangeBackups(pb::ChangeBackups::default()),
+            Op::RenewUser(pb::RenewUser::default()),
+            Op::RaiseReplicas(pb::RaiseReplicas::default()),
+        ] {
+            assert!(ask(op.clone(), &known(Role::Writer), b"").is_err(), "{op:?}");
+            assert_eq!(ask(op, &known(Role::Admin), b""), Ok(false));
+        }
     }
 
     #[test]
@@ -137,6 +146,10 @@ mod tests {
         assert!(!is_let_in(Op::RegisterBlockServices(pb::RegisterBlockServices::default())));
         assert!(!is_let_in(Op::RegisterJanitor(pb::RegisterJanitor::default())));
         assert!(!is_let_in(Op::ListBadBlocks(pb::ListBadBlocks::default())));
+        assert!(!is_let_in(Op::ReadRegistry(pb::ReadRegistry::default())));
+        assert!(!is_let_in(Op::ChangeBackups(pb::ChangeBackups::default())));
+        assert!(!is_let_in(Op::RenewUser(pb::RenewUser::default())));
+        assert!(!is_let_in(Op::RaiseReplicas(pb::RaiseReplicas::default())));
         assert!(!is_let_in(Op::SetReplicas(pb::SetReplicas::default())));
         assert!(!is_let_in(Op::DrainHost(pb::DrainHost::default())));
         assert!(!is_let_in(Op::SetFlags(pb::SetFlags::default())), "RG-17");

@@ -15,6 +15,7 @@ use crate::validate::{HASH_BYTES, SHOWN_SECRET_BYTES_MAX};
 pub fn bind_to_secret(op: &mut Op, authority: &[u8; 32]) {
     match op {
         Op::AddUser(op) => bind_hash(&mut op.secret_hash, authority),
+        Op::RenewUser(op) => bind_hash(&mut op.secret_hash, authority),
         Op::Invite(op) => bind_hash(&mut op.number_hash, authority),
         Op::GetPass(op) | Op::GetAccessKey(GetAccessKey { login: Some(op), .. }) => {
             bind_shown(&mut op.secret, authority);

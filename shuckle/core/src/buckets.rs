@@ -51,7 +51,7 @@ impl Health {
         if row.path == report.path {
             return Ok(());
         }
-        let unheard = (self.patient(now) && row.address != address).then_some(&row.address);
+        let unheard = (self.awaits_disk(row, now) && row.address != address).then_some(&row.address);
         match self
             .bucket_hosts
             .beside(BlockServiceId(report.id), address, now)

@@ -3,6 +3,7 @@
 //! `eggsctl status`, `eggsctl doctor`, the events, the metrics and the dashboard all render the list that [`of`]
 //! returns, and have no rules about the map of their own. `doctor` adds what only a client can find out.
 
+mod backups;
 mod disks;
 mod exports;
 mod groups;
@@ -67,6 +68,12 @@ pub const KINDS: &[Kind] = &[
     Kind::ExportBehind,
     Kind::DirectoryLost,
     Kind::ErasedBlocksKept,
+    Kind::BackupLate,
+    Kind::BackupOverdue,
+    Kind::BackupPlaces,
+    Kind::BackupIncomplete,
+    Kind::DrillFailed,
+    Kind::Restored,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -206,6 +213,7 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     // An export is the cause of neither, so it must not hide them.
     found.extend(map.exports_behind.iter().map(exports::behind));
     found.extend(lost_directories::find(map));
+    found.extend(backups::find(map));
     found.sort_by_key(|finding| Reverse(finding.state));
     found
 }

@@ -20,6 +20,7 @@ use pb::registry_request::Op;
 
 use crate::activity::Activities;
 use crate::away::Outlooks;
+use crate::backups::{self, reports};
 use crate::buckets::{self, BucketHosts};
 use crate::caches::Caches;
 use crate::claims::{Claims, Taken};
@@ -49,6 +50,7 @@ const CAPACITY_PARTS: u64 = 16;
 
 /// What to do about a request.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "it is returned once and never stored, and programs match it")]
 pub enum Step {
     /// Answer with this.
     Answer(Reply),
@@ -97,6 +99,7 @@ pub struct Health {
     pub(crate) last_map: LastMap,
     pub(crate) settings_index: SettingsIndex,
     pub(crate) outlooks: Outlooks,
+    pub(crate) backups: reports::Watch,
     /// The last level that was proposed for the log.
     pub(crate) raising: u32,
     /// When the last epoch began, or this registry to lead.
@@ -166,6 +169,7 @@ impl Health {
             last_map: LastMap::default(),
             settings_index: SettingsIndex::default(),
             outlooks: Outlooks::default(),
+            backups: reports::Watch::default(),
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
@@ -206,7 +210,8 @@ impl Health {
             Op::RegisterJanitor(op) => self
                 .register_janitor(view, op, now)
                 .inspect(|_| self.note_outlooks(op))
-                .and_then(|step| handovers::announce(view, step)),
+                .and_then(|step| handovers::announce(view, step))
+                .and_then(|step| self.announce_backups(view, op.boot, step)),
             Op::ListBadBlocks(op) => self.list_bad_blocks(op),
             Op::PutJob(op) => janitor::put_job(view, op),
             Op::ForgetBlockServices(op) => self.forget_block_services(view, op, now),
@@ -253,6 +258,10 @@ impl Health {
             Op::ListCaches(op) => self.list_caches(view, op, now),
             Op::ChangeExport(op) => exports::request(view, op),
             Op::ListExports(_) => exports::list(view).map(Step::Answer),
+            Op::ReadRegistry(_) => Err(RegistryError::Internal.with("rows are read by `read_rows`").into()),
+            Op::ChangeBackups(op) => backups::settings::request(view, op),
+            Op::RenewUser(op) => users::request_renewal(view, op),
+            Op::RaiseReplicas(op) => self.raise_replicas(view, *op, now),
             Op::Close(op) => self.close(view, *op, now),
         };
         step.or_else(|stop| stop.reply().map(Step::Answer))
@@ -283,6 +292,11 @@ impl Health {
     /// Whether it is too early to draw conclusions from silence since the start.
     pub(crate) fn patient(&self, now: Time) -> bool {
         now.since(self.started_at) < self.patience
+    }
+
+    /// Whether a disk that was not heard of is believed to be where its row says. One without a key was there in another cluster.
+    pub(crate) fn awaits_disk(&self, row: &pb::BlockServiceRow, now: Time) -> bool {
+        self.patient(now) && !row.key.is_empty()
     }
 
     // ---- block services ----
@@ -332,6 +346,7 @@ impl Health {
             let row = machine::row_of(&op.address, &op.failure_domain, &report);
             let has_news = |known: pb::BlockServiceRow| {
                 worth_logging(&known, &row)
+                    || machine::brings_key(&known, &report)
                     || stores_usage
                         && usage::worth_logging(&known, &op.host, &report, now.since(health.logged_at))
             };
@@ -375,7 +390,8 @@ impl Health {
         let taken = match self.services.get(&id) {
             // It was not heard of since the start, and it is too early to draw conclusions.
             None => {
-                (row.address != op.address && self.patient(now)).then_some((&row.address, Time::ZERO, false))
+                let may_run = row.address != op.address && self.awaits_disk(row, now);
+                may_run.then_some((&row.address, Time::ZERO, false))
             }
             Some(heard) => {
                 let alive = Self::fresh(heard.last_seen, now);

@@ -32,6 +32,7 @@ impl Health {
         if !self.janitors.hear(op, now) {
             return Ok(registered());
         }
+        self.note_backups(view, op, now)?;
         let mut jobs = Vec::new();
         for progress in &op.jobs {
             // A job that was cancelled meanwhile is gone. RG-7.

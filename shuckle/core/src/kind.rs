@@ -79,6 +79,18 @@ pub enum Kind {
     DirectoryLost,
     /// A bucket keeps erased blocks as old versions. As a note: it is not known whether they expire.
     ErasedBlocksKept,
+    /// A disk or the bucket should have a newer backup.
+    BackupLate,
+    /// No disk has got a backup for an hour.
+    BackupOverdue,
+    /// Fewer disks have backups than could.
+    BackupPlaces,
+    /// The bucket of the backups lacks contents. As a note: its first copy has not finished.
+    BackupIncomplete,
+    /// The last `eggsctl backup verify` has failed.
+    DrillFailed,
+    /// The cluster was restored, and waits for an admin to resume collection.
+    Restored,
 }
 
 impl Kind {

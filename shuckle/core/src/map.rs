@@ -82,8 +82,10 @@ impl Health {
             exports_behind: crate::exports::behind(view)?,
             lost_mounts: self.mounts.lost(now),
             has_unfinished_handovers: !crate::handovers::unfinished(view)?.is_empty(),
+            backup_settings: None,
         };
         self.add_outlooks(&mut map);
+        self.add_backups(view, &mut map)?;
         usage::settle(&mut map);
         Ok(map)
     }
@@ -102,6 +104,7 @@ impl Health {
             clock_lead: heard.map_or(0, |heard| heard.clock_lead),
             level: heard.map_or(0, |heard| heard.level),
             birthmark: heard.map_or(0, |heard| heard.birthmark),
+            device: heard.map_or(0, |heard| heard.device),
             full: heard.is_some_and(|heard| heard.full),
             problem: heard.map(|heard| heard.problem.clone()).unwrap_or_default(),
             replicas: 0,
@@ -151,10 +154,11 @@ impl Health {
         let health = self.services.get(&id);
         let fresh = match health {
             Some(health) => Self::fresh(health.last_seen, now),
-            None => self.patient(now),
+            None => self.awaits_disk(&row, now),
         };
         let mut problem = health.map(|health| health.report.problem.clone()).unwrap_or_default();
-        if !fresh && problem.is_empty() && Self::fresh(host_seen, now) {
+        // A restored disk that has not come back may be on any host. Shards would forget its garbage if it were lost.
+        if !fresh && problem.is_empty() && Self::fresh(host_seen, now) && !row.key.is_empty() {
             "its host no longer has it".clone_into(&mut problem);
         }
         // The disk was not heard of yet, but is believed to work. It will refuse blocks for which it has no room.
@@ -193,6 +197,9 @@ impl Health {
             key: if with_keys { row.key } else { bytes::Bytes::new() },
             host: health.map_or(row.host, |health| health.host.clone()),
             erased_blocks: health.map_or(0, |health| health.report.erased_blocks),
+            backup_bytes: health.map_or(0, |health| health.report.backup_bytes),
+            device: health.map_or(0, |health| health.report.device),
+            is_encrypted: health.is_some_and(|health| health.report.is_encrypted),
             repair: None,
         }
     }

@@ -3,6 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `M` | [`pb::RegistryMetaRow`] |
+//! | `C` | [`pb::BackupSettings`] |
 //! | `P` directory (u64, big endian) name | [`pb::Pin`]: a snapshot |
 //! | `B` block service id (u64, big endian) | [`pb::BlockServiceRow`] |
 //! | `G` group (u16, big endian) | [`pb::GroupRow`]: who replicates it, and who is to |
@@ -28,22 +29,52 @@ use eggs_proto::limits::SHARDS;
 use eggs_proto::{BlockServiceId, GroupId, Message, StoreId, pb};
 use pb::StoreKind;
 
-pub(crate) const META: &[u8] = b"M";
-pub(crate) const AUDIT: &[u8] = b"A";
-pub(crate) const EVENTS: &[u8] = b"V";
-const ACCESS_KEYS: &[u8] = b"K";
-const AREAS: &[u8] = b"R";
-const BLOCK_SERVICES: &[u8] = b"B";
-const EXPORTS: &[u8] = b"E";
-const GROUPS: &[u8] = b"G";
-const HANDOVERS: &[u8] = b"O";
-const INVITATIONS: &[u8] = b"I";
-const JOBS: &[u8] = b"J";
-const PINS: &[u8] = b"P";
-const PROBLEMS: &[u8] = b"T";
-const SAMPLES: &[u8] = b"H";
-const STORES: &[u8] = b"S";
-const USERS: &[u8] = b"U";
+/// Defines the first byte of each kind of key together with its [`RowKind`]. So no kind exists that backups do not decide about.
+macro_rules! row_kinds {
+    ($($kind:ident: $tag:ident = $byte:literal,)*) => {
+        $(pub(crate) const $tag: &[u8] = &[$byte];)*
+
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum RowKind {
+            $($kind,)*
+        }
+
+        impl RowKind {
+            pub(crate) fn of(key: &[u8]) -> Result<RowKind, TableError> {
+                match key.first().copied() {
+                    $(Some($byte) => Ok(RowKind::$kind),)*
+                    _ => Err(TableError("the registry has a row of an unknown kind".to_owned())),
+                }
+            }
+
+            pub(crate) fn tag(self) -> &'static [u8] {
+                match self {
+                    $(RowKind::$kind => $tag,)*
+                }
+            }
+        }
+    };
+}
+
+row_kinds! {
+    Audit: AUDIT = b'A',
+    BlockService: BLOCK_SERVICES = b'B',
+    Backups: BACKUPS = b'C',
+    Export: EXPORTS = b'E',
+    Group: GROUPS = b'G',
+    Sample: SAMPLES = b'H',
+    Invitation: INVITATIONS = b'I',
+    Job: JOBS = b'J',
+    AccessKey: ACCESS_KEYS = b'K',
+    Meta: META = b'M',
+    Handover: HANDOVERS = b'O',
+    Pin: PINS = b'P',
+    Area: AREAS = b'R',
+    Store: STORES = b'S',
+    Problem: PROBLEMS = b'T',
+    User: USERS = b'U',
+    Event: EVENTS = b'V',
+}
 
 /// The kind of store that holds replicas of the group; `None` if there is no such group.
 pub fn kind_of(group: GroupId) -> Option<StoreKind> {
@@ -131,6 +162,10 @@ pub(crate) fn problem_key(event: &pb::ClusterEvent) -> Vec<u8> {
 
 pub(crate) fn meta<T: Table + ?Sized>(table: &T) -> Result<Option<pb::RegistryMetaRow>, TableError> {
     get(table, META, "meta row")
+}
+
+pub(crate) fn backup_settings<T: Table + ?Sized>(table: &T) -> Result<pb::BackupSettings, TableError> {
+    Ok(get(table, BACKUPS, "row of backups")?.unwrap_or_default())
 }
 
 pub(crate) fn block_service<T: Table + ?Sized>(

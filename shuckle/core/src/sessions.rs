@@ -74,6 +74,9 @@ pub fn is_write(op: &Op) -> bool {
         | Op::Join(_)
         | Op::ChangeExport(_)
         | Op::NoteChange(_)
+        | Op::ChangeBackups(_)
+        | Op::RenewUser(_)
+        | Op::RaiseReplicas(_)
         | Op::Close(_) => true,
         Op::Hello(_)
         | Op::Map(_)
@@ -102,6 +105,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::ListEvents(_)
         | Op::ListProblems(_)
         | Op::ListAudit(_)
+        | Op::ReadRegistry(_)
         | Op::ListUsers(_) => false,
     }
 }

@@ -14,6 +14,7 @@ use eggs_proto::limits::STALE_AFTER;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{Message, Time, pb};
 
+use crate::backups::reports;
 use crate::health::Health;
 
 /// A map is built again after this time, because silence changes it, too.
@@ -189,6 +190,7 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
 
 /// The map without what changes in an idle cluster, too.
 fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
+    reports::without_times(&mut map);
     map.now = 0;
     for store in &mut map.stores {
         (store.last_seen, store.clock_offset, store.clock_lead) = (0, 0, 0);

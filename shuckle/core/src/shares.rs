@@ -6,6 +6,7 @@ use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{Time, pb};
 use pb::JanitorTaskKind::{JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub, JanitorTaskSpread};
 
+use crate::backups::reports;
 use crate::health::Health;
 
 /// The most janitors that are remembered. Further ones stand by.
@@ -76,6 +77,7 @@ impl Janitors {
             stuck: report.stuck,
             bytes_moved: report.bytes_moved,
         };
+        let silent = now.since(chosen.last_seen);
         Some(pb::JanitorInfo {
             boot: chosen.report.boot,
             host: chosen.report.host.clone(),
@@ -85,6 +87,7 @@ impl Janitors {
             tasks: merged(&chosen.report, &sharing),
             at_risk: chosen.report.at_risk,
             lost_directories: chosen.report.lost_directories.clone(),
+            backups: chosen.report.backups.as_ref().map(|report| reports::shown(report, silent)),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
         })
     }

@@ -30,6 +30,7 @@ pub(crate) struct StoreHealth {
     pub(crate) level: u32,
     pub(crate) closed_below: u32,
     pub(crate) birthmark: u64,
+    pub(crate) device: u64,
     pub(crate) full: bool,
     pub(crate) problem: String,
     pub(crate) hearing: Hearing,
@@ -110,6 +111,8 @@ impl Health {
             fault: "two copies of one data directory?",
         };
         let known = heard.map(|heard| &heard.address).or(row.map(|row| &row.address));
+        // A restored store has no address before its first heartbeat.
+        let known = known.filter(|address| !address.is_empty());
         if let Some(address) = known.filter(|address| **address != op.address && self.alive(id, now)) {
             return Ok(Some(copy_of(address, false)));
         }
@@ -182,6 +185,7 @@ impl Health {
             level: op.level,
             closed_below: op.closed_below,
             birthmark: op.birthmark,
+            device: op.device,
             full: op.full,
             problem: op.problem.clone(),
         };

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::access::Role;
-use eggs_proto::limits::{LEVEL_PLACEHOLDERS, USERS_MAX};
+use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_PLACEHOLDERS, USERS_MAX};
 use eggs_proto::mac::Key;
 use eggs_proto::names;
 use eggs_proto::pass::{EPOCHS_GOOD, Pass};
@@ -93,6 +93,31 @@ pub(crate) fn set_role<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::SetRole) 
         tx.put(schema::user_key(&op.name), user.encode_to_vec())?;
     }
     access::put(tx, &meta)
+}
+
+/// Checks a request for a new login.
+pub(crate) fn request_renewal<T: Table + ?Sized>(view: &T, op: &pb::RenewUser) -> Result<Step, Stop> {
+    reached(view, LEVEL_NEEDS, "renewing a login is")?;
+    validate::renew_user(op)?;
+    Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
+}
+
+/// Replaces the login of a user, and ends its passes (RG-25). Its role, grants and access keys stay.
+pub(crate) fn renew<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RenewUser) -> Result<Reply, Stop> {
+    validate::renew_user(op)?;
+    let name = &op.name;
+    let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    let mut user = find(tx, name)?;
+    if user.secret_hash.is_empty() {
+        return Err(conflict(format!("{name} stands for unsigned requests, and has no login")).into());
+    }
+    if user.secret_hash != op.secret_hash {
+        user.secret_hash = op.secret_hash.clone();
+        renumber(&mut meta, &mut user);
+        tx.put(schema::META, meta.encode_to_vec())?;
+        tx.put(schema::user_key(name), user.encode_to_vec())?;
+    }
+    Ok(authority())
 }
 
 /// Ends the passes of a user. The login stays valid, so its hash is not listed.
@@ -272,6 +297,35 @@ mod tests {
         assert_eq!((set(demote.clone()), set(demote)), (0, 0));
         let new = pass(&table, "ann", "one").unwrap();
         assert_eq!((new.role, new.number), (Role::Reader, 2), "the same role again changes nothing");
+        assert!(new.is_good(&access(&table)) && !old.is_good(&access(&table)));
+    }
+
+    /// RG-25.
+    #[test]
+    fn a_new_login_ends_the_old_one_and_keeps_the_grants() {
+        let mut table = upgraded_cluster();
+        apply(&mut table, 3, add("ann", b"one"));
+        for user in ["ann", names::ANONYMOUS] {
+            let (directory, role) = (eggs_proto::InodeId::ROOT.0, pb::UserRole::Reader.into());
+            let grant = pb::SetGrant { user: user.to_owned(), directory, role, ..Default::default() };
+            assert_eq!(code(&apply(&mut table, 3, Command::SetGrant(grant))), 0);
+        }
+        let old = pass(&table, "ann", "one").unwrap();
+        let secret_hash = Bytes::copy_from_slice(blake3::hash(b"two").as_bytes());
+        let op = |name: &str| pb::RenewUser { name: name.to_owned(), secret_hash: secret_hash.clone() };
+        let Err(Stop::Refused(refusal)) = request_renewal(&table, &op("ann")) else { panic!("not refused") };
+        assert_eq!(refusal.message, "renewing a login is not possible until all hosts are upgraded");
+
+        let mut renew = |op| code(&apply(&mut table, 5, Command::RenewUser(op)));
+        assert_eq!(renew(op("bob")), RegistryError::NotFound.code());
+        assert_eq!(renew(op(names::ANONYMOUS)), RegistryError::Conflict.code());
+        assert_eq!(
+            renew(pb::RenewUser { secret_hash: Bytes::new(), ..op("ann") }),
+            RegistryError::Malformed.code()
+        );
+        assert_eq!(renew(op("ann")), 0);
+        let new = pass(&table, "ann", "two").unwrap();
+        assert_eq!((new.role, &new.grants, pass(&table, "ann", "one")), (old.role, &old.grants, None));
         assert!(new.is_good(&access(&table)) && !old.is_good(&access(&table)));
     }
 

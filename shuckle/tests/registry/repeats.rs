@@ -85,6 +85,8 @@ fn writes(now: u64) -> Vec<Op> {
             secret_hash: hash(secret),
         })
     };
+    let renew =
+        |secret: &[u8]| Op::RenewUser(pb::RenewUser { name: "ann".to_owned(), secret_hash: hash(secret) });
     let role = |role: pb::UserRole| Op::SetRole(pb::SetRole { name: "ann".to_owned(), role: role.into() });
     let export =
         pb::Export { directory, path: "/".to_owned(), bucket: "s3://b".to_owned(), ..Default::default() };
@@ -116,6 +118,9 @@ fn writes(now: u64) -> Vec<Op> {
         vec![Op::ChangeHandover(pb::ChangeHandover {
             change: Some(pb::change_handover::Change::Add(pb::Handover::default())),
         })],
+        vec![renew(b"third"), renew(b"fourth")],
+        vec![Op::RaiseReplicas(pb::RaiseReplicas { replicas: 1 })],
+        vec![Op::ChangeBackups(pb::ChangeBackups { change: Some(pb::change_backups::Change::Ask(true)) })],
         vec![Op::Close(pb::Close {})],
         vec![grant(pb::UserRole::Admin), marked(2), grant(pb::UserRole::None), grant(pb::UserRole::Reader)],
         vec![add_key.clone(), Op::RemoveAccessKey(pb::RemoveAccessKey { id }), add_key],

@@ -147,6 +147,12 @@ sections! {
             "Disks that are down, and that the janitor will not remove by itself";
         Gauge "eggs_shuckle_janitor_alive" [] "0 or 1":
             "1 while a janitor works";
+        Gauge "eggs_shuckle_backup_age_seconds" ["kind", "place"] "seconds":
+            "How far the backup on a disk or in the bucket may be behind; absent until it has one";
+        Gauge "eggs_shuckle_backup_contents_age_seconds" [] "seconds":
+            "The same for the contents of files in the bucket; absent until their first copy has finished";
+        Gauge "eggs_shuckle_backup_drill_age_seconds" [] "seconds":
+            "Time since the last `eggsctl backup verify`; absent before the first";
         Gauge "eggs_shuckle_mounts" ["state"] "mounts":
             "Mounts on all hosts that are alive or away (unreachable)";
         Gauge "eggs_shuckle_capacity_bytes" ["class"] "bytes":

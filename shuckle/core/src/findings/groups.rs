@@ -9,6 +9,7 @@ use eggs_proto::{GroupId, StoreId, Time, TransactionId, pb};
 use pb::StoreKind;
 
 use super::{Finding, NAMED_MAX, Severity, names};
+use crate::backups::{Backups, Place};
 use crate::{Kind, State, View, groups_of};
 
 /// A slow transaction degrades the cluster after this time.
@@ -149,10 +150,18 @@ fn single_replica(map: &pb::ClusterMapReply) -> Option<Finding> {
         0 | 1 => {
             "use three hosts for important data (docs/start/three-hosts.md), and keep a backup until then"
         }
-        _ => "create a new cluster with --replicas 3, and copy the files into it",
+        _ => "once there are three hosts, `eggsctl shard set-replicas 3` keeps a copy on each",
     };
-    let text = "there is only one copy: losing its disk loses every file";
-    let title = "names and directories have only one copy: losing their disk loses every file";
+    let is_apart = |place: &Place| {
+        let shares_device = place.device == 0 || map.stores.iter().any(|store| store.device == place.device);
+        place.contents_age.is_some() || !place.is_bucket && place.age.is_some() && !shares_device
+    };
+    let loss = match Backups::of(map).is_some_and(|backups| backups.places.iter().any(is_apart)) {
+        true => "stops the cluster until `eggsctl restore`, and loses the changes since the last backup",
+        false => "loses every file",
+    };
+    let text = format!("there is only one copy: losing its disk {loss}");
+    let title = format!("names and directories have only one copy: losing their disk {loss}");
     Some(Finding::new(Kind::SingleReplica, Severity::Note, text, advice).with_title(title))
 }
 

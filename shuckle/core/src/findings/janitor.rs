@@ -138,6 +138,10 @@ fn snapshots_missing(map: &pb::ClusterMapReply) -> Option<Finding> {
 }
 
 fn collection(map: &pb::ClusterMapReply) -> Option<Finding> {
+    // The finding about the restore says that it is paused.
+    if eggs_proto::backups::awaits_review(map) {
+        return None;
+    }
     if map.collection_paused {
         let command = "eggsctl gc run";
         let text = "garbage collection is paused: deleted files keep using space until it is resumed";

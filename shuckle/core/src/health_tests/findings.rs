@@ -14,6 +14,8 @@ use crate::{Kind, State, summarize};
 
 type Map = pb::ClusterMapReply;
 
+const MINUTE: u64 = 60 * SECOND;
+
 /// Hosts a, b and c with a janitor. Disks 1 to 8 are on b.
 fn healthy() -> Map {
     let janitor = Some(pb::JanitorInfo { alive: true, ..Default::default() });
@@ -72,6 +74,34 @@ fn expose(map: &mut Map) {
     counts.needed[0].files = 5;
 }
 
+/// Gives the disks 1 to 3 current backups, for which the janitor has had two hours.
+fn backups(map: &mut Map) -> &mut pb::BackupReport {
+    let (now, since) = (map.now + 120 * MINUTE, map.now);
+    let place = |block_service| pb::BackupPlace { block_service, cut: now, since, ..Default::default() };
+    map.backup_settings = Some(pb::BackupSettings::default());
+    let report = pb::BackupReport { places: (1..=3).map(place).collect(), now, ..Default::default() };
+    map.janitor.as_mut().unwrap().backups.insert(report)
+}
+
+/// Makes the disk 4 the bucket of the backups. Its last cut, and its contents, are this many minutes old.
+fn backup_bucket(map: &mut Map, cut: u64, contents: Option<u64>, problem: &str) {
+    let report = backups(map);
+    let ago = |minutes: u64| report.now - minutes * MINUTE;
+    let (cut, complete_at) = (ago(cut), contents.map_or(0, ago));
+    let place =
+        pb::BackupPlace { block_service: 4, cut, complete_at, problem: problem.into(), ..Default::default() };
+    report.places.push(place);
+    (map.block_services[3].flags, map.block_services[3].path) = (BUCKET, "s3://b".into());
+    map.backup_settings.as_mut().unwrap().bucket =
+        Some(pb::BackupBucket { block_service: 4, ..Default::default() });
+}
+
+fn late_disk(map: &mut Map, problem: &str) {
+    let place = &mut backups(map).places[0];
+    place.cut -= 5 * MINUTE;
+    place.problem = problem.into();
+}
+
 /// The kind, the state and a part of the text that a fault must cause, and how to plant it.
 type Fault = (Kind, State, &'static str, fn(&mut Map));
 
@@ -115,6 +145,11 @@ const FAULTS: &[Fault] = &[
     }),
     (Kind::NewLeader, Degraded, "new leader", |map| map.suspects_cut = true),
     (Kind::SingleReplica, Healthy, "only one copy", |map| map.replicas = 1),
+    (Kind::SingleReplica, Healthy, "until `eggsctl restore`", |map| {
+        map.replicas = 1;
+        backups(map);
+        map.block_services[0].device = 7;
+    }),
     (Kind::SlowTransaction, Healthy, "for 10 s", |map| add_transaction(map, 10)),
     (Kind::SlowTransaction, Degraded, "for 31 s", |map| add_transaction(map, 31)),
     (Kind::NoDisks, Degraded, "no disk has registered", |map| map.block_services.clear()),
@@ -176,6 +211,28 @@ const FAULTS: &[Fault] = &[
         lost_directories(map).of_access_keys = pb::CountedPaths::of(["/k"; 12]);
     }),
     (Kind::DirectoryLost, Healthy, "h:/m", |map| map.lost_mounts = pb::CountedPaths::of(["h:/m"])),
+    (Kind::BackupLate, Healthy, "the backup on b:/disks/01 is late", |map| late_disk(map, "")),
+    (Kind::BackupLate, Degraded, "is late: full", |map| late_disk(map, "full")),
+    (Kind::BackupLate, Degraded, "no disk has got a backup", |map| backups(map).stalled_ns = 5 * MINUTE),
+    (Kind::BackupOverdue, Degraded, "no disk has got a backup", |map| backups(map).stalled_ns = 60 * MINUTE),
+    (Kind::BackupPlaces, Healthy, "2 disks, although 3 could", |map| {
+        backups(map).places.pop();
+        map.block_services.iter_mut().for_each(|disk| disk.registered_at = 1);
+    }),
+    (Kind::BackupLate, Degraded, "s3://b has got no backup for 60 min", |map| {
+        backup_bucket(map, 60, Some(61), "");
+    }),
+    (Kind::BackupLate, Degraded, "for 30 min: denied", |map| backup_bucket(map, 30, Some(31), "denied")),
+    (Kind::BackupIncomplete, Healthy, "has not finished", |map| backup_bucket(map, 1, None, "")),
+    (Kind::BackupIncomplete, Degraded, "all files yet: denied", |map| backup_bucket(map, 1, None, "denied")),
+    (Kind::BackupIncomplete, Degraded, "lacks the contents", |map| backup_bucket(map, 1, Some(60), "denied")),
+    (Kind::DrillFailed, Degraded, "from b:/disks/01, has failed: damaged", |map| {
+        let drill = pb::BackupDrill { block_service: 1, problem: "damaged".into(), ..Default::default() };
+        map.backup_settings.get_or_insert_default().drill = Some(drill);
+    }),
+    (Kind::Restored, Healthy, "until `eggsctl gc run`", |map| {
+        map.backup_settings.get_or_insert_default().unreviewed = Some(Default::default());
+    }),
 ];
 
 fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {
@@ -216,6 +273,27 @@ fn a_failing_export_hides_nothing() {
     for fault in FAULTS.iter().filter(|fault| fault.0 != Kind::ExportBehind) {
         assert_found(map.clone(), fault);
     }
+}
+
+#[test]
+fn backups_that_keep_up_are_no_finding() {
+    let mut map = healthy();
+    backup_bucket(&mut map, 11, Some(12), "");
+    let line = |map: &Map| crate::backups::Backups::of(map).unwrap().line();
+    assert_eq!(
+        (findings::of(&map), line(&map)),
+        (vec![], "on 3 disks, 0 s old; in s3://b, 12 min old".to_owned())
+    );
+    // In an idle cluster the cuts stay.
+    backup_bucket(&mut map, 90, Some(100), "");
+    let report = map.janitor.as_mut().unwrap().backups.as_mut().unwrap();
+    report.places[3].current_at = report.now;
+    // A disk that has just been chosen has no backup yet.
+    report.places[0] = pb::BackupPlace { block_service: 1, since: report.now - MINUTE, ..Default::default() };
+    assert_eq!(
+        (findings::of(&map), line(&map)),
+        (vec![], "on 2 disks, 0 s old; in s3://b, 0 s old".to_owned())
+    );
 }
 
 #[test]

@@ -30,6 +30,9 @@ fn hostile_report() -> impl Strategy<Value = pb::BlockServiceReport> {
             dead_bytes: a,
             opening: byte % 3 == 1,
             erased_blocks: i32::from(byte % 4),
+            backup_bytes: b,
+            device: c,
+            is_encrypted: byte % 2 == 0,
         },
     )
 }

@@ -39,7 +39,7 @@ impl Requests {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..42) {
+        let op = match self.rng.random_range(0..46) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -213,6 +213,16 @@ impl Requests {
                     pb::Handover { old, new, state: self.rng.random_range(-1..4), ..Default::default() };
                 Op::ChangeHandover(pb::ChangeHandover {
                     change: Some(pb::change_handover::Change::Add(handover)),
+                })
+            }
+            41 => Op::ReadRegistry(pb::ReadRegistry { known_digest: self.hash(), after: self.bytes() }),
+            42 => Op::RenewUser(pb::RenewUser { name: self.user(), secret_hash: self.hash() }),
+            43 => Op::RaiseReplicas(pb::RaiseReplicas { replicas: self.u32() }),
+            44 => {
+                let bucket =
+                    pb::BackupBucket { block_service: self.u64(), keep_ns: self.u64(), added_at: self.u64() };
+                Op::ChangeBackups(pb::ChangeBackups {
+                    change: Some(pb::change_backups::Change::AddBucket(bucket)),
                 })
             }
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {

@@ -1,0 +1,192 @@
+//! What a backup has of the registry (RG-38).
+//!
+//! A place writes these rows again whenever their digest changes. So the digest leaves out all that changes in an idle cluster, and
+//! a backup has such values as they were at the last real change.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use eggs_machine::table::{RESERVED, after, prefix_end, scan};
+use eggs_machine::{Table, TableError};
+use eggs_proto::{Message, pb};
+
+use crate::janitor::is_done;
+use crate::schema::{self, RowKind, decode};
+
+/// A page ends with the row that fills it.
+const PAGE_BYTES: usize = 1 << 20;
+/// Of the addresses of stores. A restore asks each whether the old cluster still runs.
+const ADDRESSES_MAX: usize = 256;
+
+/// A row as a backup has it.
+struct Kept {
+    value: Bytes,
+    /// The part of it that counts as a change.
+    lasting: Bytes,
+}
+
+impl Kept {
+    fn whole(value: Bytes) -> Kept {
+        Kept { lasting: value.clone(), value }
+    }
+
+    fn of<R: Message>(value: &R, lasting: &R) -> Kept {
+        Kept { value: value.encode_to_vec().into(), lasting: lasting.encode_to_vec().into() }
+    }
+}
+
+/// Gives what a backup has of a stored row, if anything.
+type Keep = fn(&Bytes) -> Result<Option<Kept>, TableError>;
+
+/// `None`: a backup has no row of this kind. There is no wildcard, so a new kind must be named here.
+fn keep_of(kind: RowKind) -> Option<Keep> {
+    match kind {
+        RowKind::User | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
+        RowKind::Meta => Some(meta),
+        RowKind::Backups => Some(settings),
+        RowKind::BlockService => Some(block_service),
+        RowKind::Pin => Some(pin),
+        RowKind::Export => Some(export),
+        RowKind::Job => Some(job),
+        RowKind::Handover => Some(handover),
+        // A restored cluster has other hosts.
+        RowKind::Store | RowKind::Group | RowKind::Invitation => None,
+        // These change in an idle cluster.
+        RowKind::Sample | RowKind::Event | RowKind::Problem => None,
+    }
+}
+
+/// One page of the rows, with the digest of all. Only a leader that the others have confirmed may be asked.
+///
+/// # Errors
+/// If the table fails, or has a row of an unknown kind.
+pub fn read_rows<T: Table + ?Sized>(
+    table: &T,
+    op: &pb::ReadRegistry,
+) -> Result<pb::RegistryRows, TableError> {
+    let kinds = kept_kinds(table)?;
+    let addresses = BTreeSet::from_iter(schema::stores(table)?.into_iter().map(|(_, row)| row.address));
+    let mut reply = pb::RegistryRows {
+        digest: digest(table, &kinds)?,
+        level: schema::meta(table)?.map_or(0, |meta| meta.level),
+        restores: schema::backup_settings(table)?.restores,
+        addresses: addresses.into_iter().filter(|address| !address.is_empty()).take(ADDRESSES_MAX).collect(),
+        ..Default::default()
+    };
+    if reply.digest == op.known_digest {
+        return Ok(reply);
+    }
+    let mut bytes = 0;
+    for (kind, keep) in kinds {
+        let from = after(&op.after).max(kind.tag().to_vec());
+        let end = prefix_end(kind.tag());
+        if reply.more || from >= end {
+            continue;
+        }
+        scan(table, &from, &end, |key, value| {
+            let Some(Kept { value, .. }) = keep(value)? else { return Ok(true) };
+            reply.more = bytes >= PAGE_BYTES;
+            if !reply.more {
+                bytes += key.len() + value.len();
+                reply.rows.push(pb::StoredRow { key: key.clone(), value });
+            }
+            Ok(!reply.more)
+        })?;
+    }
+    Ok(reply)
+}
+
+/// The kinds of rows that the table and a backup have, in key order. Sessions and the clock are none of them.
+fn kept_kinds<T: Table + ?Sized>(table: &T) -> Result<Vec<(RowKind, Keep)>, TableError> {
+    let mut kinds = Vec::new();
+    let mut from = prefix_end(&[RESERVED]);
+    while let Some((key, _)) = table.page(&from, &[], 1)?.pop() {
+        let kind = RowKind::of(&key)?;
+        kinds.extend(keep_of(kind).map(|keep| (kind, keep)));
+        from = prefix_end(kind.tag());
+    }
+    Ok(kinds)
+}
+
+fn digest<T: Table + ?Sized>(table: &T, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
+    let mut hasher = blake3::Hasher::new();
+    for &(kind, keep) in kinds {
+        scan(table, kind.tag(), &prefix_end(kind.tag()), |key, value| {
+            if let Some(Kept { lasting, .. }) = keep(value)? {
+                for part in [key, &lasting] {
+                    hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+                }
+            }
+            // The audit log changes only by a new entry, which is its first row.
+            Ok(kind != RowKind::Audit)
+        })?;
+    }
+    Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
+}
+
+fn whole(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    Ok(Some(Kept::whole(value.clone())))
+}
+
+/// A restore ends all passes, so it needs no list of removed users.
+fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let row = pb::RegistryMetaRow { removed: Vec::new(), ..decode(value, "meta row")? };
+    let lasting = pb::RegistryMetaRow { epoch: 0, purge_fence: 0, ..row.clone() };
+    Ok(Some(Kept::of(&row, &lasting)))
+}
+
+fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let pb::BackupSettings { bucket, restores, .. } = decode(value, "row of backups")?;
+    let row = pb::BackupSettings { bucket, restores, ..Default::default() };
+    // The first request for a backup makes the row.
+    Ok((row != pb::BackupSettings::default()).then(|| Kept::of(&row, &row)))
+}
+
+/// Without its key: a discarded disk with a backup must not open the other disks.
+fn block_service(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let row = pb::BlockServiceRow { key: Bytes::new(), ..decode(value, "block service row")? };
+    let lasting = pb::BlockServiceRow {
+        address: String::new(),
+        capacity_bytes: 0,
+        used_bytes: 0,
+        blocks: 0,
+        ..row.clone()
+    };
+    Ok(Some(Kept::of(&row, &lasting)))
+}
+
+/// Each round of an export makes a snapshot and removes one.
+fn pin(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let pin: pb::Pin = decode(value, "snapshot row")?;
+    Ok((!pin.is_of_export()).then(|| Kept::whole(value.clone())))
+}
+
+/// Without its owner and its progress. Two things stay, because they protect its bucket: that it belongs to another cluster, and that it
+/// has been complete.
+fn export(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let stored: pb::Export = decode(value, "export row")?;
+    let is_foreign = stored.outcome() == pb::ExportOutcome::Foreign;
+    let pb::Export { id, directory, path, bucket, complete_at, .. } = stored;
+    let mut row = pb::Export { id, directory, path, bucket, complete_at, ..Default::default() };
+    if is_foreign {
+        row.set_outcome(pb::ExportOutcome::Foreign);
+    }
+    let lasting = pb::Export { complete_at: complete_at.min(1), ..row.clone() };
+    Ok(Some(Kept::of(&row, &lasting)))
+}
+
+/// A job that is under way begins again, because its progress may be after the cut.
+fn job(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let mut job: pb::Job = decode(value, "job row")?;
+    if !is_done(&job) {
+        job.progress = None;
+    }
+    Ok(Some(Kept::of(&job, &job)))
+}
+
+/// The janitor finishes one that is running. One that waits has changed nothing, and nobody reads the result of one that is done.
+fn handover(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let handover: pb::Handover = decode(value, "handover row")?;
+    let is_running = handover.state() == pb::HandoverState::HandoverRunning;
+    Ok(is_running.then(|| Kept::whole(value.clone())))
+}

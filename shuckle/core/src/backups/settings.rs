@@ -1,0 +1,132 @@
+//! What people ask of backups: a bucket as a place, a backup now, and the hold and the result of a drill.
+
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::backups::{HOLD_MAX, KEEP_MAX, KEEP_MIN};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::text::duration;
+use eggs_proto::tiers::is_bucket;
+use eggs_proto::{BlockServiceId, Message, RegistryError, ServiceError, Time, flags, pb};
+use pb::change_backups::Change;
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use super::reports::one_line;
+use crate::health::{Step, log};
+use crate::machine::{Stop, conflict};
+use crate::{level, schema};
+
+/// Checks a request before it is logged.
+pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Result<Step, Stop> {
+    let mut op = op.clone();
+    check(view, &op)?;
+    if let Some(Change::EndDrill(drill)) = &mut op.change {
+        drill.problem = one_line(&drill.problem);
+    }
+    Ok(log(Command::ChangeBackups(op)))
+}
+
+fn check<T: Table + ?Sized>(view: &T, op: &pb::ChangeBackups) -> Result<(), Stop> {
+    level::reached(view, LEVEL_NEEDS, "backups are")?;
+    let words = |time: Duration| duration(time.as_secs());
+    let message = match &op.change {
+        Some(Change::AddBucket(new))
+            if !(KEEP_MIN..=KEEP_MAX).contains(&Duration::from_nanos(new.keep_ns)) =>
+        {
+            format!("a bucket keeps backups for {} to {}", words(KEEP_MIN), words(KEEP_MAX))
+        }
+        Some(Change::HoldNs(hold)) if Duration::from_nanos(*hold) > HOLD_MAX => {
+            format!("a drill holds the backups for at most {}", words(HOLD_MAX))
+        }
+        None | Some(Change::RemoveBucket(false) | Change::Ask(false)) => "no change of backups".to_owned(),
+        Some(_) => return Ok(()),
+    };
+    Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into())
+}
+
+/// Answers the new settings.
+pub(crate) fn change<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    now: Time,
+    op: pb::ChangeBackups,
+) -> Result<Reply, Stop> {
+    check(tx, &op)?;
+    let mut settings = schema::backup_settings(tx)?;
+    match op.change {
+        Some(Change::AddBucket(new)) => settings.bucket = Some(added(tx, settings.bucket, new, now)?),
+        Some(Change::RemoveBucket(_)) => {
+            let message = "no bucket has the backups".to_owned();
+            settings.bucket.take().ok_or_else(|| pb::Error { message, ..RegistryError::NotFound.bare() })?;
+        }
+        Some(Change::Ask(_)) => settings.asked_at = now.0,
+        Some(Change::HoldNs(0)) => settings.held_until = 0,
+        Some(Change::HoldNs(hold)) => settings.held_until = now.0.saturating_add(hold),
+        Some(Change::EndDrill(drill)) => {
+            let problem = one_line(&drill.problem);
+            settings.drill = Some(pb::BackupDrill { ended_at: now.0, problem, ..drill });
+            settings.held_until = 0;
+        }
+        None => {}
+    }
+    tx.put(schema::BACKUPS, settings.encode_to_vec())?;
+    Ok(Reply::BackupSettings(settings))
+}
+
+/// Adding the same bucket again changes only the time for which it keeps backups.
+fn added<T: Table + ?Sized>(
+    view: &T,
+    known: Option<pb::BackupBucket>,
+    new: pb::BackupBucket,
+    now: Time,
+) -> Result<pb::BackupBucket, Stop> {
+    let id = BlockServiceId(new.block_service);
+    let row = schema::block_service(view, id)?.ok_or_else(|| RegistryError::NotFound.with(id))?;
+    let why = match known {
+        _ if !is_bucket(row.storage_class, &row.path) => {
+            format!("{} is no bucket: the cluster chooses the disks for backups by itself", row.path)
+        }
+        Some(known) if known.block_service == id.0 => {
+            return Ok(pb::BackupBucket { added_at: known.added_at, ..new });
+        }
+        Some(_) => "another bucket has the backups: run `eggsctl backup rm` first".to_owned(),
+        None if !flags::writable(row.flags) => {
+            format!("{} takes no new blocks: `eggsctl disk ls` says why", row.path)
+        }
+        None => return Ok(pb::BackupBucket { added_at: now.0, ..new }),
+    };
+    Err(conflict(why).into())
+}
+
+/// Whether the request would make the bucket forget backups.
+pub(crate) fn gives_up_backups<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::ChangeBackups,
+) -> Result<bool, TableError> {
+    let known = schema::backup_settings(view)?.bucket;
+    Ok(match &op.change {
+        Some(Change::AddBucket(new)) => known.is_some_and(|known| new.keep_ns < known.keep_ns),
+        change => matches!(change, Some(Change::RemoveBucket(_))),
+    })
+}
+
+/// Refuses to drain or remove the bucket that is a place. So it cannot be forgotten either (RG-20).
+pub(crate) fn check_flags<T: Table + ?Sized>(view: &T, op: &pb::SetFlags) -> Result<(), Stop> {
+    let bucket = schema::backup_settings(view)?.bucket.map(|bucket| bucket.block_service);
+    match bucket.filter(|id| op.set & flags::DECOMMISSIONED != 0 && op.block_services.contains(id)) {
+        Some(id) => {
+            let id = BlockServiceId(id);
+            Err(conflict(format!("bucket {id} has the backups: run `eggsctl backup rm` first")).into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Notes that an admin has looked at a restored cluster.
+pub(crate) fn end_review<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<(), TableError> {
+    let mut settings = schema::backup_settings(tx)?;
+    if settings.unreviewed.take().is_some() {
+        tx.put(schema::BACKUPS, settings.encode_to_vec())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,201 @@
+//! How old each backup is, from the map. Findings, metrics, `status` and the dashboard all go by this.
+
+use std::time::Duration;
+
+use eggs_proto::backups::{self, LATE_AFTER, OVERDUE_AFTER};
+use eggs_proto::text::{count, duration};
+use eggs_proto::{BlockServiceId, Time, flags, pb};
+
+use crate::away;
+
+/// A bucket whose rounds fail is late after three of them. One whose round only takes long gets [`OVERDUE_AFTER`].
+const FAILING_BUCKET_LATE_AFTER: Duration = Duration::from_secs(30 * 60);
+
+/// The backups of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backups {
+    /// The disks by host and path, and then the bucket.
+    pub places: Vec<Place>,
+    /// Whether a janitor has reported to this leader of the registry. If not, only the bucket is listed, and no age is known.
+    pub is_reported: bool,
+    /// For how long no disk has got a backup, counted from the start of the janitor or the leader at most.
+    pub stalled: Duration,
+    /// [`backups::are_overdue`]
+    pub is_overdue: bool,
+    /// The last one.
+    pub drill: Option<Drill>,
+    /// The cluster was restored, and no admin has resumed collection yet.
+    pub unreviewed: Option<pb::UnreviewedRestore>,
+}
+
+/// A disk or bucket with backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Place {
+    pub id: BlockServiceId,
+    /// Empty for the bucket.
+    pub host: String,
+    pub path: String,
+    pub is_bucket: bool,
+    pub is_encrypted: bool,
+    /// As in [`pb::BlockServiceInfo`].
+    pub device: u64,
+    /// These as in [`pb::BackupPlace`].
+    pub cut: Time,
+    pub complete_at: Time,
+    pub oldest_cut: Time,
+    pub bytes: u64,
+    pub problem: String,
+    /// The changes of this last time may be missing. `None`: it has no backup yet.
+    pub age: Option<Duration>,
+    /// Of the bucket: the same for the contents of files.
+    pub contents_age: Option<Duration>,
+    /// Of the bucket: for how long it keeps a cut.
+    pub keep: Option<Duration>,
+    /// For how long the janitor has written there.
+    pub tried_for: Duration,
+    /// It should have a newer backup by now.
+    pub is_late: bool,
+}
+
+/// A trial restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Drill {
+    pub ended_at: Time,
+    pub age: Duration,
+    /// As [`Place::name`], or the id of a disk that was forgotten.
+    pub place: String,
+    pub cut: Time,
+    /// Empty: it has passed.
+    pub problem: String,
+}
+
+impl Backups {
+    /// `None`: the cluster's level has no backups, or the map is that of a user with only grants.
+    pub fn of(map: &pb::ClusterMapReply) -> Option<Backups> {
+        let settings = map.backup_settings.as_ref()?;
+        let report = backups::report(map);
+        let now = Time(report.map_or(map.now, |report| report.now));
+        let mut reported = report.map(|report| report.places.clone()).unwrap_or_default();
+        if let Some(bucket) = &settings.bucket
+            && reported.iter().all(|place| place.block_service != bucket.block_service)
+        {
+            let block_service = bucket.block_service;
+            reported.push(pb::BackupPlace { block_service, since: now.0, ..Default::default() });
+        }
+        let mut places = Vec::from_iter(reported.into_iter().filter_map(|place| Place::of(map, place, now)));
+        places.sort_by(|a, b| (a.is_bucket, &a.host, &a.path).cmp(&(b.is_bucket, &b.host, &b.path)));
+        Some(Backups {
+            places,
+            is_reported: report.is_some(),
+            stalled: Duration::from_nanos(report.map_or(0, |report| report.stalled_ns)),
+            is_overdue: backups::are_overdue(map),
+            drill: settings.drill.as_ref().map(|drill| Drill::of(map, drill, now)),
+            unreviewed: settings.unreviewed,
+        })
+    }
+
+    pub fn disks(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().filter(|place| !place.is_bucket)
+    }
+
+    pub fn bucket(&self) -> Option<&Place> {
+        self.places.iter().find(|place| place.is_bucket)
+    }
+
+    /// The age of the newest backup, wherever it is. `None`: none is known.
+    pub fn best_age(&self) -> Option<Duration> {
+        self.places.iter().filter_map(|place| place.age).min()
+    }
+
+    /// One line, as in `on 3 disks, 4 s old; in s3://b/p, 6 min old`.
+    pub fn line(&self) -> String {
+        if !self.is_reported {
+            return "not known: no janitor has reported".to_owned();
+        }
+        let old = |age: Duration| format!("{} old", duration(age.as_secs()));
+        let ages = Vec::from_iter(self.disks().filter_map(|place| place.age));
+        let mut line = match ages.iter().min() {
+            Some(&age) => format!("on {}, {}", count(ages.len() as u64, "disk", "disks"), old(age)),
+            None => "on no disk yet".to_owned(),
+        };
+        if let Some(bucket) = self.bucket() {
+            let age = bucket.contents_age.map_or_else(|| "not complete yet".to_owned(), old);
+            line.push_str(&format!("; in {}, {age}", bucket.path));
+        }
+        line
+    }
+}
+
+impl Place {
+    /// `None` for a disk that was forgotten, or a bucket that was removed, since the report was made.
+    fn of(map: &pb::ClusterMapReply, reported: pb::BackupPlace, now: Time) -> Option<Place> {
+        let info = map.block_services.iter().find(|info| info.id == reported.block_service)?;
+        let is_bucket = flags::is_bucket(info.flags);
+        let bucket = map.backup_settings.as_ref()?.bucket.filter(|bucket| bucket.block_service == info.id);
+        if is_bucket != bucket.is_some() {
+            return None;
+        }
+        let (cut, complete_at) = (Time(reported.cut), Time(reported.complete_at));
+        let age = (!cut.is_unset()).then(|| now.since(reported.has_all_until()));
+        // `complete_at` stays while no file changes. The janitor then finds the bucket current after its cut.
+        let is_idle = reported.problem.is_empty() && reported.current_at > reported.cut;
+        let contents_at = if is_idle { Time(reported.current_at) } else { complete_at };
+        let mut place = Place {
+            id: BlockServiceId(info.id),
+            host: if is_bucket { String::new() } else { away::host(info).to_owned() },
+            path: info.path.clone(),
+            is_bucket,
+            is_encrypted: info.is_encrypted,
+            device: info.device,
+            cut,
+            complete_at,
+            oldest_cut: Time(reported.oldest_cut),
+            bytes: reported.bytes,
+            problem: reported.problem,
+            age,
+            contents_age: (is_bucket && !complete_at.is_unset()).then(|| now.since(contents_at)),
+            keep: bucket.map(|bucket| Duration::from_nanos(bucket.keep_ns)),
+            tried_for: now.since(Time(reported.since)),
+            is_late: false,
+        };
+        let lag = age.unwrap_or(place.tried_for);
+        place.is_late = place.tried_for >= LATE_AFTER && lag >= place.lag_max();
+        Some(place)
+    }
+
+    fn lag_max(&self) -> Duration {
+        match (self.is_bucket, self.problem.is_empty(), self.age) {
+            (false, ..) => LATE_AFTER,
+            (true, false, _) => FAILING_BUCKET_LATE_AFTER,
+            (true, true, Some(_)) => OVERDUE_AFTER,
+            // The first copy of all contents may take days.
+            (true, true, None) => Duration::MAX,
+        }
+    }
+
+    /// `HOST:PATH`, or the address of the bucket.
+    pub fn name(&self) -> String {
+        if self.is_bucket { self.path.clone() } else { format!("{}:{}", self.host, self.path) }
+    }
+}
+
+impl Drill {
+    fn of(map: &pb::ClusterMapReply, drill: &pb::BackupDrill, now: Time) -> Drill {
+        let place = match map.block_services.iter().find(|info| info.id == drill.block_service) {
+            Some(info) if flags::is_bucket(info.flags) => info.path.clone(),
+            Some(info) => format!("{}:{}", away::host(info), info.path),
+            None => format!("disk {}", BlockServiceId(drill.block_service)),
+        };
+        let ended_at = Time(drill.ended_at);
+        Drill {
+            ended_at,
+            age: now.since(ended_at),
+            place,
+            cut: Time(drill.cut),
+            problem: drill.problem.clone(),
+        }
+    }
+}

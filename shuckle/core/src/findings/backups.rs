@@ -1,0 +1,162 @@
+//! Findings about backups, and about a cluster that was restored from one.
+//!
+//! Nothing is found before a janitor has reported and has had some minutes. A cluster without a janitor has its own finding.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_proto::backups::{DISK_PLACES, LATE_AFTER, OVERDUE_AFTER, takes_backups};
+use eggs_proto::text::{count, duration, utc_minute};
+use eggs_proto::{Time, pb};
+
+use super::{Finding, Severity, names};
+use crate::backups::{Backups, Drill, Place};
+use crate::{Kind, State};
+
+const STATUS: &str = "eggsctl backup status";
+const RETRIES: &str = "the janitor keeps trying";
+
+pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    let Some(backups) = Backups::of(map) else { return Vec::new() };
+    let mut found = Vec::new();
+    found.extend(none_on_disks(&backups).or_else(|| late_disks(&backups)));
+    found.extend(too_few_places(map, &backups));
+    found.extend(backups.bucket().and_then(bucket));
+    found.extend(backups.drill.as_ref().and_then(failed_drill));
+    found.extend(backups.unreviewed.map(unreviewed));
+    found
+}
+
+fn words(time: Duration) -> String {
+    duration(time.as_secs())
+}
+
+/// The title, and the first problem of these places.
+fn with_problem<'a>(title: &str, mut places: impl Iterator<Item = &'a Place>) -> String {
+    match places.find(|place| !place.problem.is_empty()) {
+        Some(place) => format!("{title}: {}", place.problem),
+        None => title.to_owned(),
+    }
+}
+
+fn none_on_disks(backups: &Backups) -> Option<Finding> {
+    if backups.stalled < LATE_AFTER {
+        return None;
+    }
+    let age = backups.disks().filter_map(|place| place.age).min();
+    let title =
+        format!("no disk has got a backup of the metadata for {}", words(age.unwrap_or(backups.stalled)));
+    let text = with_problem(&title, backups.disks());
+    let advice = format!(
+        "check that a janitor of this version runs, and that the disks have room. `{STATUS}` shows each place"
+    );
+    let finding = match backups.is_overdue {
+        true => Finding::critical(Kind::BackupOverdue, State::Degraded, text, advice)
+            .with_next("blocks that the last backup needs may be erased; balancing and restriping wait"),
+        false => Finding::degraded(Kind::BackupLate, text, advice).with_next(RETRIES),
+    };
+    Some(finding.with_title(title).with_command(STATUS))
+}
+
+/// Other disks are current. A place that is only slow, as with its first backup, leaves the cluster healthy.
+fn late_disks(backups: &Backups) -> Option<Finding> {
+    let late = Vec::from_iter(backups.disks().filter(|place| place.is_late));
+    if late.is_empty() {
+        return None;
+    }
+    let all = Vec::from_iter(late.iter().map(|place| place.name()));
+    let title =
+        format!("the backup on {} is late", names(&BTreeSet::from_iter(all.iter().map(String::as_str))));
+    let text = with_problem(&title, late.iter().copied());
+    let finding = Finding::degraded(Kind::BackupLate, text, format!("`{STATUS}` shows each place"))
+        .degrading_only_if(late.iter().any(|place| !place.problem.is_empty()))
+        .on_hosts(late.iter().map(|place| &place.host))
+        .with_title(title)
+        .with_next(RETRIES)
+        .with_command(STATUS);
+    Some(Finding { disks: late.iter().map(|place| place.id).collect(), ..finding })
+}
+
+fn too_few_places(map: &pb::ClusterMapReply, backups: &Backups) -> Option<Finding> {
+    // The janitor needs a moment after its start, and to take a new disk.
+    let is_settled =
+        |info: &&pb::BlockServiceInfo| Time(map.now).since(Time(info.registered_at)) >= LATE_AFTER;
+    backups.disks().find(|place| place.tried_for >= LATE_AFTER)?;
+    let usable = map.block_services.iter().filter(|info| takes_backups(info)).filter(is_settled);
+    let possible = usable.count().min(DISK_PLACES);
+    let places = backups.disks().count();
+    if places >= possible {
+        return None;
+    }
+    let text = format!(
+        "backups go to {}, although {possible} could have them",
+        count(places as u64, "disk", "disks")
+    );
+    let advice =
+        format!("the janitor's log says why it cannot use another disk. `{STATUS}` shows each place");
+    Some(Finding::new(Kind::BackupPlaces, Severity::Warning, text, advice).with_command(STATUS))
+}
+
+fn bucket(place: &Place) -> Option<Finding> {
+    let path = &place.path;
+    let advice = format!(
+        "check that the hosts reach {path}, and that their line is fast enough. `{STATUS}` shows how far it is"
+    );
+    let is_failing = !place.problem.is_empty();
+    // After a start, the janitor may not have read the bucket yet.
+    let finding = if place.tried_for < LATE_AFTER {
+        return None;
+    } else if place.is_late {
+        let title = format!("{path} has got no backup for {}", words(place.age.unwrap_or(place.tried_for)));
+        let text = with_problem(&title, [place].into_iter());
+        Finding::degraded(Kind::BackupLate, text, advice).with_title(title)
+    } else if place.complete_at.is_unset() {
+        let title = format!("{path} cannot restore all files yet");
+        match is_failing {
+            true => Finding::degraded(Kind::BackupIncomplete, format!("{title}: {}", place.problem), advice),
+            false => {
+                let text = format!("{title}: the first copy of their contents has not finished");
+                Finding::new(Kind::BackupIncomplete, Severity::Note, text, advice)
+            }
+        }
+        .with_title(title)
+    } else if place.contents_age.is_some_and(|age| age >= OVERDUE_AFTER) {
+        let title =
+            format!("{path} lacks the contents that were written after {}", utc_minute(place.complete_at));
+        let text = with_problem(&title, [place].into_iter());
+        Finding::degraded(Kind::BackupIncomplete, text, advice)
+            .with_title(title)
+            .degrading_only_if(is_failing)
+    } else {
+        return None;
+    };
+    Some(Finding { disks: vec![place.id], ..finding.with_next(RETRIES).with_command(STATUS) })
+}
+
+fn failed_drill(drill: &Drill) -> Option<Finding> {
+    if drill.problem.is_empty() {
+        return None;
+    }
+    let command = "eggsctl backup verify";
+    let title = format!("the last trial restore, from {}, has failed", drill.place);
+    let advice = format!("`eggsctl backup now` makes a new backup. This stays until `{command}` passes");
+    let finding = Finding::degraded(Kind::DrillFailed, format!("{title}: {}", drill.problem), advice);
+    Some(finding.with_title(title).with_command(command))
+}
+
+fn unreviewed(restore: pb::UnreviewedRestore) -> Finding {
+    let command = "eggsctl gc run";
+    let title = format!("the cluster was restored from its backup of {}", utc_minute(Time(restore.cut)));
+    let text =
+        format!("{title}: until `{command}`, no deleted file is collected and no missing disk is given up");
+    let mut advice =
+        "bring back all disks that still exist, and check the files and `eggsctl user ls`: removed users may be back"
+            .to_owned();
+    if !restore.has_old_secret {
+        advice.push_str(
+            ". The cluster has a new secret: `eggsctl user renew NAME` prints a new login, and access keys must be added again",
+        );
+    }
+    advice.push_str(&format!(". Then run `{command}`"));
+    Finding::new(Kind::Restored, Severity::Warning, text, advice).with_title(title).with_command(command)
+}

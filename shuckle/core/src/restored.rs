@@ -1,0 +1,203 @@
+//! Makes the registry of a new cluster from the rows of a backup (RG-39).
+//!
+//! The backup's rows were read a moment after the cut of the shards. So they may name directories that the shards do not have, as they do
+//! after a removal, and the shards may lack work that the rows call finished.
+
+use bytes::Bytes;
+use eggs_machine::hash::StateHash;
+use eggs_machine::{MemoryTable, TableError, Tx, group};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::text::utc_minute;
+use eggs_proto::tiers::is_bucket;
+use eggs_proto::{BlockServiceId, ClusterId, Message, StoreId, Time, address, flags, pb};
+use pb::StoreKind::{StoreCrossdir, StoreShard, StoreShuckle};
+
+use crate::history::events;
+use crate::machine::RegistryMachine;
+use crate::numbers::skip_command;
+use crate::schema::{self, RowKind, decode};
+use crate::{groups_of, kind_name, users, validate};
+
+/// The new cluster. It has one host, which is the only voter of all groups.
+#[derive(Debug, Clone)]
+pub struct Restored {
+    pub cluster: ClusterId,
+    /// As in [`pb::BackupSettings`]: of the new cluster, and of the one that has made the backup.
+    pub restores: u32,
+    pub restores_of_backup: u32,
+    pub cut: Time,
+    /// The registry's clock passes it.
+    pub now: Time,
+    /// One of each kind. Their first heartbeats bring their addresses.
+    pub stores: Vec<(StoreId, pb::StoreKind)>,
+    pub host: String,
+    /// If not, the rows of logins and access keys stay, but let nobody in (RG-27).
+    pub has_old_secret: bool,
+}
+
+/// What a backup has, for people.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Contents {
+    pub cluster: ClusterId,
+    pub is_closed: bool,
+    pub replicas: u32,
+    /// By name.
+    pub users: Vec<pb::User>,
+    /// By id.
+    pub disks: Vec<Disk>,
+    pub grants: u64,
+    pub access_keys: usize,
+    /// By directory and name.
+    pub snapshots: Vec<pb::Pin>,
+    pub exports: Vec<pb::Export>,
+    /// The bucket that is a place.
+    pub bucket: Option<BlockServiceId>,
+}
+
+/// A disk or bucket of the old cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Disk {
+    pub id: BlockServiceId,
+    pub path: String,
+    pub host: String,
+    pub is_bucket: bool,
+    /// It was drained or given up.
+    pub is_removed: bool,
+}
+
+/// # Errors
+/// If the rows are damaged.
+pub fn contents(backup: &MemoryTable) -> Result<Contents, TableError> {
+    let meta = meta(backup)?;
+    let disk = |(id, row): (BlockServiceId, pb::BlockServiceRow)| Disk {
+        id,
+        is_bucket: is_bucket(row.storage_class, &row.path),
+        is_removed: row.flags & flags::DECOMMISSIONED != 0,
+        host: if row.host.is_empty() { address::host(&row.address).to_owned() } else { row.host },
+        path: row.path,
+    };
+    let cluster = ClusterId::from_bytes(&meta.cluster_id);
+    Ok(Contents {
+        cluster: cluster.ok_or_else(|| TableError("the backup has no cluster id".to_owned()))?,
+        is_closed: meta.closed,
+        replicas: meta.replicas,
+        users: users::list(backup)?.users,
+        disks: schema::block_services(backup)?.into_iter().map(disk).collect(),
+        grants: meta.grants,
+        access_keys: schema::count_access_keys(backup)?,
+        snapshots: schema::pins(backup)?,
+        exports: schema::exports(backup)?,
+        bucket: schema::backup_settings(backup)?.bucket.map(|bucket| BlockServiceId(bucket.block_service)),
+    })
+}
+
+/// The whole state of the new registry. `backup` has the rows of [`read_rows`](crate::backups::read_rows).
+///
+/// # Errors
+/// If the rows are damaged, or `restored` describes no new cluster.
+pub fn rows(backup: &MemoryTable, restored: &Restored) -> Result<MemoryTable, TableError> {
+    let since_backup = restored.restores.saturating_sub(restored.restores_of_backup);
+    if since_backup == 0 {
+        return Err(TableError("a restored cluster must count more restores than its backup".to_owned()));
+    }
+    let mut table = MemoryTable::default();
+    let mut tx = Tx::new(&table, StateHash::default());
+    for (key, value) in backup.iter() {
+        if let Some(value) = carried_over(RowKind::of(key)?, value, restored.cut)? {
+            tx.put(key.clone(), value)?;
+        }
+    }
+    let now = restored.now.max(restored.cut);
+    tx.put(schema::META, new_meta(meta(backup)?, restored.cluster, now).encode_to_vec())?;
+    tx.put(schema::BACKUPS, new_settings(schema::backup_settings(backup)?, restored).encode_to_vec())?;
+    add_host(&mut tx, restored)?;
+    let text = format!("the cluster was restored from its backup of {}", utc_minute(restored.cut));
+    events::happened(&mut tx, now, "restored", "", text)?;
+    // As an entry of the log, so that it also sets the group's clock.
+    let skip = pb::LogEntry { time: now.0, command: skip_command(since_backup), ..Default::default() };
+    group::apply(&RegistryMachine, &mut tx, &skip.encode_to_vec())?;
+    let (batch, _) = tx.finish();
+    table.apply(batch);
+    Ok(table)
+}
+
+fn meta(backup: &MemoryTable) -> Result<pb::RegistryMetaRow, TableError> {
+    let meta = schema::meta(backup)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    meta.ok_or_else(|| TableError("the backup has no registry".to_owned()))
+}
+
+/// What the new registry has of a row. There is no wildcard, so a new kind must be named here.
+fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>, TableError> {
+    let value = match kind {
+        // The shards may lack marks that were made after the cut.
+        RowKind::Area => {
+            let mut area: pb::Area = decode(value, "area row")?;
+            if area.state() == pb::AreaState::Marked {
+                area.set_state(pb::AreaState::Marking);
+            }
+            area.encode_to_vec().into()
+        }
+        // A later snapshot shows the files as of the cut, so it gets that instant. It is not dropped: if no file has changed since, no
+        // later backup was made.
+        RowKind::Pin => {
+            let pin: pb::Pin = decode(value, "snapshot row")?;
+            pb::Pin { instant: pin.instant.min(cut.0), ..pin }.encode_to_vec().into()
+        }
+        // It has no owner and no snapshots, so its first round claims the bucket and compares all of it.
+        RowKind::Export => {
+            let export: pb::Export = decode(value, "export row")?;
+            pb::Export { complete_at: export.complete_at.min(cut.0), ..export }.encode_to_vec().into()
+        }
+        RowKind::User
+        | RowKind::AccessKey
+        | RowKind::Audit
+        | RowKind::BlockService
+        | RowKind::Job
+        | RowKind::Handover => value.clone(),
+        // These are made again.
+        RowKind::Meta | RowKind::Backups | RowKind::Store | RowKind::Group => return Ok(None),
+        RowKind::Invitation | RowKind::Sample | RowKind::Event | RowKind::Problem => return Ok(None),
+    };
+    Ok(Some(value))
+}
+
+fn new_meta(old: pb::RegistryMetaRow, cluster: ClusterId, now: Time) -> pb::RegistryMetaRow {
+    pb::RegistryMetaRow {
+        cluster_id: Bytes::copy_from_slice(&cluster.0),
+        replicas: 1,
+        replicas_at_first: 0,
+        collection_paused: true,
+        // The backup's fence may be older than its purges (GC-14).
+        purge_fence: now.0,
+        ..old
+    }
+}
+
+fn new_settings(old: pb::BackupSettings, restored: &Restored) -> pb::BackupSettings {
+    let unreviewed = pb::UnreviewedRestore { cut: restored.cut.0, has_old_secret: restored.has_old_secret };
+    pb::BackupSettings { restores: restored.restores, unreviewed: Some(unreviewed), ..old }
+}
+
+/// Adds the stores, and the groups that they have already. No store founds them (RG-11).
+fn add_host(tx: &mut Tx<'_, MemoryTable>, restored: &Restored) -> Result<(), TableError> {
+    validate::host(&restored.host).map_err(|error| TableError(error.message))?;
+    for kind in [StoreShuckle, StoreCrossdir, StoreShard] {
+        let Some(&(id, _)) = restored.stores.iter().find(|(_, its)| *its == kind) else {
+            return Err(TableError(format!("the restored host has no {} store", kind_name(kind))));
+        };
+        let (host, registered_at) = (restored.host.clone(), restored.now.0);
+        let store = pb::StoreRow { kind: kind.into(), host, registered_at, ..Default::default() };
+        tx.put(schema::store_key(id), store.encode_to_vec())?;
+        let row = pb::GroupRow {
+            founding: Vec::new(),
+            wanted: Some(pb::WantedReplicas { voters: vec![id.0], preferred: id.0, ..Default::default() }),
+            membership: Some(pb::Membership { voters: vec![id.0], ..Default::default() }),
+        };
+        for group in groups_of(kind) {
+            tx.put(schema::group_key(group), row.encode_to_vec())?;
+        }
+    }
+    Ok(())
+}
