@@ -22,6 +22,14 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let advice = match error {
             Error::Client(error) => return error.into(),
+            Error::BucketNotServed(bucket) => {
+                let steps = format!(
+                    "the cluster does not serve this bucket. Put its credentials and a new EGGS_BUCKET_KEY (`openssl rand -hex 32`) into \
+                     the environment, and run `eggsctl down` and `eggsctl up -d --disk {bucket}:CLOUD`. On installed hosts, put them into \
+                     /etc/eggsfs/cloud.env, and give eggs-blockd that --disk (docs/use/cloud.md)"
+                );
+                return Failure::refused(bucket, steps);
+            }
             Error::NoDisk(_) | Error::NoDiskOnHost(_) => "; `eggsctl disk ls` lists them",
             Error::DiskReadable(_) => {
                 ": `eggsctl disk drain` moves its blocks and keeps all files safe; --yes removes it anyway"

@@ -47,4 +47,10 @@ pub enum Error {
         "{0} disks would be removed at the same time: files with less parity would be lost if one of them can come back"
     )]
     SeveralDisks(usize),
+    #[error("{0}: the cluster does not serve this bucket")]
+    BucketNotServed(String),
+    #[error("{bucket}: it is down: {why}")]
+    BucketDown { bucket: String, why: String },
+    #[error("no backup was made: {0}")]
+    BackupFailed(String),
 }

@@ -44,13 +44,16 @@ pub async fn heard_map(client: &Client) -> Result<pb::ClusterMapReply> {
     }
 }
 
-/// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, so no wait includes them.
+/// Whether all is well inside the cluster. Exports depend on a bucket elsewhere, and so may backups, so no wait includes them.
 fn is_ready(map: &pb::ClusterMapReply) -> bool {
-    summarize(map)
-        .reasons
-        .iter()
-        .all(|reason| matches!(reason.kind, Kind::ExportBehind | Kind::DirectoryLost))
-        && GroupCounts::of(map).is_complete()
+    use Kind::{BackupIncomplete, BackupLate, BackupOverdue, DirectoryLost, DrillFailed, ExportBehind};
+    let is_left_out = |kind| {
+        matches!(
+            kind,
+            ExportBehind | DirectoryLost | BackupLate | BackupOverdue | BackupIncomplete | DrillFailed
+        )
+    };
+    summarize(map).reasons.iter().all(|reason| is_left_out(reason.kind)) && GroupCounts::of(map).is_complete()
 }
 
 /// A map, and whether the cluster is healthy and every group [complete](GroupCounts::is_complete). The answer includes the files that
@@ -86,7 +89,7 @@ async fn check_readiness(client: &Client) -> Result<(pb::ClusterMapReply, bool)>
 
 impl Wait<'_> {
     /// As [`check_health`]: the first map with a healthy and complete cluster, or the last one when the time is over.
-    /// Exports that are behind do not count here.
+    /// Exports and backups that are behind do not count here.
     pub async fn until_healthy(self) -> Result<(pb::ClusterMapReply, bool)> {
         let (client, mut since) = (self.client, None);
         let well = self.until(|map| {

@@ -11,6 +11,7 @@
 //! # Ok(()) }
 //! ```
 
+mod backup;
 pub mod disks;
 pub mod doctor;
 mod drain;
@@ -20,6 +21,7 @@ mod replicas;
 mod top;
 mod wait;
 
+pub use backup::BackupBucket;
 pub use doctor::{Diagnosis, Doctor, Finding};
 pub use drain::{LeftOnHost, drain_host};
 pub use eggs_report_core::*;

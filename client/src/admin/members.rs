@@ -32,6 +32,12 @@ impl Client {
         self.shared.tell_registry(registry_request::Op::SetReplicas(op)).await
     }
 
+    /// Has the cluster keep 3 or 5 replicas of every group from now on, which it then makes by itself. Refused if it has fewer hosts,
+    /// or more replicas. Needs an admin or [`crate::Options::secret`].
+    pub async fn raise_replicas(&self, replicas: u32) -> Result<()> {
+        self.shared.ask_registry(pb::RaiseReplicas { replicas }).await.map(drop)
+    }
+
     /// Moves every replica off a host, or (`undo`) lets the host take part again. Needs
     /// [`crate::Options::secret`].
     pub async fn drain_host(&self, host: &str, undo: bool) -> Result<()> {

@@ -2,6 +2,7 @@
 
 pub(crate) mod access_keys;
 pub(crate) mod activity;
+pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod events;
 pub(crate) mod exports;

@@ -97,6 +97,16 @@ impl Client {
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
+    /// Gives a user a new login, and returns it. The old one ends, and programs that use it are refused within seconds. The role, the
+    /// grants and the access keys stay. Refused until all hosts run a later version than 0.3.0.
+    pub async fn renew_user(&self, name: &str) -> Result<Login> {
+        let addresses = self.registry_addresses().await?;
+        let secret = random()?;
+        let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
+        let authority = self.ask_authority(pb::RenewUser { name: name.to_owned(), secret_hash }).await?;
+        Ok(Login { addresses, authority, name: name.to_owned(), secret })
+    }
+
     /// Removes a user with its grants and access keys. The cluster does not accept the login any more, and refuses programs that use it within seconds.
     pub async fn remove_user(&self, name: &str) -> Result<()> {
         let op = registry_request::Op::RemoveUser(pb::RemoveUser { name: name.to_owned() });

@@ -1,4 +1,4 @@
-//! `top`, `bench`, `whoami`, `chown` and `user role`.
+//! `top`, `bench`, `whoami`, `chown`, `user role`, `user renew` and `backup`.
 
 use std::fs;
 use std::path::Path;
@@ -55,6 +55,37 @@ fn a_running_program_gets_a_new_role_with_the_same_login() {
     ctl.ok("user role ann writer");
     runtime.block_on(writer.finish()).unwrap();
     ctl.refused("user role bob admin", &["there is no user bob"]);
+
+    for words in ["user renew ann", "backup now", "backup rm", "shard set-replicas 3"] {
+        ann.refused(words, &["needs the role admin"]);
+    }
+    let renewed = folder.path().join("renewed.login");
+    write_private(&renewed, &ctl.ok("user renew ann").text());
+    assert!(up.ctl().with_login(renewed).ok("whoami").text().starts_with("ann (writer) at "));
+    until("the old login ends", TOO_LONG, || write().is_err().then_some(()));
+    up.stop();
+}
+
+#[test]
+fn a_backup_is_made_on_request_and_shown() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    ctl.ok("mkdir /d");
+    let cuts = |backups: Value| {
+        Vec::from_iter(
+            backups["places"].as_array().unwrap().iter().map(|place| place["cut_ns"].as_u64().unwrap()),
+        )
+    };
+    let first = cuts(ctl.ok("backup now --json").json());
+    let second = cuts(ctl.ok("backup now --json").json());
+    assert!(first.len() == 3 && second.iter().min() > first.iter().max(), "{first:?} {second:?}");
+    for words in ["status", "backup status"] {
+        assert!(ctl.ok(words).text().contains("backups      on 3 disks, "), "{words}");
+    }
+    ctl.refused("backup add s3://b/p", &["--disk s3://b/p:CLOUD", "EGGS_BUCKET_KEY"]);
+    ctl.refused("backup rm", &["no bucket has the backups"]);
+    ctl.refused("shard set-replicas 3", &["3 replicas need as many hosts"]);
     up.stop();
 }
 

@@ -32,7 +32,7 @@ pub struct Gc {
 enum GcCommand {
     /// Print how much was removed, how much is due, and how much only snapshots keep
     Status(GcStatus),
-    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause
+    /// Look for what is due now, instead of waiting for the next regular scan. This also ends a pause, such as that after a restore
     Run(GcRun),
     /// Remove nothing until `gc run`
     Pause(SecretArgs),

@@ -1,5 +1,6 @@
 //! One file per command: what it takes (clap) and what it does.
 
+pub mod backup;
 pub mod bench;
 pub mod cache;
 pub mod cat;
@@ -48,6 +49,7 @@ pub mod quota;
 pub mod readlink;
 pub mod recover;
 pub mod repairs;
+pub mod restore;
 pub mod restripe;
 pub mod revoke;
 pub mod rm;
@@ -68,5 +70,6 @@ pub mod undelete;
 pub mod up;
 pub mod user;
 pub mod verify;
+pub mod watch;
 pub mod whoami;
 pub mod why;

@@ -52,6 +52,16 @@ enum ShardCommand {
     /// The group prefers this leader, also after the host was down, until the cluster balances its leaders again.
     /// Example: eggsctl shard transfer-leader 0-85 host-a
     TransferLeader(OneHost),
+    /// Raise the number of replicas of every group, as after a restore. The cluster needs as many hosts
+    ///
+    /// The number cannot be lowered. `eggsctl status --wait` waits until the replicas are made. Example: eggsctl shard set-replicas 3
+    SetReplicas {
+        /// 3 or 5
+        #[arg(value_name = "COUNT")]
+        replicas: u32,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -102,6 +112,9 @@ impl Shard {
                 // Unless groups were named, only those that exist.
                 groups.retain(|&group| !typed.is_empty() || view.group(group).is_some());
                 print(context, &map, &groups, json)
+            }
+            ShardCommand::SetReplicas { replicas, secret } => {
+                Ok(context.admin(&secret).await?.raise_replicas(replicas).await?)
             }
             ShardCommand::AddReplica(OneHost { groups, host, change }) => {
                 change.run(context, groups, ReplicaChange::Add(&host)).await

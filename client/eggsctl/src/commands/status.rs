@@ -22,7 +22,7 @@ pub struct Status {
     /// behind. In a healthy cluster no file depends on one host, unless the disks allow nothing better
     #[arg(long)]
     check: bool,
-    /// Wait until that is so, indefinitely unless --timeout is given. It does not wait for exports
+    /// Wait until that is so, indefinitely unless --timeout is given. It does not wait for exports and backups
     #[arg(long)]
     wait: bool,
 }
@@ -83,6 +83,7 @@ fn text(status: &Report, map: &pb::ClusterMapReply, shuckle: &[String]) -> Strin
     lines.extend(status.reasons.iter().map(|reason| format!("             {}", reason.text)));
     lines.extend(status.warnings.iter().map(|text| format!("warning      {text}")));
     lines.push(format!("can lose     {}", status.can_lose.text));
+    lines.extend(status.backups.iter().map(|backups| format!("backups      {}", backups.text)));
     lines.push(format!("shards       {} of {} served", status.shards.alive, status.shards.total));
     for host in &status.shards.hosts {
         lines.push(format!("             {} at {}: {}", host.host, host.address, host.shards));

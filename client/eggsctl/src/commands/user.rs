@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
-use eggs_client::{Account, ClusterRole};
+use eggs_client::{Account, ClusterRole, Login};
 use eggs_trees::{About, times};
 use serde::Serialize;
 
@@ -34,6 +34,16 @@ enum UserCommand {
     /// Remove a user with its grants and access keys: the login ends, and programs that use it are refused within seconds
     #[command(visible_alias = "remove")]
     Rm {
+        /// The name, as `eggsctl user ls` prints it
+        #[arg(value_name = "NAME")]
+        name: String,
+        #[command(flatten)]
+        secret: SecretArgs,
+    },
+    /// Print a new login for a user, in place of one that was lost or has leaked. The role, grants and access keys stay
+    ///
+    /// The old login ends, and programs that use it are refused within seconds. Example: eggsctl user renew ann
+    Renew {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
         name: String,
@@ -95,6 +105,10 @@ impl User {
                 let client = context.admin(&secret).await?;
                 client.remove_user(&name).await.map_err(|error| failure(&name, error))
             }
+            UserCommand::Renew { name, secret } => {
+                let login = context.admin(&secret).await?.renew_user(&name).await.about(&name)?;
+                print_login(context, &login, &name, "eggsctl login")
+            }
             UserCommand::Role { name, role, secret } => {
                 let client = context.admin(&secret).await?;
                 client.set_cluster_role(&name, role.into()).await.map_err(|error| failure(&name, error))
@@ -111,17 +125,21 @@ impl UserAdd {
             .add_user_as(&self.name, self.role.map_or(ClusterRole::Gateway, Into::into))
             .await
             .about(&self.name)?;
-        context.out.line(login.to_line())?;
-        context.out.flush()?;
-        if std::io::stdout().is_terminal() {
-            let (name, taker) =
-                (&self.name, if self.gateway { "eggs-s3 --login-file" } else { "eggsctl login" });
-            complain(&format!(
-                "This line is the login of {name}: send it as you would a password. `{taker}` takes it."
-            ));
-        }
-        Ok(())
+        let taker = if self.gateway { "eggs-s3 --login-file" } else { "eggsctl login" };
+        print_login(context, &login, &self.name, taker)
     }
+}
+
+/// `taker` is the command that takes the line.
+fn print_login(context: &Context, login: &Login, name: &str, taker: &str) -> Outcome {
+    context.out.line(login.to_line())?;
+    context.out.flush()?;
+    if std::io::stdout().is_terminal() {
+        complain(&format!(
+            "This line is the login of {name}: send it as you would a password. `{taker}` takes it."
+        ));
+    }
+    Ok(())
 }
 
 impl UserList {

@@ -8,6 +8,7 @@
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod backups;
 mod disks;
 mod groups;
 mod hosts;
@@ -25,7 +26,8 @@ use eggs_proto::pb;
 pub use eggs_shuckle_core::{Kind, State};
 
 pub use self::{
-    disks::*, groups::*, hosts::*, maintenance::*, mounts::*, replicas::*, safety::*, status::*, summary::*,
+    backups::*, disks::*, groups::*, hosts::*, maintenance::*, mounts::*, replicas::*, safety::*, status::*,
+    summary::*,
 };
 
 /// In nanoseconds.

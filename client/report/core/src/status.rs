@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::summary::health;
 use crate::view::{View, all_groups, is_closed, is_settled, wanted};
-use crate::{Access, CanLose, Collection, Disk, Host, Reason};
+use crate::{Access, Backups, CanLose, Collection, Disk, Host, Reason};
 
 /// A replica that is at most this many entries behind counts as caught up: a busy group applies as many while
 /// heartbeats travel.
@@ -27,7 +27,7 @@ pub struct Status {
     pub problems: Vec<String>,
     /// Worst first.
     pub reasons: Vec<Reason>,
-    /// Grants, access keys and mounts whose directories were removed. They leave the cluster healthy.
+    /// Grants, access keys and mounts whose directories were removed, and a restore that awaits an admin. They leave the cluster healthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     pub can_lose: CanLose,
@@ -43,6 +43,8 @@ pub struct Status {
     pub disks_writable: u32,
     /// The removal of deleted files.
     pub collection: Collection,
+    /// `None` until all hosts are upgraded.
+    pub backups: Option<Backups>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -94,7 +96,9 @@ pub struct Service {
 
 fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
     let mut found = findings::of(map);
-    found.retain(|finding| finding.kind == Kind::DirectoryLost && finding.state == State::Healthy);
+    found.retain(|finding| {
+        matches!(finding.kind, Kind::DirectoryLost | Kind::Restored) && finding.state == State::Healthy
+    });
     found.into_iter().map(|finding| finding.text).collect()
 }
 
@@ -133,6 +137,7 @@ impl Status {
             disks: Disk::all(map),
             disks_writable: summary.total.disks_writable,
             collection: Collection::of(map),
+            backups: Backups::of(map),
         }
     }
 }

@@ -57,6 +57,7 @@ fn about(kind: Kind) -> &'static str {
         Exposed | TooFewDomains => "domains",
         MixedVersions | EarlierVersion => "versions",
         ExportBehind => "exports",
+        BackupLate | BackupOverdue | BackupPlaces | BackupIncomplete | DrillFailed | Restored => "backups",
         DirectoryLost => "directories",
         Open => "access",
         NoJanitor => "janitor",

@@ -1,0 +1,220 @@
+//! `backup`: shows the backups of the metadata, asks for one, and gives them a bucket.
+
+mod verify;
+
+use std::io::IsTerminal as _;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use eggs_client::Client;
+use eggs_cloud::Address;
+use eggs_proto::backups::KEEP_DEFAULT;
+use eggs_proto::text::{duration, short_duration};
+use eggs_proto::{Time, pb};
+use eggs_report::{BackupBucket, BackupPlace, Backups, Wait, heard_map};
+use eggs_trees::times::{self, typed_duration};
+use jiff::tz::TimeZone;
+
+use crate::args::{JsonFlag, SecretArgs};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::{size, table};
+use crate::progress::Line;
+use crate::prompt;
+
+const QUIET_FOR: Duration = Duration::from_secs(60);
+
+/// Show and manage the backups, from which `eggsctl restore` brings a cluster back
+///
+/// The cluster keeps backups of its metadata on three of its disks by itself, about 10 s behind. A bucket can have them too, with the
+/// contents of all files, about 10 minutes behind. Then the bucket alone restores the cluster.
+#[derive(Debug, Args)]
+pub struct Backup {
+    #[command(subcommand)]
+    command: BackupCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Print where the backups are, how old each is, and how the last trial restore has ended
+    #[command(visible_aliases = ["ls", "list"])]
+    Status(JsonFlag),
+    /// Make a backup in every place now, and wait until all have it
+    Now(Common),
+    /// Try a restore beside the running cluster; exit code 1 when the backup fails it
+    ///
+    /// It rebuilds the metadata from the newest backup in a scratch directory, runs fsck on that copy, and checks that the cluster has
+    /// the blocks that the backup names. Nothing is erased meanwhile. `eggsctl backup status` shows the last result. It needs the
+    /// cluster secret, so run it on a host.
+    Verify(verify::BackupVerify),
+    /// Keep backups in a bucket, with the contents of all files
+    ///
+    /// The cluster must serve the bucket as a disk already: start it with `--disk BUCKET:CLOUD`, and with EGGS_BUCKET_KEY in its
+    /// environment. For the bucket that has the backups, this changes only --keep. Example: eggsctl backup add s3://bucket/prefix
+    Add(BackupAdd),
+    /// End the backups in the bucket, and delete them there. The bucket stays a disk of the cluster
+    #[command(visible_alias = "remove")]
+    Rm(Common),
+}
+
+#[derive(Debug, Args)]
+struct Common {
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+#[derive(Debug, Args)]
+struct BackupAdd {
+    /// s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX
+    #[arg(value_name = "BUCKET")]
+    bucket: Address,
+    /// How long a backup stays after the next one was made, from 1h to 366d [default: 7d, or as it is]
+    #[arg(long, value_name = "DURATION", value_parser = typed_duration)]
+    keep: Option<Duration>,
+    /// The bucket's key is saved outside the cluster: do not ask
+    #[arg(long)]
+    yes: bool,
+    /// Accept a bucket that is not encrypted. Whoever can read it gets all names and contents
+    #[arg(long)]
+    plain: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+impl Backup {
+    pub async fn run(self, context: &Context) -> Outcome {
+        match self.command {
+            BackupCommand::Status(json) => print(context, &heard_map(context.client().await?).await?, json),
+            BackupCommand::Now(Common { json, secret }) => {
+                let client = context.admin(&secret).await?;
+                let map = wait(context, client).until_backed_up().await?;
+                print(context, &map, json)
+            }
+            BackupCommand::Verify(verify) => verify.run(context).await,
+            BackupCommand::Add(add) => add.run(context).await,
+            BackupCommand::Rm(Common { json, secret }) => {
+                let client = context.admin(&secret).await?;
+                client.remove_backup_bucket().await?;
+                report(context, client, json, "no bucket has backups any more").await
+            }
+        }
+    }
+}
+
+impl BackupAdd {
+    async fn run(self, context: &Context) -> Outcome {
+        let client = context.admin(&self.common.secret).await?;
+        let map = heard_map(client).await?;
+        let address = self.bucket.to_string();
+        let bucket = BackupBucket::find(&map, &address)?;
+        if !bucket.is_place {
+            self.confirm(&bucket).await?;
+        }
+        let present = map.backup_settings.and_then(|settings| settings.bucket);
+        let present = present.map(|bucket| Duration::from_nanos(bucket.keep_ns));
+        let keep = self.keep.or(present).unwrap_or(KEEP_DEFAULT);
+        client.add_backup_bucket(bucket.id, keep).await?;
+        if !bucket.others.is_empty() {
+            context.out.remark(format_args!(
+                "warning: {} may get some of the copies, and a restore then needs that, too; `eggsctl disk drain` empties a bucket",
+                bucket.others.join(", ")
+            ));
+        }
+        let mut words = format!("{address} keeps each backup for {}", duration(keep.as_secs()));
+        if !bucket.is_place {
+            words.push_str(
+                ". The contents of all files are copied there now; `eggsctl backup now` waits for that",
+            );
+        }
+        report(context, client, self.common.json, &words).await
+    }
+
+    async fn confirm(&self, bucket: &BackupBucket) -> Outcome {
+        let refused = |why: &str| Err(Failure::refused(&self.bucket, why));
+        if !bucket.is_encrypted && !self.plain {
+            return refused(
+                "it is not encrypted, so whoever can read it would get all names and contents: serve a new prefix with \
+                 EGGS_BUCKET_KEY set, or give --plain",
+            );
+        }
+        if !bucket.is_encrypted || self.yes {
+            return Ok(());
+        }
+        let question = format!(
+            "Nothing in {} can be restored without EGGS_BUCKET_KEY. Is it saved outside this cluster?",
+            self.bucket
+        );
+        if std::io::stdin().is_terminal() && prompt::yes(&question).await? {
+            return Ok(());
+        }
+        refused(
+            "nothing there can be restored without EGGS_BUCKET_KEY: save it outside this cluster, and confirm that with --yes",
+        )
+    }
+}
+
+/// Without a terminal, a usual backup prints no progress, so that cron has nothing to mail.
+fn wait<'a>(context: &Context, client: &'a Client) -> Wait<'a> {
+    let quiet_for = if std::io::stderr().is_terminal() { Duration::ZERO } else { QUIET_FOR };
+    let began = Instant::now();
+    let mut line = Line::start();
+    Wait::new(client, context.global.wait_timeout()).on_progress(move |left| {
+        if began.elapsed() >= quiet_for {
+            line.say(left);
+        }
+    })
+}
+
+/// Prints the result of a change. As JSON, that is the new state.
+async fn report(context: &Context, client: &Client, json: JsonFlag, words: &str) -> Outcome {
+    if json.json { print(context, &client.cluster_map().await?, json) } else { context.out.line(words) }
+}
+
+fn print(context: &Context, map: &pb::ClusterMapReply, json: JsonFlag) -> Outcome {
+    let not_yet = || Failure::refused("", "there are no backups until all hosts are upgraded");
+    let backups = Backups::of(map).ok_or_else(not_yet)?;
+    if json.json { context.out.json(&backups) } else { context.out.line(text(&backups, &TimeZone::system())) }
+}
+
+fn text(backups: &Backups, zone: &TimeZone) -> String {
+    let time = |at: Option<u64>| at.map_or_else(|| "-".to_owned(), |at| times::local(Time(at), zone));
+    let mut lines = vec![format!("backups      {}", backups.text)];
+    for place in &backups.places {
+        let Some(keep) = place.keep_seconds else { continue };
+        let protection = if place.encrypted { "encrypted" } else { "not encrypted" };
+        let complete = place
+            .complete_at_ns
+            .map_or("not complete yet".to_owned(), |at| format!("complete up to {}", time(Some(at))));
+        lines.push(format!(
+            "bucket       {protection}; keeps each backup for {}; contents {complete}",
+            duration(keep)
+        ));
+    }
+    lines.push(match &backups.drill {
+        None => "verified     never: `eggsctl backup verify` tries a restore".to_owned(),
+        Some(drill) => {
+            let outcome =
+                drill.problem.as_ref().map_or("passed".to_owned(), |problem| format!("failed: {problem}"));
+            format!("verified     {} ago, from {}: {outcome}", duration(drill.age_seconds), drill.place)
+        }
+    });
+    if !backups.places.is_empty() {
+        let row = |place: &BackupPlace| {
+            let age = place.age_seconds.map_or_else(|| "-".to_owned(), short_duration);
+            let problem = place.problem.as_deref().unwrap_or(if place.late { "late" } else { "" });
+            [
+                place.name.clone(),
+                age,
+                time(place.cut_ns),
+                time(place.oldest_cut_ns),
+                size(place.bytes),
+                problem.to_owned(),
+            ]
+        };
+        let header = ["PLACE", "AGE", "NEWEST", "OLDEST", "METADATA", "PROBLEM"];
+        lines.push(format!("\n{}", table(header, &[1, 4], backups.places.iter().map(row))));
+    }
+    lines.join("\n")
+}
