@@ -320,6 +320,61 @@ tests:
             exp_annotations: { summary: "The mount at a has failed to store a file: its log names it" }
   - interval: 1m
     input_series:
+      - { series: 'eggs_shuckle_findings{finding="backup_overdue"}', values: 0x9 1x10 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x20 }
+    alert_rule_test:
+      - { alertname: EggsNoBackup, eval_time: 10m }
+      - alertname: EggsNoBackup
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "No disk has got a backup of the metadata for an hour: `eggsctl backup status` says why" }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="backup_late"}', values: 0x9 1x14 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x24 }
+    alert_rule_test:
+      - { alertname: EggsBackupLate, eval_time: 14m }
+      - alertname: EggsBackupLate
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "A disk or the bucket should have a newer backup: `eggsctl backup status` says which" }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="backup_incomplete"}', values: 0x9 1x69 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x79 }
+    alert_rule_test:
+      - { alertname: EggsBackupIncomplete, eval_time: 69m }
+      - alertname: EggsBackupIncomplete
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "The bucket of the backups lacks the contents of some files" }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="drill_failed"}', values: 0x9 1x9 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x19 }
+    alert_rule_test:
+      - { alertname: EggsDrillFailed, eval_time: 9m }
+      - alertname: EggsDrillFailed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "The last `eggsctl backup verify` has failed: `eggsctl backup status` says why" }
+  - interval: 1m
+    input_series:
+      - { series: 'eggs_shuckle_findings{finding="restored"}', values: 0x9 1x69 }
+      - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x79 }
+    alert_rule_test:
+      - { alertname: EggsRestoreAwaitsAdmin, eval_time: 69m }
+      - alertname: EggsRestoreAwaitsAdmin
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_cache_registered{instance="a"}', values: 1x9 0x9 }
     alert_rule_test:
       - { alertname: EggsCacheNotRegistered, eval_time: 14m }

@@ -94,6 +94,30 @@ spec:
           for: 1m
           labels: { severity: warning }
           annotations: { summary: "Disk or bucket {{ $labels.disk }} of {{ $labels.instance }} is lost or failing" }
+        - alert: EggsNoBackup
+          expr: max(eggs_shuckle_findings{finding="backup_overdue"}) > 0
+          for: 1m
+          labels: { severity: critical }
+          annotations: { summary: "No disk has got a backup of the metadata for an hour: `eggsctl backup status` says why" }
+        - alert: EggsBackupLate
+          expr: max(eggs_shuckle_findings{finding=~"backup_late|backup_places"}) > 0
+          for: 5m
+          labels: { severity: warning }
+          annotations: { summary: "A disk or the bucket should have a newer backup: `eggsctl backup status` says which" }
+        - alert: EggsBackupIncomplete
+          expr: max(eggs_shuckle_findings{finding="backup_incomplete"}) > 0
+          for: 1h
+          labels: { severity: warning }
+          annotations: { summary: "The bucket of the backups lacks the contents of some files" }
+        - alert: EggsDrillFailed
+          expr: max(eggs_shuckle_findings{finding="drill_failed"}) > 0
+          labels: { severity: warning }
+          annotations: { summary: "The last `eggsctl backup verify` has failed: `eggsctl backup status` says why" }
+        - alert: EggsRestoreAwaitsAdmin
+          expr: max(eggs_shuckle_findings{finding="restored"}) > 0
+          for: 1h
+          labels: { severity: warning }
+          annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
         - alert: EggsCollectionLate
           expr: max(eggs_shuckle_collection_late_seconds) > 600 and delta(max(eggs_shuckle_collection_late_seconds)[15m:1m]) > 0
           for: 15m
