@@ -9,6 +9,10 @@ use crate::output::{Out, complain, count, size};
 pub fn print_event(command: &str, event: Event<'_>, flags: &str) {
     let (path, words) = match event {
         Event::Skipped(why) => return Failure::from(why.clone()).print(command),
+        Event::Retrying(why) => {
+            return Failure::refused(why.subject(), format_args!("{}; trying again", why.reason()))
+                .print(command);
+        }
         Event::Overwriting(path) => return Failure::refused(path.display(), "overwriting it").print(command),
         Event::NotKept { path, lacks } => {
             (path, format!("not kept: {}", Vec::from_iter(kinds(lacks).map(|(kind, _)| kind)).join(", ")))

@@ -3,7 +3,7 @@
 //! The command leads a process group of its own, so that it can be ended with all that it has started. This process passes signals on to
 //! that group, and lends it the terminal once it asks for that.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
@@ -38,10 +38,7 @@ const NOT_FOUND: u8 = 127;
 /// Runs `words`, then gives `guard` back. The outcome is the exit code of the command, unless the guard was lost.
 pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[OsString]) -> Outcome {
     let failed = |error: &io::Error| Failure::io(words[0].display(), error);
-    let mut job = Job::start(words, &guard).map_err(|error| {
-        failed(&error).print(context.out.command);
-        Failure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
-    })?;
+    let mut job = Job::start(words, &guard).map_err(|error| not_started(context, &words[0], &error))?;
     let code = job.supervise(&guard).await.map_err(|error| failed(&error))?;
     drop(job);
     let was_held = guard.is_held();
@@ -58,6 +55,23 @@ pub async fn run(context: &Context, path: &ClusterPath, guard: Guard, words: &[O
         context.out.remark(format_args!("{path}: could not be given back, and will expire"));
     }
     if code == 0 { Ok(()) } else { Err(Failure::Ended(code)) }
+}
+
+/// Prints why a program could not be started, and returns the exit code that a shell has for that.
+pub fn not_started(context: &Context, program: &OsStr, error: &io::Error) -> Failure {
+    Failure::io(program.display(), error).print(context.out.command);
+    Failure::Ended(if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
+}
+
+/// Has the command killed when the thread that starts it ends. That must be the main thread, which lives as long as this process.
+pub fn die_with_parent(command: &mut Command) {
+    let parent = getpid();
+    let ask_for_signal = move || {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
+    };
+    // SAFETY: between fork and exec the closure makes two system calls, and allocates nothing.
+    unsafe { command.pre_exec(ask_for_signal) };
 }
 
 struct Job {
@@ -90,14 +104,9 @@ impl Job {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).env("EGGS_FENCE", guard.number().to_string()).process_group(0);
         command.envs(guard.slot().map(|slot| ("EGGS_SLOT", slot.to_string())));
-        let parent = getpid();
-        // For the moment until the watchdog knows the group. The parent is the main thread, which lives as long as this process.
-        let die_with_parent = move || {
-            set_parent_process_death_signal(Some(Signal::KILL))?;
-            if getppid() == Some(parent) { Ok(()) } else { Err(rustix::io::Errno::SRCH.into()) }
-        };
-        // SAFETY: between fork and exec the closure makes two system calls, and allocates nothing.
-        let group = Pid::from_child(&unsafe { command.pre_exec(die_with_parent) }.spawn()?);
+        // For the moment until the watchdog knows the group.
+        die_with_parent(&mut command);
+        let group = Pid::from_child(&command.spawn()?);
         let terminal = File::open("/dev/tty").ok();
         let mut job = Job { group, watchdog, signals, terminal, wants_terminal: false, is_done: false };
         job.tell_watchdog(group.as_raw_pid())?;

@@ -68,11 +68,28 @@ impl Client {
         })
     }
 
+    /// The last change in or below a directory that its stored totals have. Those of its subdirectories may be seconds old. `None`: the
+    /// directory has no totals yet.
+    #[doc(hidden)]
+    pub fn stored_changed_at(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<Time>>> {
+        Box::pin(async move {
+            if !self.has_totals().await? {
+                return Ok(None);
+            }
+            let report = stale::reports(self, vec![directory]).await?.pop();
+            let totals = report.filter(|report| !report.is_counting).and_then(|report| report.totals);
+            Ok(totals.map(|totals| Time(totals.changed_at)))
+        })
+    }
+
+    async fn has_totals(&self) -> Result<bool> {
+        Ok(self.shared.map().has_level_placeholders || self.cluster_map().await?.level >= LEVEL_TOTALS)
+    }
+
     /// As [`Client::census`], and also includes every change up to an instant of the past, acknowledged or not.
     pub fn census_after(&self, at: Time) -> BoxFuture<'_, Result<Census>> {
         Box::pin(async move {
-            let has_totals =
-                self.shared.map().has_level_placeholders || self.cluster_map().await?.level >= LEVEL_TOTALS;
+            let has_totals = self.has_totals().await?;
             let freshness = if has_totals { stale::find(self, at).await? } else { Freshness::Nothing };
             Ok(Census { client: self.clone(), freshness, sums: Mutex::default() })
         })

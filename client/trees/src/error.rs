@@ -73,6 +73,12 @@ pub enum Hint {
     SkipMounts,
     /// A sync never empties its destination. Use [`Trees::remove`](crate::Trees::remove).
     RemoveInstead,
+    /// The watch cannot continue. Read the whole tree at some instant, and watch from there with a new cursor file.
+    WatchAfresh,
+    /// [`Follower::confirm`](crate::Follower::confirm) lets the follower replace what the destination has.
+    ConfirmFollow,
+    /// A new follower makes a new copy.
+    FollowAfresh,
 }
 
 impl Error {
@@ -201,6 +207,11 @@ impl Error {
     /// Why the cluster has refused, if it has.
     pub fn refusal(&self) -> Option<Refusal> {
         self.client_error()?.refusal()
+    }
+
+    /// Whether the cluster was away or busy, so that the same call may succeed later.
+    pub(crate) fn is_passing(&self) -> bool {
+        self.kind == ErrorKind::Unreachable || self.refusal() == Some(Refusal::Busy)
     }
 
     /// Whether other paths would fail, too.

@@ -56,6 +56,8 @@ pub enum Event<'a> {
     /// The copy of a large file has failed or was dropped. The same call continues it after its last whole span. If the copy is
     /// `in_cluster`, that works for an hour.
     Interrupted { path: &'a str, in_cluster: bool },
+    /// A [`Watch`](crate::Watch) or [`Follower`](crate::Follower) has failed for a reason that may pass, and tries again after a pause.
+    Retrying(&'a Error),
     /// A dry run of a sync would change this path below the destination.
     WouldSync { change: SyncChange, path: &'a [u8], is_directory: bool },
 }

@@ -186,6 +186,11 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
+/// As [`escape`], and a backslash is `\x5c`. So different bytes never have the same text.
+pub fn escape_exactly(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.split(|&byte| byte == b'\\').map(escape)).join(r"\x5c")
+}
+
 /// The bytes that [`escape`] has made a text of.
 pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
     let byte_of = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
@@ -279,6 +284,7 @@ mod tests {
     fn names_that_are_not_utf8_are_printable() {
         assert_eq!(ClusterPath::parse(b"/a\xff\n").unwrap().to_string(), "/a\\xff\\x0a");
         assert_eq!(escape("grün".as_bytes()), "grün");
+        assert_eq!(escape_exactly(b"\n\\x0a"), r"\x0a\x5cx0a");
         assert_eq!(unescape(escape(b"/a\xff\n\\x").as_bytes()), b"/a\xff\n\\x");
     }
 }

@@ -3,13 +3,12 @@
 use clap::Args;
 use eggs_proto::Time;
 use eggs_trees::path::escape;
-use eggs_trees::{Change, ClusterPath, Difference, Event, Moment, TreePath, times};
-use serde::Serialize;
+use eggs_trees::{ClusterPath, Event, Moment, TreePath, times};
 
 use crate::args::JsonFlag;
 use crate::context::Context;
+use crate::differences::{JsonDifference, word};
 use crate::failure::Outcome;
-use crate::output::JsonPath;
 
 /// Print what has changed between two times or snapshots
 ///
@@ -32,19 +31,6 @@ pub struct Diff {
     path: ClusterPath,
 }
 
-#[derive(Debug, Serialize)]
-struct JsonDifference {
-    change: &'static str,
-    #[serde(flatten)]
-    path: JsonPath,
-    from: Option<JsonPath>,
-    inode: String,
-    #[serde(rename = "type")]
-    kind: &'static str,
-    size_before: u64,
-    size: u64,
-}
-
 impl Diff {
     pub async fn run(self, context: &Context) -> Outcome {
         let (client, paths) = (context.client().await?, std::slice::from_ref(&self.path));
@@ -55,40 +41,18 @@ impl Diff {
         };
         let json = self.json.json;
         let trees = context.printing(client, move |out, event| {
-            let Event::Differs(&Difference {
-                change,
-                ref path,
-                ref moved_from,
-                inode,
-                size_before,
-                size,
-                ..
-            }) = event
-            else {
-                return Ok(());
-            };
-            let (change, path, from) =
-                (word(change), path.to_bytes(), moved_from.as_ref().map(TreePath::to_bytes));
+            let Event::Differs(difference) = event else { return Ok(()) };
             if json {
-                let (path, from) = (JsonPath::of(&path), from.map(|from| JsonPath::of(&from)));
-                let (kind, inode) = (inode.type_name(), inode.to_string());
-                return out.json_row(&JsonDifference { change, path, from, inode, kind, size_before, size });
+                return out.json_row(&JsonDifference::of(difference));
             }
+            let (change, inode, path) =
+                (word(difference.change), difference.inode, difference.path.to_bytes());
+            let from = difference.moved_from.as_ref().map(TreePath::to_bytes);
             let end = if inode.is_directory() && path != b"/" { "/" } else { "" };
             let from = from.map(|from| format!("{}{end} -> ", escape(&from))).unwrap_or_default();
             out.named_line(&format!("{change}\t{from}"), &path, inode.kind(), end.as_bytes())
         });
         context.out.summary(trees.diff(&self.path, from, to).await)?;
         if json { context.out.json_end() } else { Ok(()) }
-    }
-}
-
-fn word(change: Change) -> &'static str {
-    match change {
-        Change::Added => "added",
-        Change::Removed => "removed",
-        Change::Modified => "modified",
-        Change::Attributes => "attributes",
-        Change::Moved => "moved",
     }
 }

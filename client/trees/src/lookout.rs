@@ -1,0 +1,104 @@
+//! Tells `watch` and `follow` when a tree is worth comparing again.
+//!
+//! A comparison wakes all shards, and lists each changed directory twice. So they first read the stored time of the last change below
+//! the top, which costs a few small requests, and pause the longer the last comparison took.
+
+use std::time::{Duration, Instant};
+
+use eggs_client::{Client, Refusal};
+use eggs_proto::{InodeId, Time};
+
+use crate::path::stat_behind_links;
+use crate::run::Run;
+use crate::{About, ClusterPath, Result};
+
+/// The stored time lags while no janitor runs. So a tree is compared this often, whatever that says.
+const UNCOMPARED_MAX: Duration = Duration::from_secs(60);
+/// Comparisons take at most a tenth of the time, as long as the pause stays below [`PAUSE_MAX`].
+const PAUSE_PER_COMPARISON: u32 = 9;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// After a failure, the time between looks is kept within these bounds.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct Lookout {
+    every: Duration,
+    /// Before the next look.
+    pause: Duration,
+    /// `None`: the next look ends the wait.
+    compared: Option<Instant>,
+    /// What the path led to at the last look.
+    top: Option<InodeId>,
+}
+
+impl Lookout {
+    pub(crate) fn new(every: Duration) -> Lookout {
+        Lookout { every, pause: Duration::ZERO, compared: None, top: None }
+    }
+
+    /// Waits until the tree at `path` may have changed after `since`.
+    pub(crate) async fn wait(
+        &mut self,
+        run: &Run,
+        client: &Client,
+        path: &ClusterPath,
+        since: Time,
+    ) -> Result {
+        loop {
+            self.pause(run).await?;
+            let (top, changed_at) = look(client, path).await?;
+            let is_replaced = std::mem::replace(&mut self.top, top) != top;
+            let is_due = self.compared.is_none_or(|compared| compared.elapsed() >= UNCOMPARED_MAX);
+            if is_replaced || is_due || changed_at > since {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) async fn pause(&mut self, run: &Run) -> Result {
+        tokio::time::sleep(std::mem::replace(&mut self.pause, self.every)).await;
+        run.goes_on()
+    }
+
+    /// Makes the next wait end at once.
+    pub(crate) fn hurry(&mut self) {
+        self.compared = None;
+        self.pause = Duration::ZERO;
+    }
+
+    pub(crate) fn note_comparison(&mut self, took: Duration) {
+        self.compared = Some(Instant::now());
+        self.pause = pause_after(took).max(self.every);
+    }
+
+    /// `worked`: how long the failed attempt has kept the cluster busy.
+    pub(crate) fn note_failure(&mut self, worked: Duration) {
+        self.compared = None;
+        self.pause = pause_after(worked).max(self.every.clamp(RETRY_MIN, RETRY_MAX));
+    }
+}
+
+fn pause_after(work: Duration) -> Duration {
+    work.saturating_mul(PAUSE_PER_COMPARISON).min(PAUSE_MAX)
+}
+
+/// What the path leads to, and when that changed last.
+async fn look(client: &Client, path: &ClusterPath) -> Result<(Option<InodeId>, Time)> {
+    let found = match stat_behind_links(&client.at(Time::ZERO), path).await {
+        Err(error) if error.refusal() == Some(Refusal::NotFound) => return Ok((None, Time::ZERO)),
+        found => found?,
+    };
+    let changed_at = match found.is_directory() {
+        true => client.stored_changed_at(found.inode).await.about(path)?.unwrap_or(Time::MAX),
+        false => found.changed_at,
+    };
+    Ok((Some(found.inode), changed_at))
+}
+
+/// An instant after all changes that the cluster has acknowledged.
+pub(crate) async fn present(client: &Client) -> Result<Time> {
+    // The answer of a shard brings the cluster's time up to date.
+    client.resolve("/").await.about("/")?;
+    Ok(client.now())
+}
