@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_client::{ClientError, ListOptions, RemovalState, Usage, View};
+use eggs_client::{ClientError, RemovalState, Usage};
 use eggs_cloud::Bucket;
 use eggs_janitor_core::exports::{Entries, WAIT_MAX, WATCHED_FOR, is_foreign, is_in_transition, watched_for};
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
 use eggs_proto::{InodeId, Time, pb};
-use eggs_trees::{DirectoryPaths, ErrorKind, Event, Observer, Trees};
+use eggs_trees::{DirectoryPaths, ErrorKind, Event, Observer, Trees, has_file};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -308,20 +308,6 @@ async fn has_lost_all_files(
         // After a failed round, nothing says what the bucket has, and it may be the last copy.
         None => Ok(true),
     }
-}
-
-async fn has_file(view: &View, top: InodeId) -> Result<bool, ClientError> {
-    let mut waiting = vec![top];
-    while let Some(directory) = waiting.pop() {
-        let mut listing = view.list_inode(directory, ListOptions::default());
-        while let Some(page) = listing.next_page().await? {
-            if page.iter().any(|entry| entry.target.is_file()) {
-                return Ok(true);
-            }
-            waiting.extend(page.iter().map(|entry| entry.target).filter(|inode| inode.is_directory()));
-        }
-    }
-    Ok(false)
 }
 
 /// Waits for an instant at which the tree is neither being removed nor being undeleted. Also returns its totals.

@@ -74,6 +74,18 @@ pub fn check_may_end(
     Err(format!("permission denied: this would end {what}"))
 }
 
+/// Begins the names of the snapshots that `eggsctl sync --follow` makes after each round.
+const FOLLOWER_SNAPSHOT: &str = "follow-";
+
+/// The name of the snapshot that has the source of a follower as it was `at` that instant.
+pub fn follower_snapshot(at: crate::Time) -> String {
+    format!("{FOLLOWER_SNAPSHOT}{}", at.0)
+}
+
+pub fn is_follower_snapshot(name: &str) -> bool {
+    name.strip_prefix(FOLLOWER_SNAPSHOT).is_some_and(|at| at.parse::<u64>().is_ok())
+}
+
 impl pb::Pin {
     /// Whether the janitor has made it, for an export or for a policy such as `daily=7`.
     pub fn is_automatic(&self) -> bool {

@@ -218,6 +218,13 @@ fn advice(hint: &Hint) -> Option<&'static str> {
         }
         Hint::SkipMounts => "`eggsctl sync --one-file-system` leaves mounts out",
         Hint::RemoveInstead => "`eggsctl rm -r` removes a whole directory",
+        Hint::WatchAfresh => {
+            "read the whole tree with --at TIME, and watch with --from TIME and a new cursor file"
+        }
+        Hint::ConfirmFollow => {
+            "--yes makes it like the source, and keeps its files in a snapshot for 30 days"
+        }
+        Hint::FollowAfresh => "run the command again to make a new copy",
         _ => return None,
     })
 }

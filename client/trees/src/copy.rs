@@ -60,7 +60,7 @@ impl Trees {
 /// Copies files, links and directories.
 pub(crate) struct CopyTree {
     transfer: Transfer,
-    /// Where the originals are. Copies are made in the present.
+    /// Where the originals are. Copies are made in the present. For [`CopyTree::copy_files`] it may be of another cluster.
     view: View,
     replace: Replace,
     /// Copies keep owners, modification times and hard links. Otherwise they belong to the user who copies.
@@ -292,7 +292,6 @@ impl CopyTree {
         to: &TreePath,
         into: &Directory,
     ) -> Result {
-        let client = self.view.client();
         let name = to.name().unwrap_or_default();
         let own = Carried { attributes: self.attributes(found, 0o644), more: self.more(found) };
         let Carried { attributes, more } = self.placed(own, inode, to, into).await?;
@@ -306,11 +305,11 @@ impl CopyTree {
                 into.mknod(name, special, device, &options).await.about(to)?.inode
             }
             None => {
-                let target = client.read_link_inode(inode).await.about(from)?;
+                let target = self.view.client().read_link_inode(inode).await.about(from)?;
                 into.symlink(name, &target, &options).await.about(to)?
             }
         };
-        give_more(client, made, more).await.about(to)?;
+        give_more(self.transfer.client(), made, more).await.about(to)?;
         self.transfer.copied(0);
         Ok(())
     }

@@ -16,6 +16,18 @@ use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
 
+/// The most inodes whose names are held back, at some 300 bytes each. Moves of further ones count as a removal and an addition.
+const HELD_MAX: usize = 1 << 18;
+
+/// What counts as the same entry at both instants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Matching {
+    /// What has one name is compared, even if another inode has taken the name.
+    Names,
+    /// An inode that was replaced has gone, and the other one has come. So either may have been moved.
+    Inodes,
+}
+
 /// How many paths differ in each way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -30,15 +42,25 @@ pub struct Differences {
 impl Trees {
     /// Reports an [`Event::Differs`] for each path at or below `path` that differs between two instants. An unset `to` is now.
     pub fn diff<'a>(&'a self, path: &'a ClusterPath, from: Time, to: Time) -> Operation<'a, Differences> {
+        self.diff_by(path, [from, to], Matching::Names)
+    }
+
+    pub(crate) fn diff_by<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+        instants: [Time; 2],
+        matching: Matching,
+    ) -> Operation<'a, Differences> {
         Box::pin(async move {
             let (run, counts) = (Run::new(self), Arc::<Mutex<Differences>>::default());
             let result = async {
                 // The answer of a shard brings the cluster's time up to date.
                 self.client.resolve("/").await.about(path)?;
-                let [from, to] = [from, to].map(|at| if at.is_unset() { self.client.now() } else { at });
+                let [from, to] = instants.map(|at| if at.is_unset() { self.client.now() } else { at });
                 let differ = Arc::new(Differ {
                     census: self.client.census_after(from.max(to)).await.about(path)?,
                     views: [from, to].map(|at| self.client.at(at)),
+                    matching,
                     run: run.clone(),
                     counts: counts.clone(),
                     held: Mutex::default(),
@@ -55,6 +77,7 @@ struct Differ {
     census: Census,
     /// Of `from` and `to`.
     views: [View; 2],
+    matching: Matching,
     counts: Arc<Mutex<Differences>>,
     held: Mutex<Held>,
 }
@@ -67,6 +90,12 @@ struct Held {
     /// Nothing of this kind is held back any more.
     reports_gone: bool,
     reports_come: bool,
+}
+
+impl Held {
+    fn has_room(&self) -> bool {
+        self.gone.len() + self.come.len() < HELD_MAX
+    }
 }
 
 /// What a path led to at one of the instants.
@@ -85,7 +114,12 @@ type Attributes = Option<(u32, u32, u32, Time, Vec<(Bytes, Bytes)>)>;
 type Node = [Option<Found>; 2];
 
 fn take(held: &mut BTreeMap<InodeId, Vec<Found>>, inode: InodeId) -> Option<Found> {
-    held.get_mut(&inode)?.pop()
+    let names = held.get_mut(&inode)?;
+    let taken = names.pop();
+    if names.is_empty() {
+        held.remove(&inode);
+    }
+    taken
 }
 
 impl Differ {
@@ -132,9 +166,15 @@ impl Differ {
             attributes: (!of.is_directory()).then(|| (of.mode, of.uid, of.gid, of.mtime, of.xattrs.clone())),
         };
         let [before, after] = sides.each_ref().map(|side| side.as_ref().map(found));
+        let are_compared = |old: &Metadata, new: &Metadata| match self.matching {
+            Matching::Names => old.is_directory() == new.is_directory(),
+            Matching::Inodes => old.inode == new.inode,
+        };
         match sides.each_ref().map(|side| side.as_ref().map(|(_, metadata)| metadata)) {
-            [Some(old), Some(new)] if old.is_directory() && new.is_directory() => below.push([before, after]),
-            [Some(old), Some(new)] if !old.is_directory() && !new.is_directory() => {
+            [Some(old), Some(new)] if are_compared(old, new) && new.is_directory() => {
+                below.push([before, after]);
+            }
+            [Some(old), Some(new)] if are_compared(old, new) => {
                 if old.inode != new.inode {
                     self.report([before, after], Some(Change::Modified), below)?;
                 } else {
@@ -162,7 +202,7 @@ impl Differ {
     fn gone(&self, found: Found, below: &mut Vec<Node>) -> Result {
         let mut held = self.held.lock();
         let after = take(&mut held.come, found.inode);
-        if after.is_none() && !held.reports_gone {
+        if after.is_none() && !held.reports_gone && held.has_room() {
             held.gone.entry(found.inode).or_default().push(found);
             return Ok(());
         }
@@ -172,7 +212,7 @@ impl Differ {
     fn come(&self, found: Found, is_old: bool, below: &mut Vec<Node>) -> Result {
         let mut held = self.held.lock();
         let before = take(&mut held.gone, found.inode);
-        if before.is_none() && is_old && !held.reports_come {
+        if before.is_none() && is_old && !held.reports_come && held.has_room() {
             held.come.entry(found.inode).or_default().push(found);
             return Ok(());
         }

@@ -46,13 +46,16 @@ mod directory_paths;
 mod entries;
 mod error;
 mod find;
+mod follow;
 mod get;
 pub mod glob;
+mod has_file;
 mod history;
 mod in_order;
 mod inspect;
 mod list;
 mod local;
+mod lookout;
 pub mod moment;
 mod move_across;
 mod observer;
@@ -84,6 +87,7 @@ mod unfinished;
 mod usage;
 mod verify;
 mod walk;
+mod watch;
 mod xattrs;
 
 use std::fmt;
@@ -102,6 +106,9 @@ pub use eggs_glob::Pattern;
 pub use entries::{Change, Difference, ListedEntry, Totals};
 pub use error::{About, Error, ErrorKind, Failed, Hint, Result, posix_words};
 pub use find::FindOptions;
+pub use follow::{FollowOptions, Follower, Round};
+#[doc(hidden)]
+pub use has_file::has_file;
 pub use history::{Earlier, History, Revision};
 pub use in_order::WalkOptions;
 pub use inspect::{Details, Inspection, rebuilt_blocks};
@@ -129,6 +136,7 @@ pub use undelete::{UndeleteOptions, Undeleted, UndeletedContents};
 pub use unfinished::UnfinishedFile;
 pub use usage::DirectoryUsage;
 pub use verify::{Verification, VerifyOptions};
+pub use watch::{Batch, Watch, WatchOptions};
 
 /// An operation that returns its summary `S` also if it fails.
 pub type Operation<'a, S> = BoxFuture<'a, Result<S, Failed<S>>>;

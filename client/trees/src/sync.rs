@@ -7,6 +7,7 @@
 mod compare;
 mod copier;
 mod delete;
+pub(crate) mod earlier;
 pub(crate) mod ends;
 pub(crate) mod options;
 mod rollback;
@@ -15,6 +16,8 @@ mod visit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use eggs_client::Client;
+use eggs_proto::Time;
 use parking_lot::Mutex;
 
 use crate::local::write::is_root;
@@ -23,6 +26,7 @@ use crate::transfer::Transfer;
 use crate::xattrs::Mirrored;
 use crate::{ClusterPath, Copied, Error, Hint, NotKept, Operation, Result, TreePath, Trees, walk};
 use copier::Copier;
+use earlier::Earlier;
 use ends::{Location, ReadEnd};
 use options::SyncOptions;
 use visit::{Node, SyncTree};
@@ -59,9 +63,59 @@ impl Trees {
     ) -> Operation<'a, Synced> {
         Box::pin(async move {
             let (run, mut summary) = (Run::new(self), Synced::default());
-            let result = sync(&run, source, destination, options, &mut summary).await;
+            let result = sync(&run, source, destination, options, None, &mut summary).await;
             run.finish(result, summary)
         })
+    }
+
+    /// Makes the directory `to` like the directory `from` of another cluster, as [`Trees::sync`] does within one. `source` is a client
+    /// of that cluster, and only reads. Contents pass through memory. [`SyncOptions::at`] is an instant of the source.
+    pub fn sync_from_cluster<'a>(
+        &'a self,
+        source: &'a Client,
+        from: &'a ClusterPath,
+        to: &'a ClusterPath,
+        options: &'a SyncOptions,
+    ) -> Operation<'a, Synced> {
+        self.sync_remote(
+            Remote { client: source, mirrored: Mirrored::Objects, earlier: None },
+            from,
+            to,
+            options,
+        )
+    }
+
+    pub(crate) fn sync_remote<'a>(
+        &'a self,
+        remote: Remote<'a>,
+        from: &'a ClusterPath,
+        to: &'a ClusterPath,
+        options: &'a SyncOptions,
+    ) -> Operation<'a, Synced> {
+        Box::pin(async move {
+            let (run, mut summary) = (Run::new(self), Synced::default());
+            let (source, destination) = (Location::Cluster(from.clone()), Location::Cluster(to.clone()));
+            let result = match check_other_cluster(remote.client, &self.client) {
+                Ok(()) => sync(&run, &source, &destination, options, Some(remote), &mut summary).await,
+                refused => refused,
+            };
+            run.finish(result, summary)
+        })
+    }
+}
+
+/// A source in another cluster.
+pub(crate) struct Remote<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) mirrored: Mirrored,
+    pub(crate) earlier: Option<Earlier>,
+}
+
+/// With a forgotten address, a directory would be made like its own past. And a copy of a cluster's data has its id, but other inodes.
+pub(crate) fn check_other_cluster(source: &Client, destination: &Client) -> Result {
+    match source.cluster_id() == destination.cluster_id() {
+        true => Err(Error::invalid("the login of the source is for the cluster of the destination")),
+        false => Ok(()),
     }
 }
 
@@ -70,6 +124,7 @@ async fn sync(
     source: &Location,
     destination: &Location,
     options: &SyncOptions,
+    remote: Option<Remote<'_>>,
     summary: &mut Synced,
 ) -> Result {
     let invalid = |why| Err(Error::invalid(why).with_hint(Hint::NameClusterPath));
@@ -87,26 +142,32 @@ async fn sync(
     if let Some(rate) = options.bytes_per_second {
         transfer.progress = transfer.progress.limited(rate.max(SyncOptions::BYTES_PER_SECOND_MIN));
     }
-    let view = run.client().at(options.at).with_whole_trees();
+    transfer.remote = remote.as_ref().map(|remote| remote.client.clone());
+    let view = transfer.remote.as_ref().unwrap_or(run.client()).at(options.at).with_whole_trees();
     let (from, state) = ends::source(&view, source).await?;
     let destination = destination.for_source(source)?;
-    let is_rollback = rollback::is_rollback(source, &destination, options.at);
-    let mirrored = match source {
-        Location::Local(_) => Mirrored::Acls,
-        Location::Cluster(_) if is_rollback => Mirrored::All,
-        Location::Cluster(_) => Mirrored::Objects,
+    let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
+    let mirrored = match (&remote, source) {
+        (Some(remote), _) => remote.mirrored,
+        (None, Location::Local(_)) => Mirrored::Acls,
+        (None, Location::Cluster(_)) if is_rollback => Mirrored::All,
+        (None, Location::Cluster(_)) => Mirrored::Objects,
     };
     let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum, mirrored);
     let device = ends::check_mounts(&view, source, &destination, options).await?;
-    let to = ends::destination(&view, &destination, &from, options).await?;
+    let to = match remote {
+        Some(_) => ends::destination(&run.client().at(Time::ZERO), &destination, None, options).await?,
+        None => ends::destination(&view, &destination, Some(&from), options).await?,
+    };
     let is_same = copier.has(&to, &state).await;
     let path = TreePath::from(&ClusterPath::root());
-    let root = Node { from, to, path, state, is_same };
+    let root = Node { from, to, path, state, is_same, copy: None };
     let syncer = Arc::new(SyncTree {
         options: options.clone(),
         copier,
         device,
         is_rollback,
+        earlier: remote.and_then(|remote| remote.earlier),
         summary: Mutex::new(Synced { has_started: true, ..Synced::default() }),
         has_entries: AtomicBool::new(false),
         removals: Mutex::default(),
@@ -121,8 +182,8 @@ async fn sync(
 }
 
 async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
-    let (transfer, options) = (&syncer.copier.transfer, &syncer.options);
-    if let Err(error) = walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await {
+    let options = &syncer.options;
+    if let Err(error) = copy(syncer, &root).await {
         syncer.summary.lock().has_skipped_removal = options.delete && !error.is_final();
         return Err(error);
     }
@@ -144,21 +205,39 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     syncer.has_removed.store(true, Relaxed);
     // Copies what had to wait for the removal.
     if syncer.in_the_way.load(Relaxed) {
-        let copied = transfer.summary().files;
-        syncer.summary.lock().same_files = 0;
-        // These are counted again, too.
-        match root.from {
-            ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
-            ReadEnd::Cluster(..) => {
-                let not_kept = &mut transfer.summary().not_kept;
-                not_kept.hard_links = 0;
-                not_kept.former_attributes = 0;
-            }
-        }
-        walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
-        // The files that were copied before count as the same now.
-        let mut summary = syncer.summary.lock();
-        summary.same_files = summary.same_files.saturating_sub(copied);
+        visit_again(syncer, root).await?;
     }
+    Ok(())
+}
+
+/// Visits the tree, and again while hard links wait.
+async fn copy(syncer: &Arc<SyncTree>, root: &Node) -> Result {
+    let transfer = &syncer.copier.transfer;
+    walk::visit(syncer.clone(), vec![root.clone()], &transfer.run).await?;
+    while syncer.earlier.as_ref().is_some_and(|earlier| earlier.next_pass(transfer)) {
+        // Each visit notes them all.
+        syncer.removals.lock().clear();
+        visit_again(syncer, Node { is_same: false, ..root.clone() }).await?;
+    }
+    Ok(())
+}
+
+async fn visit_again(syncer: &Arc<SyncTree>, root: Node) -> Result {
+    let transfer = &syncer.copier.transfer;
+    let copied = transfer.summary().files;
+    syncer.summary.lock().same_files = 0;
+    // These are counted again, too.
+    match root.from {
+        ReadEnd::Local(_) => transfer.summary().not_kept = NotKept::default(),
+        ReadEnd::Cluster(..) => {
+            let not_kept = &mut transfer.summary().not_kept;
+            not_kept.hard_links = 0;
+            not_kept.former_attributes = 0;
+        }
+    }
+    walk::visit(syncer.clone(), vec![root], &transfer.run).await?;
+    // The files that were copied before count as the same now.
+    let mut summary = syncer.summary.lock();
+    summary.same_files = summary.same_files.saturating_sub(copied);
     Ok(())
 }

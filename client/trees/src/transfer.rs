@@ -32,6 +32,8 @@ pub(crate) struct Transfer {
     pub(crate) run: Run,
     pub(crate) progress: Progress,
     pub(crate) budget: Budget,
+    /// The client that reads the originals, if they are in another cluster.
+    pub(crate) remote: Option<Client>,
     summary: Arc<Mutex<Copied>>,
     hard_links: Arc<hard_links::HardLinks>,
 }
@@ -42,6 +44,7 @@ impl Transfer {
             run: run.clone(),
             progress: run.progress().clone(),
             budget: Budget::new(),
+            remote: None,
             summary: Arc::default(),
             hard_links: Arc::default(),
         }

@@ -1,5 +1,6 @@
 //! `sync` makes one tree like another, and leaves alone what is the same.
 
+mod follow;
 mod rules;
 
 use std::fs::{self, File, FileTimes, Permissions};

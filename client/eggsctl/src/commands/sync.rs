@@ -1,12 +1,16 @@
 //! `sync`: makes a directory like another one by copying the differences.
 
+mod follow;
+
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use eggs_client::View;
+use eggs_client::{Client, Login, View};
 use eggs_cloud::{Address, Bucket};
-use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes};
+use eggs_trees::{Event, Location, SyncChange, SyncOptions, SyncPattern, Synced, glob, sizes, times};
 use serde::Serialize;
 
 use crate::args::{AtArg, JsonFlag};
@@ -14,6 +18,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{Out, count, size};
 use crate::{copies, progress};
+
+/// How long the client of `--source-login` may take to tell its cluster that it has closed its files.
+const SOURCE_CLOSE_MAX: Duration = Duration::from_secs(5);
 
 /// Synchronize a directory with another one: copy what differs
 ///
@@ -28,6 +35,10 @@ use crate::{copies, progress};
 /// What is replaced or removed in the cluster can be restored.
 ///
 /// If it is interrupted, run the same command again: files of 64 MiB or more continue where they stopped.
+///
+/// With --source-login, SRC is in the cluster of that login, which is only read. With --follow, DST is kept like it, in
+/// rounds: each copies one instant, removes what SRC does not have, and ends with a snapshot `follow-…` of DST in place
+/// of the one before. That needs the role admin for DST. It waits while SRC is unreachable, missing or without files.
 #[derive(Debug, Args)]
 pub struct Sync {
     /// Remove what SRC does not have, after everything was copied. Nothing is removed if a part of SRC could not be
@@ -55,6 +66,18 @@ pub struct Sync {
     /// Send at most this many bytes per second, as in 500K or 10M; at least 100K
     #[arg(long, value_name = "RATE", value_parser = rate)]
     bwlimit: Option<u64>,
+    /// Read SRC from another cluster, with the login in this file. The role reader is enough
+    #[arg(long, value_name = "FILE")]
+    source_login: Option<PathBuf>,
+    /// Keep DST, in this cluster, like SRC until interrupted. It implies --delete. With --json, each round prints one line
+    #[arg(long, requires = "source_login", conflicts_with_all = ["checksum", "exclude", "include", "dry_run", "at"])]
+    follow: bool,
+    /// With --follow: the time between looks at SRC [default: 10s]
+    #[arg(long, value_name = "TIME", requires = "follow", value_parser = times::typed_duration)]
+    every: Option<Duration>,
+    /// With --follow: begin without asking, even if DST has other files, was changed, or is a copy from another cluster
+    #[arg(short, long, requires = "follow")]
+    yes: bool,
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -89,11 +112,53 @@ struct JsonReport {
     removed: u64,
 }
 
+impl JsonReport {
+    fn of(synced: &Synced) -> JsonReport {
+        let &Synced { copied, same_files, changed_attributes, removed, .. } = synced;
+        JsonReport {
+            copied_files: copied.files,
+            copied_bytes: copied.bytes,
+            same_files,
+            changed_attributes,
+            removed,
+        }
+    }
+}
+
 impl Sync {
     pub async fn run(self, context: &Context) -> Outcome {
         let (source, destination) = (Location::typed(&self.source)?, Location::typed(&self.destination)?);
+        let Some(file) = &self.source_login else {
+            return self.once(context, context.client().await?, source, destination).await;
+        };
+        let usage =
+            |what| Err(Failure::Usage(format!("{what} must be a path in a cluster, as in eggs:/path")));
+        let Location::Cluster(from) = &source else { return usage("with --source-login, SRC") };
+        let login = Login::load(file)?;
+        let (addresses, timeout) = (login.addresses.clone(), context.global.timeout());
+        let connection = Client::builder().login(login).timeout(timeout);
+        if self.follow {
+            let Location::Cluster(to) = &destination else { return usage("with --follow, DST") };
+            return self.follow(context, connection, from, to).await;
+        }
+        let reader = context.patiently(&addresses, timeout, connection.connect()).await?;
+        let outcome = self.once(context, &reader, source, destination).await;
+        let _ = tokio::time::timeout(SOURCE_CLOSE_MAX, reader.close()).await;
+        outcome
+    }
+
+    /// `reader` reads a source in a cluster.
+    async fn once(
+        &self,
+        context: &Context,
+        reader: &Client,
+        source: Location,
+        destination: Location,
+    ) -> Outcome {
         let read = if let Location::Cluster(path) = &source { std::slice::from_ref(path) } else { &[] };
-        let view = self.at.view(context, read).await?;
+        let view = reader.at(self.at.time(reader, read).await?).with_whole_trees();
+        let is_between_clusters = self.source_login.is_some() && matches!(destination, Location::Cluster(_));
+        let client = if is_between_clusters { context.client().await? } else { reader };
         let source = expand(source, &view).await?;
         let buckets = (self.bucket(&self.source, None)?, self.bucket(&self.destination, Some(&source))?);
         let options = SyncOptions::new()
@@ -106,9 +171,12 @@ impl Sync {
         let options = self.exclude.iter().cloned().fold(options, SyncOptions::exclude);
         let options = self.include.iter().cloned().fold(options, SyncOptions::include);
         let (progress, shown) = progress::start();
-        let trees = context.printing(view.client(), print_plan);
+        let trees = context.printing(client, print_plan);
         let trees = trees.progress(&progress);
         let result = match (&buckets, &source, &destination) {
+            (_, Location::Cluster(from), Location::Cluster(to)) if is_between_clusters => {
+                trees.sync_from_cluster(reader, from, to, &options).await
+            }
             ((None, None), ..) => trees.sync(&source, &destination, &options).await,
             ((Some(bucket), None), _, Location::Cluster(path)) => {
                 trees.sync_from_bucket(bucket, path, &options).await
@@ -155,10 +223,10 @@ impl Sync {
     }
 
     fn report(&self, synced: &Synced, out: &Out) -> Outcome {
-        let &Synced { copied, same_files, changed_attributes, removed, .. } = synced;
-        let (copied_files, copied_bytes) = (copied.files, copied.bytes);
+        let report @ JsonReport { copied_files, copied_bytes, same_files, removed, .. } =
+            JsonReport::of(synced);
         if self.json.json {
-            out.json(&JsonReport { copied_files, copied_bytes, same_files, changed_attributes, removed })
+            out.json(&report)
         } else {
             let (would, bytes) = (if self.dry_run { "would be " } else { "" }, size(copied_bytes));
             let files = count(copied_files, "file", "files");

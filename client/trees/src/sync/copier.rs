@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use eggs_client::{Metadata, NewAttributes, Refusal, Replace, View};
-use eggs_proto::Time;
+use eggs_proto::{InodeId, Time};
 
 use super::compare::{Difference, Fingerprints, State, crc_of};
 use super::ends::{Item, Origin, PageReader, ReadEnd, WriteEnd};
@@ -190,6 +190,11 @@ impl Copier {
 
     pub(crate) fn read_source(&self, from: &ReadEnd) -> PageReader {
         PageReader::new(&self.get.view, from, &self.transfer.run)
+    }
+
+    /// The attributes of a directory of a source in the cluster.
+    pub(crate) async fn source_state(&self, directory: InodeId, path: &ClusterPath) -> Result<State> {
+        Ok(State::of(&self.get.view.stat_inode(directory).await.about(path)?))
     }
 
     /// Copies files and links. Returns true if some were refused.

@@ -171,11 +171,11 @@ pub(crate) async fn check_mounts(
     Ok(one_file_system.then(|| local::device(&local::real_path(local))).flatten())
 }
 
-/// Checks the destination, and makes the directories above it.
+/// Checks the destination, and makes the directories above it. `from` is the source, unless that is in another cluster.
 pub(crate) async fn destination(
     view: &View,
     end: &Location,
-    from: &ReadEnd,
+    from: Option<&ReadEnd>,
     options: &SyncOptions,
 ) -> Result<WriteEnd> {
     let path = match end {
@@ -189,7 +189,7 @@ pub(crate) async fn destination(
     };
     let client = view.client();
     // Writing now does not change the past.
-    if let ReadEnd::Cluster(source, _) = from
+    if let Some(ReadEnd::Cluster(source, _)) = from
         && view.time().is_unset()
     {
         let (nearest, exists) = nearest_directory(client, path).await?;

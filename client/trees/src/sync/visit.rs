@@ -6,17 +6,19 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
+use eggs_proto::InodeId;
 use parking_lot::Mutex;
 
 use super::compare::{Difference, Fingerprints, State};
 use super::copier::Copier;
-use super::ends::{Item, ReadEnd, WriteEnd};
+use super::earlier::{Earlier, Known};
+use super::ends::{Item, Origin, ReadEnd, WriteEnd};
 use super::options::SyncOptions;
 use super::rollback;
 use crate::local::partial::is_partial;
 use crate::transfer::Transfer;
 use crate::walk::{Entered, Visitor};
-use crate::{Event, Result, SyncChange, Synced, TreePath, local, placeholders};
+use crate::{About, Event, Result, SyncChange, Synced, TreePath, local, placeholders};
 
 pub(crate) struct SyncTree {
     pub(crate) options: SyncOptions,
@@ -25,6 +27,8 @@ pub(crate) struct SyncTree {
     pub(crate) device: Option<u64>,
     /// The source is the history of the destination.
     pub(crate) is_rollback: bool,
+    /// Lets the walk skip what has not changed.
+    pub(crate) earlier: Option<Earlier>,
     /// Its `copied` is what a dry run would copy. In other runs, the [`Transfer`] counts what was copied.
     pub(crate) summary: Mutex<Synced>,
     /// The source has an entry.
@@ -47,6 +51,8 @@ pub(crate) struct Node {
     pub(crate) state: State,
     /// The destination has the directory with these attributes, and nothing in it has been changed.
     pub(crate) is_same: bool,
+    /// The directory that an [`Earlier`] sync has left as its copy under this name.
+    pub(crate) copy: Option<InodeId>,
 }
 
 /// What is removed from one directory of the destination.
@@ -101,6 +107,82 @@ impl SyncTree {
         waits && !self.options.dry_run
     }
 
+    /// Whether a hard link waits until another name of its file is found.
+    fn waits_for_link(&self, to: &WriteEnd, item: &Item) -> bool {
+        match (&self.earlier, to, &item.source) {
+            (Some(earlier), WriteEnd::Cluster(directory, _), Origin::Cluster(entry)) => {
+                directory.allows_hard_links() && earlier.holds_back(&self.copier.transfer, entry)
+            }
+            _ => false,
+        }
+    }
+
+    /// What has changed in a directory since an earlier sync, if that can be told without a listing.
+    async fn known(&self, node: &Node, to: &WriteEnd) -> Result<Option<Known>> {
+        match (&self.earlier, &node.from, to) {
+            (Some(earlier), ReadEnd::Cluster(original, path), WriteEnd::Cluster(copy, _)) => {
+                earlier.known(*original, copy.inode(), node.copy).await.about(path)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// The directories with changes in one whose own entries have none.
+    async fn changed_children(&self, node: &Node, to: &WriteEnd, known: Known) -> Result<Vec<Node>> {
+        let ReadEnd::Cluster(_, above) = &node.from else { return Ok(Vec::new()) };
+        self.has_entries.fetch_or(!known.pairs.is_empty(), Relaxed);
+        let mut children = Vec::new();
+        for (name, pair) in known.pairs {
+            if !pair.has_changes || self.options.leaves_out(&node.path, &name, true) || is_partial(&name) {
+                continue;
+            }
+            let path = above.join(&name);
+            let state = self.copier.source_state(pair.original, &path).await?;
+            children.push(Node {
+                from: ReadEnd::Cluster(pair.original, path),
+                to: to.below(&name),
+                path: node.path.join(&name),
+                state,
+                is_same: false,
+                copy: Some(pair.copy),
+            });
+        }
+        Ok(children)
+    }
+
+    /// The node for a directory of the source. `None`: it is not visited.
+    fn child(
+        &self,
+        node: &mut Node,
+        to: &WriteEnd,
+        there: &Fingerprints,
+        known: Option<&Known>,
+        item: Item,
+    ) -> Result<Option<Node>> {
+        if self.keeps(to, &node.path, &item) {
+            return Ok(None);
+        }
+        let difference = there.difference(&item.name, &item.state, None);
+        if difference == Difference::Missing {
+            if self.has_to_wait(there, &item) {
+                return Ok(None);
+            }
+            if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
+                self.copier.open_up(to)?;
+            }
+            node.is_same = false;
+        }
+        let from = node.from.below(&item);
+        let pair = known.and_then(|known| known.pairs.get(&item.name));
+        let pair = pair.filter(|pair| matches!(from, ReadEnd::Cluster(listed, _) if listed == pair.original));
+        let is_same = difference == Difference::None;
+        if is_same && pair.is_some_and(|pair| !pair.has_changes) {
+            return Ok(None);
+        }
+        let (to, path) = (to.below(&item.name), node.path.join(&item.name));
+        Ok(Some(Node { from, to, path, state: item.state, is_same, copy: pair.map(|pair| pair.copy) }))
+    }
+
     /// Copies some entries of a directory that differ, or sets their attributes. Returns true if something was refused.
     async fn page(
         &self,
@@ -144,10 +226,11 @@ impl SyncTree {
                 Difference::Contents => (SyncChange::Update, &mut copied),
                 Difference::Missing => (SyncChange::Add, &mut copied),
             };
-            if self.has_to_wait(there, &item) {
+            let is_copied = difference != Difference::Attributes;
+            if is_copied && self.waits_for_link(to, &item) || self.has_to_wait(there, &item) {
                 continue;
             }
-            if difference != Difference::Attributes {
+            if is_copied {
                 let planned = &mut self.summary.lock().copied;
                 planned.files += 1;
                 planned.bytes += item.state.bytes();
@@ -219,6 +302,11 @@ impl Visitor for SyncTree {
         {
             return Ok(());
         }
+        let mut known = self.known(node, &to).await?;
+        if let Some(unchanged) = known.take_if(|known| !known.is_changed) {
+            entered.children = self.changed_children(node, &to, unchanged).await?;
+            return Ok(());
+        }
         let there = self.copier.list(&to).await?;
         let mut source = self.copier.read_source(&node.from);
         while let Some(page) = source.next().await? {
@@ -237,30 +325,10 @@ impl Visitor for SyncTree {
                 if self.options.leaves_out(&node.path, &item.name, is_directory) || is_partial(&item.name) {
                     continue;
                 }
-                if !is_directory {
-                    files.push(item);
-                    continue;
+                match is_directory {
+                    true => entered.children.extend(self.child(node, &to, &there, known.as_ref(), item)?),
+                    false => files.push(item),
                 }
-                if self.keeps(&to, &node.path, &item) {
-                    continue;
-                }
-                let difference = there.difference(&item.name, &item.state, None);
-                if difference == Difference::Missing {
-                    if self.has_to_wait(&there, &item) {
-                        continue;
-                    }
-                    if !self.planned(SyncChange::Add, &node.path, &item.name, true)? {
-                        self.copier.open_up(&to)?;
-                    }
-                    node.is_same = false;
-                }
-                entered.children.push(Node {
-                    from: node.from.below(&item),
-                    to: to.below(&item.name),
-                    path: node.path.join(&item.name),
-                    state: item.state,
-                    is_same: difference == Difference::None,
-                });
             }
             entered.broken |= self.page(node, &to, &there, files).await?;
         }

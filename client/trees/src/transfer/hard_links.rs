@@ -170,6 +170,11 @@ impl Transfer {
         copy.await.map(|()| self.summary().not_kept.hard_links += 1)
     }
 
+    /// Whether the destination is known to have a name of `original`, or is getting one.
+    pub(crate) fn has_met(&self, original: LinkedFile) -> bool {
+        self.hard_links.firsts.lock().contains_key(&original)
+    }
+
     /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one original only.
     pub(crate) fn claim(&self, existing: FileId, original: FileId) -> bool {
         let mut claims = self.hard_links.claims.lock();

@@ -254,8 +254,25 @@ impl Sending<'_> {
             Original::Local(file, _) => Error::of_copy(file.path.display(), self.to, error),
             Original::Cluster(file, path) => match error.refusal() {
                 Some(Refusal::Exists | Refusal::IsDirectory) => Error::of(self.to, error),
-                _ => Error::of_contents(self.transfer.client(), file.inode(), path, error).await,
+                _ => self.error_of_contents(file.inode(), *path, error).await,
             },
+        }
+    }
+
+    async fn error_of_contents(
+        &self,
+        file: InodeId,
+        path: &(dyn Display + Sync),
+        error: ClientError,
+    ) -> Error {
+        let client = self.transfer.client();
+        match &self.transfer.remote {
+            None => Error::of_contents(client, file, path, error).await,
+            // Either cluster may be the one that is away.
+            Some(_) if error.is_unreachable() && client.stat_inode(self.directory.inode()).await.is_err() => {
+                Error::of(self.to, error)
+            }
+            Some(remote) => Error::of_contents(remote, file, path, error).await,
         }
     }
 }

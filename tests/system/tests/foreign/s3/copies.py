@@ -121,6 +121,33 @@ def sync_through_a_disk(tree):
     return tree.copy
 
 
+def pulling(tree, *options):
+    """The command with which the second cluster reads the tree."""
+    login = local_name()
+    login.touch(0o600)
+    login.write_bytes(eggsctl(f"user add {tree.name} --role reader"))
+    there = ["env", "-u", "EGGS_SHUCKLE", "-u", "EGGS_SECRET_FILE", f"EGGS_LOGIN_FILE={os.environ['SECOND_LOGIN']}"]
+    return [*there, os.environ["EGGSCTL"], "sync", *options, "--source-login", login, f"eggs:{tree.path}", f"eggs:{tree.path}"]
+
+
+def pull_back(tree):
+    eggsctl(f"sync --source-login {os.environ['SECOND_LOGIN']} eggs:{tree.path} eggs:{tree.copy}")
+    return tree.copy
+
+
+def sync_through_a_second_cluster(tree):
+    run(*pulling(tree))
+    return pull_back(tree)
+
+
+def follow_in_a_second_cluster(tree):
+    with subprocess.Popen(pulling(tree, "--follow"), stdout=subprocess.PIPE) as follower:
+        first_round = follower.stdout.readline()
+        follower.terminate()
+    assert b"snapshot follow-" in first_round
+    return pull_back(tree)
+
+
 def get_and_put(tree):
     local = local_name()
     eggsctl(f"get -r {tree.path} {local}")
@@ -225,6 +252,7 @@ def export_and_import(tree):
 WAYS = [cp_p, cp_p_onto_other_files, cp_p_at, cp_at, sync, sync_onto_other_attributes, sync_through_a_disk, get_and_put]
 WAYS += [sync_by_checksum_onto_other_files, cp_a_in_a_mount, rsync_in_a_mount, tar_in_a_mount, mv_across_areas, s3_copy]
 WAYS += [rollback_of_contents, rollback_of_attributes, rollback_of_a_removal, undelete, restore_in_the_dashboard]
+WAYS += [sync_through_a_second_cluster, follow_in_a_second_cluster]
 THROUGH_BUCKETS = [sync_through_a_bucket, export_and_import]
 # These leave the inode as it is. A copy need not have the label of SELinux, which a host's policy gives by path.
 WITH_LABELS = [rollback_of_attributes, undelete, restore_in_the_dashboard]

@@ -2,9 +2,11 @@
 //!
 //! `doors.py` has the doors, and `properties.py` what they should show. `versions.py` and `copies.py` are the tables.
 
+use std::path::Path;
+
 use eggs_proto::properties::Property;
 use eggs_testkit::{BucketServer, Software};
-use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, scratch};
+use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, Up, scratch, write_private};
 
 use super::beside_minio::add_minio;
 use super::{Cluster, SUITE_TOO_LONG, beside, passes};
@@ -44,7 +46,8 @@ fn mount(cluster: &Cluster) -> MountedDirectory {
     MountedDirectory::start_program(&mut command, &mountpoint, Readiness::Printed, SUITE_TOO_LONG)
 }
 
-fn run_table(file: &str) {
+/// `variables` are for the script.
+fn run_table(file: &str, variables: &[(&str, &Path)]) {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
     let cluster = Cluster::start_with(&["--export-interval=1s"], &minio.variables(minio.address()));
@@ -59,7 +62,7 @@ fn run_table(file: &str) {
     let mut pytest = cluster.pytest();
     add_minio(&mut pytest, &minio);
     pytest.env("REST_URL", url).env("PROPERTY_ROWS", property_rows());
-    pytest.env("EGGS_CACHE_DIR", cluster.path("no-cache"));
+    pytest.env("EGGS_CACHE_DIR", cluster.path("no-cache")).envs(variables.iter().copied());
     passes(pytest.arg("--disable-warnings").arg(beside(file)));
     mount.stop();
     cluster.ctl.assert_clean();
@@ -67,10 +70,15 @@ fn run_table(file: &str) {
 
 #[test]
 fn a_file_is_written_changed_and_read_through_any_door() {
-    run_table("versions.py");
+    run_table("versions.py", &[]);
 }
 
 #[test]
 fn every_way_to_copy_carries_every_property() {
-    run_table("copies.py");
+    let folder = scratch();
+    let second = Up::start(&folder.path().join("data"));
+    let login = folder.path().join("login");
+    write_private(&login, &second.ctl().add_user("copier", "admin"));
+    run_table("copies.py", &[("SECOND_LOGIN", &login)]);
+    second.stop();
 }

@@ -1,0 +1,309 @@
+//! Keeps a directory like one of another cluster, in rounds. It only reads that cluster, and stores all it knows at the destination.
+//!
+//! A round
+//!
+//! 1. waits for an instant at which the source is not being removed ([`source`]), and refuses one without files;
+//! 2. stops to ask if the destination may have something that the source lacks ([`replica`]);
+//! 3. repeats the moves of the source, which only saves copying ([`moves`]);
+//! 4. syncs that instant, skipping what has changed at neither end since the last complete round ([`crate::sync::earlier`]);
+//! 5. makes a snapshot of the destination, records the round ([`record`]), and removes the older snapshot.
+//!
+//! An interrupted round needs no undo, and need not be repeated with its instant: what it has done counts as changed in the next one.
+
+mod moves;
+mod record;
+mod replica;
+mod source;
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use eggs_client::{Client, ClientBuilder, Refusal};
+use eggs_janitor_core::exports::Entries;
+use eggs_proto::{InodeId, Time};
+use futures_util::future::BoxFuture;
+
+use crate::has_file::has_file;
+use crate::lookout::{Lookout, present};
+use crate::options::options;
+use crate::run::Run;
+use crate::sync::earlier::{Earlier, Since};
+use crate::sync::{Remote, check_other_cluster};
+use crate::xattrs::Mirrored;
+use crate::{About, ClusterPath, Error, ErrorKind, Event, Hint, Result, SyncOptions, Synced, Trees};
+use moves::Moves;
+use record::{CLAIMED_EVERY, Complete, Record};
+use replica::Replica;
+use source::Settled;
+
+options! {
+    /// Options of [`Trees::follow`].
+    pub struct FollowOptions {
+        /// The time between looks at the source. Default: [`FollowOptions::EVERY`].
+        every: Option<Duration>,
+        /// As [`SyncOptions::bytes_per_second`].
+        bytes_per_second: Option<u64>,
+    }
+}
+
+impl FollowOptions {
+    pub const EVERY: Duration = Duration::from_secs(10);
+}
+
+/// A complete round of a [`Follower`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Round {
+    /// The destination is as the source was at this instant.
+    pub at: Time,
+    /// The snapshot of the destination that keeps this state.
+    pub snapshot: String,
+    /// False if the round has changed nothing, so that the snapshot is that of an earlier one.
+    pub is_changed: bool,
+    /// Files and directories that were moved as in the source, and not copied again.
+    pub moved: u64,
+    /// Counts only the files that were compared.
+    pub synced: Synced,
+}
+
+/// Keeps a directory like one of another cluster ([`Trees::follow`]).
+#[derive(Debug)]
+pub struct Follower {
+    trees: Trees,
+    connection: ClientBuilder,
+    from: ClusterPath,
+    to: ClusterPath,
+    options: FollowOptions,
+    lookout: Lookout,
+    /// It is connected again after a failure, since the cluster may have been restored with a new id.
+    source: Option<Client>,
+    /// The directory of the destination, once it was found or made.
+    copy: Option<InodeId>,
+    replica: Option<Replica>,
+    is_confirmed: bool,
+    last: Option<LastRound>,
+    /// The failure that was reported since the last round.
+    reported: String,
+}
+
+/// What the next round can use to save work.
+#[derive(Debug)]
+struct LastRound {
+    at: Time,
+    entries: Entries,
+    /// As [`Moves::directories`].
+    directories: HashMap<InodeId, InodeId>,
+}
+
+impl Trees {
+    /// Begins to keep the directory `to` like the directory `from` of the cluster to which `source` connects. Nothing happens before
+    /// [`Follower::next_round`].
+    ///
+    /// It needs the role reader at the source. At the destination it needs the role admin, to remove its older snapshots.
+    pub fn follow(
+        &self,
+        source: ClientBuilder,
+        from: &ClusterPath,
+        to: &ClusterPath,
+        options: &FollowOptions,
+    ) -> Follower {
+        Follower {
+            trees: self.clone(),
+            connection: source,
+            from: from.clone(),
+            to: to.clone(),
+            options: options.clone(),
+            lookout: Lookout::new(options.every.unwrap_or(FollowOptions::EVERY)),
+            source: None,
+            copy: None,
+            replica: None,
+            is_confirmed: false,
+            last: None,
+            reported: String::new(),
+        }
+    }
+}
+
+impl Follower {
+    /// Waits until the source has changed, or for a minute, and completes a round.
+    ///
+    /// It reports [`Event::Retrying`] and goes on while a cluster does not answer, some files cannot be copied, the source is gone or
+    /// has no files, or another follower is at work.
+    ///
+    /// # Errors
+    /// With [`Hint::ConfirmFollow`]: the destination may have files that the source lacks. Also if a login is refused, if the
+    /// destination was moved or removed, and if the source is missing at the beginning.
+    pub fn next_round(&mut self) -> BoxFuture<'_, Result<Round>> {
+        Box::pin(async move {
+            let run = Run::new(&self.trees);
+            loop {
+                let is_new_connection = self.source.is_none();
+                let mut began = Instant::now();
+                let error = match self.attempt(&run, &mut began).await {
+                    Ok(round) => return Ok(round),
+                    Err(error) if self.ends_with(&error, is_new_connection) => return Err(error),
+                    Err(error) => error,
+                };
+                self.source.take_if(|_| error.client_error().is_some());
+                let has_worked = error.kind() == ErrorKind::Incomplete;
+                self.lookout.note_failure(if has_worked { began.elapsed() } else { Duration::ZERO });
+                if std::mem::replace(&mut self.reported, error.to_string()) != self.reported {
+                    run.report(Event::Retrying(&error))?;
+                }
+            }
+        })
+    }
+
+    /// Lets the next round replace what the destination has. A snapshot keeps that for 30 days. Later rounds ask again.
+    pub fn confirm(&mut self) {
+        self.is_confirmed = true;
+        self.lookout.hurry();
+    }
+
+    fn ends_with(&self, error: &Error, is_new_connection: bool) -> bool {
+        match error.kind() {
+            ErrorKind::Invalid | ErrorKind::Stopped => true,
+            _ if error.is_passing() || error.kind() == ErrorKind::Incomplete => false,
+            // The paths may be mistyped.
+            _ if self.copy.is_none() => true,
+            _ if error.refusal() == Some(Refusal::PermissionDenied) => is_new_connection,
+            _ => matches!(error.hint(), Some(Hint::ConfirmFollow | Hint::FollowAfresh)),
+        }
+    }
+
+    /// Sets `began` when the waiting is over.
+    async fn attempt(&mut self, run: &Run, began: &mut Instant) -> Result<Round> {
+        let source = self.wait(run).await?;
+        *began = Instant::now();
+        // Nothing is made for a source that does not exist.
+        source.directory(&self.from).await.about(&self.from)?;
+        let (path, directory) = replica::find(run.client(), &self.from, &self.to, self.copy).await?;
+        self.copy = Some(directory.inode());
+        let replica = match self.replica.take() {
+            Some(replica) => replica,
+            None => Replica::take(&self.trees, path, directory).await?,
+        };
+        let round = tokio::select! {
+            biased;
+            error = replica.at_risk() => return Err(error),
+            round = self.round(&source, &replica) => round,
+        };
+        self.replica = Some(replica);
+        round
+    }
+
+    async fn wait(&mut self, run: &Run) -> Result<Client> {
+        if let Some(source) = &self.source {
+            let since = self.last.as_ref().map_or(Time::ZERO, |last| last.at);
+            self.lookout.wait(run, source, &self.from, since).await?;
+            return Ok(source.clone());
+        }
+        self.lookout.pause(run).await?;
+        let source = self.connection.clone().connect().await.about("the source")?;
+        check_other_cluster(&source, run.client())?;
+        Ok(self.source.insert(source).clone())
+    }
+
+    fn round<'a>(&'a mut self, source: &'a Client, replica: &'a Replica) -> BoxFuture<'a, Result<Round>> {
+        Box::pin(async move {
+            let every = self.options.every.unwrap_or(FollowOptions::EVERY);
+            let before = self.last.as_ref().map(|last| last.entries);
+            let settled = source::settle(source, &self.from, every, before).await?;
+            self.check_not_emptied(source, &settled, replica).await?;
+            let began = present(&self.trees.client).await?;
+            let mut record = self.claim(source, replica, began).await?;
+            let complete = record.complete().filter(|complete| complete.leads_to(&settled, replica.inode()));
+            let (moves, synced) = {
+                let mut work = pin!(self.copy_changes(source, &settled, replica, complete));
+                loop {
+                    tokio::select! {
+                        done = &mut work => break done?,
+                        () = tokio::time::sleep(CLAIMED_EVERY) => record.claim().await?,
+                    }
+                }
+            };
+            let ended = present(&self.trees.client).await?;
+            let (snapshot, is_changed) = replica.keep_state(settled.at).await?;
+            record.finish(Complete::new(&settled, replica.inode(), began..ended)).await?;
+            replica.remove_older_snapshots().await?;
+            self.lookout.note_comparison(moves.search_took);
+            self.last =
+                Some(LastRound { at: settled.at, entries: settled.entries, directories: moves.directories });
+            self.reported.clear();
+            Ok(Round { at: settled.at, snapshot, is_changed, moved: moves.count, synced })
+        })
+    }
+
+    async fn check_not_emptied(&self, source: &Client, settled: &Settled, replica: &Replica) -> Result {
+        let (then, now) = (source.at(settled.at), self.trees.client.at(Time::ZERO));
+        if settled.surely_has_files
+            || has_file(&then, settled.top).await.about(&self.from)?
+            || !has_file(&now, replica.inode()).await.about(&replica.path)?
+        {
+            return Ok(());
+        }
+        Err(Error::refused(&self.from, "the source has no files, so the copy stays as it is"))
+    }
+
+    /// Makes sure that the destination may be replaced, and records that the changes which follow are ours.
+    async fn claim(&mut self, source: &Client, replica: &Replica, now: Time) -> Result<Record> {
+        let mut record =
+            Record::read(&self.trees.client, replica.directory(), source.cluster_id(), &self.from).await?;
+        if let Some(doubt) = replica.doubt(&record, now).await? {
+            if !self.is_confirmed {
+                return Err(Error::refused(&replica.path, doubt).with_hint(Hint::ConfirmFollow));
+            }
+            replica.keep_former_state(now).await?;
+            record.begin_afresh();
+        }
+        record.claim().await?;
+        self.is_confirmed = false;
+        Ok(record)
+    }
+
+    /// Without a `complete` round to continue from, everything is compared.
+    fn copy_changes<'a>(
+        &'a self,
+        source: &'a Client,
+        settled: &'a Settled,
+        replica: &'a Replica,
+        complete: Option<Complete>,
+    ) -> BoxFuture<'a, Result<(Moves, Synced)>> {
+        Box::pin(async move {
+            let (mut moves, mut earlier) = (Moves::default(), None);
+            if let Some(complete) = complete {
+                moves =
+                    moves::repeat(&self.trees, source, &self.from, replica, &complete, settled.at).await?;
+                earlier = Some(self.earlier(source, settled, &complete, &moves).await?);
+            }
+            let options = SyncOptions::new().delete(true).at(settled.at);
+            let options = options.bytes_per_second(self.options.bytes_per_second);
+            let remote = Remote { client: source, mirrored: Mirrored::All, earlier };
+            let synced = self.trees.sync_remote(remote, &self.from, &replica.path, &options).await?;
+            Ok((moves, synced))
+        })
+    }
+
+    async fn earlier(
+        &self,
+        source: &Client,
+        settled: &Settled,
+        complete: &Complete,
+        moves: &Moves,
+    ) -> Result<Earlier> {
+        let client = &self.trees.client;
+        let from = source.census_after(settled.at).await.about(&self.from)?;
+        let to = client.census_after(client.now()).await.about(&self.to)?;
+        // The destination counts the moves of the last round as changes, too.
+        let last = self.last.as_ref().filter(|last| last.at == complete.at());
+        let mut copies = last.map(|last| last.directories.clone()).unwrap_or_default();
+        copies.extend(&moves.directories);
+        copies.insert(settled.top, complete.copy());
+        Ok(Earlier::new(
+            Since { census: from, time: complete.at() },
+            Since { census: to, time: complete.began() },
+            copies,
+        ))
+    }
+}

@@ -1,0 +1,185 @@
+//! Repeats the moves of the source at the destination, so that their files are not sent again.
+//!
+//! Nothing depends on this: the sync that follows compares whatever was moved, and copies what could not be. The old path of a move is
+//! looked up in the history of the destination, so the order of the moves hardly matters, and a move that was made is not made twice.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_client::{Client, Directory, MoreAttributes, Replace};
+use eggs_proto::{InodeId, Time};
+use parking_lot::Mutex;
+
+use super::record::Complete;
+use super::replica::Replica;
+use crate::diff::Matching;
+use crate::error::{unless_missing, unless_refused};
+use crate::run::Run;
+use crate::transfer::destination::{make_or_find, own_attributes};
+use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Trees};
+
+/// Of each kind, files and directories, in one round. Further ones are copied.
+const MOVES_MAX: usize = 1 << 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// How many were made.
+    pub(super) count: u64,
+    /// The copies of moved directories, by their originals.
+    pub(super) directories: HashMap<InodeId, InodeId>,
+    pub(super) search_took: Duration,
+}
+
+struct Move {
+    from: TreePath,
+    to: TreePath,
+    original: InodeId,
+}
+
+/// Makes the moves below `top` in the source, between the `complete` round and the instant `at`.
+pub(super) async fn repeat(
+    trees: &Trees,
+    source: &Client,
+    top: &ClusterPath,
+    replica: &Replica,
+    complete: &Complete,
+    at: Time,
+) -> Result<Moves> {
+    let (run, began) = (Run::new(trees), Instant::now());
+    let found = find(&run, source, top, [complete.at(), at]).await?;
+    let mut mover = Mover {
+        client: &trees.client,
+        top: replica.directory(),
+        depth: top.components().count(),
+        then: complete.ended(),
+        old_parent: None,
+        new_parent: None,
+        displaced: HashMap::new(),
+        moves: Moves { search_took: began.elapsed(), ..Moves::default() },
+    };
+    for one in found {
+        run.goes_on()?;
+        unless_refused(mover.make(&one).await).about(&one.to)?;
+    }
+    Ok(mover.moves)
+}
+
+/// Directories come first, and each before those that end up in it.
+async fn find(run: &Run, source: &Client, top: &ClusterPath, instants: [Time; 2]) -> Result<Vec<Move>> {
+    let found = Arc::new(Mutex::new((Vec::new(), Vec::new())));
+    let noted = found.clone();
+    let trees = Trees::new(source).observer(move |event: Event<'_>| {
+        let Event::Differs(Difference { moved_from: Some(from), path, inode, .. }) = event else { return };
+        let (directories, files) = &mut *noted.lock();
+        let moves = if inode.is_directory() { directories } else { files };
+        if moves.len() < MOVES_MAX {
+            moves.push(Move { from: from.clone(), to: path.clone(), original: *inode });
+        }
+    });
+    match trees.diff_by(top, instants, Matching::Inodes).await.map_err(Error::from) {
+        Ok(_) => {}
+        Err(error) if error.is_passing() => return Err(error),
+        Err(error) => {
+            let why = format!("{}, so moved files may be copied again", error.reason());
+            run.report(Event::Skipped(&Error::refused(error.subject(), why)))?;
+        }
+    }
+    let (mut directories, files) = std::mem::take(&mut *found.lock());
+    directories.sort_by_cached_key(|one| one.to.to_bytes());
+    directories.extend(files);
+    Ok(directories)
+}
+
+/// A directory of the destination, after the names that lead to it from the top.
+type Parent = (Vec<Bytes>, Directory);
+
+struct Mover<'a> {
+    client: &'a Client,
+    top: &'a Directory,
+    /// The number of names in the path of the source.
+    depth: usize,
+    /// When the destination had the old paths.
+    then: Time,
+    /// Those of the last move, which are often those of the next.
+    old_parent: Option<Parent>,
+    new_parent: Option<Parent>,
+    /// Where the entries are that had the new name of a move.
+    displaced: HashMap<InodeId, (Directory, Bytes)>,
+    moves: Moves,
+}
+
+impl Mover<'_> {
+    async fn make(&mut self, one: &Move) -> eggs_client::Result<()> {
+        let (old_way, old_name) = self.split(&one.from);
+        let old_parent = self.old_parent(old_way).await?;
+        let copy = old_parent.at(self.then).lookup(&old_name).await?.inode;
+        let (new_way, name) = self.split(&one.to);
+        let parent = self.new_parent(new_way).await?;
+        let there = unless_missing(parent.lookup(&name).await)?.map(|there| there.inode);
+        if there != Some(copy) {
+            let (from, from_name) = self.displaced.remove(&copy).unwrap_or((old_parent, old_name));
+            if from.lookup(&from_name).await?.inode != copy {
+                return Ok(());
+            }
+            match there {
+                None => drop(from.rename_to(&from_name, &parent, &name, Replace::Refuse).await?),
+                // It may have a move of its own, as when logs are rotated. If not, the sync removes it.
+                Some(other) => {
+                    from.exchange(&from_name, &parent, &name).await?;
+                    self.displaced.insert(other, (from, from_name));
+                }
+            }
+            self.moves.count += 1;
+        }
+        if one.original.is_directory() {
+            self.moves.directories.insert(one.original, copy);
+        }
+        Ok(())
+    }
+
+    /// The names from the top to the directory of a path in the source, and its last name.
+    fn split(&self, path: &TreePath) -> (Vec<Bytes>, Bytes) {
+        let path = path.to_bytes();
+        let names = path.split(|&byte| byte == b'/').filter(|name| !name.is_empty());
+        let mut way = Vec::from_iter(names.skip(self.depth).map(Bytes::copy_from_slice));
+        let name = way.pop().unwrap_or_default();
+        (way, name)
+    }
+
+    /// No link is followed, here and in [`Mover::new_parent`], because it may lead out of the destination.
+    async fn old_parent(&mut self, way: Vec<Bytes>) -> eggs_client::Result<Directory> {
+        if let Some((_, known)) = self.old_parent.as_ref().filter(|(known, _)| *known == way) {
+            return Ok(known.clone());
+        }
+        let mut directory = self.top.clone();
+        for name in &way {
+            let found = directory.at(self.then).lookup(name).await?;
+            directory =
+                self.client.directory_with(found.inode, found.policies, String::from_utf8_lossy(name))?;
+        }
+        self.old_parent = Some((way, directory.clone()));
+        Ok(directory)
+    }
+
+    /// Missing directories are private until the sync gives them their attributes.
+    async fn new_parent(&mut self, way: Vec<Bytes>) -> eggs_client::Result<Directory> {
+        if let Some((_, known)) = self.new_parent.as_ref().filter(|(known, _)| *known == way) {
+            return Ok(known.clone());
+        }
+        let mut directory = self.top.clone();
+        for name in &way {
+            directory = match unless_missing(directory.lookup(name).await)? {
+                Some(found) => {
+                    self.client.directory_with(found.inode, found.policies, String::from_utf8_lossy(name))?
+                }
+                None => {
+                    make_or_find(&directory, name, own_attributes(0o700), MoreAttributes::default()).await?
+                }
+            };
+        }
+        self.new_parent = Some((way, directory.clone()));
+        Ok(directory)
+    }
+}

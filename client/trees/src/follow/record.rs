@@ -1,0 +1,152 @@
+//! What followers know of a destination. It is a key of that directory (docs/internals/formats.md), so any host can continue.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use eggs_client::{Client, Directory, Key};
+use eggs_proto::{ClusterId, InodeId, Time};
+use serde::{Deserialize, Serialize};
+
+use super::source::Settled;
+use crate::path::escape_exactly;
+use crate::{About, ClusterPath, Result};
+
+const KEY: &str = ".follow";
+/// A round renews its claim this often.
+pub(super) const CLAIMED_EVERY: Duration = Duration::from_secs(10);
+/// Longer than the requests of an interrupted round can be under way.
+const CLAIMED_FOR: Duration = Duration::from_secs(60);
+/// A key has at most 4 KiB.
+const PATH_BYTES_MAX: usize = 1024;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Source {
+    pub(super) cluster: String,
+    pub(super) path: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Stored {
+    pub(super) source: Source,
+    /// Changes of the destination after this instant are not those of a follower.
+    pub(super) own_until_ns: u64,
+    complete: Option<Complete>,
+}
+
+/// The last complete round.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Complete {
+    /// The instant of the source.
+    at_ns: u64,
+    /// By the clock of the destination.
+    began_ns: u64,
+    ended_ns: u64,
+    /// The directories at the top.
+    original: u64,
+    copy: u64,
+}
+
+impl Complete {
+    pub(super) fn new(source: &Settled, copy: InodeId, during: Range<Time>) -> Complete {
+        Complete {
+            at_ns: source.at.0,
+            began_ns: during.start.0,
+            ended_ns: during.end.0,
+            original: source.top.0,
+            copy: copy.0,
+        }
+    }
+
+    /// Whether a round with these directories can continue from this one.
+    pub(super) fn leads_to(&self, source: &Settled, copy: InodeId) -> bool {
+        (self.original, self.copy) == (source.top.0, copy.0) && self.at() < source.at
+    }
+
+    pub(super) fn at(&self) -> Time {
+        Time(self.at_ns)
+    }
+
+    pub(super) fn began(&self) -> Time {
+        Time(self.began_ns)
+    }
+
+    pub(super) fn ended(&self) -> Time {
+        Time(self.ended_ns)
+    }
+
+    pub(super) fn copy(&self) -> InodeId {
+        InodeId(self.copy)
+    }
+}
+
+/// The key, as one round has read and written it.
+pub(super) struct Record {
+    client: Client,
+    key: Key,
+    /// Each put has this condition, so a follower that has lost its turn changes nothing. 0: there is no key.
+    number: u64,
+    /// The source of this round.
+    pub(super) source: Source,
+    /// `None` also if the key has something else.
+    pub(super) stored: Option<Stored>,
+}
+
+impl Record {
+    pub(super) async fn read(
+        client: &Client,
+        directory: &Directory,
+        cluster: ClusterId,
+        from: &ClusterPath,
+    ) -> Result<Record> {
+        let key = directory.key(KEY).about(KEY)?;
+        let found = key.get().await.about(KEY)?;
+        let mut path = escape_exactly(from.as_bytes());
+        path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
+        Ok(Record {
+            client: client.clone(),
+            key,
+            number: found.as_ref().map_or(0, |found| found.number),
+            source: Source { cluster: cluster.to_string(), path },
+            stored: found.and_then(|found| serde_json::from_slice(&found.value).ok()),
+        })
+    }
+
+    pub(super) fn complete(&self) -> Option<Complete> {
+        self.stored.as_ref()?.complete
+    }
+
+    /// Forgets the earlier rounds.
+    pub(super) fn begin_afresh(&mut self) {
+        self.stored = None;
+    }
+
+    /// Records that the changes of the next [`CLAIMED_FOR`] are those of this round.
+    pub(super) async fn claim(&mut self) -> Result {
+        self.put(self.client.now().saturating_add(CLAIMED_FOR), self.complete()).await
+    }
+
+    pub(super) async fn finish(&mut self, complete: Complete) -> Result {
+        self.put(complete.ended(), Some(complete)).await
+    }
+
+    async fn put(&mut self, own_until: Time, complete: Option<Complete>) -> Result {
+        let stored = Stored { source: self.source.clone(), own_until_ns: own_until.0, complete };
+        let value = serde_json::to_vec(&stored).map_err(std::io::Error::from).about(KEY)?;
+        self.number = self.key.clone().if_number(self.number).put(value).await.about(KEY)?;
+        self.stored = Some(stored);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Destinations that were filled must go on working.
+    #[test]
+    fn golden_record() {
+        let golden = r#"{"source":{"cluster":"07","path":"/data"},"own_until_ns":3,"complete":{"at_ns":1,"began_ns":2,"ended_ns":3,"original":4,"copy":5}}"#;
+        let stored: Stored = serde_json::from_str(golden).unwrap();
+        assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
+    }
+}

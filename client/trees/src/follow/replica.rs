@@ -1,0 +1,191 @@
+//! The destination of a follower: who may write it, whether it may be replaced, and its snapshots.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use eggs_client::{Client, Directory, Guard, ListOptions, MoreAttributes, Refusal, Snapshot};
+use eggs_proto::settings::{follower_snapshot, is_follower_snapshot};
+use eggs_proto::{InodeId, Time};
+
+use super::record::Record;
+use crate::error::unless_missing;
+use crate::path::{behind_links, escape};
+use crate::transfer::destination::{make_or_find, own_attributes};
+use crate::{
+    About, ClusterPath, Error, Event, Hint, Location, Observer, Result, SnapshotOptions, TreePath, Trees,
+};
+
+/// The key that the follower at work holds.
+const HOLDER_KEY: &str = ".follower";
+const MADE_BY: &str = "sync --follow";
+/// How long a snapshot keeps what a confirmed round replaces.
+const FORMER_STATE_KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// The directory that becomes like `from`, and its path without links. It is made, unless an earlier round has `found` it.
+pub(super) async fn find(
+    client: &Client,
+    from: &ClusterPath,
+    to: &ClusterPath,
+    found: Option<InodeId>,
+) -> Result<(ClusterPath, Directory)> {
+    let to = match Location::Cluster(to.clone()).for_source(&Location::Cluster(from.clone()))? {
+        Location::Cluster(named) => named,
+        Location::Local(_) => to.clone(),
+    };
+    let directory = match (unless_missing(client.directory(&to).await).about(&to)?, found) {
+        (Some(directory), None) => directory,
+        (Some(directory), Some(found)) if directory.inode() == found => directory,
+        (_, Some(_)) => {
+            return Err(Error::refused(&to, "the copy was moved or removed").with_hint(Hint::FollowAfresh));
+        }
+        (None, None) => make(client, &to).await.about(&to)?,
+    };
+    Ok((behind_links(&client.at(Time::ZERO), &to).await?, directory))
+}
+
+/// It is private until the first round has given it the attributes of the source.
+async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Directory> {
+    let above = path.parent();
+    if unless_missing(client.directory(&above).await)?.is_none() {
+        client.mkdir_all_with(&above, Some(own_attributes(0o755))).await?;
+    }
+    let parent = client.directory(&above).await?;
+    make_or_find(&parent, path.name().unwrap_or_default(), own_attributes(0o700), MoreAttributes::default())
+        .await
+}
+
+/// A destination that this follower alone writes.
+#[derive(Debug)]
+pub(super) struct Replica {
+    trees: Trees,
+    pub(super) path: ClusterPath,
+    directory: Directory,
+    guard: Guard,
+}
+
+impl Replica {
+    /// Fails while another follower has the directory. The key of one that has died expires.
+    pub(super) async fn take(trees: &Trees, path: ClusterPath, directory: Directory) -> Result<Replica> {
+        // Snapshots that cannot be removed would pile up. No round has this instant.
+        if let Err(error) =
+            trees.client.remove_snapshot(directory.inode(), &follower_snapshot(Time::ZERO)).await
+            && error.refusal() == Some(Refusal::PermissionDenied)
+        {
+            return Err(Error::of(&path, error));
+        }
+        let key = directory.key(HOLDER_KEY).about(&path)?.if_absent();
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let guard = match key.hold(format!("process {} on {}", std::process::id(), host.trim())).await {
+            Err(error) if error.is_exists() => {
+                let holder = key.get().await.about(&path)?.map(|holder| escape(&holder.value));
+                let why = format!("another follower is at work: {}", holder.unwrap_or_default());
+                return Err(Error::refused(&path, why));
+            }
+            guard => guard.about(&path)?,
+        };
+        Ok(Replica { trees: trees.clone(), path, directory, guard })
+    }
+
+    pub(super) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    pub(super) fn inode(&self) -> InodeId {
+        self.directory.inode()
+    }
+
+    /// Ends when work must stop, because another follower may soon take over.
+    pub(super) async fn at_risk(&self) -> Error {
+        self.guard.at_risk().await;
+        Error::refused(&self.path, format!("the key {HOLDER_KEY} could not be renewed"))
+    }
+
+    /// Why a round might replace something that exists only here.
+    pub(super) async fn doubt(&self, record: &Record, now: Time) -> Result<Option<String>> {
+        let Some(stored) = &record.stored else {
+            let mut listing = self.directory.list(ListOptions { page: 1, ..ListOptions::default() });
+            let first = listing.next().await.about(&self.path)?;
+            return Ok(first.map(|_| "it is not empty, and is not known as a copy of the source".to_owned()));
+        };
+        let (former, source) = (&stored.source, &record.source);
+        if former.cluster != source.cluster {
+            return Ok(Some(format!(
+                "it is a copy from cluster {}, and the source is cluster {}. If that was restored from a backup, the copy may be newer",
+                former.cluster, source.cluster
+            )));
+        }
+        if former.path != source.path {
+            return Ok(Some(format!("it is a copy of {}, not of {}", former.path, source.path)));
+        }
+        self.foreign_change(Time(stored.own_until_ns), now).await
+    }
+
+    async fn foreign_change(&self, own_until: Time, now: Time) -> Result<Option<String>> {
+        if own_until >= now {
+            return Ok(None);
+        }
+        let first = FirstDifference::default();
+        let trees = Trees::new(&self.trees.client).observer(first.clone());
+        let compared = trees.diff(&self.path, own_until, now).await.map_err(Error::from);
+        match (first.0.get(), compared) {
+            (Some(path), _) => Ok(Some(format!("it was changed since the last round, as at {path}"))),
+            (None, Ok(_)) => Ok(None),
+            (None, Err(error)) if error.is_passing() => Err(error),
+            (None, Err(error)) => {
+                Ok(Some(format!("it may have been changed since the last round ({error})")))
+            }
+        }
+    }
+
+    /// Keeps what a confirmed round is about to replace.
+    pub(super) async fn keep_former_state(&self, now: Time) -> Result {
+        let options =
+            SnapshotOptions::new().lifetime(Some(FORMER_STATE_KEPT)).made_by(Some(MADE_BY.to_owned()));
+        self.trees.create_snapshot(&format!("before-follow-{}", now.0), &self.path, &options).await.map(drop)
+    }
+
+    /// Returns the name of a snapshot that has the present state, and whether it is new. `at` is the instant of the source.
+    pub(super) async fn keep_state(&self, at: Time) -> Result<(String, bool)> {
+        let client = &self.trees.client;
+        // Rounds that are killed before their end must not leave one more each.
+        if let Some(newest) = self.remove_older_snapshots().await? {
+            let census = client.census_after(client.now()).await.about(&self.path)?;
+            if census.usage(self.inode()).await.about(&self.path)?.changed_at <= newest.instant {
+                return Ok((newest.name, false));
+            }
+        }
+        let options = SnapshotOptions::new().made_by(Some(MADE_BY.to_owned()));
+        let made = self.trees.create_snapshot(&follower_snapshot(at), &self.path, &options).await?;
+        Ok((made.name, true))
+    }
+
+    /// Returns the newest snapshot of a round, which stays.
+    pub(super) async fn remove_older_snapshots(&self) -> Result<Option<Snapshot>> {
+        let client = &self.trees.client;
+        let mut own = client.snapshots().await.about(&self.path)?;
+        own.retain(|snapshot| snapshot.directory == self.inode() && snapshot.made_by == MADE_BY);
+        own.retain(|snapshot| is_follower_snapshot(&snapshot.name));
+        own.sort_by_key(|snapshot| snapshot.instant);
+        let newest = own.pop();
+        for older in own {
+            unless_missing(client.remove_snapshot(self.inode(), &older.name).await).about(&self.path)?;
+        }
+        Ok(newest)
+    }
+}
+
+/// Stops a `diff` at its first difference.
+#[derive(Clone, Default)]
+struct FirstDifference(Arc<OnceLock<TreePath>>);
+
+impl Observer for FirstDifference {
+    fn event(&self, event: Event<'_>) {
+        if let Event::Differs(difference) = event {
+            self.0.get_or_init(|| difference.path.clone());
+        }
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.0.get().is_some()
+    }
+}
