@@ -12,5 +12,8 @@ mod handler;
 mod service;
 mod shards;
 
+// For restores, which replay the coordinator without a service.
+#[doc(hidden)]
+pub use eggs_crossdir_core::CrossdirMachine;
 pub use eggs_replica::{Config, StartError, StoreService};
 pub use service::Service;

@@ -13,4 +13,7 @@ mod leases;
 mod service;
 
 pub use eggs_replica::{Config, StartError, StoreService};
+// For restores, which replay the shards without a service.
+#[doc(hidden)]
+pub use eggs_shard_core::{ShardMachine, inventory};
 pub use service::Service;

@@ -32,6 +32,7 @@ const RANKS: &[&[&str]] = &[
     &["eggs-cache", "eggs-dashboard", "eggs-mount", "eggs-s3"],
     &["eggs-blockd", "eggs-crossdir", "eggs-janitor", "eggs-shard", "eggs-shuckle"],
     &["eggs-embedded", "eggs-setup"],
+    &["eggs-backup"],
     &["eggsctl"],
     &["eggs-testkit"],
     &["eggs-tests"],

@@ -47,6 +47,7 @@ mod labels;
 mod last_run;
 mod log_check;
 mod log_files;
+mod new_store;
 mod open;
 mod peer_codec;
 mod reads;
@@ -62,6 +63,7 @@ mod transport;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
 pub use handle::{Applied, ConsensusError, Handle, Views};
+pub use new_store::{AddedRows, NewStore};
 pub use open::Options;
 pub use runner::{Event, Runner, spawn};
 pub use survivors::{Alone, survivors};

@@ -56,7 +56,8 @@ const PACKAGE: &str = "eggs.";
 const OPENS_CALLS: &str = "Calls/Open";
 /// Requests of a stranger that one connection can have under way.
 const STRANGER_REQUESTS_MAX: usize = 8;
-const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
+/// The answer of a closed cluster to another host that asks in plain text.
+pub const MUST_ENCRYPT: &str = "this cluster is closed: other hosts must encrypt their connections";
 const NO_PAGES: &str =
     "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in over https";
 const NO_PASS: &str =

@@ -1,0 +1,128 @@
+//! One backup in a place: its manifest and its registry, checked, and its records sorted by group.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use eggs_backup_core::run::RunReader;
+use eggs_backup_core::{Place, files};
+use eggs_machine::{Batch, MemoryTable};
+use eggs_proto::limits::LEVEL;
+use eggs_proto::{GroupId, Message as _, ShardId, Time, pb};
+use eggs_shuckle_core::restored::{self, Contents};
+use tokio::sync::mpsc;
+
+use crate::error::{Error, Result, blocking};
+use crate::folder::{RecordWriter, WorkFolder};
+use crate::progress::{Progress, Stage};
+use crate::read_ahead::ReadAhead;
+
+/// Records that wait for the thread that sorts them. Each has at most the bytes of a message.
+const RECORDS_WAITING_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Backup {
+    pub manifest: pb::BackupManifest,
+    /// The registry's rows, which that service holds in memory, too.
+    pub registry: MemoryTable,
+    pub contents: Contents,
+}
+
+/// The file with the records of one group: its base, and then its part of the log.
+#[derive(Debug)]
+pub(crate) struct Spool {
+    pub group: pb::BackupGroup,
+    pub path: PathBuf,
+    pub bytes: u64,
+}
+
+impl Backup {
+    /// Checks the manifest, and reads the registry's rows.
+    pub async fn open(place: &impl Place, manifest: pb::BackupManifest) -> Result<Backup> {
+        if manifest.level > LEVEL {
+            return Err(Error::NewerLevel(manifest.level));
+        }
+        let all = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]);
+        if !manifest.groups.iter().map(|group| group.group).eq(all.map(|group| u32::from(group.0))) {
+            return Err(Error::damaged("its manifest does not list every group once"));
+        }
+        let run = manifest.registry.ok_or_else(|| Error::damaged("its manifest names no registry"))?;
+        let mut reader = RunReader::new(&run);
+        let mut registry = MemoryTable::default();
+        while let Some(record) = reader.next(place).await? {
+            let changes = record.rows.into_iter().map(|row| (row.key, Some(row.value))).collect();
+            registry.apply(Batch { changes });
+        }
+        let contents = restored::contents(&registry)?;
+        if manifest.cluster_id[..] != contents.cluster.0[..] {
+            return Err(Error::damaged("its registry is that of another cluster"));
+        }
+        Ok(Backup { manifest, registry, contents })
+    }
+
+    pub fn cut(&self) -> Time {
+        Time(self.manifest.cut)
+    }
+
+    /// Of all its files.
+    pub fn bytes(&self) -> u64 {
+        files::bytes(&self.manifest)
+    }
+
+    /// Reads every file once and checks it, and sorts the records into a file for each group.
+    pub async fn spool(
+        &self,
+        place: &impl Place,
+        folder: &Arc<WorkFolder>,
+        progress: &Progress,
+    ) -> Result<Vec<Spool>> {
+        let bases = self.manifest.groups.iter().filter_map(|group| group.base);
+        let runs: Vec<pb::BackupRun> = bases.chain(self.manifest.log.iter().copied()).collect();
+        progress.begin(Stage::Reading, self.bytes());
+        let (sender, receiver) = mpsc::channel(RECORDS_WAITING_MAX);
+        let (folder, groups) = (Arc::clone(folder), self.manifest.groups.clone());
+        let sorting = blocking(move || sort(&folder, groups, receiver));
+        let (read, sorted) = tokio::join!(read(place, &runs, sender, progress), sorting);
+        read.and(sorted)
+    }
+}
+
+async fn read(
+    place: &impl Place,
+    runs: &[pb::BackupRun],
+    records: mpsc::Sender<pb::BackupRecord>,
+    progress: &Progress,
+) -> Result {
+    let place = ReadAhead::new(place, runs, progress);
+    for run in runs {
+        let mut reader = RunReader::new(run);
+        while let Some(record) = reader.next(&place).await? {
+            if records.send(record).await.is_err() {
+                // The thread has failed, and says why.
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn sort(
+    folder: &WorkFolder,
+    groups: Vec<pb::BackupGroup>,
+    mut records: mpsc::Receiver<pb::BackupRecord>,
+) -> Result<Vec<Spool>> {
+    let mut spools = BTreeMap::new();
+    for group in groups {
+        let path = folder.path().join(format!("{}.records", group.group));
+        let writer = RecordWriter::create(path.clone())?;
+        spools.insert(group.group, (writer, Spool { group, path, bytes: 0 }));
+    }
+    while let Some(record) = records.blocking_recv() {
+        let (writer, spool) =
+            spools.get_mut(&record.group).ok_or_else(|| Error::damaged("a record has no group"))?;
+        let encoded = record.encode_to_vec();
+        writer.push(&[], &encoded)?;
+        spool.bytes += encoded.len() as u64;
+    }
+    spools.into_values().map(|(writer, spool)| writer.finish().map(|()| spool)).collect()
+}

@@ -1,0 +1,90 @@
+//! The hold of a drill: while it lasts, the janitor removes no file of a backup, and erases no block that the newest ones name.
+//!
+//! It is short and renewed, so that a drill that was killed does not keep space for long.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use eggs_client::Client;
+use eggs_proto::pb::change_backups::Change;
+use eggs_proto::{backups, pb};
+
+use crate::error::{Error, Result};
+
+const HOLD: Duration = Duration::from_secs(600);
+const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
+/// The janitor learns of the hold from the map, and reports it with its next heartbeat.
+const OBEYED_MAX: Duration = Duration::from_secs(120);
+const LOOK_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct Hold<'a> {
+    client: &'a Client,
+    /// As in [`pb::BackupSettings`].
+    until: Cell<u64>,
+}
+
+impl<'a> Hold<'a> {
+    pub async fn take(client: &'a Client) -> Result<Hold<'a>> {
+        let hold = Hold { client, until: Cell::new(0) };
+        hold.extend().await?;
+        Ok(hold)
+    }
+
+    /// Returns the first map in which the janitor obeys the hold.
+    pub async fn until_obeyed(&self) -> Result<pb::ClusterMapReply> {
+        let until = self.until.get();
+        let obeyed = async {
+            loop {
+                let map = self.client.cluster_map().await?;
+                if backups::report(&map).is_some_and(|report| report.held_until >= until) {
+                    return Ok(map);
+                }
+                tokio::time::sleep(LOOK_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(OBEYED_MAX, obeyed).await.unwrap_or(Err(Error::NoJanitor))
+    }
+
+    /// Renews the hold, and ends only if that fails.
+    pub async fn keep(&self) -> Error {
+        loop {
+            tokio::time::sleep(RENEWAL_PAUSE).await;
+            let renewed = async {
+                self.check().await?;
+                self.extend().await
+            };
+            if let Err(error) = renewed.await {
+                return error;
+            }
+        }
+    }
+
+    /// Fails if the hold has not lasted until now.
+    pub async fn check(&self) -> Result {
+        // A renewal that ends meanwhile may be later than the map.
+        let until = self.until.get();
+        let map = self.client.cluster_map().await?;
+        let held_until = map.backup_settings.map_or(0, |settings| settings.held_until);
+        if held_until >= until && map.now < until { Ok(()) } else { Err(Error::HoldEnded) }
+    }
+
+    /// Ends the hold, and records the result of the drill.
+    pub async fn end(self, drill: pb::BackupDrill) -> Result {
+        self.client.change_backups(Change::EndDrill(drill)).await?;
+        Ok(())
+    }
+
+    /// Ends the hold without a result.
+    pub async fn release(self) {
+        if let Err(error) = self.client.change_backups(Change::HoldNs(0)).await {
+            tracing::debug!(%error, "the hold of the drill ends by itself");
+        }
+    }
+
+    async fn extend(&self) -> Result {
+        let settings = self.client.change_backups(Change::HoldNs(HOLD.as_nanos() as u64)).await?;
+        self.until.set(settings.held_until);
+        Ok(())
+    }
+}

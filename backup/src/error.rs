@@ -1,0 +1,182 @@
+//! Why a restore or a drill cannot go on.
+
+use std::fmt::Display;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use eggs_backup_core::BackupError;
+use eggs_backup_core::replay::ReplayError;
+use eggs_blockd::offline::OfflineError;
+use eggs_client::ClientError;
+use eggs_consensus::ConsensusError;
+use eggs_daemon::directory::DirectoryError;
+use eggs_daemon::secret::SecretError;
+use eggs_embedded::{DISKS_MAX, StartError};
+use eggs_machine::TableError;
+use eggs_proto::limits::{LEVEL, RESTORES_MAX};
+use eggs_proto::text::{size, utc_minute};
+use eggs_proto::{BlockServiceId, Time};
+
+pub(crate) type Result<T = (), E = Error> = std::result::Result<T, E>;
+
+/// One line each, for people.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// This backup cannot be used, but another one may.
+    #[error("{0}")]
+    Damaged(String),
+    /// The place of the backup does not answer.
+    #[error("the backup cannot be read: {0}")]
+    Unread(String),
+    #[error("{0}")]
+    NewerFormat(String),
+    #[error("the backup is of level {0}, and this program knows levels up to {LEVEL}: use a newer one")]
+    NewerLevel(u32),
+    #[error("{}: {} are needed there, and {} are free", path.display(), size(*needed), size(*free))]
+    NoRoom { path: PathBuf, needed: u64, free: u64 },
+
+    /// A disk or a bucket.
+    #[error("{name}: {error}")]
+    Given { name: String, error: OfflineError },
+    #[error("{0}: it is in use: stop the services that have it, and any other restore")]
+    DiskInUse(String),
+    #[error("no disk or bucket of a cluster was given: {0}")]
+    NothingGiven(String),
+    #[error(
+        "one host takes at most {DISKS_MAX} disks: give the others to further hosts, with `eggsctl host join`"
+    )]
+    TooManyDisks,
+    #[error("{one} and {other} are copies of one disk: give only the newer one")]
+    Copies { one: String, other: String },
+    #[error("{one} and {other} belong to different clusters: give only those of one")]
+    TwoClusters { one: String, other: String },
+    #[error(
+        "no backup was found: three disks of a cluster have one, so give all that are left, or its bucket"
+    )]
+    NoBackup,
+    #[error("this cluster was restored {RESTORES_MAX} times, and its ids have no room for more")]
+    TooManyRestores,
+    #[error("no backup is that old: the oldest is of {}", utc_minute(*.0))]
+    NoneThatOld(Time),
+    #[error("no backup can be used: {0}")]
+    AllDamaged(String),
+    #[error(
+        "{disk} belongs to a later restore, which has a newer backup, of {}: that cluster may have erased what an older one names. \
+         To use an older one all the same, move the newer manifests out of the folders `backup`",
+        utc_minute(*cut)
+    )]
+    LaterRestore { disk: String, cut: Time },
+    #[error(
+        "the cluster still answers at {address}, and a restore would take its disks away. If its metadata is lost, also only that of its \
+         shards, stop its services on all hosts first"
+    )]
+    Answers { address: String },
+    #[error(
+        "a closed cluster answers at {address}, where the old one had a host. Stop it, or name the old secret with --secret-file, \
+         which tells whether it is the same"
+    )]
+    MayAnswer { address: String },
+
+    #[error("{}: another restore runs there", .0.display())]
+    OtherRestore(PathBuf),
+    #[error("{}: it is in use: stop the services that have it", .0.display())]
+    InUse(PathBuf),
+    #[error(
+        "{}: it has metadata that looks complete, and may be newer than any backup. Start the cluster, or see `eggsctl recover` if other \
+         hosts are lost. If a start finds a store damaged, move that store's folder elsewhere, and restore again",
+        .0.display()
+    )]
+    HasStores(PathBuf),
+    #[error("{}: it is a mount point, which cannot be moved aside: unmount it, or choose another --data directory", .0.display())]
+    MountPoint(PathBuf),
+    #[error("{}: it belongs to another user: run this with `sudo -u '#{owner}'`, or change its owner", path.display())]
+    OtherUser { path: PathBuf, owner: u32 },
+    #[error(
+        "{}: this disk is where the restored cluster makes a new one: give it, too, or move it elsewhere",
+        .0.display()
+    )]
+    DiskInTheWay(PathBuf),
+
+    #[error("this needs the cluster secret: run it on a host, and name the secret's file with --secret-file")]
+    NoSecret,
+    #[error("this cluster has no backups until all its hosts are upgraded")]
+    NotUpgraded,
+    #[error("no janitor reports backups: `eggsctl doctor` says why")]
+    NoJanitor,
+    #[error("there is no backup yet: `eggsctl backup now` makes one")]
+    NoPlace,
+    #[error("{0} has no backup: `eggsctl backup status` lists the places")]
+    NotAPlace(BlockServiceId),
+    #[error(
+        "the backups were not held for the whole drill, perhaps because another drill has ended: run it again"
+    )]
+    HoldEnded,
+    #[error("the copy of the metadata does not run: {0}")]
+    Copy(#[source] Box<StartError>),
+    #[error("interrupted")]
+    Stopped,
+
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error("the new stores cannot be written: {0}")]
+    Store(#[from] ConsensusError),
+    #[error("the system has no entropy: {0}")]
+    Entropy(String),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error(transparent)]
+    Layout(Box<StartError>),
+    /// Of the living cluster.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+impl Error {
+    pub(crate) fn damaged(what: impl Display) -> Error {
+        BackupError::Damaged(what.to_string()).into()
+    }
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Error {
+        match error {
+            BackupError::Damaged(_) => Error::Damaged(error.to_string()),
+            BackupError::Newer(_) => Error::NewerFormat(error.to_string()),
+            _ => Error::Unread(error.to_string()),
+        }
+    }
+}
+
+impl From<ReplayError> for Error {
+    fn from(error: ReplayError) -> Error {
+        match error {
+            ReplayError::Table(error) => error.into(),
+            error => Error::Damaged(error.to_string()),
+        }
+    }
+}
+
+/// Rows that no machine has written. A scratch table reports its own failures apart.
+impl From<TableError> for Error {
+    fn from(error: TableError) -> Error {
+        Error::damaged(error.0)
+    }
+}
+
+pub(crate) fn about(path: &Path) -> impl FnOnce(io::Error) -> Error + '_ {
+    move |error| Error::Io { path: path.to_owned(), error }
+}
+
+/// Runs work that blocks in a thread of its own, so that a signal can end the caller meanwhile.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(outcome) => outcome,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => Err(Error::Stopped),
+    }
+}

@@ -1,0 +1,219 @@
+//! Turns a backup into the three stores of a new cluster with one host, in a work folder. Restores and drills share this.
+//!
+//! Threads replay the groups side by side, the largest first. Each checks its group's state hash, leaves out ids (BK-4), and writes the
+//! rows as a snapshot.
+
+use std::num::NonZero;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use eggs_backup_core::Place;
+use eggs_backup_core::replay::Replay;
+use eggs_consensus::{NewStore, Options};
+use eggs_crossdir::CrossdirMachine;
+use eggs_daemon::{CancellationToken, DataDirectory};
+use eggs_machine::{Machine, Table};
+use eggs_proto::pb::StoreKind;
+use eggs_proto::{ClusterId, GroupId, ShardId, Time, pb};
+use eggs_shard::ShardMachine;
+use eggs_shuckle_core::kind_name;
+use eggs_shuckle_core::restored::{self, Restored};
+use parking_lot::Mutex;
+
+use crate::backup::{Backup, Spool};
+use crate::error::{Error, Result, about, blocking};
+use crate::folder::{RecordReader, WorkFolder};
+use crate::progress::{Progress, Stage};
+use crate::scratch::{Budget, ScratchTable};
+
+/// The memory for the rows of all groups that are being replayed.
+const ROWS_BYTES_MAX: usize = 512 << 20;
+/// Each thread also holds a record, and perhaps the cache of a database.
+const THREADS_MAX: usize = 16;
+/// Sorted records and snapshots take about this many times the bytes of a backup …
+const WORK_FACTOR: u64 = 3;
+/// … and the state and the ballast that a first start makes take this many times those of the rows.
+const STATE_FACTOR: u64 = 5;
+/// With less free space, stores count their disk as almost full.
+const SPARE_BYTES: u64 = 256 << 20;
+/// As `eggsctl up` calls its first host.
+pub(crate) const HOST: &str = "host-1";
+
+/// Looks at the rows of a shard as of the cut. Threads call it side by side.
+pub(crate) type Inspect = Arc<dyn Fn(ShardId, &dyn Table) -> Result + Send + Sync>;
+
+/// What tells the new cluster from the one of the backup.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NewCluster {
+    pub id: ClusterId,
+    /// Higher than that of the backup.
+    pub restores: u32,
+    /// Its clocks begin here.
+    pub now: Time,
+    pub has_old_secret: bool,
+}
+
+/// Where the work is done, and who follows it.
+#[derive(Clone)]
+pub(crate) struct Work {
+    pub folder: Arc<WorkFolder>,
+    pub inspect: Inspect,
+    pub progress: Progress,
+    pub stop: CancellationToken,
+}
+
+struct Store {
+    kind: StoreKind,
+    files: NewStore,
+    directory: DataDirectory,
+}
+
+/// What the threads share.
+struct Replays<'a> {
+    work: &'a Work,
+    new: NewCluster,
+    cut: Time,
+    restores_of_backup: u32,
+    shards: &'a Store,
+    crossdir: &'a Store,
+    /// The largest last.
+    waiting: Mutex<Vec<Spool>>,
+    budget: Budget,
+    row_bytes: AtomicU64,
+}
+
+pub(crate) fn new_cluster_id() -> Result<ClusterId> {
+    let mut id = [0; 16];
+    getrandom::fill(&mut id).map_err(|error| Error::Entropy(error.to_string()))?;
+    Ok(ClusterId(id))
+}
+
+/// An instant after this machine's clock, and after all that these backups have.
+pub(crate) fn instant_after<'a>(manifests: impl IntoIterator<Item = &'a pb::BackupManifest>) -> Time {
+    let latest = |manifest: &pb::BackupManifest| {
+        manifest.groups.iter().map(|group| group.clock).fold(manifest.cut, u64::max)
+    };
+    Time(manifests.into_iter().map(latest).max().unwrap_or(0)).next().max(eggs_daemon::clock::wall())
+}
+
+/// Writes the durable stores `shuckle`, `shard` and `crossdir` into the work folder. No thread of it runs when this returns.
+pub(crate) async fn rebuild(place: &impl Place, backup: &Arc<Backup>, new: NewCluster, work: Work) -> Result {
+    eggs_daemon::descriptors::raise_limit();
+    work.folder.check_room(backup.bytes().saturating_mul(WORK_FACTOR).saturating_add(SPARE_BYTES))?;
+    let spooled = work.stop.run_until_cancelled(backup.spool(place, &work.folder, &work.progress)).await;
+    let spools = spooled.ok_or(Error::Stopped)??;
+    let work = Work { stop: work.stop.child_token(), ..work };
+    let _stops_threads = work.stop.clone().drop_guard();
+    let backup = Arc::clone(backup);
+    blocking(move || write_stores(&backup, spools, new, &work)).await
+}
+
+fn write_stores(backup: &Backup, mut spools: Vec<Spool>, new: NewCluster, work: &Work) -> Result {
+    let begin = |kind| Store::begin(work.folder.path(), kind, new.id, backup.manifest.level);
+    let stores =
+        [begin(StoreKind::StoreShuckle)?, begin(StoreKind::StoreShard)?, begin(StoreKind::StoreCrossdir)?];
+    let [registry, shards, crossdir] = &stores;
+    let restored = Restored {
+        cluster: new.id,
+        restores: new.restores,
+        restores_of_backup: backup.manifest.restores,
+        cut: backup.cut(),
+        now: new.now,
+        stores: stores.iter().map(|store| (store.directory.store(), store.kind)).collect(),
+        host: HOST.to_owned(),
+        has_old_secret: new.has_old_secret,
+    };
+    registry.files.add(GroupId::SHUCKLE, &restored::rows(&backup.registry, &restored)?)?;
+
+    work.progress.begin(Stage::Replaying, spools.iter().map(|spool| spool.bytes).sum());
+    spools.sort_by_key(|spool| spool.bytes);
+    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+    let replays = Replays {
+        work,
+        new,
+        cut: backup.cut(),
+        restores_of_backup: backup.manifest.restores,
+        shards,
+        crossdir,
+        waiting: Mutex::new(spools),
+        budget: Budget::new(ROWS_BYTES_MAX, threads),
+        row_bytes: AtomicU64::new(0),
+    };
+    replays.run(threads)?;
+    let row_bytes = replays.row_bytes.into_inner();
+    stores.into_iter().try_for_each(|store| store.files.finish())?;
+    work.folder.check_room(row_bytes.saturating_mul(STATE_FACTOR).saturating_add(SPARE_BYTES))
+}
+
+impl Store {
+    fn begin(folder: &Path, kind: StoreKind, cluster: ClusterId, level: u32) -> Result<Store> {
+        let name = kind_name(kind);
+        let path = folder.join(name);
+        let mut directory = DataDirectory::open(&path, name)?;
+        directory.claim(cluster)?;
+        directory.close_below(level)?;
+        let store = directory.store();
+        let options = Options { name, directory: path, store, lease: false, snapshot_bytes_per_second: 0 };
+        Ok(Store { kind, files: NewStore::begin(options)?, directory })
+    }
+}
+
+impl Replays<'_> {
+    fn run(&self, threads: usize) -> Result {
+        let failure = Mutex::new(None);
+        let replay = || {
+            if let Err(error) = self.replay_waiting() {
+                // This comes first, so that no thread that is only stopped hides the cause.
+                failure.lock().get_or_insert(error);
+                self.work.stop.cancel();
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..threads {
+                scope.spawn(replay);
+            }
+        });
+        if let Some(why) = self.budget.failure() {
+            return Err(about(self.work.folder.path())(std::io::Error::other(why)));
+        }
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    fn replay_waiting(&self) -> Result {
+        loop {
+            let Some(spool) = self.waiting.lock().pop() else { return Ok(()) };
+            match GroupId(spool.group.group as u16).shard() {
+                Some(shard) => self.replay(ShardMachine { shard }, spool, self.shards)?,
+                None => self.replay(CrossdirMachine, spool, self.crossdir)?,
+            }
+        }
+    }
+
+    fn replay<M: Machine>(&self, machine: M, spool: Spool, store: &Store) -> Result {
+        let table = ScratchTable::new(&self.budget, spool.path.with_extension("rows"));
+        let mut replay = Replay::new(machine, table, &spool.group, self.cut)?;
+        let mut records = RecordReader::open(spool.path)?;
+        while let Some(([], encoded)) = records.read()? {
+            if self.work.stop.is_cancelled() {
+                return Err(Error::Stopped);
+            }
+            let bytes = encoded.len() as u64;
+            replay.take(&records.decode(encoded)?)?;
+            self.work.progress.add(bytes);
+        }
+        records.remove()?;
+        let mut replayed = replay.finish()?;
+        let group = replayed.group;
+        if let Some(shard) = group.shard() {
+            (self.work.inspect)(shard, &replayed.state)?;
+        }
+        replayed.skip_numbers(self.new.restores - self.restores_of_backup, self.new.now)?;
+        let added = store.files.add(group, &replayed.state)?;
+        if added.hash != replayed.hash {
+            return Err(Error::damaged(format_args!("the rows of {group} do not have their hash")));
+        }
+        self.row_bytes.fetch_add(added.bytes, Relaxed);
+        Ok(())
+    }
+}

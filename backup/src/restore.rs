@@ -1,0 +1,259 @@
+//! A restore: a new cluster of one host, from the backups on the disks or in a bucket of an old one that no longer runs.
+//!
+//! [`Restore::prepare`] does all that can fail for a reason that is known in advance, and writes only to `DIR/restoring`:
+//!
+//! 1. It locks the data directory (`data`) and the disks (`given`).
+//! 2. It tries the backups, the best first (`found`). Each must be of the cluster of all disks, and that must be gone (`living`).
+//! 3. It rebuilds the stores, and counts the files that will be `unreadable`.
+//!
+//! [`Prepared::commit`] then takes over the disks and buckets (BK-5), moves the stores to their places, and writes `FORMAT` last. A restore
+//! that was killed is run again from its beginning. It then counts one more restore, so it can take over what the killed one has taken.
+
+mod data;
+mod found;
+mod given;
+mod living;
+mod plan;
+mod unreadable;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use eggs_blockd::Owner;
+use eggs_daemon::CancellationToken;
+use eggs_proto::Time;
+use eggs_proto::limits::RESTORES_MAX;
+use eggs_shuckle_core::restored::{Contents, Disk};
+use futures_util::future::{LocalBoxFuture, try_join_all};
+
+use self::data::{Data, OldSecret};
+use self::found::Found;
+use self::given::Given;
+use self::living::OldHosts;
+pub use self::plan::{GivenDisk, Note, Plan};
+use self::unreadable::Census;
+pub use self::unreadable::Unreadable;
+use crate::backup::Backup;
+use crate::error::{Error, Result, about, blocking};
+use crate::folder::WorkFolder;
+use crate::progress::{Progress, Stage};
+use crate::rebuild::{Inspect, NewCluster, Work, instant_after, new_cluster_id, rebuild};
+
+/// What a restore is given.
+#[derive(Debug, Clone, Default)]
+pub struct Restore {
+    /// The data directory of the new cluster. It may have what is left of the old one.
+    pub data: PathBuf,
+    /// Folders of disks. Those that are empty or dead are passed over.
+    pub disks: Vec<PathBuf>,
+    pub buckets: Vec<eggs_cloud::Bucket>,
+    /// No later backup is used.
+    pub at: Option<Time>,
+    /// The old cluster's secret, unless the data directory has it.
+    pub secret_file: Option<PathBuf>,
+}
+
+/// A restore that has changed nothing yet. Dropping it removes its work.
+#[derive(Debug)]
+pub struct Prepared {
+    plan: Plan,
+    given: Vec<Given>,
+    old_hosts: OldHosts,
+    secret: Option<OldSecret>,
+    // Before `data`, which removes a directory that is empty then.
+    folder: Arc<WorkFolder>,
+    data: Data,
+}
+
+/// What the tries of all backups share.
+struct Tries<'a> {
+    data: &'a Data,
+    given: &'a [Given],
+    found: &'a [Found<'a>],
+    secret: Option<&'a OldSecret>,
+    new: NewCluster,
+    progress: &'a Progress,
+}
+
+/// The try that has succeeded.
+struct Rebuilt {
+    folder: Arc<WorkFolder>,
+    contents: Contents,
+    old_hosts: OldHosts,
+    unreadable: Unreadable,
+}
+
+impl Restore {
+    /// Chooses a backup, checks all of it, and makes the new stores. It changes no disk, no bucket, and nothing that is left of the old
+    /// cluster.
+    ///
+    /// # Errors
+    /// Every reason to refuse the restore.
+    pub fn prepare<'a>(&'a self, progress: &'a Progress) -> LocalBoxFuture<'a, Result<Prepared>> {
+        Box::pin(async move {
+            progress.begin(Stage::Searching, 0);
+            let path = std::path::absolute(&self.data).map_err(about(&self.data))?;
+            let data = Data::open(&path, &self.disks)?;
+            let secret = data.old_secret(self.secret_file.as_deref())?;
+            let mut notes = Vec::new();
+            let given = given::open(&self.disks, &self.buckets, &mut notes).await?;
+            notes.extend(disks_not_given(&data, &given)?);
+            let first_of_backups = notes.len();
+            let found = found::all(&given, &mut notes).await?;
+            let counts = given.iter().map(|one| one.owner.restores);
+            let highest = counts.chain(found.iter().map(|found| found.manifest.restores)).max().unwrap_or(0);
+            if highest >= RESTORES_MAX {
+                return Err(Error::TooManyRestores);
+            }
+            let new = NewCluster {
+                id: new_cluster_id()?,
+                restores: highest + 1,
+                now: instant_after(found.iter().map(|found| &found.manifest)),
+                has_old_secret: secret.is_some(),
+            };
+            let tries =
+                Tries { data: &data, given: &given, found: &found, secret: secret.as_ref(), new, progress };
+            let Some((chosen, rebuilt)) = tries.first_usable(self.at, &mut notes).await? else {
+                return Err(
+                    Note::summary(&notes[first_of_backups..]).map_or(Error::NoBackup, Error::AllDamaged)
+                );
+            };
+            let plan = tries.plan(chosen, &rebuilt, notes);
+            let Rebuilt { folder, old_hosts, .. } = rebuilt;
+            Ok(Prepared { plan, given, old_hosts, secret, folder, data })
+        })
+    }
+}
+
+impl Prepared {
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// Takes over the disks and buckets, and makes the data directory that of the new cluster.
+    ///
+    /// # Errors
+    /// If the old cluster has been started meanwhile, or something cannot be written. The restore can then be run again.
+    pub fn commit(self, progress: &Progress) -> LocalBoxFuture<'_, Result> {
+        Box::pin(async move {
+            let Prepared { plan, given, .. } = &self;
+            progress.begin(Stage::TakingOver, given.len() as u64);
+            // People may have taken long to answer.
+            self.data.check_stores()?;
+            self.old_hosts.check_gone().await?;
+            let owner = Owner { cluster: plan.cluster, restores: plan.restores };
+            let taking =
+                given.iter().map(|one| async move { one.take_over(owner).await.map(|()| progress.add(1)) });
+            try_join_all(taking).await?;
+            // Nothing is awaited from here on, so only a kill interrupts it.
+            self.data.place(&self.folder, &plan.aside, self.secret.as_ref(), plan.contents.is_closed)?;
+            let disks = Vec::from_iter(plan.disks.iter().map(|disk| disk.path.clone()));
+            let written = eggs_embedded::write_restored(self.data.path(), plan.cluster, &disks);
+            written.map_err(|error| Error::Layout(error.into()))
+        })
+    }
+}
+
+impl<'a> Tries<'a> {
+    /// Each backup that cannot be used gets a note.
+    async fn first_usable(
+        &self,
+        at: Option<Time>,
+        notes: &mut Vec<Note>,
+    ) -> Result<Option<(&'a Found<'a>, Rebuilt)>> {
+        let at = at.unwrap_or(Time::MAX);
+        if let Some(oldest) = self.found.iter().map(Found::cut).min().filter(|&oldest| oldest > at) {
+            return Err(Error::NoneThatOld(oldest));
+        }
+        for found in self.found.iter().filter(|found| found.cut() <= at) {
+            match Box::pin(self.try_one(found)).await {
+                Ok(rebuilt) => return Ok(Some((found, rebuilt))),
+                Err(error) if found.place.is_passed_over_after(&error) => {
+                    let place = found.place.name.clone();
+                    notes.push(Note::Unusable { place, cut: Some(found.cut()), why: error.to_string() });
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn try_one(&self, found: &Found<'_>) -> Result<Rebuilt> {
+        if let Some(name) = found.lacks {
+            return Err(Error::damaged(format_args!("{name} is missing")));
+        }
+        found.check_later_restores(self.given, self.found)?;
+        let backup = Arc::new(Backup::open(found.place, found.manifest.clone()).await?);
+        let contents = backup.contents.clone();
+        found.check_one_cluster(self.given, &contents)?;
+        let old_hosts = self.old_hosts(&contents);
+        old_hosts.check_gone().await?;
+
+        let folder = self.data.work_folder()?;
+        let given = BTreeSet::from_iter(self.given.iter().map(|one| one.id.0));
+        let lacks_some = contents.disks.iter().any(|disk| !given.contains(&disk.id.0));
+        let census = lacks_some.then(|| Arc::new(Census { folder: Arc::clone(&folder), given }));
+        let noted = census.clone();
+        let inspect: Inspect = Arc::new(move |shard, view| {
+            noted.as_ref().map_or(Ok(()), |census| census.note_shard(shard, view))
+        });
+        // Dropping this future stops the threads.
+        let stop = CancellationToken::new();
+        let work = Work { folder: Arc::clone(&folder), inspect, progress: self.progress.clone(), stop };
+        rebuild(found.place, &backup, self.new, work).await?;
+        let unreadable = match census {
+            Some(census) => blocking(move || census.count()).await?,
+            None => Unreadable::default(),
+        };
+        Ok(Rebuilt { folder, contents, old_hosts, unreadable })
+    }
+
+    fn old_hosts(&self, contents: &Contents) -> OldHosts {
+        let owners = self.given.iter().map(|one| one.owner.cluster);
+        let addresses = self.found.iter().flat_map(|found| &found.manifest.addresses);
+        OldHosts {
+            clusters: owners.chain([contents.cluster]).collect(),
+            addresses: addresses.cloned().collect(),
+            is_closed: contents.is_closed,
+            secret: self.secret.map(|old| old.secret.clone()),
+        }
+    }
+
+    fn plan(&self, chosen: &Found<'_>, rebuilt: &Rebuilt, mut notes: Vec<Note>) -> Plan {
+        let is_missing = |disk: &&Disk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
+        let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
+        notes.extend(taken.map(|one| Note::TakenOver(one.name.clone())));
+        let buckets = self.given.iter().filter(|one| one.as_disk().is_none());
+        Plan {
+            data: self.data.path().to_owned(),
+            place: chosen.place.name.clone(),
+            cut: chosen.cut(),
+            is_promised: chosen.is_promised(self.found),
+            complete_at: Some(Time(chosen.manifest.complete_at)).filter(|instant| !instant.is_unset()),
+            contents: rebuilt.contents.clone(),
+            cluster: self.new.id,
+            restores: self.new.restores,
+            disks: self.given.iter().filter_map(Given::as_disk).cloned().collect(),
+            buckets: buckets.map(|bucket| bucket.name.clone()).collect(),
+            missing: rebuilt.contents.disks.iter().filter(is_missing).cloned().collect(),
+            unreadable: rebuilt.unreadable,
+            secret: self.secret.map(|old| old.path.clone()),
+            old_stores: self.data.stores(),
+            aside: data::aside_name(self.new.id),
+            notes,
+        }
+    }
+}
+
+/// A cluster that gets no disk makes new ones in the data directory, so none may be there.
+fn disks_not_given(data: &Data, given: &[Given]) -> Result<Vec<Note>> {
+    let disks = Vec::from_iter(given.iter().filter_map(Given::as_disk));
+    let real = BTreeSet::from_iter(disks.iter().filter_map(|disk| disk.path.canonicalize().ok()));
+    let mut others = data.own_disks();
+    others.retain(|own| own.canonicalize().is_ok_and(|own| !real.contains(&own)));
+    match others.first() {
+        Some(other) if disks.is_empty() => Err(Error::DiskInTheWay(other.clone())),
+        _ => Ok(others.into_iter().map(Note::NotGiven).collect()),
+    }
+}

@@ -1,0 +1,122 @@
+//! The backups on all disks and buckets of a restore, and the order in which it tries them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use eggs_backup_core::files::Name;
+use eggs_backup_core::{Listing, place};
+use eggs_proto::{ClusterId, Time, pb};
+use eggs_shuckle_core::restored::Contents;
+use futures_util::stream::{self, StreamExt as _};
+
+use super::given::Given;
+use super::plan::Note;
+use crate::error::{Error, Result};
+
+const MANIFESTS_IN_FLIGHT: usize = 8;
+/// The places of a cluster make their cuts at about the same time. One that is further behind was failing, or no longer a place.
+const BEHIND_MAX: Duration = Duration::from_secs(60);
+
+/// A manifest that has a backup.
+#[derive(Debug)]
+pub(super) struct Found<'a> {
+    pub place: &'a Given,
+    pub manifest: pb::BackupManifest,
+    /// The first of its files that the place does not have.
+    pub lacks: Option<Name>,
+    /// Its place has no later cut, and no later manifest that is damaged.
+    is_last: bool,
+}
+
+/// All backups: those of the latest restore first, and then the newest. A place or a manifest that cannot be read gets a note.
+pub(super) async fn all<'a>(given: &'a [Given], notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
+    let mut all = Vec::new();
+    for place in given {
+        all.extend(in_place(place, notes).await?);
+    }
+    // A failed round leaves a manifest twice.
+    all.dedup_by(|one, other| one.place.id == other.place.id && one.manifest.cut == other.manifest.cut);
+    all.sort_by_key(|found| Reverse((found.manifest.restores, found.manifest.cut)));
+    Ok(all)
+}
+
+/// The newest first.
+async fn in_place<'a>(place: &'a Given, notes: &mut Vec<Note>) -> Result<Vec<Found<'a>>> {
+    let mut pass_over = |error: Error| {
+        if !place.is_passed_over_after(&error) {
+            return Err(error);
+        }
+        notes.push(Note::Unusable { place: place.name.clone(), cut: None, why: error.to_string() });
+        Ok(())
+    };
+    let listing = match Listing::read(place).await {
+        Ok(listing) => listing,
+        Err(error) => return pass_over(error.into()).map(|()| Vec::new()),
+    };
+    let numbers = stream::iter(listing.manifests().into_iter().rev());
+    let mut manifests =
+        numbers.map(|number| place::read_manifest(place, number)).buffered(MANIFESTS_IN_FLIGHT);
+    let mut found = Vec::new();
+    let mut is_last = true;
+    while let Some(manifest) = manifests.next().await {
+        match manifest {
+            Ok(manifest) if manifest.cut == 0 => continue,
+            Ok(manifest) => found.push(Found { place, lacks: listing.lacks(&manifest), manifest, is_last }),
+            Err(error) => pass_over(error.into())?,
+        }
+        is_last = false;
+    }
+    Ok(found)
+}
+
+impl Found<'_> {
+    pub fn cut(&self) -> Time {
+        Time(self.manifest.cut)
+    }
+
+    pub fn cluster(&self) -> Option<ClusterId> {
+        ClusterId::from_bytes(&self.manifest.cluster_id)
+    }
+
+    /// Whether the cluster has kept the blocks that it names (BK-2).
+    pub fn is_promised(&self, all: &[Found<'_>]) -> bool {
+        let newest = all.iter().map(Found::cut).max().unwrap_or_default();
+        self.place.as_disk().is_none() || self.is_last && newest.since(self.cut()) <= BEHIND_MAX
+    }
+
+    /// Refuses a disk whose cluster came from a later restore, and has made a backup since.
+    pub fn check_later_restores(&self, given: &[Given], all: &[Found<'_>]) -> Result {
+        for disk in given.iter().filter(|given| given.as_disk().is_some()) {
+            let is_later = |other: &&Found<'_>| {
+                other.manifest.restores > self.manifest.restores
+                    && other.cluster() == Some(disk.owner.cluster)
+            };
+            if let Some(later) = all.iter().find(is_later) {
+                return Err(Error::LaterRestore { disk: disk.name.clone(), cut: later.cut() });
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a disk or bucket of another cluster. Restores give one cluster several ids. So a disk belongs to it if the backup lists it,
+    /// or if it shares an id with one that belongs to it.
+    pub fn check_one_cluster(&self, given: &[Given], contents: &Contents) -> Result {
+        let is_listed =
+            |one: &Given| one.id == self.place.id || contents.disks.iter().any(|disk| disk.id == one.id);
+        let ids_of = |one: &Given| [one.formatted_by, one.owner.cluster];
+        let mut ids = BTreeSet::from([contents.cluster]);
+        let mut others = Vec::from_iter(given);
+        while let Some(index) =
+            others.iter().position(|one| is_listed(one) || ids_of(one).iter().any(|id| ids.contains(id)))
+        {
+            ids.extend(ids_of(others.remove(index)));
+        }
+        match others.first() {
+            Some(other) => {
+                Err(Error::TwoClusters { one: self.place.name.clone(), other: other.name.clone() })
+            }
+            None => Ok(()),
+        }
+    }
+}

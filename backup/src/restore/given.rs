@@ -1,0 +1,175 @@
+//! The disks and buckets that a restore was given.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_backup_core::{Place, PlaceError};
+use eggs_blockd::Owner;
+use eggs_blockd::offline::{OfflineBucket, OfflineDisk, OfflineError};
+use eggs_embedded::DISKS_MAX;
+use eggs_proto::{BlockServiceId, ClusterId};
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+
+use super::data::check_owner;
+use super::plan::{GivenDisk, Note};
+use crate::error::{Error, Result, about, blocking};
+
+/// A disk, locked, or a bucket.
+#[derive(Debug)]
+pub(super) struct Given {
+    /// Its path or address, for people.
+    pub name: String,
+    pub id: BlockServiceId,
+    pub formatted_by: ClusterId,
+    /// Before this restore.
+    pub owner: Owner,
+    medium: Medium,
+}
+
+#[derive(Debug)]
+enum Medium {
+    Disk(Arc<OfflineDisk>, GivenDisk),
+    Bucket(Box<OfflineBucket>),
+}
+
+/// Opens all of them. A folder that is no disk, or whose disk is dead, gets a note.
+pub(super) async fn open(
+    paths: &[PathBuf],
+    buckets: &[eggs_cloud::Bucket],
+    notes: &mut Vec<Note>,
+) -> Result<Vec<Given>> {
+    let mut seen = BTreeSet::new();
+    let paths =
+        paths.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
+    let opening = paths.cloned().map(|path| blocking(move || Given::disk(&path)));
+    let mut all = Vec::new();
+    for opened in join_all(opening).await {
+        match opened {
+            Ok(disk) => all.push(disk),
+            Err(Error::Given { name, error: OfflineError::InUse }) => return Err(Error::DiskInUse(name)),
+            Err(Error::Given { name, error }) if !matches!(error, OfflineError::Newer(_)) => {
+                notes.push(Note::PassedOver { name, why: error.to_string() });
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if all.len() > DISKS_MAX {
+        return Err(Error::TooManyDisks);
+    }
+    for bucket in buckets {
+        all.push(Given::bucket(bucket.clone()).await?);
+    }
+    for (index, one) in all.iter().enumerate() {
+        if let Some(other) = all[..index].iter().find(|other| other.id == one.id) {
+            return Err(Error::Copies { one: other.name.clone(), other: one.name.clone() });
+        }
+    }
+    if all.is_empty() {
+        return Err(Error::NothingGiven(Note::summary(notes).unwrap_or_else(|| "name some".to_owned())));
+    }
+    Ok(all)
+}
+
+impl Given {
+    fn disk(path: &Path) -> Result<Given> {
+        let path = std::path::absolute(path).map_err(about(path))?;
+        let name = path.display().to_string();
+        // A disk that this user may not enter is not dead.
+        if let Err(error) = path.read_dir()
+            && error.kind() == std::io::ErrorKind::PermissionDenied
+        {
+            return Err(about(&path)(error));
+        }
+        let identity = eggs_blockd::inspect::identity(&path);
+        let storage_class = match identity {
+            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                return Err(about(&path)(error));
+            }
+            identity => identity.map_or(0, |identity| identity.storage_class),
+        };
+        let disk = OfflineDisk::open(&path).map_err(|error| Error::Given { name: name.clone(), error })?;
+        check_owner(&path.join("identity"))?;
+        let (id, formatted_by, owner) = (disk.service(), disk.formatted_by(), disk.owner());
+        let medium = Medium::Disk(Arc::new(disk), GivenDisk { path, id, storage_class });
+        Ok(Given { name, id, formatted_by, owner, medium })
+    }
+
+    async fn bucket(objects: eggs_cloud::Bucket) -> Result<Given> {
+        let name = objects.address().to_string();
+        let bucket = OfflineBucket::open(objects).await;
+        let bucket = bucket.map_err(|error| Error::Given { name: name.clone(), error })?;
+        let (id, formatted_by, owner) = (bucket.service(), bucket.formatted_by(), bucket.owner());
+        Ok(Given { name, id, formatted_by, owner, medium: Medium::Bucket(Box::new(bucket)) })
+    }
+
+    /// `None` for a bucket.
+    pub fn as_disk(&self) -> Option<&GivenDisk> {
+        match &self.medium {
+            Medium::Disk(_, disk) => Some(disk),
+            Medium::Bucket(_) => None,
+        }
+    }
+
+    /// Whether a restore goes on with other backups after this error of one here. A bucket that does not answer will do so again, and its
+    /// newest backup must not be lost over that.
+    pub fn is_passed_over_after(&self, error: &Error) -> bool {
+        matches!((error, &self.medium), (Error::Damaged(_), _) | (Error::Unread(_), Medium::Disk(..)))
+    }
+
+    pub async fn take_over(&self, new: Owner) -> Result {
+        let taken = match &self.medium {
+            Medium::Disk(disk, _) => {
+                let disk = Arc::clone(disk);
+                blocking(move || Ok(disk.take_over(new))).await?
+            }
+            Medium::Bucket(bucket) => bucket.take_over(new).await,
+        };
+        taken.map_err(|error| Error::Given { name: self.name.clone(), error })
+    }
+}
+
+/// Reads a disk in a thread, because its calls block, and a dying one may hang.
+async fn on_disk<T: Send + 'static>(
+    disk: &Arc<OfflineDisk>,
+    read: impl FnOnce(&OfflineDisk) -> Option<Result<T, PlaceError>> + Send + 'static,
+) -> Result<T, PlaceError> {
+    let disk = Arc::clone(disk);
+    let read = blocking(move || read(&disk).ok_or(Error::Stopped)).await;
+    read.unwrap_or_else(|error| Err(PlaceError::Failed(error.to_string())))
+}
+
+impl Place for Given {
+    async fn get(&self, name: &str) -> Result<Bytes, PlaceError> {
+        match &self.medium {
+            Medium::Disk(disk, _) => {
+                let name = name.to_owned();
+                on_disk(disk, move |disk| disk.get(&name).now_or_never()).await
+            }
+            Medium::Bucket(bucket) => Box::pin(bucket.get(name)).await,
+        }
+    }
+
+    async fn list(&self) -> Result<Vec<String>, PlaceError> {
+        match &self.medium {
+            Medium::Disk(disk, _) => on_disk(disk, |disk| disk.list().now_or_never()).await,
+            Medium::Bucket(bucket) => Box::pin(bucket.list()).await,
+        }
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<(), PlaceError> {
+        match &self.medium {
+            Medium::Disk(disk, _) => disk.put(name, bytes).await,
+            Medium::Bucket(bucket) => bucket.put(name, bytes).await,
+        }
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), PlaceError> {
+        match &self.medium {
+            Medium::Disk(disk, _) => disk.delete(names).await,
+            Medium::Bucket(bucket) => bucket.delete(names).await,
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Asks the hosts that the backups name whether the old cluster still runs. Anything else may answer at their addresses by now.
+
+use std::collections::BTreeSet;
+
+use eggs_daemon::registry::{RegistryCallError, greet};
+use eggs_daemon::server::MUST_ENCRYPT;
+use eggs_daemon::{Secret, channel};
+use eggs_proto::ClusterId;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+
+use crate::error::{Error, Result};
+
+/// Each greeting ends within a second.
+const GREETINGS_IN_FLIGHT: usize = 64;
+
+/// The clusters that a restore would replace, and where their hosts were.
+#[derive(Debug)]
+pub(super) struct OldHosts {
+    pub clusters: BTreeSet<ClusterId>,
+    pub addresses: BTreeSet<String>,
+    pub is_closed: bool,
+    pub secret: Option<Secret>,
+}
+
+impl OldHosts {
+    /// Refuses if one of them answers.
+    pub async fn check_gone(&self) -> Result {
+        let addresses = stream::iter(&self.addresses).map(Ok);
+        addresses.try_for_each_concurrent(GREETINGS_IN_FLIGHT, |address| self.check(address)).await
+    }
+
+    async fn check(&self, address: &str) -> Result {
+        let mut answer = cluster_at(address, None).await;
+        // A closed cluster on another machine says its id only to those who have its secret.
+        if matches!(&answer, Err(RegistryCallError::Unreachable { reason, .. }) if reason == MUST_ENCRYPT) {
+            if self.secret.is_none() && self.is_closed {
+                return Err(Error::MayAnswer { address: address.to_owned() });
+            }
+            answer = cluster_at(address, self.secret.as_ref()).await;
+        }
+        match answer {
+            Ok(Some(cluster)) if self.clusters.contains(&cluster) => {
+                Err(Error::Answers { address: address.to_owned() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn cluster_at(address: &str, secret: Option<&Secret>) -> Result<Option<ClusterId>, RegistryCallError> {
+    let Ok(channel) = channel::connect(address, secret) else { return Ok(None) };
+    Ok(ClusterId::from_bytes(&greet(address, channel).await?.cluster_id))
+}

@@ -1,0 +1,97 @@
+//! Counts the living files that cannot be read with the disks and buckets that a restore was given.
+//!
+//! The name of a file, and the files whose contents it shares, may be on other shards. So each shard writes what it knows to files, and
+//! these are put together at the end. Only the ids of unreadable files are in memory.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use eggs_machine::Table;
+use eggs_proto::{ShardId, pb};
+use eggs_shard::inventory;
+
+use crate::error::Result;
+use crate::folder::{RecordReader, RecordWriter, WorkFolder};
+
+/// Unreadable files whose ids are kept, in about 100 MiB.
+const FILES_MAX: usize = 4 << 20;
+
+/// The living files with bytes that are on none of the given disks and buckets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Unreadable {
+    pub files: u64,
+    /// There were too many to count them all.
+    pub may_be_more: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Census {
+    pub folder: Arc<WorkFolder>,
+    /// The ids of the disks and buckets.
+    pub given: BTreeSet<u64>,
+}
+
+/// What a shard writes. A record has the id of a file, and that of a lender among `Borrowers`.
+#[derive(Debug, Clone, Copy)]
+enum List {
+    Lacking,
+    Borrowers,
+    Living,
+}
+
+impl Census {
+    pub fn note_shard(&self, shard: ShardId, view: &dyn Table) -> Result {
+        let mut lacking = RecordWriter::create(self.path(List::Lacking, shard))?;
+        inventory::spans(view, |file, _, span| match &span.blocks {
+            Some(blocks) if !self.is_readable(blocks) => lacking.push(&[file.0], &[]),
+            _ => Ok(()),
+        })?;
+        let mut borrowers = RecordWriter::create(self.path(List::Borrowers, shard))?;
+        inventory::borrowers(view, |file, lender| borrowers.push(&[file.0, lender.0], &[]))?;
+        let mut living = RecordWriter::create(self.path(List::Living, shard))?;
+        inventory::living_files(view, |file| living.push(&[file.0], &[]))?;
+        [lacking, borrowers, living].into_iter().try_for_each(RecordWriter::finish)
+    }
+
+    /// Call this after all shards were noted. A file counts if any span of one of its lenders is missing.
+    pub fn count(&self) -> Result<Unreadable> {
+        let mut lacking = BTreeSet::new();
+        let add = |lacking: &mut BTreeSet<u64>, file| lacking.len() < FILES_MAX && lacking.insert(file);
+        self.read(List::Lacking, |[file]| _ = add(&mut lacking, file))?;
+        if lacking.is_empty() {
+            return Ok(Unreadable::default());
+        }
+        // Each pass follows one more lender, and chains of lenders are short.
+        let mut has_grown = true;
+        while std::mem::take(&mut has_grown) {
+            self.read(List::Borrowers, |[file, lender]| {
+                has_grown |= lacking.contains(&lender) && add(&mut lacking, file);
+            })?;
+        }
+        let mut unreadable = Unreadable { files: 0, may_be_more: lacking.len() == FILES_MAX };
+        // A file that is being moved has two names.
+        self.read(List::Living, |[file]| unreadable.files += u64::from(lacking.remove(&file)))?;
+        Ok(unreadable)
+    }
+
+    fn is_readable(&self, blocks: &pb::Blocks) -> bool {
+        let given = blocks.blocks.iter().filter(|block| self.given.contains(&block.block_service));
+        given.count() >= blocks.data as usize
+            || blocks.copy.as_deref().is_some_and(|copy| self.is_readable(copy))
+    }
+
+    fn read<const N: usize>(&self, list: List, mut each: impl FnMut([u64; N])) -> Result {
+        for shard in ShardId::all() {
+            let mut records = RecordReader::open(self.path(list, shard))?;
+            while let Some((record, _)) = records.read()? {
+                each(record);
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, list: List, shard: ShardId) -> PathBuf {
+        self.folder.path().join(format!("{shard}.{list:?}"))
+    }
+}
