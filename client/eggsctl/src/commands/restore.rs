@@ -1,0 +1,116 @@
+//! `restore`: brings back a cluster whose metadata is lost, from its disks or from a bucket.
+
+mod report;
+
+use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser as _};
+use eggs_backup::Progress;
+use eggs_cloud::Address;
+use eggs_trees::times::{self, Typed};
+
+use crate::args::JsonFlag;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::global::{DEFAULT_DATA, data_directory};
+use crate::{prompt, restoring};
+
+/// Bring back a cluster whose metadata is lost, from the backups on its disks or in a bucket
+///
+/// Stop what is left of the cluster, and give all its disks that are on this machine, its bucket, or both. Everything comes back as of
+/// one instant: files, history, snapshots, policies, quotas, users and grants. The result is a new cluster of one host, which takes over
+/// the disks and the bucket. The old one can never use them again.
+///
+/// It first checks the whole backup, and prints what it will do. Without --yes it then asks, or ends if there is no terminal. If it is
+/// interrupted, run it again. A bucket needs its credentials and EGGS_BUCKET_KEY in the environment.
+///
+/// Example: eggsctl restore /mnt/a /mnt/b /mnt/c /mnt/d --data /srv/eggs
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// The directory of a disk, or a bucket, as in s3://bucket/prefix. Empty directories and dead disks are passed over
+    #[arg(value_name = "DISK", required = true, value_parser = OsStringValueParser::new().try_map(place))]
+    places: Vec<Place>,
+    #[arg(long, env = "EGGS_DATA", value_name = "DIR", help = format!("Data directory of the restored cluster. What is left of the old one there is moved aside [default: {}]", DEFAULT_DATA), value_parser = PathBufValueParser::new().try_map(eggs_daemon::args::folder))]
+    data: Option<PathBuf>,
+    /// Take the last backup up to this time, instead of the newest: 2h (ago), 'yesterday 18:00', RFC 3339. Only a bucket keeps old ones
+    #[arg(long, value_name = "TIME", value_parser = Typed::parse)]
+    at: Option<Typed>,
+    /// The secret of the old cluster, with which logins and access keys stay valid [default: secret in the data directory, else a new one]
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// Do it without asking
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    cloud: eggs_cloud::Settings,
+}
+
+#[derive(Debug, Clone)]
+enum Place {
+    Disk(PathBuf),
+    Bucket(Address),
+}
+
+impl Restore {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let restore = self.request()?;
+        let progress = Progress::default();
+        let prepared = restoring::showing(&progress, restore.prepare(&progress)).await?;
+        let plan = prepared.plan().clone();
+        let out = &context.out;
+        if !self.json.json {
+            out.line(report::plan(&plan, times::now()))?;
+            out.flush()?;
+        }
+        let is_confirmed = self.is_confirmed().await?;
+        if is_confirmed {
+            restoring::showing(&progress, prepared.commit(&progress)).await?;
+        }
+        match (self.json.json, is_confirmed) {
+            (true, _) => out.json(&report::json(&plan, &self.cloud, is_confirmed)),
+            (false, true) => out.line(report::next_steps(&plan, &self.cloud)),
+            (false, false) => out.line("Nothing was changed. Add --yes to restore."),
+        }
+    }
+
+    fn request(&self) -> Outcome<eggs_backup::Restore> {
+        let mut disks = Vec::new();
+        let mut addresses = Vec::new();
+        for place in self.places.iter().cloned() {
+            match place {
+                Place::Disk(path) => disks.push(path),
+                Place::Bucket(address) => addresses.push(address),
+            }
+        }
+        let at = self.at.as_ref().map(|at| at.past(times::now())).transpose().map_err(Failure::Usage)?;
+        let buckets =
+            eggs_embedded::open_buckets(&addresses, &self.cloud).map_err(|why| Failure::refused("", why))?;
+        let data = data_directory(self.data.as_deref())?;
+        Ok(eggs_backup::Restore { data, disks, buckets, at, secret_file: self.secret_file.clone() })
+    }
+
+    /// False if there is nobody to ask.
+    async fn is_confirmed(&self) -> Outcome<bool> {
+        if self.yes || self.json.json || !std::io::stdin().is_terminal() {
+            return Ok(self.yes);
+        }
+        match prompt::yes("Restore the cluster?").await? {
+            true => Ok(true),
+            false => Err(Failure::refused("", "not confirmed: nothing was changed")),
+        }
+    }
+}
+
+/// For clap. A bucket may be written as for `up --disk`.
+fn place(typed: OsString) -> Result<Place, String> {
+    if !Address::is_meant(typed.as_encoded_bytes()) {
+        return Ok(Place::Disk(typed.into()));
+    }
+    let text = OsStr::to_string_lossy(&typed);
+    eggs_embedded::bucket(&text).or_else(|_| text.parse()).map(Place::Bucket)
+}

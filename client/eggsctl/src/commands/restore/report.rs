@@ -1,0 +1,239 @@
+//! What `restore` prints: its plan, and the commands that come next.
+
+use std::path::Path;
+
+use eggs_backup::Plan;
+use eggs_proto::Time;
+use eggs_proto::limits::CLASS_FLASH;
+use eggs_proto::policy::class_name;
+use eggs_proto::text::duration;
+use eggs_shuckle_core::restored::Disk;
+use eggs_trees::path::quoted;
+use eggs_trees::times;
+use jiff::tz::TimeZone;
+use serde::Serialize;
+
+use crate::output::{count, counts, json_time};
+
+/// The data directory of the packaged services.
+const PACKAGED_DATA: &str = "/var/lib/eggsfs";
+
+#[derive(Debug, Serialize)]
+pub(super) struct JsonRestore {
+    /// False: it has only told what it would do.
+    restored: bool,
+    data: String,
+    place: String,
+    cut_ns: u64,
+    cut: Option<String>,
+    /// The old cluster has kept the blocks of this cut.
+    promised: bool,
+    /// Of a bucket: it has all contents as of then.
+    complete_at_ns: Option<u64>,
+    complete_at: Option<String>,
+    old_cluster: String,
+    /// Null unless it was restored.
+    cluster: Option<String>,
+    restores: u32,
+    disks: Vec<String>,
+    buckets: Vec<String>,
+    missing: Vec<JsonMissing>,
+    /// Living files with bytes that are on none of the given disks and buckets.
+    unreadable_files: u64,
+    may_be_more_unreadable: bool,
+    users: Vec<String>,
+    snapshots: usize,
+    /// Null: the cluster gets a new secret.
+    secret_file: Option<String>,
+    moved_aside: Vec<String>,
+    notes: Vec<String>,
+    /// The commands that come next.
+    next: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonMissing {
+    block_service: String,
+    host: String,
+    path: String,
+}
+
+pub(super) fn json(plan: &Plan, cloud: &eggs_cloud::Settings, restored: bool) -> JsonRestore {
+    let text = |path: &Path| path.display().to_string();
+    let missing = |disk: &Disk| JsonMissing {
+        block_service: disk.id.to_string(),
+        host: disk.host.clone(),
+        path: disk.path.clone(),
+    };
+    JsonRestore {
+        restored,
+        data: text(&plan.data),
+        place: plan.place.clone(),
+        cut_ns: plan.cut.0,
+        cut: json_time(plan.cut),
+        promised: plan.is_promised,
+        complete_at_ns: plan.complete_at.map(|instant| instant.0),
+        complete_at: plan.complete_at.and_then(json_time),
+        old_cluster: plan.contents.cluster.to_string(),
+        cluster: restored.then(|| plan.cluster.to_string()),
+        restores: plan.restores,
+        disks: plan.disks.iter().map(|disk| text(&disk.path)).collect(),
+        buckets: plan.buckets.clone(),
+        missing: plan.missing.iter().map(missing).collect(),
+        unreadable_files: plan.unreadable.files,
+        may_be_more_unreadable: plan.unreadable.may_be_more,
+        users: plan.contents.users.iter().map(|user| user.name.clone()).collect(),
+        snapshots: plan.contents.snapshots.len(),
+        secret_file: plan.secret.as_deref().map(text),
+        moved_aside: plan.old_stores.iter().map(|store| text(store)).collect(),
+        notes: plan.notes.iter().map(ToString::to_string).collect(),
+        next: commands(plan, cloud).into_iter().map(|(command, _)| command).collect(),
+    }
+}
+
+/// What was found, and what will be changed.
+pub(super) fn plan(plan: &Plan, now: Time) -> String {
+    let mut lines = Vec::from_iter(plan.notes.iter().map(|note| ("note", note.to_string())));
+    let age = duration(now.since(plan.cut).as_secs());
+    lines.push(("backup", format!("of {}, {age} old, from {}", local(plan.cut), plan.place)));
+    if !plan.is_promised {
+        let why = "the cluster has made a later backup, and may have erased blocks of files that were deleted or moved since this one";
+        lines.push(("warning", why.to_owned()));
+    }
+    lines.extend(completeness(plan).map(|words| ("contents", words)));
+    let missing = plan.missing.iter().filter(|disk| !disk.is_bucket).count();
+    let listed = plan.contents.disks.iter().filter(|disk| !disk.is_bucket && !disk.is_removed).count();
+    lines.push(("disks", format!("{} of the cluster's {listed} were given", listed - missing)));
+    let name =
+        |disk: &Disk| if disk.is_bucket { disk.path.clone() } else { format!("{}:{}", disk.host, disk.path) };
+    lines.extend(plan.missing.iter().map(|disk| ("missing", name(disk))));
+    lines.push(("files", readability(plan)));
+    lines.push(("users", users(plan)));
+    lines.extend(other_contents(plan).map(|words| ("also back", words)));
+    lines.push(("secret", secret(plan)));
+    lines.extend(changes(plan).into_iter().map(|change| ("it will", change)));
+    Vec::from_iter(lines.into_iter().map(|(label, words)| format!("{label:<10} {words}"))).join("\n")
+}
+
+pub(super) fn next_steps(plan: &Plan, cloud: &eggs_cloud::Settings) -> String {
+    let mut text = format!("\nRestored the cluster as of {}.", local(plan.cut));
+    if let Some(words) = completeness(plan) {
+        text.push_str(&format!(" Its contents are {words}."));
+    }
+    text.push_str(" Next:");
+    for (command, purpose) in commands(plan, cloud) {
+        text.push_str(&format!("\n  # {purpose}\n  {command}"));
+    }
+    text
+}
+
+fn local(time: Time) -> String {
+    times::local(time, &TimeZone::system())
+}
+
+/// `None` unless the backup is from a bucket.
+fn completeness(plan: &Plan) -> Option<String> {
+    let words = match plan.complete_at {
+        Some(instant) => format!("complete in the bucket up to {}", local(instant)),
+        None => "not complete in the bucket, which was still being filled".to_owned(),
+    };
+    plan.buckets.contains(&plan.place).then_some(words)
+}
+
+fn readability(plan: &Plan) -> String {
+    let at_least = if plan.unreadable.may_be_more { "at least " } else { "" };
+    match plan.unreadable.files {
+        0 if !plan.unreadable.may_be_more => "all living files can be read from what was given".to_owned(),
+        files => format!(
+            "{at_least}{} bytes that only the missing disks or buckets have",
+            count(files, "living file lacks", "living files lack")
+        ),
+    }
+}
+
+fn users(plan: &Plan) -> String {
+    let names = Vec::from_iter(plan.contents.users.iter().map(|user| user.name.as_str()));
+    match names.is_empty() {
+        true => "none".to_owned(),
+        false => format!("{}; those that were removed after the backup are back", names.join(", ")),
+    }
+}
+
+fn other_contents(plan: &Plan) -> Option<String> {
+    counts([
+        (plan.contents.grants, "grant", "grants"),
+        (plan.contents.access_keys as u64, "access key", "access keys"),
+        (plan.contents.snapshots.len() as u64, "snapshot", "snapshots"),
+        (plan.contents.exports.len() as u64, "export", "exports"),
+    ])
+}
+
+fn secret(plan: &Plan) -> String {
+    match &plan.secret {
+        Some(path) => {
+            format!("{}; if it is the old cluster's, logins and access keys stay valid", path.display())
+        }
+        None => "a new one, so all logins and access keys end; --secret-file names the old one".to_owned(),
+    }
+}
+
+fn changes(plan: &Plan) -> Vec<String> {
+    let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
+    let taken = Vec::from_iter(disks.into_iter().chain(plan.buckets.iter().cloned())).join(" and ");
+    let mut changes = vec![format!("take over {taken}, which the old cluster can never use again")];
+    if !plan.old_stores.is_empty() {
+        let stores = Vec::from_iter(plan.old_stores.iter().map(|store| store.display().to_string()));
+        changes.push(format!("move {} aside, into a folder {} there", stores.join(", "), plan.aside));
+    }
+    changes.push(format!("write the metadata of a new cluster with one host into {}", plan.data.display()));
+    changes
+}
+
+/// Each with its purpose.
+fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static str)> {
+    let command = |words: &str| format!("eggsctl {words}");
+    let mut commands = vec![start(plan, cloud)];
+    commands.push((command("verify -r /"), "read all files, and name those that are damaged"));
+    if let Some(instant) = plan.complete_at.filter(|_| plan.unreadable.files > 0) {
+        let back = command(&format!("sync --at {} --delete eggs:/ eggs:/", times::rfc3339(instant)));
+        commands.push((
+            back,
+            "go back to the instant to which the bucket is complete, if the disks are lost for good",
+        ));
+    }
+    if plan.secret.is_none() && !plan.contents.users.is_empty() {
+        commands.push((command("user renew NAME"), "print a new login for each user"));
+    }
+    commands.push((
+        command("gc run"),
+        "when all disks that still exist are back: resume collection, and repair what the others had",
+    ));
+    commands
+}
+
+fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
+    let word = |path: &Path| quoted(path.as_os_str().as_encoded_bytes());
+    let buckets = plan.buckets.iter().map(|bucket| format!(" --disk {}", quoted(format!("{bucket}:CLOUD"))));
+    let buckets = String::from_iter(buckets);
+    if plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed {
+        let class =
+            |class: u8| if class == CLASS_FLASH { String::new() } else { format!(":{}", typed_class(class)) };
+        let disks = plan
+            .disks
+            .iter()
+            .map(|disk| format!(" --disk {}{}", word(&disk.path), class(disk.storage_class)));
+        let init = format!("eggsctl host init{}{buckets}", String::from_iter(disks));
+        return (init, "as root: start its services here; other hosts then come by `eggsctl host join`");
+    }
+    let flags = match plan.buckets.is_empty() || *cloud == eggs_cloud::Settings::default() {
+        true => String::new(),
+        false => format!(" {}", cloud.to_flags().join(" ")),
+    };
+    (format!("eggsctl up --data {}{buckets}{flags}", word(&plan.data)), "start the cluster")
+}
+
+/// As `--disk` takes it.
+fn typed_class(class: u8) -> String {
+    let name = class_name(class.into());
+    name.strip_prefix("CLASS").unwrap_or(&name).to_owned()
+}

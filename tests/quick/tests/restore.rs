@@ -1,0 +1,164 @@
+//! A cluster that has lost all its metadata, and two disks, comes back from the backups on the other disks.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use eggs_tests::{
+    Ctl, Outcome, TOO_LONG, Up, assert_same_tree, bytes, files_below, listing, run, scratch,
+    until_hard_links_are_allowed, write_private,
+};
+use serde_json::{Value, json};
+
+/// Two files each are inline, mirrored and coded.
+const SIZES: [usize; 6] = [0, 100, 4097, 65_536, 65_537, 3_333_333];
+
+#[test]
+fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
+    let folder = scratch();
+    let at = |name: &str| folder.path().join(name);
+    let data = at("data");
+    let disks = Vec::from_iter((0..8).map(|number| data.join(format!("disks/{number:02}"))));
+    let up = Up::start(&data);
+    until_hard_links_are_allowed(&up);
+    let ctl = up.ctl().in_folder(folder.path());
+    fill(&ctl, folder.path());
+    ctl.ok("get -r /d before");
+    let before = what_is_no_file(&ctl);
+    ctl.ok("backup now");
+    drill(&ctl, folder.path());
+    restore(&ctl, &disks, &at("other"), "--yes").refused(&["in use"]);
+    assert!(!at("other").exists());
+    up.kill();
+    restore(&ctl, &disks, &data, "--yes").refused(&["looks complete"]);
+
+    // One of the lost disks had a backup, and the other leaves an empty mount point. The coordinator's store is left over.
+    let (places, others): (Vec<&PathBuf>, Vec<&PathBuf>) = disks.iter().partition(|disk| has_backup(disk));
+    fs::create_dir(at("old")).unwrap();
+    for store in ["shuckle", "shard"] {
+        fs::rename(data.join(store), at("old").join(store)).unwrap();
+    }
+    fs::remove_dir_all(places[0]).unwrap();
+    fs::remove_dir_all(others[0]).unwrap();
+    fs::create_dir(others[0]).unwrap();
+    let refused = run(&mut Up::command(&data, &[]), b"", TOO_LONG).code(1).stderr;
+    let command = refused.split("eggsctl restore ").nth(1).unwrap_or_else(|| panic!("{refused}"));
+    assert!(command.contains(places[1].to_str().unwrap()) && command.contains("--data"), "{refused}");
+
+    let untouched = listing(&data);
+    let told = restore(&ctl, &disks, &data, "--json").ok().json();
+    assert_eq!((&told["restored"], &told["users"]), (&json!(false), &json!(["ann"])), "{told}");
+    assert_eq!(
+        (told["missing"].as_array().unwrap().len(), &told["unreadable_files"]),
+        (2, &json!(0)),
+        "{told}"
+    );
+    // One disk has no coded file whole, nor the copy of one. It may have the mirrored ones.
+    let alone = restore(&ctl, &[places[1].clone()], &data, "--json").ok().json();
+    assert!((3..=5).contains(&alone["unreadable_files"].as_u64().unwrap()), "{alone}");
+    assert_eq!(listing(&data), untouched);
+
+    let best = Path::new(told["place"].as_str().unwrap());
+    damage_runs(best);
+    let said = restore(&ctl, &disks, &data, "--yes").ok().text();
+    for words in ["passed over", "wrong checksum", "6 of the cluster's 8", "eggsctl up --data"] {
+        assert!(said.contains(words), "{words}: {said}");
+    }
+    assert!(!said.contains(&format!("from {}", best.display())), "{said}");
+
+    let up = Up::start(&data);
+    let ctl = up.ctl().in_folder(folder.path());
+    ctl.ok("get -r /d after");
+    assert_same_tree(&at("before"), &at("after"));
+    assert_eq!(what_is_no_file(&ctl), before);
+    let ann = ctl.with_login(at("ann"));
+    ann.run_with(["put", "-", "/d/new"], &bytes(1 << 20, 9)).ok();
+    assert_eq!(ann.ok("cat /d/new").stdout, bytes(1 << 20, 9));
+    ann.refused("mkdir /elsewhere", &["permission denied"]);
+    ctl.assert_clean();
+    up.stop();
+
+    old_cluster_is_refused(&data, &at("old"));
+}
+
+/// Makes one of everything below `/d`, and the login of `ann`.
+fn fill(ctl: &Ctl, folder: &Path) {
+    ctl.ok("mkdir -p /d/sub");
+    for size in SIZES {
+        ctl.run_with(["put", "-", &format!("/d/{size}")], &bytes(size, 1)).ok();
+    }
+    ctl.run_with(["put", "-", "/d/note"], b"first").ok();
+    ctl.ok("snapshot create early /d");
+    ctl.run_with(["put", "-", "/d/note"], b"second").ok();
+    write_private(&folder.join("ann"), &ctl.add_user("ann", "none"));
+    for command in [
+        "ln /d/65537 /d/sub/link",
+        "ln -s ../note /d/sub/symlink",
+        "cp /d/3333333 /d/sub/copy",
+        "policy set /d/sub keep=30d",
+        "quota set /d --bytes 1G",
+        "grant ann /d writer",
+    ] {
+        ctl.ok(command);
+    }
+    assert!(ctl.ok("stat --json /d/sub/copy").json()["pieces"].is_array(), "the copy shares its contents");
+}
+
+/// What a copy of the files does not show.
+fn what_is_no_file(ctl: &Ctl) -> Value {
+    let ask = |words: &str| ctl.ok(words).json();
+    let grant = &ask("grants --json")[0];
+    json!({
+        "early": ctl.ok("cat --at early /d/note").text(),
+        "history": ask("log --json /d/note"),
+        "links": ask("stat --json /d/sub/link")["links"],
+        "policy": ask("policy get --json /d/sub"),
+        "quota": ask("quota get --json /d")["limit_bytes"],
+        "grant": [grant["user"], grant["path"], grant["role"]],
+    })
+}
+
+fn drill(ctl: &Ctl, folder: &Path) {
+    fs::create_dir(folder.join("drill")).unwrap();
+    let drilled = &ctl.ok("backup verify --read 100% --scratch drill --json").json()[0];
+    assert_eq!((&drilled["passed"], &drilled["spans_read"]), (&json!(true), &drilled["spans"]), "{drilled}");
+    assert!(drilled["bytes_read"].as_u64().unwrap() > 3_333_333, "{drilled}");
+    assert_eq!(folder.join("drill").read_dir().unwrap().count(), 0);
+    let status = ctl.ok("backup status").text();
+    assert!(status.contains(": passed"), "{status}");
+}
+
+fn restore(ctl: &Ctl, disks: &[PathBuf], data: &Path, option: &str) -> Outcome {
+    let mut operands = vec![OsStr::new("--data"), data.as_os_str()];
+    operands.extend(disks.iter().map(|disk| disk.as_os_str()));
+    ctl.with(&format!("restore {option}"), &operands)
+}
+
+fn has_backup(disk: &Path) -> bool {
+    disk.join("backup").read_dir().is_ok_and(|mut files| files.next().is_some())
+}
+
+/// Flips a bit in every file of its backups but the manifests.
+fn damage_runs(disk: &Path) {
+    let is_run = |file: &PathBuf| file.file_name().unwrap().as_encoded_bytes().starts_with(b"run-");
+    for file in files_below(&disk.join("backup")).into_iter().filter(is_run) {
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[20] ^= 1;
+        fs::write(&file, bytes).unwrap();
+    }
+}
+
+/// Completes the old data directory with what the restore has moved aside, and gives it the disks.
+fn old_cluster_is_refused(data: &Path, old: &Path) {
+    let mut entries = data.read_dir().unwrap().map(|entry| entry.unwrap());
+    let aside = entries.find(|entry| entry.file_name().as_encoded_bytes().starts_with(b"before-restore-"));
+    let aside = aside.expect("what was left is moved aside").path();
+    for name in ["FORMAT", "cluster.toml", "crossdir"] {
+        fs::rename(aside.join(name), old.join(name)).unwrap();
+    }
+    for name in ["secret", "disks"] {
+        fs::rename(data.join(name), old.join(name)).unwrap();
+    }
+    let refused = run(&mut Up::command(old, &[]), b"", TOO_LONG).code(1).stderr;
+    assert!(refused.contains("taken over"), "{refused}");
+}
