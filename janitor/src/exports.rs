@@ -13,6 +13,7 @@ use std::time::Duration;
 use eggs_client::{ClientError, RemovalState, Usage};
 use eggs_cloud::Bucket;
 use eggs_janitor_core::exports::{Entries, WAIT_MAX, WATCHED_FOR, is_foreign, is_in_transition, watched_for};
+use eggs_proto::backups;
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
 use eggs_proto::tiers::birthmarks;
@@ -109,7 +110,9 @@ pub(crate) async fn run(context: &Arc<Context>) {
             }
             () = sleep_until(look) => {
                 look = Instant::now() + LOOK.max(context.settings.export_interval / 12);
-                let is_due = context.works() && context.map.get().level >= LEVEL_TIERS;
+                let map = context.map.get();
+                // After a restore, the bucket may have the only copy of newer files (RG-39).
+                let is_due = context.works() && map.level >= LEVEL_TIERS && !backups::awaits_review(&map);
                 let exports = if is_due { context.upkeep.exports().await.unwrap_or_default() } else { Vec::new() };
                 let new = exports.into_iter().filter(|export| ids.insert(export.id));
                 for export in new {

@@ -25,8 +25,13 @@ pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, Ba
 
 pub(super) async fn remove_all_but(context: &Context, kept: Option<Time>) -> Result<(), BackupError> {
     let pins = context.upkeep.pins().await.map_err(|error| failed(&error))?.pins;
+    let unreviewed = context.map.get().backup_settings.as_ref().and_then(|settings| settings.unreviewed);
+    // After a restore, people may still go back to the snapshot of the old cluster.
+    let restored_cut = unreviewed.map_or(0, |restore| restore.cut);
     // One that people have locked stays until its date.
-    let is_old = |pin: &&pb::Pin| is_ours(pin) && pin.locked_until == 0 && Some(Time(pin.instant)) != kept;
+    let is_old = |pin: &&pb::Pin| {
+        is_ours(pin) && pin.instant > restored_cut && pin.locked_until == 0 && Some(Time(pin.instant)) != kept
+    };
     for pin in pins.iter().filter(is_old) {
         match context.client.remove_snapshot(InodeId::ROOT, &pin.name).await {
             Err(error) if !error.is_not_found() => return Err(failed(&error)),

@@ -87,8 +87,8 @@
 //! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, and changes
 //!   no row but the snapshots of its own areas. Its snapshots, mounts and reports of blocks leave room for those of others.
 //! - **RG-38** The rows for a backup have no key of a disk. Their digest changes with all that people store, and never in an idle cluster.
-//! - **RG-39** A restored registry accepts no pass of the old cluster, and gives out none of its numbers. Nothing is collected, and the
-//!   janitor gives up no disk, until an admin resumes collection.
+//! - **RG-39** A restored registry accepts no pass of the old cluster, and gives out none of its numbers. Nothing is collected or
+//!   exported, and the janitor gives up no disk, until an admin resumes collection.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -147,8 +147,9 @@ fn failed_drill(drill: &Drill) -> Option<Finding> {
 fn unreviewed(restore: pb::UnreviewedRestore) -> Finding {
     let command = "eggsctl gc run";
     let title = format!("the cluster was restored from its backup of {}", utc_minute(Time(restore.cut)));
-    let text =
-        format!("{title}: until `{command}`, no deleted file is collected and no missing disk is given up");
+    let text = format!(
+        "{title}: until `{command}`, exports wait, no deleted file is collected and no missing disk is given up"
+    );
     let mut advice =
         "bring back all disks that still exist, and check the files and `eggsctl user ls`: removed users may be back"
             .to_owned();

@@ -206,7 +206,7 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
     }
     commands.push((
         command("gc run"),
-        "when all disks that still exist are back: resume collection, and repair what the others had",
+        "when all disks that still exist are back: resume collection and exports, and repair what the others had",
     ));
     commands
 }
