@@ -6,9 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use eggs_proto::{GroupId, Message as _, Time, pb};
 
 use super::Writer;
+use super::follow::oldest_needed;
 use crate::error::BackupError;
 use crate::files::Name;
 use crate::place::{Place, write_file};
@@ -63,7 +65,10 @@ impl<P: Place> Writer<P> {
         for _ in 0..TRIES_MAX {
             self.follow(source).await?;
             // No base is later than this, since the logs were read after the bases.
-            let cut = self.latest_clock().max(source.now()).max(not_before);
+            let now = source.now();
+            // A restore takes the latest cut, so this one follows the one before also if clocks were set back, unless they were far off.
+            let previous = Time(self.draft.cut).min(now.saturating_add(CLOCK_AHEAD_MAX / 2));
+            let cut = self.latest_clock().max(now).max(not_before).max(previous.next());
             if self.close(source, cut).await? {
                 return Ok(cut);
             }
@@ -144,8 +149,7 @@ impl<P: Place> Writer<P> {
             groups: self.groups.values().cloned().collect(),
             ..self.draft.clone()
         };
-        let logged = manifest.groups.iter().map(|group| group.log_from).filter(|&number| number != 0);
-        let oldest_needed = logged.min().unwrap_or(u64::MAX);
+        let oldest_needed = oldest_needed(&manifest.groups);
         manifest.log.retain(|run| run.number >= oldest_needed);
         let mut continued = manifest.clone();
         let mut tail = None;

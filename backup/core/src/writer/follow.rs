@@ -1,12 +1,12 @@
 //! Reads the entries that a place lacks, and snapshots where the log has a gap or has grown too long.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::{GroupId, Message as _, Time, pb};
 
-use super::Writer;
+use super::{Sizes, Writer};
 use crate::error::BackupError;
 use crate::place::Place;
 use crate::source::Source;
@@ -146,12 +146,7 @@ impl<P: Place> Writer<P> {
 
     /// Chooses groups that need the oldest runs, if the log is too long.
     fn plan_renewals(&mut self) {
-        let base_bytes = |group: &pb::BackupGroup| group.base.map_or(0, |base| base.bytes);
-        let bases: u64 = self.groups.values().map(base_bytes).sum();
-        let log: u64 = self.draft.log.iter().map(|run| run.bytes).sum();
-        let sizes = self.plan.sizes;
-        let is_long = log > sizes.log_bytes_min.max(2 * bases) || self.draft.log.len() > sizes.runs_max;
-        if !is_long || !self.renewals.is_empty() {
+        if !self.renewals.is_empty() || !is_long(&self.draft.log, &self.groups, self.plan.sizes) {
             return;
         }
         let mut logged: Vec<_> = self.groups.iter().filter(|(_, stored)| stored.log_from != 0).collect();
@@ -251,7 +246,45 @@ impl Base {
     }
 }
 
+fn base_bytes(group: &pb::BackupGroup) -> u64 {
+    group.base.map_or(0, |base| base.bytes)
+}
+
+/// No group needs a run with a lower number.
+pub(super) fn oldest_needed<'a>(groups: impl IntoIterator<Item = &'a pb::BackupGroup>) -> u64 {
+    let logged = groups.into_iter().map(|group| group.log_from).filter(|&number| number != 0);
+    logged.min().unwrap_or(u64::MAX)
+}
+
+/// Runs that the next manifest will drop do not count. A bucket follows the logs many times before that, and would fetch bases each time.
+fn is_long(log: &[pb::BackupRun], groups: &BTreeMap<GroupId, pb::BackupGroup>, sizes: Sizes) -> bool {
+    let oldest_needed = oldest_needed(groups.values());
+    let needed = || log.iter().filter(|run| run.number >= oldest_needed);
+    let bytes: u64 = needed().map(|run| run.bytes).sum();
+    let bases: u64 = groups.values().map(base_bytes).sum();
+    bytes > sizes.log_bytes_min.max(2 * bases) || needed().count() > sizes.runs_max
+}
+
 /// Whether the leader's clock had not passed the cut when it proposed the entry. An entry is never applied at an earlier instant.
 fn is_stamped_by(entry: &Bytes, cut: Time) -> bool {
     !entry.is_empty() && pb::LogEntry::decode(entry.clone()).is_ok_and(|entry| Time(entry.time) <= cut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_runs_that_a_group_needs_make_the_log_long() {
+        let log = [1, 2, 3].map(|number| pb::BackupRun { number, id: 0, files: 1, bytes: 100 });
+        let by_bytes = Sizes { log_bytes_min: 150, ..Sizes::default() };
+        let by_runs = Sizes { runs_max: 1, ..Sizes::default() };
+        for (log_from, expected) in [([2, 4], true), ([3, 4], false), ([0, 4], false), ([0, 0], false)] {
+            let stored = log_from.map(|log_from| pb::BackupGroup { log_from, ..Default::default() });
+            let groups = BTreeMap::from_iter([GroupId(0), GroupId(1)].into_iter().zip(stored));
+            for sizes in [by_bytes, by_runs] {
+                assert_eq!(is_long(&log, &groups, sizes), expected, "{log_from:?}");
+            }
+        }
+    }
 }
