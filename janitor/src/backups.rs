@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_backup_core::writer::{Plan, Sizes};
-use eggs_backup_core::{BackupError, Keep, choose, place};
+use eggs_backup_core::{BackupError, Keep, Writer, choose, place};
+use eggs_client::upkeep::ServedPlace;
 use eggs_daemon::BoxFuture;
 use eggs_proto::{BlockServiceId, GroupId, ShardId, pb};
 use futures_util::future::{AbortHandle, Abortable};
@@ -131,7 +132,15 @@ async fn scrub_newest(context: &Context, id: BlockServiceId) -> Result<(), Backu
     place::scrub(&served, &manifest).await
 }
 
-fn plan(context: &Context, place: BlockServiceId, keep: Keep) -> Plan {
+/// Opens the writer of a place. It removes what failed rounds have left there, because the next round may need that room.
+async fn open(
+    context: &Context,
+    place: BlockServiceId,
+    keep: Keep,
+) -> Result<Writer<ServedPlace>, BackupError> {
     let groups = ShardId::all().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
-    Plan { cluster: context.registry.cluster(), place, groups, keep, sizes: Sizes::default() }
+    let plan = Plan { cluster: context.registry.cluster(), place, groups, keep, sizes: Sizes::default() };
+    let mut writer = Writer::open(context.upkeep.backup_place(place), plan, context).await?;
+    writer.tidy(context.now(), context.backups.is_held()).await?;
+    Ok(writer)
 }

@@ -128,9 +128,10 @@ pub(crate) async fn follow_others(context: &Context) {
 
 async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let shards = std::mem::take(&mut round.lock().next);
+    let now = context.now();
     let promises = &context.backups.promises(&context.map.get());
     let of_shard = |shard: ShardId| async move {
-        let horizon = promises.as_ref().map(|promises| promises.horizon(shard.into(), context.now()));
+        let horizon = promises.as_ref().map(|promises| promises.horizon(shard.into(), now));
         if let Err(error) = collect(context, shard, horizon, round).await {
             tracing::debug!(%shard, %error, "garbage not collected yet");
         }

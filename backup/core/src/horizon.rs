@@ -42,20 +42,20 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// The garbage that a shard may list.
+    /// The garbage that a shard may list. `now` is when the promises were collected: a round that begins later has a later cut.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
         let waited = Time(now.0.saturating_sub(WAIT_MAX.as_nanos() as u64));
-        let disks = self.of_disks(shard).max(waited);
+        let disks = self.of_disks(shard, now).max(waited);
         let buckets = self.bucket.as_ref().map_or(disks, |bucket| bucket.of_group(shard).min(disks));
         pb::GarbageHorizon { disks: disks.0, buckets: buckets.0 }
     }
 
     /// A failing place counts only if all fail.
-    fn of_disks(&self, shard: GroupId) -> Time {
+    fn of_disks(&self, shard: GroupId, now: Time) -> Time {
         let working = self.disks.iter().filter(|promise| !promise.is_failing);
         match working.map(|promise| promise.of_group(shard)).min() {
             Some(horizon) => horizon,
-            None if self.are_disks_full => Time::MAX,
+            None if self.are_disks_full => now,
             None => self.disks.iter().map(|promise| promise.of_group(shard)).min().unwrap_or(Time::ZERO),
         }
     }
@@ -85,7 +85,7 @@ mod tests {
             ("a new place", vec![promise(50, 60), Promise::default()], false, 0),
             ("one fails", vec![promise(50, 60), failing(promise(30, 60))], false, 50),
             ("all fail", vec![failing(promise(50, 60)), failing(promise(30, 60))], false, 30),
-            ("all fail on full disks", vec![failing(promise(50, 60))], true, u64::MAX),
+            ("all fail on full disks", vec![failing(promise(50, 60))], true, 100),
             ("full disks", vec![promise(50, 60)], true, 50),
             ("no place", vec![], false, 0),
         ];

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
 use super::state::Begun;
-use super::{INTERVAL, contents, plan, scrub, snapshot};
+use super::{INTERVAL, contents, open, scrub, snapshot};
 use crate::context::Context;
 
 /// The time from one cut to the next, while anything changes.
@@ -63,15 +63,17 @@ async fn rounds(context: &Context, id: BlockServiceId) {
         let next = began + CUT_INTERVAL;
         let followed = match (outcome, &mut writer) {
             (Ok(()), Some(writer)) => follow_until_due(context, id, writer, &map, next).await,
+            (Err(error @ BackupError::Contents(_)), Some(writer)) => {
+                context.backups.fail_round(id, begun, &error);
+                follow_until(context, writer, &map, Instant::now() + CUT_INTERVAL).await
+            }
             (outcome, _) => outcome,
         };
         if let Err(error) = followed {
             context.backups.fail_round(id, begun, &error);
             writer.take_if(|_| error.ends_writer());
             let is_asked = context.until(|later| asked_at(later) > asked_at(&map));
-            // Such a round has made a cut.
-            let pause = if matches!(error, BackupError::Contents(_)) { CUT_INTERVAL } else { RETRY_INTERVAL };
-            let _ = tokio::time::timeout(pause, is_asked).await;
+            let _ = tokio::time::timeout(RETRY_INTERVAL, is_asked).await;
         }
     }
 }
@@ -87,28 +89,47 @@ async fn round(
     check_clocks(&map)?;
     let writer = match writer {
         Some(writer) => writer,
-        None => {
-            let place = context.upkeep.backup_place(id);
-            writer.insert(Writer::open(place, plan(context, id, keep(&map)), context).await?)
-        }
+        None => writer.insert(open(context, id, keep(&map)).await?),
     };
     writer.set_keep(keep(&map));
     let before = writer.complete_at();
+    if let Some(newest) = writer.newest().filter(|_| !before.is_unset()) {
+        context.backups.found(id, newest);
+    }
     writer.follow(context).await?;
-    let is_complete = writer.has_contents(asked_at(&map));
-    if !is_complete && may_be_long {
+    if may_be_long && !writer.has_contents(asked_at(&map)) {
         // The second pass reports what has failed.
         let _ = copy(context, writer, before, context.now()).await?;
     }
     let _no_restripes = context.backups.restripes.write().await;
+    // A restripe may have ended since the logs were read.
+    writer.follow(context).await?;
+    let is_complete = writer.has_contents(asked_at(&map));
     let copied =
         if is_complete { Ok(before) } else { complete(context, writer, before, asked_at(&map)).await? };
     let complete_at = *copied.as_ref().unwrap_or(&before);
     snapshot::remove_all_but(context, Some(complete_at)).await?;
+    if let Err(why) = &copied
+        && has_lost_copies(context, writer).await?
+    {
+        // A new cut would not be complete to any instant, and would let the last complete one expire.
+        return Err(BackupError::Contents(why.clone()));
+    }
     let is_held = context.backups.is_held();
     let cut = writer.cut(context, Round { not_before: asked_at(&map), complete_at, is_held }).await?;
     context.backups.end_round(id, begun, writer, cut);
     copied.map(drop).map_err(BackupError::Contents)
+}
+
+/// Whether a file that the last backup has whole lacks a copy now, as after a restripe.
+async fn has_lost_copies(context: &Context, writer: &Writer<ServedPlace>) -> Result<bool, BackupError> {
+    let complete_at = writer.complete_at();
+    if complete_at.is_unset() {
+        return Ok(false);
+    }
+    let (since, shards) = writer.uncopied_since(complete_at);
+    let lacks = contents::lacks_copies(context, shards, since, complete_at).await;
+    lacks.map_err(|error| BackupError::Source(error.to_string()))
 }
 
 /// Makes a snapshot, and gives the bucket all contents as of its instant. The inner error says why some are missing.
@@ -157,17 +178,27 @@ async fn follow_until_due(
     map: &pb::ClusterMapReply,
     next: Instant,
 ) -> Result<(), BackupError> {
-    let is_asked = || context.until(|later| asked_at(later) > asked_at(map));
     if writer.has_contents(Time::ZERO) {
         tokio::select! {
             () = until_behind(context, id, writer, registry_index(map)) => {}
             () = tokio::time::sleep(IDLE_INTERVAL) => return Ok(()),
-            () = is_asked() => return Ok(()),
+            () = context.until(|later| asked_at(later) > asked_at(map)) => return Ok(()),
         }
     }
     context.backups.wake(id, context.now());
+    follow_until(context, writer, map, next).await
+}
+
+/// Follows the logs until `next`, or until people ask for a round.
+async fn follow_until(
+    context: &Context,
+    writer: &mut Writer<ServedPlace>,
+    map: &pb::ClusterMapReply,
+    next: Instant,
+) -> Result<(), BackupError> {
     while Instant::now() < next {
-        if tokio::time::timeout(INTERVAL, is_asked()).await.is_ok() {
+        let is_asked = context.until(|later| asked_at(later) > asked_at(map));
+        if tokio::time::timeout(INTERVAL, is_asked).await.is_ok() {
             break;
         }
         if writer.lacks_entries(&context.map.get()) {

@@ -51,6 +51,33 @@ pub(super) async fn copy(
     pass.failures.lock().first.take().map_or(Ok(()), Err)
 }
 
+/// Whether one of the files that [`copy`] would find has been there since `instant`.
+pub(super) async fn lacks_copies(
+    context: &Context,
+    shards: Vec<ShardId>,
+    since: Time,
+    instant: Time,
+) -> Result<bool, ClientError> {
+    for shard in shards {
+        let mut after = Some(InodeId::NULL);
+        while let Some(last) = after {
+            let page = context.upkeep.uncopied_of_shard(shard, since, last, PAGE).await?;
+            after = page.more.then_some(InodeId(page.looked_at));
+            for file in page.files {
+                if Time(file.created_at) > instant {
+                    continue;
+                }
+                // It may have been begun before the instant, and published later.
+                let attributes = context.upkeep.attributes_of(InodeId(file.file)).await?;
+                if attributes.is_some_and(|attributes| Time(attributes.changed_at) <= instant) {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+    Ok(false)
+}
+
 impl Pass<'_> {
     async fn shard(&self, shard: ShardId) -> Result<(), ClientError> {
         let mut after = InodeId::NULL;
@@ -99,7 +126,9 @@ impl Pass<'_> {
         let Err(error) = outcome else { return };
         metrics::counter!("eggs_janitor_bucket_failures_total").increment(1);
         let mut failures = self.failures.lock();
-        failures.in_a_row += 1;
+        // Such files fail in every pass, so they must not keep it from the files behind them.
+        let is_unreadable = matches!(error, ClientError::DataLost { .. } | ClientError::Corrupt { .. });
+        failures.in_a_row += u64::from(!is_unreadable);
         failures.first.get_or_insert_with(|| error.to_string());
     }
 }

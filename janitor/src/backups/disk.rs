@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::changes::{asked_at, registry_index, until_behind};
 use super::source::check_clocks;
 use super::state::Begun;
-use super::{INTERVAL, plan, scrub};
+use super::{INTERVAL, open, scrub};
 use crate::context::Context;
 
 /// The time from one round to the next if garbage or people wait for it.
@@ -58,10 +58,7 @@ async fn round(
     check_clocks(map)?;
     let writer = match writer {
         Some(writer) => writer,
-        None => {
-            let place = context.upkeep.backup_place(id);
-            writer.insert(Writer::open(place, plan(context, id, Keep::Newest), context).await?)
-        }
+        None => writer.insert(open(context, id, Keep::Newest).await?),
     };
     let round = Round { not_before: asked_at(map), complete_at: Time::ZERO, is_held: begun.is_held };
     let cut = writer.cut(context, round).await?;

@@ -7,6 +7,7 @@ use eggs_backup_core::horizon::{Promise, Promises};
 use eggs_backup_core::{BackupError, Place, Writer, files};
 use eggs_janitor_core::Disks;
 use eggs_janitor_core::tiers::full_classes;
+use eggs_proto::backups::takes_backups;
 use eggs_proto::{BlockServiceId, Time, pb};
 use tokio::sync::{RwLock, watch};
 
@@ -37,6 +38,8 @@ struct Progress {
     promise: Promise,
     /// The place lacks nothing that the map shows.
     is_idle: bool,
+    /// The place itself has failed its last finished round. Unlike [`Promise::is_failing`], this stays while the next one runs.
+    has_failed: bool,
     /// [`State::hurries`] when its last finished round began.
     hurries: u64,
 }
@@ -67,7 +70,9 @@ impl Backups {
         let present = state.bucket.as_ref().map(|progress| progress.promise.clone());
         // Until its task has begun, nothing is known of the bucket's cuts.
         let bucket = held.or(present).or_else(|| bucket_id(map).map(|_| Promise::default()));
-        let are_disks_full = !full_classes(&Disks::of(map)).is_empty();
+        // A janitor that has just taken over has no places yet, but the backups of the one before it still count.
+        let has_chosen = !state.disks.is_empty() || !map.block_services.iter().any(takes_backups);
+        let are_disks_full = has_chosen && !full_classes(&Disks::of(map)).is_empty();
         Some(Promises { disks, bucket, are_disks_full })
     }
 
@@ -137,7 +142,7 @@ impl Backups {
 
     pub(super) fn failing_disks(&self) -> Vec<BlockServiceId> {
         let state = self.state.borrow();
-        state.disks.iter().filter(|(_, progress)| progress.promise.is_failing).map(|(&id, _)| id).collect()
+        state.disks.iter().filter(|(_, progress)| progress.has_failed).map(|(&id, _)| id).collect()
     }
 
     /// The disks that are places, if the last round of each has succeeded and no drill reads.
@@ -166,11 +171,20 @@ impl Backups {
         Begun { hurries: state.hurries, is_held: state.hold.is_some() }
     }
 
+    /// Records the backup that a writer continues, so that its age is known during a long first round.
+    pub(super) fn found(&self, id: BlockServiceId, newest: &pb::BackupManifest) {
+        self.change(id, |progress| {
+            progress.report.cut = newest.cut;
+            progress.report.complete_at = newest.complete_at;
+        });
+    }
+
     /// Records a round that has made sure that the place has everything up to `cut`.
     pub(super) fn end_round(&self, id: BlockServiceId, begun: Begun, writer: &Writer<impl Place>, cut: Time) {
         let newest = writer.newest();
         self.change(id, |progress| {
             progress.hurries = begun.hurries;
+            progress.has_failed = false;
             progress.promise = writer.promise();
             progress.report = pb::BackupPlace {
                 cut: newest.map_or(0, |newest| newest.cut),
@@ -192,7 +206,8 @@ impl Backups {
             }
             progress.hurries = begun.hurries;
             // The other errors are not those of the disk.
-            progress.promise.is_failing = matches!(error, BackupError::Place(_));
+            progress.has_failed = matches!(error, BackupError::Place(_));
+            progress.promise.is_failing = progress.has_failed;
             progress.report.problem = problem;
         });
     }
@@ -242,5 +257,33 @@ impl Hold {
         }
         let bucket = state.bucket.as_ref().map(|progress| progress.promise.clone());
         Hold { until: Time::ZERO, disks, bucket }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::GroupId;
+
+    use super::*;
+
+    const DISK: BlockServiceId = BlockServiceId(1);
+
+    /// BK-2.
+    #[test]
+    fn garbage_on_full_disks_stops_waiting_only_between_failed_rounds() {
+        let full =
+            pb::BlockServiceInfo { id: DISK.0, capacity_bytes: 100, used_bytes: 100, ..Default::default() };
+        let backup_settings = Some(pb::BackupSettings::default());
+        let map = pb::ClusterMapReply { block_services: vec![full], backup_settings, ..Default::default() };
+        let backups = Backups::default();
+        let horizon = || backups.promises(&map).unwrap().horizon(GroupId(0), Time(7)).disks;
+        assert_eq!(horizon(), 0, "no place is chosen yet");
+        backups.add_disk(DISK, Time(1));
+        let begun = backups.begin_round(DISK, Time(2));
+        backups.fail_round(DISK, begun, &BackupError::Place("no answer".to_owned()));
+        assert_eq!(horizon(), 7);
+        backups.begin_round(DISK, Time(3));
+        assert_eq!(horizon(), 0);
+        assert_eq!(backups.failing_disks(), [DISK], "a slow failure is followed by the next round at once");
     }
 }
