@@ -105,17 +105,17 @@ pub(crate) fn entry(
     has_secret: bool,
     address: Option<IpAddr>,
 ) -> Option<pb::AuditEntry> {
+    let is_daemon = caller.may(Needs::DAEMON, has_secret);
+    let is_routine = |name: &str| is_follower_snapshot(name) || is_daemon && is_of_backup(name);
     let (operation, object) = match op {
         Op::NoteChange(op) => (&op.operation[..], op.object.clone()),
-        Op::PutPin(pb::PutPin { pin: Some(pin), .. })
-            if is_follower_snapshot(&pin.name) && !pin.is_locked() =>
-        {
+        Op::PutPin(pb::PutPin { pin: Some(pin), .. }) if is_routine(&pin.name) && !pin.is_locked() => {
             return None;
         }
-        Op::DeletePin(op) if is_follower_snapshot(&op.name) && !op.breaks_lock => return None,
+        Op::DeletePin(op) if is_routine(&op.name) && !op.breaks_lock => return None,
         // An admin can claim that a policy has made it.
         Op::PutPin(pb::PutPin { pin: Some(pin), .. })
-            if pin.is_locked() && !(pin.is_automatic() && caller.may(Needs::DAEMON, has_secret)) =>
+            if pin.is_locked() && !(pin.is_automatic() && is_daemon) =>
         {
             let object = format!("snapshot {} of {}, locked until {}", pin.name, pin.path, pin.lock_ends());
             (operation_name(op), object)
@@ -163,6 +163,11 @@ fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {
 fn is_of_export(name: &str) -> bool {
     let instant = name.rsplit('-').next().and_then(|instant| instant.parse().ok()).unwrap_or(0);
     pb::Pin { name: name.to_owned(), instant, ..Default::default() }.is_of_export()
+}
+
+/// Each round of a bucket's backup makes such a snapshot, and removes one.
+fn is_of_backup(name: &str) -> bool {
+    name.strip_prefix("backup-").is_some_and(|instant| instant.parse::<u64>().is_ok())
 }
 
 fn with_role(name: &str, role: UserRole) -> String {
@@ -220,6 +225,10 @@ mod tests {
         }
         for op in [put("s", "daily=7"), put("export-1-5", "export"), delete("export-1-5"), collect] {
             assert!(!has_entry(op.clone(), Role::Daemon), "{op:?}");
+        }
+        for op in [put("backup-5", "backup"), delete("backup-5")] {
+            assert!(!has_entry(op.clone(), Role::Daemon), "{op:?}");
+            assert!(has_entry(op.clone(), Role::Admin), "{op:?}");
         }
     }
 }
