@@ -61,6 +61,7 @@ impl From<Unusable> for OfflineError {
             }
             Unusable::KeyMissing => OfflineError::KeyMissing,
             Unusable::WrongKey => OfflineError::WrongKey,
+            Unusable::MadePlain => OfflineError::Damaged(unusable.to_string()),
             Unusable::Failed(why) => OfflineError::Failed(why),
         }
     }

@@ -10,14 +10,17 @@
 //!
 //! Each object has its own key, which follows from the bucket's key, its block service and the object's path. So no chunk is valid in
 //! another object or at another position, and no object can be cut short.
+//!
+//! The id of an encrypted prefix says that it is encrypted. The registry has that id, so no writer of the bucket can make it plain.
 
 use std::fmt;
 use std::ops::Range;
 
 use bytes::Bytes;
+use eggs_blockd_core::Owner;
 use eggs_blockd_core::bucket_identity::BucketIdentity;
 use eggs_cloud::ErrorKind;
-use eggs_proto::BlockServiceId;
+use eggs_proto::{BlockServiceId, ClusterId, mac};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use super::identity::Unusable;
@@ -32,6 +35,9 @@ const FINGERPRINT_CONTEXT: &str = "EggsFS 2026-12-31 fingerprint of a bucket";
 /// The first byte of what is hashed under the root key.
 const FOR_KEY: u8 = 0;
 const FOR_CRC: u8 = 1;
+/// The lower half of the id of every encrypted prefix.
+const ENCRYPTED_ID: u64 = 0xec0d_edec;
+const LOWER_HALF: u64 = 0xffff_ffff;
 
 /// The coding of all objects below one prefix.
 #[derive(Clone, PartialEq, Eq)]
@@ -51,8 +57,16 @@ fn derive(context: &str, key: &BucketKey, service: BlockServiceId) -> [u8; 32] {
     blake3::derive_key(context, &[&key.0[..], &service.0.to_le_bytes()].concat())
 }
 
+/// The identity of an unused prefix, which is encrypted if there is a key. Every host comes to the same one.
+pub(super) fn new_identity(cluster: ClusterId, address: &str, key: Option<&BucketKey>) -> BucketIdentity {
+    let plain = mac::bucket_id(cluster, address);
+    let service = key.map_or(plain, |_| BlockServiceId((plain.0 & !LOWER_HALF) | ENCRYPTED_ID));
+    let fingerprint = key.map(|key| fingerprint(key, service));
+    BucketIdentity { formatted_by: cluster, service, owner: Owner::first(cluster), fingerprint }
+}
+
 /// By this the identity tells the right key from a wrong one.
-pub(super) fn fingerprint(key: &BucketKey, service: BlockServiceId) -> u128 {
+fn fingerprint(key: &BucketKey, service: BlockServiceId) -> u128 {
     let hash = derive(FINGERPRINT_CONTEXT, key, service);
     u128::from_be_bytes(std::array::from_fn(|index| hash[index]))
 }
@@ -64,7 +78,11 @@ fn chunk_count(size: u64) -> u64 {
 impl Coding {
     /// A plain prefix stays plain, also if there is a key.
     pub fn of(identity: &BucketIdentity, key: Option<&BucketKey>) -> Result<Coding, Unusable> {
-        let Some(expected) = identity.fingerprint else { return Ok(Coding { root: None }) };
+        let expected = match identity.fingerprint {
+            Some(expected) => expected,
+            None if identity.service.0 & LOWER_HALF == ENCRYPTED_ID => return Err(Unusable::MadePlain),
+            None => return Ok(Coding { root: None }),
+        };
         let key = key.ok_or(Unusable::KeyMissing)?;
         if fingerprint(key, identity.service) != expected {
             return Err(Unusable::WrongKey);
@@ -231,8 +249,6 @@ impl Decoder {
 #[cfg(test)]
 mod tests {
     use data_encoding::HEXLOWER;
-    use eggs_blockd_core::Owner;
-    use eggs_proto::ClusterId;
 
     use super::super::key::tests::GOOD;
     use super::*;
@@ -344,5 +360,17 @@ mod tests {
         assert_eq!(Coding::of(&identity(1), Some(&other)), Err(Unusable::WrongKey));
         let plain = BucketIdentity { fingerprint: None, ..identity(1) };
         assert!(!Coding::of(&plain, Some(&other)).unwrap().is_encrypted());
+    }
+
+    #[test]
+    fn no_identity_makes_an_encrypted_prefix_plain() {
+        let key = key();
+        let new = |key: Option<&BucketKey>| new_identity(ClusterId([1; 16]), "s3://b/p", key);
+        assert!(Coding::of(&new(Some(&key)), Some(&key)).unwrap().is_encrypted());
+        let replaced = BucketIdentity { fingerprint: None, ..new(Some(&key)) };
+        for key in [Some(&key), None] {
+            assert_eq!(Coding::of(&replaced, key), Err(Unusable::MadePlain));
+        }
+        assert_eq!(new(None).service, mac::bucket_id(ClusterId([1; 16]), "s3://b/p"), "as 0.3.0 makes it");
     }
 }

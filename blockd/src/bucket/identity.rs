@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use eggs_blockd_core::Owner;
 use eggs_blockd_core::bucket_identity::{BUCKET_IDENTITY_BYTES_MAX, BucketIdentity};
 use eggs_cloud::{ErrorKind, Metadata};
-use eggs_proto::{ClusterId, mac};
+use eggs_proto::ClusterId;
 
 use super::key::{BucketKey, KEY};
 use super::{BLOCKS, backups, coding};
@@ -25,6 +24,8 @@ pub(crate) enum Unusable {
     KeyMissing,
     #[error("it is encrypted with another key than {KEY}")]
     WrongKey,
+    #[error("it is encrypted, and its object {IDENTITY} was replaced by one that says otherwise")]
+    MadePlain,
     #[error("{0}")]
     Failed(String),
 }
@@ -70,9 +71,7 @@ pub(super) async fn create(
         let what = if has_blocks { "objects in blocks/" } else { "backups" };
         return Err(Unusable::Failed(format!("it has {what}, but no object {IDENTITY}")));
     }
-    let service = mac::bucket_id(cluster, &objects.address().to_string());
-    let fingerprint = key.map(|key| coding::fingerprint(key, service));
-    let new = BucketIdentity { formatted_by: cluster, service, owner: Owner::first(cluster), fingerprint };
+    let new = coding::new_identity(cluster, &objects.address().to_string(), key);
     match objects.put_new(IDENTITY, vec![new.encode().into()], &Metadata::new()).await {
         Ok(()) => Ok(new),
         Err(error) if error.kind() == ErrorKind::Exists => read(&objects).await,
