@@ -1,5 +1,7 @@
 //! Before a start, mends what a data directory has lost and can do without.
 
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use eggs_daemon::DataDirectory;
@@ -10,6 +12,9 @@ use crate::error::{StartError, refused};
 use crate::layout::Layout;
 use crate::{copies, stores};
 
+/// Of a longer file, this much shows that it is not the secret.
+const SECRET_BYTES_MAX: u64 = 4096;
+
 /// Changes nothing unless the directory has a cluster with a majority of its stores.
 pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
     let Some(manifest) = copies::manifest(data) else { return Ok(()) };
@@ -18,6 +23,9 @@ pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
         return Ok(());
     }
     let files = copies::lost(data);
+    if let Some((_, copy)) = files.iter().find(|(file, _)| file.name == "secret") {
+        refuse_new_secret(&data.join("secret"), copy)?;
+    }
     let has_copy = files.iter().any(|(file, _)| file.name == "FORMAT");
     let label = if has_copy { None } else { missing_label(&layout)? };
     let unlabelled = stores::unlabelled(&layout);
@@ -34,6 +42,21 @@ pub(crate) fn mend(data: &Path) -> Result<(), StartError> {
         directory::label(data, "embedded", cluster)?;
     }
     unlabelled.iter().try_for_each(|store| put_aside(store))
+}
+
+/// Refuses a file that is no remnant of the old secret. People may have tried to replace one that has leaked, so that must not come back.
+fn refuse_new_secret(path: &Path, copy: &[u8]) -> Result<(), StartError> {
+    let mut found = Vec::new();
+    let is_read =
+        File::open(path).and_then(|file| file.take(SECRET_BYTES_MAX).read_to_end(&mut found)).is_ok();
+    // A crash leaves zeros. The case of the digits says whether the cluster is closed.
+    let mut bytes = found.iter().enumerate().filter(|(_, byte)| **byte != 0);
+    if !is_read || bytes.all(|(at, byte)| copy.get(at).is_some_and(|old| old.eq_ignore_ascii_case(byte))) {
+        return Ok(());
+    }
+    let why = "it is not a secret. For a new one, write 64 hexadecimal digits into it (docs/operate/access.md#a-new-secret). \
+               For the old one, delete it, and the next start puts that back";
+    Err(refused(path, why))
 }
 
 /// The cluster of the stores, if the `FORMAT` at the top is missing. It says nothing else.

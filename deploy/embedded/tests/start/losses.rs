@@ -72,6 +72,11 @@ async fn no_lost_file_or_host_stops_three_replicas() {
         }
     }
 
+    let mistaken = "a new secret, but not in hexadecimal";
+    fs::write(data.join("secret"), mistaken).unwrap();
+    let error = Cluster::start(config(&data, None)).await.unwrap_err().to_string();
+    assert!(error.contains("64 hexadecimal digits") && read("secret") == mistaken.as_bytes(), "{error}");
+
     // A secret that people have replaced stays, and the cluster stays closed. Then it is the one that comes back.
     let new = "07".repeat(32);
     fs::write(data.join("secret"), &new).unwrap();
