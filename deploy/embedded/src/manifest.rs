@@ -182,7 +182,6 @@ mod tests {
             NamedRow { number: 1, class: 3, id: "0x2a".into(), mount: "/mnt".into(), path: "/mnt/a".into() };
         assert_eq!(
             written(&Manifest::new(1, 2).with_named(vec![row], true)),
-            "format = 4\nhosts = 1\nreplicas = 1\ndisks = 8",
             "format = 3\nhosts = 1\nreplicas = 1\ndisks = 2\nrestored = true\nnamed = 1\n\n\
              [[disk]]\nnumber = 1\nclass = 3\nid = \"0x2a\"\nmount = \"/mnt\"\npath = \"/mnt/a\"\n"
         );
@@ -199,6 +198,7 @@ mod tests {
         free.write(directory.path()).unwrap();
         assert_eq!(Manifest::read(directory.path()).unwrap(), Some(free));
         for text in [
+            "format = 4\nhosts = 1\nreplicas = 1\ndisks = 8",
             "format = 3\nhosts = 1\nreplicas = 1\ndisks = 8",
             "format = 2\nhosts = 1\nreplicas = 1\ndisks = 0",
             "format = 2\nhosts = 3\nreplicas = 1\ndisks = 8",
