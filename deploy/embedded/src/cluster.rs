@@ -72,6 +72,7 @@ pub struct More {
 #[derive(Debug)]
 pub struct Cluster {
     id: ClusterId,
+    is_new: bool,
     took: Duration,
     common: Hosts,
     /// `None`: stopped by [`Cluster::stop_host`].
@@ -157,6 +158,7 @@ impl Cluster {
                 (Some(first), id)
             }
         };
+        let is_new = directory.cluster().is_none();
         directory.claim(id)?;
         let firsts = std::iter::once(first).chain(std::iter::repeat_with(|| None));
         let opening = (0..).zip(firsts).zip(listeners).map(|((number, shuckle), listener)| {
@@ -178,7 +180,8 @@ impl Cluster {
             }
         }
         let stop = CancellationToken::new();
-        let cluster = Cluster { id, took: Duration::ZERO, common, hosts, stop, _directory: directory };
+        let cluster =
+            Cluster { id, is_new, took: Duration::ZERO, common, hosts, stop, _directory: directory };
         match failure {
             None => Ok(cluster),
             Some(error) => {
@@ -279,6 +282,11 @@ impl Cluster {
     /// The cluster's id.
     pub fn id(&self) -> ClusterId {
         self.id
+    }
+
+    /// Whether this start has created it.
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// Where all of it listens; of several hosts, the first.

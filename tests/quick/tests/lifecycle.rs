@@ -265,9 +265,10 @@ fn in_the_background() {
         run(command.arg("down").arg("--data").arg(data), b"", TOO_LONG)
     };
     down(&data).refused(&["no cluster is running here"]);
-    for _ in 0..2 {
+    for is_new in [true, false] {
         let ready = up(&data, &["--detach"]).ok().text();
         assert!(ready.starts_with("ready in "), "{ready}");
+        assert_eq!(ready.contains("had no cluster"), is_new, "{ready}");
         let address = ready.split("http://").nth(1).unwrap().split('/').next().unwrap();
         let ctl = Ctl::new(address);
         ctl.ok("mkdir -p /d");

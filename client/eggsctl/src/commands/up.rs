@@ -159,8 +159,8 @@ impl Up {
             .as_ref()
             .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
         let gateway = gateway.map(|gateway| gateway.spawn(cluster.client()));
-        let text =
-            ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, is_open, self.background);
+        let state = State { is_new: cluster.is_new(), is_open, is_background: self.background };
+        let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
         let out = &context.out;
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
@@ -326,6 +326,14 @@ fn program() -> String {
     std::env::var(PROGRAM).ok().or_else(typed).unwrap_or_else(|| "eggsctl".to_owned())
 }
 
+/// What decides which lines [`ready`] has.
+#[derive(Debug, Clone, Copy, Default)]
+struct State {
+    is_new: bool,
+    is_open: bool,
+    is_background: bool,
+}
+
 /// What people need to know once the cluster is up. `usual`: where commands look for a cluster by themselves.
 fn ready(
     seconds: f64,
@@ -333,8 +341,7 @@ fn ready(
     (address, s3): (SocketAddr, Option<String>),
     usual: &[String],
     hosts: &[(String, String)],
-    is_open: bool,
-    background: bool,
+    State { is_new, is_open, is_background }: State,
 ) -> String {
     let program = program();
     let here = reachable(address).to_string();
@@ -348,6 +355,13 @@ fn ready(
             (format!(" --shuckle {here}"), commands)
         }
     };
+    // People may expect a cluster here whose directory is lost or not mounted.
+    let new = match is_new {
+        true => format!(
+            "new        and empty, since that directory had no cluster. `{program} restore` brings a lost one back from its disks\n  "
+        ),
+        false => String::new(),
+    };
     let open = match is_open {
         true => format!(
             "open       to everybody who reaches it: they can read, change and delete files. To close it: {program} close --shuckle {here}\n  "
@@ -358,14 +372,14 @@ fn ready(
         Ok(default) if default == data => format!("{program} down"),
         _ => format!("{program} down --data {}", quoted(data.as_os_str().as_encoded_bytes())),
     };
-    let stop = if background { down } else { format!("Ctrl-C, or {down}") };
+    let stop = if is_background { down } else { format!("Ctrl-C, or {down}") };
     let hosts: String =
         hosts.iter().map(|(host, address)| format!("host       {host} at {address}\n  ")).collect();
     let s3 = s3.map(|url| format!("s3         {url}\n  ")).unwrap_or_default();
     format!(
         "ready in {seconds:.2} s\n  \
            dashboard  http://{}/\n  {s3}{hosts}\
-           data       {}\n  \
+           data       {}\n  {new}\
            log        {}\n  \
            stop       {stop}\n  \
            {open}{commands}\
@@ -398,8 +412,7 @@ mod tests {
             (([0, 0, 0, 0], 5001).into(), Some("http://127.0.0.1:9000/".to_owned())),
             &usual,
             &[],
-            true,
-            true,
+            State { is_new: false, is_open: true, is_background: true },
         );
         let program = program();
         assert_eq!(
@@ -419,7 +432,7 @@ mod tests {
         let hosts = [("host-1".into(), "127.0.0.1:5000".into()), ("host-2".into(), "127.0.0.1:5001".into())];
         let ready = |usual: &[String]| {
             let address = ([127, 0, 0, 1], 5000).into();
-            ready(1.0, (Path::new("/d"), Path::new("/l")), (address, None), usual, &hosts, false, false)
+            ready(1.0, (Path::new("/d"), Path::new("/l")), (address, None), usual, &hosts, State::default())
         };
         // This user has logged in to another cluster.
         assert!(ready(&["eggs1:5000".to_owned()]).contains("cat /hello --shuckle 127.0.0.1:5000"));
