@@ -91,10 +91,10 @@ impl Health {
             return Ok(None);
         }
         if let Op::SetFlags(op) = op {
-            let disks = self.map(view, now, false)?.block_services;
-            let mut working = disks.iter().filter(|disk| disk.flags & (STALE | LOST) == 0);
-            // Removing a disk that is down begins its repair.
-            if !working.any(|disk| op.block_services.contains(&disk.id)) {
+            let map = self.map(view, now, false)?;
+            let mut working = map.block_services.iter().filter(|disk| disk.flags & (STALE | LOST) == 0);
+            // Removing a disk that is down begins its repair. But a login can make a new leader, which has heard of no disk yet.
+            if !map.listening && !working.any(|disk| op.block_services.contains(&disk.id)) {
                 return Ok(None);
             }
         }

@@ -288,6 +288,15 @@ fn a_lock_keeps_logins_from_giving_up_backups() {
         let refusal = registry.health.refusal_for_lock(&registry.table, &op, now, now).unwrap();
         assert_eq!(refusal.is_some(), is_refused, "{op:?}");
     }
+
+    // A new leader in `eggsctl up` takes all disks for down until it hears of them.
+    registry.restart(Duration::ZERO);
+    for is_refused in [true, false] {
+        let (op, now) = (set_flags(&[1], flags::NO_READ), Time(registry.now));
+        let refusal = registry.health.refusal_for_lock(&registry.table, &op, now, now).unwrap();
+        assert_eq!(refusal.is_some(), is_refused);
+        registry.pass(STALE_AFTER);
+    }
 }
 
 #[test]
