@@ -29,7 +29,7 @@ const SHORT_ROUND: Duration = Duration::from_secs(60);
 pub(super) async fn run(context: &Context) {
     loop {
         let Some(id) = bucket_id(&context.map.get()) else {
-            if let Err(error) = snapshot::remove_all_but(context, None).await {
+            if let Err(error) = snapshot::remove_all_but(context, &[]).await {
                 tracing::debug!(%error, "the snapshot of the bucket's backup is not removed yet");
                 tokio::time::sleep(INTERVAL).await;
                 continue;
@@ -43,11 +43,21 @@ pub(super) async fn run(context: &Context) {
             () = scrub(context, id) => {}
             () = context.until(|map| bucket_id(map) != Some(id)) => {}
         }
-        // Its objects may be erased from now on, so its backups must not be restored.
-        if let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
-            tracing::warn!(bucket = %id, %error, "the backups in the bucket were not removed");
-        }
         context.backups.forget(id);
+        clear(context, id).await;
+    }
+}
+
+/// Removes the backups of a bucket that is no longer a place, since its objects are erased from now on. It tries until the bucket has
+/// left the cluster, or the cluster has a bucket for backups again.
+async fn clear(context: &Context, id: BlockServiceId) {
+    while let Err(error) = place::clear(&context.upkeep.backup_place(id)).await {
+        tracing::warn!(bucket = %id, %error, "the backups in the bucket are not removed yet");
+        let has_left = |map: &pb::ClusterMapReply| map.block_services.iter().all(|info| info.id != id.0);
+        let is_over = context.until(|map| has_left(map) || bucket_id(map).is_some());
+        if tokio::time::timeout(RETRY_INTERVAL, is_over).await.is_ok() {
+            return;
+        }
     }
 }
 
@@ -108,7 +118,7 @@ async fn round(
     let copied =
         if is_complete { Ok(before) } else { complete(context, writer, before, asked_at(&map)).await? };
     let complete_at = *copied.as_ref().unwrap_or(&before);
-    snapshot::remove_all_but(context, Some(complete_at)).await?;
+    snapshot::remove_all_but(context, &[before, complete_at]).await?;
     if let Err(why) = &copied
         && has_lost_copies(context, writer).await?
     {
@@ -117,6 +127,7 @@ async fn round(
     }
     let is_held = context.backups.is_held();
     let cut = writer.cut(context, Round { not_before: asked_at(&map), complete_at, is_held }).await?;
+    snapshot::remove_all_but(context, &[complete_at]).await?;
     context.backups.end_round(id, begun, writer, cut);
     copied.map(drop).map_err(BackupError::Contents)
 }

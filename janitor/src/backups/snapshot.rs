@@ -23,14 +23,17 @@ pub(super) async fn make(context: &Context, not_before: Time) -> Result<Time, Ba
     Ok(Time(made.instant))
 }
 
-pub(super) async fn remove_all_but(context: &Context, kept: Option<Time>) -> Result<(), BackupError> {
+pub(super) async fn remove_all_but(context: &Context, kept: &[Time]) -> Result<(), BackupError> {
     let pins = context.upkeep.pins().await.map_err(|error| failed(&error))?.pins;
     let unreviewed = context.map.get().backup_settings.as_ref().and_then(|settings| settings.unreviewed);
     // After a restore, people may still go back to the snapshot of the old cluster.
     let restored_cut = unreviewed.map_or(0, |restore| restore.cut);
     // One that people have locked stays until its date.
     let is_old = |pin: &&pb::Pin| {
-        is_ours(pin) && pin.instant > restored_cut && pin.locked_until == 0 && Some(Time(pin.instant)) != kept
+        is_ours(pin)
+            && pin.instant > restored_cut
+            && pin.locked_until == 0
+            && !kept.contains(&Time(pin.instant))
     };
     for pin in pins.iter().filter(is_old) {
         match context.client.remove_snapshot(InodeId::ROOT, &pin.name).await {
