@@ -63,6 +63,7 @@ mod transport;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
 pub use handle::{Applied, ConsensusError, Handle, Views};
+pub use log_files::is_log_damaged;
 pub use new_store::{AddedRows, NewStore};
 pub use open::Options;
 pub use runner::{Event, Runner, spawn};

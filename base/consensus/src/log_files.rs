@@ -97,23 +97,8 @@ impl LogFiles {
         let failed = |error: &dyn std::fmt::Display| {
             ConsensusError::Storage(format!("log in {}: {error}", log.display()))
         };
-        let lost =
-            |error: StorageError| ConsensusError::Damaged(format!("log in {}: {error}", log.display()));
-        let before = Written::load(directory).map_err(|error| failed(&error))?;
-        let stale = log_check::stale_files(&log, before.is_none_or(|mark| mark.may_have_gaps))?;
-        if !can_be_read_back {
-            disk::forget_cached(&log).map_err(|error| failed(&error))?;
-        }
-        let (end, torn) = log_check::verify(directory, &stale).inspect_err(|error| {
-            // The next start must not trust what could not be read.
-            if matches!(error, ConsensusError::Storage(why) if !is_refusal(why)) {
-                last_run::write_failed(directory);
-            }
-        })?;
         // This must come before anything is cut as the rest of a last write.
-        if let Some(before) = before {
-            end.must_reach(before.end).map_err(lost)?;
-        }
+        let Checked { stale, end, torn } = check(directory, can_be_read_back)?;
         torn.map_or(Ok(()), log_check::Torn::cut)?;
         let dir = log.to_str().ok_or_else(|| failed(&"the path is not UTF-8"))?;
         let limit =
@@ -140,7 +125,7 @@ impl LogFiles {
         sync_directory(directory).map_err(|error| failed(&error))?;
         let sequence = engine.get(WRITES, SEQUENCE).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok());
         let opened = End { sequence: sequence.map_or(0, u64::from_le_bytes), ..end };
-        opened.must_reach(end).map_err(lost)?;
+        opened.must_reach(end).map_err(|error| lost(&log, &error))?;
         no_group_is_lost(&log, &engine.raft_groups(), &stale)?;
         let mark = Mark { end, may_have_gaps: !stale.is_empty() };
         let written = Mutex::new(Written::create(directory, mark).map_err(|error| failed(&error))?);
@@ -251,6 +236,42 @@ impl LogFiles {
         last_run::write_failed(&self.directory);
         StorageError::new(format!("log in {}: {error}", self.log.display()))
     }
+}
+
+/// What the files of a whole log have.
+struct Checked {
+    stale: Vec<PathBuf>,
+    end: End,
+    torn: Option<log_check::Torn>,
+}
+
+/// Whether the log of a stopped store has lost what was acknowledged, so that no start accepts it. Reads all of it, and changes none of it.
+pub fn is_log_damaged(directory: &Path) -> bool {
+    matches!(check(directory, true), Err(ConsensusError::Damaged(_)))
+}
+
+fn check(directory: &Path, can_be_read_back: bool) -> Result<Checked, ConsensusError> {
+    let log = directory.join("log");
+    let failed = |error: io::Error| ConsensusError::Storage(format!("log in {}: {error}", log.display()));
+    let before = Written::load(directory).map_err(failed)?;
+    let stale = log_check::stale_files(&log, before.is_none_or(|mark| mark.may_have_gaps))?;
+    if !can_be_read_back {
+        disk::forget_cached(&log).map_err(failed)?;
+    }
+    let (end, torn) = log_check::verify(directory, &stale).inspect_err(|error| {
+        // The next start must not trust what could not be read.
+        if matches!(error, ConsensusError::Storage(why) if !is_refusal(why)) {
+            last_run::write_failed(directory);
+        }
+    })?;
+    if let Some(before) = before {
+        end.must_reach(before.end).map_err(|error| lost(&log, &error))?;
+    }
+    Ok(Checked { stale, end, torn })
+}
+
+fn lost(log: &Path, error: &StorageError) -> ConsensusError {
+    ConsensusError::Damaged(format!("log in {}: {error}", log.display()))
 }
 
 /// `Damaged` if the log knows nothing of a region that `stale` files name.

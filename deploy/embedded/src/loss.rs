@@ -66,10 +66,11 @@ pub(crate) fn explain(layout: &Layout, error: StartError) -> StartError {
     };
     let sites = disks(&layout.data, &[]);
     if sites.is_empty() {
-        error
-    } else {
-        without_metadata(&layout.data, &Lost { what, left: vec![store] }, &sites)
+        return error;
     }
+    // `eggsctl restore` notices a damaged log by itself.
+    let left = if eggs_consensus::is_log_damaged(&store) { Vec::new() } else { vec![store] };
+    without_metadata(&layout.data, &Lost { what, left }, &sites)
 }
 
 /// Refuses a cluster from whose disks a later one was restored. `sites`: what is in the places of `layout`.

@@ -152,8 +152,8 @@ fn without_metadata_up_prints_the_command_that_restores_it() {
     up.stop();
 
     fs::remove_dir_all(data.join("shuckle/log")).unwrap();
-    let first = format!("mv {0}/shuckle {0}/shuckle.old && {1}", text(&data), command(&data));
-    assert!(up_in(&root, &data, &[]).code(1).stderr.ends_with(&first));
+    let said = up_in(&root, &data, &[]).code(1).stderr;
+    assert!(said.ends_with(&format!(": {}", command(&data))), "{said}");
 
     fs::rename(data.join("disks"), &aside).unwrap();
     remove_folder(&data);
