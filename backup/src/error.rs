@@ -41,6 +41,11 @@ pub enum Error {
     Given { name: String, error: OfflineError },
     #[error("{0}: it is in use: stop the services that have it, and any other restore")]
     DiskInUse(String),
+    #[error(
+        "{}: it cannot be written, so it cannot be taken over: make it writable, give a copy of it on a good disk, or leave it out",
+        .0.display()
+    )]
+    ReadOnly(PathBuf),
     #[error("no disk or bucket of a cluster was given: {0}")]
     NothingGiven(String),
     #[error(

@@ -81,6 +81,8 @@ struct Rebuilt {
     folder: Arc<WorkFolder>,
     contents: Contents,
     old_hosts: OldHosts,
+    /// About the old hosts.
+    note: Option<Note>,
     unreadable: Unreadable,
 }
 
@@ -99,6 +101,7 @@ impl Restore {
             let mut notes = Vec::new();
             let given = given::open(&self.disks, &self.buckets, &mut notes).await?;
             notes.extend(disks_not_given(&data, &given)?);
+            notes.extend(other_secret(&data, secret.as_ref()));
             let first_of_backups = notes.len();
             let found = found::all(&given, &mut notes).await?;
             let counts = given.iter().map(|one| one.owner.restores);
@@ -188,7 +191,7 @@ impl<'a> Tries<'a> {
         let contents = backup.contents.clone();
         found.check_one_cluster(self.given, &contents)?;
         let old_hosts = self.old_hosts(&contents);
-        old_hosts.check_gone().await?;
+        let note = old_hosts.check_gone().await?;
 
         let folder = self.data.work_folder()?;
         let given = BTreeSet::from_iter(self.given.iter().map(|one| one.id.0));
@@ -206,7 +209,7 @@ impl<'a> Tries<'a> {
             Some(census) => blocking(move || census.count()).await?,
             None => Unreadable::default(),
         };
-        Ok(Rebuilt { folder, contents, old_hosts, unreadable })
+        Ok(Rebuilt { folder, contents, old_hosts, note, unreadable })
     }
 
     fn old_hosts(&self, contents: &Contents) -> OldHosts {
@@ -224,12 +227,13 @@ impl<'a> Tries<'a> {
         let is_missing = |disk: &&Disk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
         let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
         notes.extend(taken.map(|one| Note::TakenOver(one.name.clone())));
+        notes.extend(rebuilt.note.clone());
         let buckets = self.given.iter().filter(|one| one.as_disk().is_none());
         Plan {
             data: self.data.path().to_owned(),
             place: chosen.place.name.clone(),
             cut: chosen.cut(),
-            is_promised: chosen.is_promised(self.found),
+            is_promised: chosen.is_promised(self.given, self.found),
             complete_at: Some(Time(chosen.manifest.complete_at)).filter(|instant| !instant.is_unset()),
             contents: rebuilt.contents.clone(),
             cluster: self.new.id,
@@ -244,6 +248,12 @@ impl<'a> Tries<'a> {
             notes,
         }
     }
+}
+
+/// No backup tells which secret is the old one, but the data directory may.
+fn other_secret(data: &Data, chosen: Option<&OldSecret>) -> Option<Note> {
+    let left = data.old_secret(None).ok()??;
+    (left.secret != chosen?.secret).then_some(Note::OtherSecret(left.path))
 }
 
 /// A cluster that gets no disk makes new ones in the data directory, so none may be there.

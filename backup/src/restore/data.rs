@@ -27,6 +27,8 @@ const SECRET: &str = "secret";
 const COPY_OF_SECRET: &str = "copies/secret";
 const WORK: &str = "restoring";
 const DISKS: &str = "disks";
+/// How the names of the folders for what a restore replaces begin.
+const ASIDE: &str = "before-restore-";
 /// An empty file in the registry's store. Until that store has run, it says that the secret beside it is not the old cluster's.
 const NEW_SECRET: &str = "has-new-secret";
 /// These do not show whose a directory is.
@@ -159,6 +161,10 @@ impl Data {
             Some(old) => write_secret(&old.secret, work.path(), &own).map_err(about(&own))?,
             None => _ = Secret::create(&own)?,
         }
+        // These come last, because a restore that is run again may need their secret. It may also be the only right one.
+        for copies in self.existing(&[COPY_OF_SECRET]).iter().filter_map(|copy| copy.parent()) {
+            move_aside(copies, aside).map_err(about(copies))?;
+        }
         if is_closed {
             // `eggsctl host init` asks the secret whether the cluster is closed.
             Secret::load(&own)?.gate().learn_closed();
@@ -196,7 +202,9 @@ impl Data {
         }
         for entry in self.path.read_dir().map_err(about(&self.path))? {
             let name = entry.map_err(about(&self.path))?.file_name();
-            if !NEUTRAL.iter().any(|neutral| name == **neutral) {
+            // A restore that was interrupted may have left nothing else.
+            let is_aside = name.as_encoded_bytes().starts_with(ASIDE.as_bytes());
+            if !is_aside && !NEUTRAL.iter().any(|neutral| name == **neutral) {
                 let problem = Problem::Foreign { example: name.to_string_lossy().into_owned() };
                 return Err(Error::Directory(DirectoryError { path: self.path.clone(), problem }));
             }
@@ -229,7 +237,7 @@ impl Drop for Data {
 
 /// The name of the folders for what the restore of this cluster replaces.
 pub(super) fn aside_name(cluster: ClusterId) -> String {
-    format!("before-restore-{:.8}", cluster.to_string())
+    format!("{ASIDE}{:.8}", cluster.to_string())
 }
 
 /// Refuses root where another user runs the services, who could not open the files that root makes.
@@ -253,14 +261,14 @@ fn lock(file: &File) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether a store may have something that no backup has. Only a start can tell whether its files are whole.
+/// Whether a store may have something that no backup has. Only a start can tell whether its snapshots are whole.
 fn looks_complete(store: &Path, kind: &str) -> bool {
-    let is_ours = match DataDirectory::peek(store, kind) {
-        Ok(cluster) => cluster.is_some(),
+    let has_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_some());
+    let is_whole = || match DataDirectory::peek(store, kind) {
+        Ok(cluster) => cluster.is_some() && !eggs_consensus::is_log_damaged(store),
         Err(error) => matches!(error.problem, Problem::NewerFormat { .. }),
     };
-    let has_log = store.join("log").read_dir().is_ok_and(|mut files| files.next().is_some());
-    is_ours && has_log && has_run(store)
+    has_log && has_run(store) && is_whole()
 }
 
 /// Only a start makes these. People may have deleted one of them.

@@ -79,10 +79,14 @@ impl Found<'_> {
         ClusterId::from_bytes(&self.manifest.cluster_id)
     }
 
-    /// Whether the cluster has kept the blocks that it names (BK-2).
-    pub fn is_promised(&self, all: &[Found<'_>]) -> bool {
+    /// Whether the cluster has kept the blocks that it names on these disks and buckets (BK-2).
+    pub fn is_promised(&self, given: &[Given], all: &[Found<'_>]) -> bool {
+        // No block on a disk waits for the backups of a bucket.
+        if self.place.as_disk().is_none() {
+            return given.iter().all(|one| one.as_disk().is_none());
+        }
         let newest = all.iter().map(Found::cut).max().unwrap_or_default();
-        self.place.as_disk().is_none() || self.is_last && newest.since(self.cut()) <= BEHIND_MAX
+        self.is_last && newest.since(self.cut()) <= BEHIND_MAX
     }
 
     /// Refuses a disk whose cluster came from a later restore, and has made a backup since.

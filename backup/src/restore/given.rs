@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_backup_core::{Place, PlaceError};
@@ -12,10 +13,16 @@ use eggs_embedded::DISKS_MAX;
 use eggs_proto::{BlockServiceId, ClusterId};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use rustix::fs::Access;
+use rustix::io::Errno;
 
 use super::data::check_owner;
 use super::plan::{GivenDisk, Note};
 use crate::error::{Error, Result, about, blocking};
+
+/// A dying disk may hang for ever. One that is silent for this long is passed over.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+const SILENT: &str = "the disk does not answer";
 
 /// A disk, locked, or a bucket.
 #[derive(Debug)]
@@ -44,9 +51,8 @@ pub(super) async fn open(
     let mut seen = BTreeSet::new();
     let paths =
         paths.iter().filter(|&path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
-    let opening = paths.cloned().map(|path| blocking(move || Given::disk(&path)));
     let mut all = Vec::new();
-    for opened in join_all(opening).await {
+    for opened in join_all(paths.cloned().map(open_disk)).await {
         match opened {
             Ok(disk) => all.push(disk),
             Err(Error::Given { name, error: OfflineError::InUse }) => return Err(Error::DiskInUse(name)),
@@ -73,6 +79,12 @@ pub(super) async fn open(
     Ok(all)
 }
 
+async fn open_disk(path: PathBuf) -> Result<Given> {
+    let name = path.display().to_string();
+    let opened = tokio::time::timeout(ANSWER_MAX, blocking(move || Given::disk(&path))).await;
+    opened.unwrap_or_else(|_| Err(Error::Given { name, error: OfflineError::Failed(SILENT.to_owned()) }))
+}
+
 impl Given {
     fn disk(path: &Path) -> Result<Given> {
         let path = std::path::absolute(path).map_err(about(path))?;
@@ -92,6 +104,10 @@ impl Given {
         };
         let disk = OfflineDisk::open(&path).map_err(|error| Error::Given { name: name.clone(), error })?;
         check_owner(&path.join("identity"))?;
+        // Its takeover would fail only after those of the others.
+        if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
+            return Err(Error::ReadOnly(path));
+        }
         let (id, formatted_by, owner) = (disk.service(), disk.formatted_by(), disk.owner());
         let medium = Medium::Disk(Arc::new(disk), GivenDisk { path, id, storage_class });
         Ok(Given { name, id, formatted_by, owner, medium })
@@ -137,7 +153,9 @@ async fn on_disk<T: Send + 'static>(
     read: impl FnOnce(&OfflineDisk) -> Option<Result<T, PlaceError>> + Send + 'static,
 ) -> Result<T, PlaceError> {
     let disk = Arc::clone(disk);
-    let read = blocking(move || read(&disk).ok_or(Error::Stopped)).await;
+    let reading = blocking(move || read(&disk).ok_or(Error::Stopped));
+    let read = tokio::time::timeout(ANSWER_MAX, reading).await;
+    let read = read.map_err(|_| PlaceError::Failed(SILENT.to_owned()))?;
     read.unwrap_or_else(|error| Err(PlaceError::Failed(error.to_string())))
 }
 

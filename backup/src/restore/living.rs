@@ -8,6 +8,7 @@ use eggs_daemon::{Secret, channel};
 use eggs_proto::ClusterId;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
+use super::plan::Note;
 use crate::error::{Error, Result};
 
 /// Each greeting ends within a second.
@@ -23,13 +24,14 @@ pub(super) struct OldHosts {
 }
 
 impl OldHosts {
-    /// Refuses if one of them answers.
-    pub async fn check_gone(&self) -> Result {
-        let addresses = stream::iter(&self.addresses).map(Ok);
-        addresses.try_for_each_concurrent(GREETINGS_IN_FLIGHT, |address| self.check(address)).await
+    /// Refuses if one of them answers. Returns a note if a cluster answers that may be one of them.
+    pub async fn check_gone(&self) -> Result<Option<Note>> {
+        let checks = stream::iter(&self.addresses).map(|address| self.check(address));
+        let notes: Vec<Option<Note>> = checks.buffered(GREETINGS_IN_FLIGHT).try_collect().await?;
+        Ok(notes.into_iter().flatten().next())
     }
 
-    async fn check(&self, address: &str) -> Result {
+    async fn check(&self, address: &str) -> Result<Option<Note>> {
         let mut answer = cluster_at(address, None).await;
         // A closed cluster on another machine says its id only to those who have its secret.
         if matches!(&answer, Err(RegistryCallError::Unreachable { reason, .. }) if reason == MUST_ENCRYPT) {
@@ -37,12 +39,16 @@ impl OldHosts {
                 return Err(Error::MayAnswer { address: address.to_owned() });
             }
             answer = cluster_at(address, self.secret.as_ref()).await;
+            // No backup tells whether the secret is the right one.
+            if answer.is_err() {
+                return Ok(Some(Note::MayAnswer(address.to_owned())));
+            }
         }
         match answer {
             Ok(Some(cluster)) if self.clusters.contains(&cluster) => {
                 Err(Error::Answers { address: address.to_owned() })
             }
-            _ => Ok(()),
+            _ => Ok(None),
         }
     }
 }

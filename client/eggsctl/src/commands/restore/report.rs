@@ -143,6 +143,9 @@ fn completeness(plan: &Plan) -> Option<String> {
 fn readability(plan: &Plan) -> String {
     let at_least = if plan.unreadable.may_be_more { "at least " } else { "" };
     match plan.unreadable.files {
+        0 if !plan.unreadable.may_be_more && !plan.is_promised => {
+            "no living file needs a disk or bucket that was not given".to_owned()
+        }
         0 if !plan.unreadable.may_be_more => "all living files can be read from what was given".to_owned(),
         files => format!(
             "{at_least}{} bytes that only the missing disks or buckets have",
