@@ -46,7 +46,7 @@ impl<'a> Hold<'a> {
         tokio::time::timeout(OBEYED_MAX, obeyed).await.unwrap_or(Err(Error::NoJanitor))
     }
 
-    /// Renews the hold, and ends only if that fails.
+    /// Renews the hold, and ends only once it is lost.
     pub async fn keep(&self) -> Error {
         loop {
             tokio::time::sleep(RENEWAL_PAUSE).await;
@@ -54,8 +54,13 @@ impl<'a> Hold<'a> {
                 self.check().await?;
                 self.extend().await
             };
-            if let Err(error) = renewed.await {
-                return error;
+            match renewed.await {
+                Ok(()) => {}
+                // The hold outlasts many renewals, and the next check tells whether it has.
+                Err(Error::Client(error)) => {
+                    tracing::debug!(%error, "the hold of the drill is not renewed yet");
+                }
+                Err(error) => return error,
             }
         }
     }
