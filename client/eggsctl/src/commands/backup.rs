@@ -54,7 +54,7 @@ enum BackupCommand {
     Add(BackupAdd),
     /// End the backups in the bucket, and delete them there. The bucket stays a disk of the cluster
     #[command(visible_alias = "remove")]
-    Rm(Common),
+    Rm(BackupRm),
 }
 
 #[derive(Debug, Args)]
@@ -83,6 +83,15 @@ struct BackupAdd {
     common: Common,
 }
 
+#[derive(Debug, Args)]
+struct BackupRm {
+    /// Do it without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
 impl Backup {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
@@ -94,11 +103,7 @@ impl Backup {
             }
             BackupCommand::Verify(verify) => verify.run(context).await,
             BackupCommand::Add(add) => add.run(context).await,
-            BackupCommand::Rm(Common { json, secret }) => {
-                let client = context.admin(&secret).await?;
-                client.remove_backup_bucket().await?;
-                report(context, client, json, "no bucket has backups any more").await
-            }
+            BackupCommand::Rm(rm) => rm.run(context).await,
         }
     }
 }
@@ -152,6 +157,29 @@ impl BackupAdd {
         refused(
             "nothing there can be restored without EGGS_BUCKET_KEY: save it outside this cluster, and confirm that with --yes",
         )
+    }
+}
+
+impl BackupRm {
+    async fn run(self, context: &Context) -> Outcome {
+        let client = context.admin(&self.common.secret).await?;
+        let has_bucket =
+            client.cluster_map().await?.backup_settings.is_some_and(|settings| settings.bucket.is_some());
+        // Without a bucket, the cluster says what is wrong.
+        if has_bucket && !self.is_confirmed().await? {
+            return Err(Failure::refused(
+                "",
+                "this deletes all backups in the bucket for good: confirm that with --yes",
+            ));
+        }
+        client.remove_backup_bucket().await?;
+        report(context, client, self.common.json, "no bucket has backups any more").await
+    }
+
+    async fn is_confirmed(&self) -> Outcome<bool> {
+        Ok(self.yes
+            || std::io::stdin().is_terminal()
+                && prompt::yes("Delete all backups in the bucket for good?").await?)
     }
 }
 
