@@ -10,8 +10,7 @@ use eggs_client::{Census, Entry, Listing, Metadata, View};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
-use crate::error::unless_missing;
-use crate::path::stat_behind_links;
+use crate::path::find_behind_links;
 use crate::run::Run;
 use crate::walk::{self, Entered, Visitor, with_attributes};
 use crate::{About, Change, ClusterPath, Difference, Error, Event, Operation, Result, TreePath, Trees};
@@ -126,9 +125,7 @@ impl Differ {
     async fn run(self: &Arc<Self>, path: &ClusterPath) -> Result {
         let mut top = [None, None];
         for (view, found) in self.views.iter().zip(&mut top) {
-            if unless_missing(view.stat(path).await).about(path)?.is_some() {
-                *found = Some((TreePath::from(path), stat_behind_links(view, path).await?));
-            }
+            *found = find_behind_links(view, path).await?.map(|metadata| (TreePath::from(path), metadata));
         }
         if top.iter().all(Option::is_none) {
             return Err(Error::refused(path, "no such file or directory at either time"));

@@ -5,10 +5,10 @@
 
 use std::time::{Duration, Instant};
 
-use eggs_client::{Client, Refusal};
+use eggs_client::Client;
 use eggs_proto::{InodeId, Time};
 
-use crate::path::stat_behind_links;
+use crate::path::find_behind_links;
 use crate::run::Run;
 use crate::{About, ClusterPath, Result};
 
@@ -85,9 +85,8 @@ fn pause_after(work: Duration) -> Duration {
 
 /// What the path leads to, and when that changed last.
 async fn look(client: &Client, path: &ClusterPath) -> Result<(Option<InodeId>, Time)> {
-    let found = match stat_behind_links(&client.at(Time::ZERO), path).await {
-        Err(error) if error.refusal() == Some(Refusal::NotFound) => return Ok((None, Time::ZERO)),
-        found => found?,
+    let Some(found) = find_behind_links(&client.at(Time::ZERO), path).await? else {
+        return Ok((None, Time::ZERO));
     };
     let changed_at = match found.is_directory() {
         true => client.stored_changed_at(found.inode).await.about(path)?.unwrap_or(Time::MAX),

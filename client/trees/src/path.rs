@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::str::FromStr;
 
-use eggs_client::{Metadata, View};
+use eggs_client::{Metadata, Refusal, View};
 use eggs_proto::names::{self, NameError};
 
 use crate::{About, Error, Hint, Result};
@@ -118,6 +118,14 @@ pub async fn behind_links(view: &View, path: &ClusterPath) -> Result<ClusterPath
 pub(crate) async fn stat_behind_links(view: &View, path: &ClusterPath) -> Result<Metadata> {
     let real = behind_links(view, path).await?;
     view.stat(real.as_bytes()).await.about(path)
+}
+
+/// As [`stat_behind_links`]. `None`: it leads to nothing, also if a link dangles or a file is in the way.
+pub(crate) async fn find_behind_links(view: &View, path: &ClusterPath) -> Result<Option<Metadata>> {
+    match stat_behind_links(view, path).await {
+        Err(error) if matches!(error.refusal(), Some(Refusal::NotFound | Refusal::NotDirectory)) => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// The path in `eggs:/path`, for an operand that is not always a path in the cluster.

@@ -14,11 +14,11 @@ use eggs_proto::Time;
 use eggs_proto::limits::CLOCK_AHEAD_MAX;
 use futures_util::future::BoxFuture;
 
-use crate::error::unless_missing;
 use crate::lookout::{Lookout, present};
 use crate::options::options;
+use crate::path::find_behind_links;
 use crate::run::Run;
-use crate::{About, ClusterPath, Differences, Error, ErrorKind, Event, Hint, Result, Trees, times};
+use crate::{ClusterPath, Differences, Error, ErrorKind, Event, Hint, Result, Trees, times};
 use cursor::{Cursor, CursorFile};
 
 options! {
@@ -177,11 +177,10 @@ impl Watch {
         Ok(Some(Batch { from, to, differences }))
     }
 
-    /// Whether the path exists at one of the instants.
+    /// Whether the path leads to something at one of the instants.
     async fn exists(&self, instants: [Time; 2]) -> Result<bool> {
         for at in instants {
-            if unless_missing(self.trees.client.at(at).resolve(&self.path).await).about(&self.path)?.is_some()
-            {
+            if find_behind_links(&self.trees.client.at(at), &self.path).await?.is_some() {
                 return Ok(true);
             }
         }

@@ -175,6 +175,17 @@ fn a_watch_waits_for_its_cluster_and_ends_before_a_gap() {
     wait_for(&owner, r#"{"change":"added","path":"/team/x","#);
     drop(owner);
 
+    // A link whose directory has gone leads to nothing, and the watch goes on.
+    ctl.ok("ln -s x /team/link");
+    let linked = now(&up).to_string();
+    ctl.ok("mv /team/x /team/y");
+    let options = ["watch", "/team/link", "--every", "100ms", "--from", &linked];
+    let behind = Process::spawn("watch", &mut ctl.command(options));
+    wait_for(&behind, "removed\t/team/link/");
+    ctl.ok("mv /team/y /team/x");
+    wait_for(&behind, "added\t/team/link/");
+    drop(behind);
+
     let from = now(&up);
     ctl.ok("rm /team/z/first");
     ctl.ok("purge /team/z --yes");
