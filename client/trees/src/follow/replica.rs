@@ -159,16 +159,17 @@ impl Replica {
         Ok((made.name, true))
     }
 
-    /// Returns the newest snapshot of a round, which stays.
+    /// Returns the newest snapshot of a round, which stays. So do those that people have locked.
     pub(super) async fn remove_older_snapshots(&self) -> Result<Option<Snapshot>> {
         let client = &self.trees.client;
-        let mut own = client.snapshots().await.about(&self.path)?;
-        own.retain(|snapshot| snapshot.directory == self.inode() && snapshot.made_by == MADE_BY);
-        own.retain(|snapshot| is_follower_snapshot(&snapshot.name));
-        own.sort_by_key(|snapshot| snapshot.instant);
-        let newest = own.pop();
-        for older in own {
-            unless_missing(client.remove_snapshot(self.inode(), &older.name).await).about(&self.path)?;
+        let mut own = client.listed_snapshots().await.about(&self.path)?;
+        own.retain(|listed| listed.snapshot.directory == self.inode() && listed.snapshot.made_by == MADE_BY);
+        own.retain(|listed| is_follower_snapshot(&listed.snapshot.name));
+        own.sort_by_key(|listed| listed.snapshot.instant);
+        let newest = own.pop().map(|listed| listed.snapshot);
+        for older in own.iter().filter(|older| older.locked_until.is_none()) {
+            unless_missing(client.remove_snapshot(self.inode(), &older.snapshot.name).await)
+                .about(&self.path)?;
         }
         Ok(newest)
     }
