@@ -78,7 +78,7 @@ pub enum Error {
     )]
     Answers { address: String },
     #[error(
-        "a closed cluster answers at {address}, where the old one had a host. Stop it, or name the old secret with --secret-file, \
+        "a closed cluster answers at {address}, where the old one had a host. Stop it, or check that --secret-file names the old secret, \
          which tells whether it is the same"
     )]
     MayAnswer { address: String },

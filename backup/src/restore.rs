@@ -81,8 +81,6 @@ struct Rebuilt {
     folder: Arc<WorkFolder>,
     contents: Contents,
     old_hosts: OldHosts,
-    /// About the old hosts.
-    note: Option<Note>,
     unreadable: Unreadable,
 }
 
@@ -191,7 +189,7 @@ impl<'a> Tries<'a> {
         let contents = backup.contents.clone();
         found.check_one_cluster(self.given, &contents)?;
         let old_hosts = self.old_hosts(&contents);
-        let note = old_hosts.check_gone().await?;
+        old_hosts.check_gone().await?;
 
         let folder = self.data.work_folder()?;
         let given = BTreeSet::from_iter(self.given.iter().map(|one| one.id.0));
@@ -209,7 +207,7 @@ impl<'a> Tries<'a> {
             Some(census) => blocking(move || census.count()).await?,
             None => Unreadable::default(),
         };
-        Ok(Rebuilt { folder, contents, old_hosts, note, unreadable })
+        Ok(Rebuilt { folder, contents, old_hosts, unreadable })
     }
 
     fn old_hosts(&self, contents: &Contents) -> OldHosts {
@@ -227,7 +225,6 @@ impl<'a> Tries<'a> {
         let is_missing = |disk: &&Disk| !disk.is_removed && self.given.iter().all(|one| one.id != disk.id);
         let taken = self.given.iter().find(|one| one.owner.restores > chosen.manifest.restores);
         notes.extend(taken.map(|one| Note::TakenOver(one.name.clone())));
-        notes.extend(rebuilt.note.clone());
         let buckets = self.given.iter().filter(|one| one.as_disk().is_none());
         Plan {
             data: self.data.path().to_owned(),

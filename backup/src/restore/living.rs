@@ -8,7 +8,6 @@ use eggs_daemon::{Secret, channel};
 use eggs_proto::ClusterId;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
-use super::plan::Note;
 use crate::error::{Error, Result};
 
 /// Each greeting ends within a second.
@@ -24,31 +23,27 @@ pub(super) struct OldHosts {
 }
 
 impl OldHosts {
-    /// Refuses if one of them answers. Returns a note if a cluster answers that may be one of them.
-    pub async fn check_gone(&self) -> Result<Option<Note>> {
+    /// Refuses if one of them answers, or a cluster that may be one of them.
+    pub async fn check_gone(&self) -> Result {
         let checks = stream::iter(&self.addresses).map(|address| self.check(address));
-        let notes: Vec<Option<Note>> = checks.buffered(GREETINGS_IN_FLIGHT).try_collect().await?;
-        Ok(notes.into_iter().flatten().next())
+        checks.buffered(GREETINGS_IN_FLIGHT).try_collect().await
     }
 
-    async fn check(&self, address: &str) -> Result<Option<Note>> {
+    async fn check(&self, address: &str) -> Result {
         let mut answer = cluster_at(address, None).await;
         // A closed cluster on another machine says its id only to those who have its secret.
         if matches!(&answer, Err(RegistryCallError::Unreachable { reason, .. }) if reason == MUST_ENCRYPT) {
-            if self.secret.is_none() && self.is_closed {
-                return Err(Error::MayAnswer { address: address.to_owned() });
-            }
             answer = cluster_at(address, self.secret.as_ref()).await;
             // No backup tells whether the secret is the right one.
-            if answer.is_err() {
-                return Ok(Some(Note::MayAnswer(address.to_owned())));
+            if answer.is_err() && self.is_closed {
+                return Err(Error::MayAnswer { address: address.to_owned() });
             }
         }
         match answer {
             Ok(Some(cluster)) if self.clusters.contains(&cluster) => {
                 Err(Error::Answers { address: address.to_owned() })
             }
-            _ => Ok(None),
+            _ => Ok(()),
         }
     }
 }

@@ -62,8 +62,6 @@ pub enum Note {
     NotGiven(PathBuf),
     /// A disk or bucket belongs to a restore after that of the backup, of which no backup is used.
     TakenOver(String),
-    /// A closed cluster answers at this address of an old host, and does not tell its id.
-    MayAnswer(String),
     /// The data directory has this secret, and another one was named.
     OtherSecret(PathBuf),
 }
@@ -91,11 +89,6 @@ impl fmt::Display for Note {
             Note::TakenOver(name) => write!(
                 f,
                 "another restore has taken over {name} since this backup. If its cluster has run, that one's changes are lost"
-            ),
-            Note::MayAnswer(address) => write!(
-                f,
-                "a closed cluster answers at {address}, where the old one had a host, and does not tell its id. If it is the old one, \
-                 with another secret, it still runs: do not restore"
             ),
             Note::OtherSecret(path) => write!(
                 f,
