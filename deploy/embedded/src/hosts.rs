@@ -69,7 +69,8 @@ impl Hosts {
     pub async fn open_shuckle(&self, host: u32, founds: bool) -> Result<eggs_shuckle::Service, StartError> {
         let config = eggs_shuckle::Config {
             peers: if founds { Vec::new() } else { self.shuckles() },
-            replicas: self.layout.hosts,
+            // A restored cluster has one host, whatever number it was created with.
+            replicas: if self.layout.is_restored { 0 } else { self.layout.hosts },
             // All hosts are in this process, so a silent one has stopped. It may come back on another port.
             patience: Duration::ZERO,
             closed: founds && (self.more.closed || self.founds_closed()),

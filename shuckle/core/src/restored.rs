@@ -16,7 +16,7 @@ use crate::history::events;
 use crate::machine::RegistryMachine;
 use crate::numbers::skip_command;
 use crate::schema::{self, RowKind, decode};
-use crate::{groups_of, kind_name, users, validate};
+use crate::{groups_of, kind_name, replicas, users, validate};
 
 /// The new cluster. It has one host, which is the only voter of all groups.
 #[derive(Debug, Clone)]
@@ -167,7 +167,8 @@ fn new_meta(old: pb::RegistryMetaRow, cluster: ClusterId, now: Time) -> pb::Regi
     pb::RegistryMetaRow {
         cluster_id: Bytes::copy_from_slice(&cluster.0),
         replicas: 1,
-        replicas_at_first: 0,
+        // The settings of the hosts may have outlived their metadata, and still have that number.
+        replicas_at_first: replicas::at_first(&old),
         collection_paused: true,
         // The backup's fence may be older than its purges (GC-14).
         purge_fence: now.0,
