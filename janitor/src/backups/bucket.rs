@@ -6,6 +6,7 @@ use std::time::Duration;
 use eggs_backup_core::writer::Round;
 use eggs_backup_core::{BackupError, Keep, Writer, place};
 use eggs_client::upkeep::ServedPlace;
+use eggs_proto::backups::awaits_review;
 use eggs_proto::{BlockServiceId, Time, pb};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -28,13 +29,16 @@ const SHORT_ROUND: Duration = Duration::from_secs(60);
 /// Does not end.
 pub(super) async fn run(context: &Context) {
     loop {
-        let Some(id) = bucket_id(&context.map.get()) else {
+        let map = context.map.get();
+        let Some(id) = bucket_id(&map) else {
             if let Err(error) = snapshot::remove_all_but(context, &[]).await {
                 tracing::debug!(%error, "the snapshot of the bucket's backup is not removed yet");
                 tokio::time::sleep(INTERVAL).await;
                 continue;
             }
-            context.until(|map| bucket_id(map).is_some()).await;
+            // The snapshot of a restored backup stays until the review.
+            let is_reviewed = |later: &pb::ClusterMapReply| awaits_review(&map) && !awaits_review(later);
+            context.until(|later| bucket_id(later).is_some() || is_reviewed(later)).await;
             continue;
         };
         context.backups.add_bucket(id, context.now());
@@ -44,6 +48,8 @@ pub(super) async fn run(context: &Context) {
             () = context.until(|map| bucket_id(map) != Some(id)) => {}
         }
         context.backups.forget(id);
+        // The bucket may be away for long, and the snapshot keeps all files of the cluster. After a failure, the loop tries again.
+        let _ = snapshot::remove_all_but(context, &[]).await;
         clear(context, id).await;
     }
 }
