@@ -10,7 +10,7 @@ use crate::steps::{Steps, run};
 use crate::test::{self, Profile, Suite, UPGRADES};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 8] = [
+const SEEDS: [(&str, &str); 9] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -19,12 +19,14 @@ const SEEDS: [(&str, &str); 8] = [
     ("holds", "4..12"),
     ("tiers", "4..12"),
     ("needs", "5..13"),
+    ("backups", "7..40"),
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.
-const SIZES: [(&str, (&str, &str)); 6] = [
+const SIZES: [(&str, (&str, &str)); 7] = [
     ("planted_bugs_are_caught", ("EGGS_TEST_STRIDE", "1")),
     ("explore::every_pair", ("EGGS_EXPLORE", "crashes")),
+    ("hosts::backups::", ("EGGS_TEST_ROUNDS", "20")),
     ("hosts::deep::", ("EGGS_TEST_DEPTH", "1250")),
     ("root::heavy_crash::", ("EGGS_TEST_ROUNDS", "3")),
     ("s3::beside_minio::", ("EGGS_TEST_REQUESTS", "2000")),

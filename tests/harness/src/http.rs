@@ -53,6 +53,17 @@ pub fn json(address: SocketAddr, path: &str) -> serde_json::Value {
     serde_json::from_str(&page.body).unwrap_or_else(|error| panic!("{path}: {error} in {}", page.body))
 }
 
+/// The sum of the series of a metric that have `label` in their text. An empty one is in all.
+///
+/// # Panics
+/// When a value is no number.
+pub fn metric(address: SocketAddr, name: &str, label: &str) -> f64 {
+    let page = get(address, "/metrics").body;
+    let series =
+        page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name) && line.contains(label));
+    series.map(|line| line.rsplit(' ').next().unwrap_or_default().parse::<f64>().expect("a number")).sum()
+}
+
 /// What is wrong by what shuckle's `/api/v1/status` says.
 ///
 /// # Panics

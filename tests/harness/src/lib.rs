@@ -8,6 +8,7 @@
 //! This crate is built without optimisation, so code that a benchmark times does not belong here.
 
 mod archive;
+mod backups;
 mod binaries;
 mod command;
 mod daemons;
@@ -22,6 +23,7 @@ mod net;
 mod other_user;
 mod process;
 mod seed;
+mod shown;
 mod slow_disk;
 mod stored;
 mod tap;
@@ -30,13 +32,14 @@ mod up;
 mod vandal;
 
 pub use archive::unpack;
+pub use backups::{backup_files, default_disks, flip_file, has_backup};
 pub use binaries::{binary, checkout, old_programs};
 pub use command::{Ctl, DISK_BYTES, Outcome, Purpose, TOO_LONG, measured_program, program, run, until};
 pub use daemons::Daemons;
 pub use eggs_testkit::{Home, reserve_port, reserve_ports};
 pub use h2::{Connection, Frame, answer_bytes, grpc_message, request_bytes};
 pub use hosts::{Hosts, HostsConfig, Layout, PARTS, listening_address};
-pub use http::{Page, get, json, problems, send_raw};
+pub use http::{Page, get, json, metric, problems, send_raw};
 pub use inspect::{assert_totals_are_right, blocks, now, until_hard_links_are_allowed, until_propagated};
 pub use load::{Load, LoadOptions, LoadReport, Phase};
 pub use mounted::{MountedDirectory, Readiness, Watchdog, is_mounted};
@@ -44,6 +47,7 @@ pub use net::{Cut, Loss, Network};
 pub use other_user::OtherUser;
 pub use process::{Process, forget_peak, peak_bytes};
 pub use seed::{bytes, rng, seed};
+pub use shown::{Shown, assert_same_shown, length_and_crc, read_trees};
 pub use slow_disk::SlowDisk;
 pub use stored::{StoredBlock, flip_block, stored_blocks};
 pub use tap::Tap;

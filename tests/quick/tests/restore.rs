@@ -1,12 +1,11 @@
 //! A cluster that has lost all its metadata, and two disks, comes back from the backups on the other disks.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use eggs_tests::{
-    Ctl, Outcome, TOO_LONG, Up, assert_same_tree, bytes, files_below, listing, run, scratch,
-    until_hard_links_are_allowed, write_private,
+    Ctl, TOO_LONG, Up, assert_same_tree, backup_files, bytes, files_below, flip_file, has_backup, listing,
+    run, scratch, until_hard_links_are_allowed, write_private,
 };
 use serde_json::{Value, json};
 
@@ -25,12 +24,13 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     fill(&ctl, folder.path());
     ctl.ok("get -r /d before");
     let before = what_is_no_file(&ctl);
-    ctl.ok("backup now");
+    ctl.back_up();
     drill(&ctl, folder.path());
-    restore(&ctl, &disks, &at("other"), "--yes").refused(&["in use"]);
+    ctl.restore(&disks, &at("other"), "--yes").refused(&["in use"]);
     assert!(!at("other").exists());
     up.kill();
-    restore(&ctl, &disks, &data, "--yes").refused(&["looks complete"]);
+    ctl.restore(&disks, &data, "--yes").refused(&["looks complete"]);
+    a_damaged_log_and_another_secret_are_noticed(&ctl, &disks, &data, &at("other.secret"));
 
     // One of the lost disks had a backup, and the other leaves an empty mount point. The coordinator's store is left over.
     let (places, others): (Vec<&PathBuf>, Vec<&PathBuf>) = disks.iter().partition(|disk| has_backup(disk));
@@ -46,7 +46,7 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
     assert!(command.contains(places[1].to_str().unwrap()) && command.contains("--data"), "{refused}");
 
     let untouched = listing(&data);
-    let told = restore(&ctl, &disks, &data, "--json").ok().json();
+    let told = ctl.restore(&disks, &data, "--json").ok().json();
     assert_eq!((&told["restored"], &told["users"]), (&json!(false), &json!(["ann"])), "{told}");
     assert_eq!(
         (told["missing"].as_array().unwrap().len(), &told["unreadable_files"]),
@@ -54,13 +54,13 @@ fn everything_comes_back_after_the_loss_of_all_metadata_and_two_disks() {
         "{told}"
     );
     // One disk has no coded file whole, nor the copy of one. It may have the mirrored ones.
-    let alone = restore(&ctl, &[places[1].clone()], &data, "--json").ok().json();
+    let alone = ctl.restore(&[places[1].clone()], &data, "--json").ok().json();
     assert!((3..=5).contains(&alone["unreadable_files"].as_u64().unwrap()), "{alone}");
     assert_eq!(listing(&data), untouched);
 
     let best = Path::new(told["place"].as_str().unwrap());
-    damage_runs(best);
-    let said = restore(&ctl, &disks, &data, "--yes").ok().text();
+    backup_files(best, "run").iter().for_each(|file| flip_file(file));
+    let said = ctl.restore(&disks, &data, "--yes").ok().text();
     for words in ["passed over", "wrong checksum", "6 of the cluster's 8", "eggsctl up --data"] {
         assert!(said.contains(words), "{words}: {said}");
     }
@@ -128,24 +128,16 @@ fn drill(ctl: &Ctl, folder: &Path) {
     assert!(status.contains(": passed"), "{status}");
 }
 
-fn restore(ctl: &Ctl, disks: &[PathBuf], data: &Path, option: &str) -> Outcome {
-    let mut operands = vec![OsStr::new("--data"), data.as_os_str()];
-    operands.extend(disks.iter().map(|disk| disk.as_os_str()));
-    ctl.with(&format!("restore {option}"), &operands)
-}
-
-fn has_backup(disk: &Path) -> bool {
-    disk.join("backup").read_dir().is_ok_and(|mut files| files.next().is_some())
-}
-
-/// Flips a bit in every file of its backups but the manifests.
-fn damage_runs(disk: &Path) {
-    let is_run = |file: &PathBuf| file.file_name().unwrap().as_encoded_bytes().starts_with(b"run-");
-    for file in files_below(&disk.join("backup")).into_iter().filter(is_run) {
-        let mut bytes = fs::read(&file).unwrap();
-        bytes[20] ^= 1;
-        fs::write(&file, bytes).unwrap();
-    }
+/// It leaves the data directory as it was.
+fn a_damaged_log_and_another_secret_are_noticed(ctl: &Ctl, disks: &[PathBuf], data: &Path, secret: &Path) {
+    let is_log = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "raftlog");
+    let newest = files_below(&data.join("shard/log")).into_iter().filter(is_log).max().unwrap();
+    let whole = fs::read(&newest).unwrap();
+    fs::write(&newest, "").unwrap();
+    write_private(secret, &"07".repeat(32));
+    let told = ctl.restore(disks, data, &format!("--secret-file {}", secret.display())).ok().text();
+    assert!(told.contains("differs from the secret") && told.contains("Nothing was changed"), "{told}");
+    fs::write(&newest, whole).unwrap();
 }
 
 /// Completes the old data directory with what the restore has moved aside, and gives it the disks.

@@ -1,6 +1,7 @@
 //! Tests that need the programs of all daemons, or more time than a quick test has.
 
 mod addresses;
+mod backups;
 mod clocks;
 mod collect;
 mod compat;

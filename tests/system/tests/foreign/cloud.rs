@@ -1,6 +1,7 @@
 //! Buckets and the caches of peers, against real servers behind a proxy that delays and fails.
 
 mod attributes;
+mod backups;
 mod compat;
 mod copies;
 mod encrypted;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::{Client, Replace, SmallFile};
 use eggs_tests::{
-    Ctl, Daemons, Process, TOO_LONG, Up, get, run, runtime, scratch, sized, until, until_upgraded,
+    Ctl, Daemons, Process, TOO_LONG, Up, metric, run, runtime, scratch, sized, until, until_upgraded,
 };
 use serde_json::Value;
 
@@ -24,13 +24,6 @@ fn status(ctl: &Ctl) -> Value {
 
 fn freed(ctl: &Ctl) -> u64 {
     status(ctl)["freed_names"].as_u64().unwrap()
-}
-
-/// The sum of all series of a metric.
-fn metric(address: std::net::SocketAddr, name: &str) -> f64 {
-    let page = get(address, "/metrics").body;
-    let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-    series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
 }
 
 /// Sets a policy, and waits until the janitor has looked at all that is there.
@@ -128,7 +121,7 @@ fn a_directory_takes_one_command_and_a_large_one_takes_long_steps() {
     ctl.ok("rm -r /d/tree");
     let names = LARGE + 6 * DIRECTORIES + 1;
     until_due(&ctl, "/d", names as usize);
-    let commands = || metric(up.address(), "eggs_consensus_commands_total") as u64;
+    let commands = || metric(up.address(), "eggs_consensus_commands_total", "") as u64;
     let before = commands();
     pause(&up, false);
     until("all are gone", LIMIT, || (freed(&ctl) == names).then_some(()));
@@ -158,7 +151,7 @@ fn health_says_when_collection_is_behind() {
         let said = ctl.run([command]).text();
         assert!(said.contains(BEHIND), "{command}: {said}");
     }
-    let late = || metric(daemons.shuckle(), "eggs_shuckle_collection_late_seconds");
+    let late = || metric(daemons.shuckle(), "eggs_shuckle_collection_late_seconds", "");
     until("the registry's metric has it", LIMIT, || (late() > 0.0).then_some(()));
     daemons.launch("crossdir");
     until("it has caught up", LIMIT, || (!ctl.run(["status"]).text().contains(BEHIND)).then_some(()));
@@ -244,7 +237,7 @@ fn what_is_due_stays_bounded_beside_a_steady_writer() {
     set_policy(&up, "/steady keep=1s");
     let pass =
         writer(&std::env::var("EGGS_TEST_WRITER").unwrap_or("versions".to_owned()), &up, folder.path());
-    let collected = || metric(up.address(), "eggs_janitor_collected_entries_total") as u64;
+    let collected = || metric(up.address(), "eggs_janitor_collected_entries_total", "") as u64;
     let (died, first, began) = (AtomicU64::new(0), collected(), Instant::now());
     let mut samples = VecDeque::from([(0, 0)]);
     std::thread::scope(|scope| {
@@ -313,7 +306,7 @@ fn a_collected_name_costs_about_twice_a_removed_one() {
     let began = Instant::now();
     let collected = micros_for_each(&|| {
         runtime.block_on(client.pause_collection(false)).unwrap();
-        while metric(up.address(), "eggs_janitor_collected_entries_total") < names as f64 {
+        while metric(up.address(), "eggs_janitor_collected_entries_total", "") < names as f64 {
             std::thread::sleep(Duration::from_secs(5));
         }
     });

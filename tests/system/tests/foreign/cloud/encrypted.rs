@@ -16,20 +16,20 @@ use eggs_tests::{TOO_LONG, Up, remove_folder, runtime};
 use super::tiers::{put, until_all_in};
 use super::{Cloud, MIB};
 
-const KEY: &str = "9f3c1a7be2d04856c7a91e03b56df8246a0e5d92c3b7f14808d7e6a1295cb4f3";
-const OTHER_KEY: &str = "5b81f0c63ad9274e0c5fa8e1937d46b2e7041c9ad35b68f2a10e7c4d98b3526f";
-const WORDS: &str = "the secret plans";
+pub(super) const KEY: &str = "9f3c1a7be2d04856c7a91e03b56df8246a0e5d92c3b7f14808d7e6a1295cb4f3";
+pub(super) const OTHER_KEY: &str = "5b81f0c63ad9274e0c5fa8e1937d46b2e7041c9ad35b68f2a10e7c4d98b3526f";
+pub(super) const WORDS: &str = "the secret plans";
 
-fn with_key(key: &str) -> Vec<(&'static str, String)> {
+pub(super) fn with_key(key: &str) -> Vec<(&'static str, String)> {
     vec![("EGGS_BUCKET_KEY", key.to_owned())]
 }
 
 /// No two lines are the same.
-fn text(bytes: usize) -> Vec<u8> {
+pub(super) fn text(bytes: usize) -> Vec<u8> {
     (0..).flat_map(|line: u32| format!("{WORDS} {line}\n").into_bytes()).take(bytes).collect()
 }
 
-fn has(bytes: &[u8], part: &[u8]) -> bool {
+pub(super) fn has(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 

@@ -1,0 +1,226 @@
+//! The whole site is lost, and an encrypted bucket alone brings the cluster back (BK-2, BK-5, BK-6).
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use eggs_daemon::Secret;
+use eggs_proto::Time;
+use eggs_testkit::{Fault, Software};
+use eggs_tests::{
+    Ctl, Outcome, Shown, TOO_LONG, Up, assert_same_shown, backup_files, blocks, default_disks, has_backup,
+    length_and_crc, read_trees, remove_folder, runtime, until, until_hard_links_are_allowed,
+};
+use serde_json::Value;
+
+use super::Cloud;
+use super::encrypted::{KEY, OTHER_KEY, WORDS, has, text, with_key};
+use super::tiers::{put, until_all_in};
+
+const TOP: &str = "/confidential";
+const CODED: usize = 300_000;
+/// The files below [`TOP`] at first, and their sizes.
+const FILES: [(&str, usize); 7] = [
+    ("inline", 100),
+    ("mirrored", 5000),
+    ("coded", CODED),
+    ("lender", CODED),
+    ("deleted", CODED),
+    ("changed", CODED),
+    ("restriped/file", CODED),
+];
+
+fn path(name: &str) -> String {
+    format!("{TOP}/{name}")
+}
+
+fn contents(name: &str) -> Vec<u8> {
+    let (_, size) = FILES.iter().find(|(known, _)| *known == name).unwrap();
+    [name.as_bytes(), &text(*size)].concat()
+}
+
+fn start(cloud: &Cloud) -> (Up, Ctl) {
+    cloud.up_with(&[&cloud.disk()], &with_key(KEY))
+}
+
+/// Starts a cluster with [`FILES`], and gives the bucket its first backup. Returns the instant of that, too.
+fn start_site(cloud: &Cloud) -> (Up, Ctl, Time) {
+    let (up, ctl) = start(cloud);
+    until_hard_links_are_allowed(&up);
+    ctl.ok(&format!("mkdir -p {TOP}/restriped"));
+    FILES.iter().for_each(|(name, _)| put(&ctl, &path(name), &contents(name)));
+    ctl.ok(&format!("cp {TOP}/lender {TOP}/borrower"));
+    ctl.ok(&format!("rm {TOP}/lender {TOP}/deleted"));
+    ctl.ok(&format!("purge --yes {TOP}/lender"));
+    assert_eq!(ctl.assert_clean()["nameless_files"], 1);
+    until("the bucket is a place", TOO_LONG, || {
+        (ctl.run(["backup", "add", &cloud.server.url("flat"), "--yes"]).code == Some(0)).then_some(())
+    });
+    let cut = instant(&bucket(ctl.back_up()).unwrap(), "cut_ns");
+    (up, ctl, cut)
+}
+
+fn bucket(places: Vec<Value>) -> Option<Value> {
+    places.into_iter().find(|place| place["host"].is_null())
+}
+
+fn instant(json: &Value, field: &str) -> Time {
+    Time(json[field].as_u64().unwrap_or_else(|| panic!("no {field} in {json}")))
+}
+
+fn tree(up: &Up, at: Time) -> BTreeMap<String, Shown> {
+    runtime().block_on(async { read_trees(&up.client().await.at(at), &["/"]).await })
+}
+
+/// The name, size, hash and time of each object.
+fn objects(cloud: &Cloud) -> String {
+    cloud.rclone("lsf -R --files-only --format psht :flat").code(0).text()
+}
+
+fn restore(cloud: &Cloud, ctl: &Ctl, options: &str) -> Outcome {
+    ctl.restore(&[cloud.server.url("flat")], &cloud.path("data"), options)
+}
+
+/// The backups on the disks are not encrypted, so the same search finds names and contents there, but no key either.
+fn assert_bucket_shows_nothing(cloud: &Cloud, up: &Up) {
+    let key = Vec::from_iter((0..32).map(|n| u8::from_str_radix(&KEY[2 * n..2 * n + 2], 16).unwrap()));
+    let secret = Secret::load(&up.data().join("secret")).unwrap().to_array();
+    let secret_text = String::from_iter(secret.iter().map(|byte| format!("{byte:02x}")));
+    let found_in = |all: &[u8]| {
+        let lower = all.to_ascii_lowercase();
+        let texts = [&TOP[1..], WORDS, KEY, &secret_text].map(|part| has(&lower, part.as_bytes()));
+        (texts, has(all, &key), has(all, &secret))
+    };
+    let mut in_bucket = cloud.rclone("cat :flat").code(0).stdout;
+    assert!(in_bucket.len() > 5 * CODED);
+    in_bucket.extend(cloud.rclone("lsjson -R --metadata :flat").code(0).stdout);
+    assert_eq!(found_in(&in_bucket), ([false; 4], false, false));
+    let places = default_disks(up.data()).into_iter().filter(|disk| has_backup(disk));
+    // The janitor replaces files meanwhile.
+    let runs = places.flat_map(|disk| backup_files(&disk, "run")).filter_map(|file| fs::read(file).ok());
+    assert_eq!(found_in(&Vec::from_iter(runs.flatten())), ([true, true, false, false], false, false));
+}
+
+/// A restripe drops the copy that the first backup has made. The next round copies the file again, and two files are written
+/// meanwhile: after the instant to which the bucket is complete, and before the cut. Returns that instant.
+fn back_up_after_a_restripe(cloud: &Cloud, ctl: &Ctl) -> Time {
+    until_all_in("both", ctl, &path("restriped/file"));
+    drop(ctl.run(["policy", "set", &path("restriped"), "span=4K:inline,64M:2+2"]).code(0));
+    let job = ctl.run(["restripe", &path("restriped"), "--wait", "--json"]).code(0).json();
+    assert_eq!(job[0]["files_done"], 1, "{job}");
+    until_all_in("disks", ctl, &path("restriped/file"));
+    let mut writer = Some(ctl.clone());
+    cloud.proxy.set_rule(move |asked| {
+        if let Some(ctl) = writer.take_if(|_| asked.method == "PUT" && asked.target.contains("/blocks/")) {
+            put(&ctl, &path("changed"), &text(100_000));
+            put(&ctl, &path("late"), &text(100_000));
+        }
+        Fault::None
+    });
+    instant(&bucket(ctl.back_up()).unwrap(), "complete_at_ns")
+}
+
+fn a_wrong_key_changes_nothing(cloud: &Cloud, ctl: &Ctl) {
+    let before = objects(cloud);
+    restore(cloud, ctl, "--yes").refused(&["EGGS_BUCKET_KEY is not set"]);
+    restore(cloud, &ctl.with_variables(&with_key(OTHER_KEY)), "--yes")
+        .refused(&["encrypted with another key"]);
+    assert_eq!(objects(cloud), before);
+    assert!(!cloud.path("data").exists());
+}
+
+/// It tries to write a backup and copies, to remove the backups, and to erase every object.
+fn the_old_cluster_changes_nothing(cloud: &Cloud) {
+    let before = objects(cloud);
+    let (mut up, ctl) = start(cloud);
+    until("its backup fails", TOO_LONG, || {
+        bucket(ctl.backup_places()).filter(|place| place["problem"].is_string())
+    });
+    ctl.ok("backup rm --yes");
+    up.process().wait_for("the refusal", TOO_LONG, |line| line.contains("are not removed yet").then_some(()));
+    ctl.ok(&format!("rm -r {TOP}"));
+    until("the blocks on its disks are erased", TOO_LONG, || {
+        // It spares files until the janitor has removed the snapshot of the backup.
+        ctl.run(["purge", "--yes", "/"]);
+        (blocks(&up) == 0).then_some(())
+    });
+    up.stop();
+    assert_eq!(objects(cloud), before);
+}
+
+#[test]
+fn the_bucket_alone_has_every_file_and_shows_none() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl, _) = start_site(&cloud);
+    let complete_at = back_up_after_a_restripe(&cloud, &ctl);
+    let expected = tree(&up, complete_at);
+    assert_eq!(expected[&path("borrower")].contents, length_and_crc(&contents("lender")));
+    assert_eq!(expected[&path("changed")].contents, length_and_crc(&contents("changed")));
+    assert_bucket_shows_nothing(&cloud, &up);
+    up.kill();
+    fs::rename(cloud.path("data"), cloud.path("lost")).unwrap();
+
+    a_wrong_key_changes_nothing(&cloud, &ctl);
+    let restored = restore(&cloud, &ctl.with_variables(&with_key(KEY)), "--yes --json").ok().json();
+    assert_eq!(instant(&restored, "complete_at_ns"), complete_at);
+    assert_eq!(restored["unreadable_files"], 2, "{restored}");
+    let next = Vec::from_iter(restored["next"].as_array().unwrap().iter().filter_map(Value::as_str));
+    assert!(next[0].contains(&cloud.server.url("flat:CLOUD")), "{next:?}");
+
+    let (up, ctl) = start(&cloud);
+    assert_same_shown(&expected, &tree(&up, complete_at));
+    assert!(ctl.names(TOP).contains(&"late".to_owned()));
+    let back = next.iter().find_map(|command| command.strip_prefix("eggsctl sync ")).unwrap();
+    drop(ctl.run(format!("sync {back}").split(' ')).code(0));
+    // A rollback makes new versions.
+    let bytes = |tree: BTreeMap<String, Shown>| {
+        Vec::from_iter(tree.into_iter().map(|(path, shown)| (path, shown.contents)))
+    };
+    assert_eq!(bytes(tree(&up, Time::ZERO)), bytes(expected));
+    ctl.ok(&format!("undelete {TOP}/deleted"));
+    assert!(ctl.run(["cat", &path("deleted")]).code(0).stdout == contents("deleted"));
+    ctl.assert_clean();
+    up.stop();
+
+    remove_folder(cloud.path("data"));
+    fs::rename(cloud.path("lost"), cloud.path("data")).unwrap();
+    the_old_cluster_changes_nothing(&cloud);
+}
+
+#[test]
+fn an_older_backup_has_what_was_purged_since() {
+    let cloud = Cloud::start(Software::Minio);
+    let (up, ctl, older) = start_site(&cloud);
+    let expected = tree(&up, older);
+    ctl.ok(&format!("rm {TOP}/coded {TOP}/borrower"));
+    // The snapshot of the first backup keeps them until the next one.
+    ctl.back_up();
+    let stored = blocks(&up);
+    ctl.ok(&format!("purge --yes {TOP}"));
+    until("the blocks of three files are erased on the disks", TOO_LONG, || {
+        (blocks(&up) <= stored - 3 * (4 + 2)).then_some(())
+    });
+    up.kill();
+    remove_folder(cloud.path("data"));
+
+    let options = format!("--at {} --yes --json", older.0);
+    let restored = restore(&cloud, &ctl.with_variables(&with_key(KEY)), &options).ok().json();
+    assert!(instant(&restored, "cut_ns") == older && restored["unreadable_files"] == 0, "{restored}");
+    let (up, ctl) = start(&cloud);
+    assert_same_shown(&expected, &tree(&up, Time::ZERO));
+
+    // The restored cluster goes on with the bucket, until people end that.
+    put(&ctl, &path("new"), &text(100_000));
+    ctl.back_up();
+    until_all_in("both", &ctl, &path("new"));
+    assert!(ctl.ok("snapshot ls").text().contains("backup-"));
+    ctl.ok("backup rm --yes");
+    until("the backups are removed", TOO_LONG, || cloud.keys("flat/backup").is_empty().then_some(()));
+    // The old cluster's snapshot stays until an admin has looked at the restore.
+    ctl.ok("gc run");
+    until("their snapshots are removed", TOO_LONG, || {
+        (!ctl.ok("snapshot ls").text().contains("backup-")).then_some(())
+    });
+    assert!(ctl.run(["cat", &path("coded")]).code(0).stdout == contents("coded"));
+    ctl.assert_clean();
+    up.stop();
+}
