@@ -1,4 +1,5 @@
-//! One life for what is set on a directory (SE-1, SE-2): every kind of setting meets everything that moves, replaces or removes directories.
+//! One life for what is set on a directory (SE-1, SE-2): every kind of setting meets everything that moves, replaces or removes directories,
+//! and a restore from a backup.
 
 use std::fs;
 use std::io::{ErrorKind, Write};
@@ -77,7 +78,14 @@ impl Cluster {
         let key = add_key(&first.ctl(), "/");
         first.stop();
 
-        let gateway = reserve_port().to_string();
+        let cluster = Cluster::launch(folder, reserve_port().to_string(), key);
+        cluster.admin.ok("mkdir /cells /exports /area");
+        succeed(&cluster.admin, "grant bob /area reader");
+        cluster
+    }
+
+    fn launch(folder: &Path, gateway: String, key: String) -> Cluster {
+        let data = folder.join("data");
         let (id, secret) = key.split_once(':').unwrap();
         let variables = [
             ("AWS_ACCESS_KEY_ID", id.to_owned()),
@@ -89,8 +97,6 @@ impl Cluster {
         command.envs(variables.clone());
         let up = Up::ready(Process::spawn("up", &mut command), &data);
         let admin = up.ctl().with_variables(&variables);
-        admin.ok("mkdir /cells /exports /area");
-        succeed(&admin, "grant bob /area reader");
         let writer = admin.with_login(folder.join("walt"));
         let ann = admin.with_login(folder.join("ann"));
         Cluster { up, admin, writer, ann, gateway, key }
@@ -137,9 +143,7 @@ impl Cell<'_> {
         cell.set(folder);
 
         let directory = cell.change(change, before_creation);
-        cluster.admin.ok(&format!("stat {directory}"));
-        cluster.admin.ok(&format!("mkdir -p {directory}/sub"));
-        cluster.admin.run_with(["put", "-", &format!("{directory}/sub/probe")], &bytes(10_000, 1)).ok();
+        cell.put_probe(&directory);
         match change {
             Change::RemoveAndMake => cell.assert_after_removal(&directory),
             _ => cell.assert_holds(&directory),
@@ -147,6 +151,13 @@ impl Cell<'_> {
         if let Some(mount) = cell.mount {
             mount.stop();
         }
+    }
+
+    fn put_probe(&self, directory: &str) {
+        let admin = &self.cluster.admin;
+        admin.ok(&format!("stat {directory}"));
+        admin.ok(&format!("mkdir -p {directory}/sub"));
+        admin.run_with(["put", "-", &format!("{directory}/sub/probe")], &bytes(10_000, 1)).ok();
     }
 
     fn set(&mut self, folder: &Path) {
@@ -394,6 +405,34 @@ fn assert_mounts_drop_no_setting(cluster: &Cluster, folder: &Path) {
     mount.stop();
 }
 
+/// This column needs the cluster to itself. A restored cluster refuses old mounts, so they have no cell.
+fn assert_settings_outlive_a_restore(cluster: Cluster, folder: &Path) {
+    fn cell(cluster: &Cluster, setting: Setting, key: String) -> Cell<'_> {
+        let name = format!("{setting:?}-Restore");
+        Cell { cluster, setting, base: format!("/cells/{name}"), name, key, mount: None }
+    }
+    let mut keys = Vec::new();
+    for setting in Setting::ALL.into_iter().filter(|&setting| setting != Setting::Mount) {
+        let mut cell = cell(&cluster, setting, String::new());
+        for file in ["other", "top/d/sub/first"] {
+            assert!(cluster.s3(&cluster.key, "PUT", &format!("{}/{file}", cell.base)));
+        }
+        cell.set(folder);
+        keys.push((setting, cell.key));
+    }
+    cluster.up.lose_stores_and_restore();
+    let cluster = Cluster::launch(folder, cluster.gateway, cluster.key);
+    // Exports wait for this.
+    cluster.admin.ok("gc run");
+    for (setting, key) in keys {
+        let cell = cell(&cluster, setting, key);
+        let directory = format!("{}/top/d", cell.base);
+        cell.put_probe(&directory);
+        cell.assert_holds(&directory);
+    }
+    cluster.up.stop();
+}
+
 #[test]
 fn every_setting_outlives_every_change_of_its_directory() {
     let folder = scratch();
@@ -410,5 +449,5 @@ fn every_setting_outlives_every_change_of_its_directory() {
     });
     assert_eq!(failed, []);
     assert_mounts_drop_no_setting(&cluster, folder.path());
-    cluster.up.stop();
+    assert_settings_outlive_a_restore(cluster, folder.path());
 }

@@ -94,6 +94,7 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
 
     // The search for needs goes by the totals.
     runtime.block_on(until_propagated(&client));
+    ctl.back_up();
     lower(&ctl, &spared);
     let has_parity =
         |file: InodeId| runtime.block_on(client.spans(file)).unwrap()[0].blocks.as_ref().unwrap().parity == 2;
@@ -107,6 +108,7 @@ fn check_column(destroyer: Destroyer, lowered_blocks: usize, lower: impl Fn(&Ctl
     assert_eq!(wrong(true), [""; 0], "these have lost their parity");
     let left: usize = cells.iter().map(|cell| cell.spared_for.map_or(lowered_blocks, |_| 4 + 2)).sum();
     until("the old blocks are erased", TOO_LONG, || (blocks(&up) == left).then_some(()));
+    up.assert_backup_is_whole();
     for (cell, reader) in cells.iter().zip(&readers) {
         assert!(runtime.block_on(reader.read_at(0, MIB)).unwrap() == contents, "{}", cell.commands);
     }

@@ -165,8 +165,10 @@ fn draining_the_last_bucket_brings_every_span_back() {
     }
     // The janitor finds the directories of files by the totals.
     ctl.ok("du /");
+    ctl.back_up();
     drop(ctl.run(["disk", "drain", "--wait", &cloud.server.url("flat")]).code(0));
     until("the objects are erased", TOO_LONG, || cloud.keys("flat/blocks").is_empty().then_some(()));
+    up.assert_backup_is_whole();
     ctl.ok("undelete /direct/deleted");
     for (path, parities) in [
         ("/direct/f", &[1, 1, 1][..]),

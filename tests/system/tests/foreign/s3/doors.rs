@@ -4,9 +4,13 @@
 
 use std::path::Path;
 
+use eggs_proto::Time;
 use eggs_proto::properties::Property;
 use eggs_testkit::{BucketServer, Software};
-use eggs_tests::{MountedDirectory, Process, Readiness, TOO_LONG, Up, scratch, write_private};
+use eggs_tests::{
+    MountedDirectory, Process, Readiness, TOO_LONG, Up, assert_same_shown, read_trees, runtime, scratch,
+    write_private,
+};
 
 use super::beside_minio::add_minio;
 use super::{Cluster, SUITE_TOO_LONG, beside, passes};
@@ -46,8 +50,8 @@ fn mount(cluster: &Cluster) -> MountedDirectory {
     MountedDirectory::start_program(&mut command, &mountpoint, Readiness::Printed, SUITE_TOO_LONG)
 }
 
-/// `variables` are for the script.
-fn run_table(file: &str, variables: &[(&str, &Path)]) {
+/// `variables` are for the script. Returns the cluster, which has the files of all cells.
+fn run_table(file: &str, variables: &[(&str, &Path)]) -> Cluster {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
     let cluster = Cluster::start_with(&["--export-interval=1s"], &minio.variables(minio.address()));
@@ -66,6 +70,18 @@ fn run_table(file: &str, variables: &[(&str, &Path)]) {
     passes(pytest.arg("--disable-warnings").arg(beside(file)));
     mount.stop();
     cluster.ctl.assert_clean();
+    cluster
+}
+
+/// A restore from a backup carries every property, too.
+fn assert_restore_has_all(up: Up) {
+    let tree =
+        |up: &Up| runtime().block_on(async { read_trees(&up.client().await.at(Time::ZERO), &["/"]).await });
+    let (expected, data) = (tree(&up), up.data().to_owned());
+    up.lose_stores_and_restore();
+    let up = Up::start(&data);
+    assert_same_shown(&expected, &tree(&up));
+    up.stop();
 }
 
 #[test]
@@ -79,6 +95,7 @@ fn every_way_to_copy_carries_every_property() {
     let second = Up::start(&folder.path().join("data"));
     let login = folder.path().join("login");
     write_private(&login, &second.ctl().add_user("copier", "admin"));
-    run_table("copies.py", &[("SECOND_LOGIN", &login)]);
+    let cluster = run_table("copies.py", &[("SECOND_LOGIN", &login)]);
     second.stop();
+    assert_restore_has_all(cluster.up);
 }

@@ -14,7 +14,7 @@ use eggs_proto::names::ANCHORED;
 use eggs_proto::pass::Pass;
 use eggs_proto::{InodeId, Time, pb};
 use eggs_tests::{
-    Ctl, TOO_LONG, Up, bytes, runtime, scratch, until, until_hard_links_are_allowed, until_level,
+    Ctl, TOO_LONG, Up, blocks, bytes, runtime, scratch, until, until_hard_links_are_allowed, until_level,
 };
 use serde_json::json;
 
@@ -324,6 +324,8 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     let plain = stranger.with_pass(&Pass { grants, ..stranger.pass(&up, Role::Stranger) }.sign(&key(&up)));
     let admin = stranger.in_role(&up, Role::Admin);
     let daemon = stranger.in_role(&up, Role::Daemon);
+    ctl.back_up();
+    let stored = blocks(&up);
     // A shorter retention is the other way in which an admin of a directory removes history.
     ann.ok("policy set /near/area/Janitor keep=0s --now");
     ctl.ok("gc run /near/area/Janitor");
@@ -348,6 +350,9 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     }
     faults.extend(cells.iter().filter_map(|cell| runtime.block_on(cell.fault(&client))));
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+    // The backups need every block that they name, too.
+    until("blocks are erased", TOO_LONG, || (blocks(&up) < stored).then_some(()));
+    up.assert_backup_is_whole();
 
     for cell in &mut cells {
         drop((cell.planted.reader.take(), cell.planted.guard.take()));
