@@ -27,9 +27,11 @@ pub fn start(verbose: u8) {
         2 => "debug",
         _ => "trace",
     };
+    // The audit lines of a command are those of the copy that `backup verify` runs.
+    let filter = "audit=off".parse().into_iter().fold(filter_or(filter), EnvFilter::add_directive);
     // Fails only when there is a subscriber already.
     let _ = fmt()
-        .with_env_filter(filter_or(filter))
+        .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
