@@ -1,17 +1,24 @@
 //! Asks the hosts that the backups name whether the old cluster still runs. Anything else may answer at their addresses by now.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use eggs_daemon::registry::{RegistryCallError, greet};
 use eggs_daemon::server::MUST_ENCRYPT;
 use eggs_daemon::{Secret, channel};
 use eggs_proto::ClusterId;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use crate::error::{Error, Result};
 
-/// Each greeting ends within a second.
 const GREETINGS_IN_FLIGHT: usize = 64;
+/// A greeting ends within a second, which is not enough for a busy host. So one that takes connections gets this many.
+const GREETINGS_MAX: usize = 10;
+const CONNECT_MAX: Duration = Duration::from_secs(3);
+/// A greeting that has failed after this time was not refused.
+const SILENT: Duration = Duration::from_millis(900);
 
 /// The clusters that a restore would replace, and where their hosts were.
 #[derive(Debug)]
@@ -49,6 +56,14 @@ impl OldHosts {
 }
 
 async fn cluster_at(address: &str, secret: Option<&Secret>) -> Result<Option<ClusterId>, RegistryCallError> {
+    let Ok(Ok(_)) = timeout(CONNECT_MAX, TcpStream::connect(address)).await else { return Ok(None) };
     let Ok(channel) = channel::connect(address, secret) else { return Ok(None) };
-    Ok(ClusterId::from_bytes(&greet(address, channel).await?.cluster_id))
+    for _ in 0..GREETINGS_MAX {
+        let began = Instant::now();
+        match greet(address, channel.clone()).await {
+            Err(_) if began.elapsed() >= SILENT => {}
+            greeted => return Ok(ClusterId::from_bytes(&greeted?.cluster_id)),
+        }
+    }
+    Ok(None)
 }
