@@ -19,7 +19,8 @@ use crate::context::Context;
 
 /// The time from one cut to the next, while anything changes.
 const CUT_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after a round that has failed.
+/// The pause after a round that has failed. It begins with the shorter time, and doubles while rounds fail.
+const FIRST_RETRY: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// An idle bucket has a round this often, so that old cuts go.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -70,6 +71,7 @@ async fn clear(context: &Context, id: BlockServiceId) {
 async fn rounds(context: &Context, id: BlockServiceId) {
     let mut writer = None;
     let mut took = Duration::MAX;
+    let mut retry = FIRST_RETRY;
     loop {
         let began = Instant::now();
         let map = context.map.get();
@@ -77,11 +79,15 @@ async fn rounds(context: &Context, id: BlockServiceId) {
         let outcome = round(context, id, &mut writer, begun, took > SHORT_ROUND).await;
         took = began.elapsed();
         let next = began + CUT_INTERVAL;
+        if outcome.is_ok() {
+            retry = FIRST_RETRY;
+        }
         let followed = match (outcome, &mut writer) {
             (Ok(()), Some(writer)) => follow_until_due(context, id, writer, &map, next).await,
             (Err(error @ BackupError::Contents(_)), Some(writer)) => {
                 context.backups.fail_round(id, begun, &error);
-                follow_until(context, writer, &map, Instant::now() + CUT_INTERVAL).await
+                retry = (retry * 2).min(CUT_INTERVAL);
+                follow_until(context, writer, &map, Instant::now() + retry).await
             }
             (outcome, _) => outcome,
         };
@@ -89,7 +95,8 @@ async fn rounds(context: &Context, id: BlockServiceId) {
             context.backups.fail_round(id, begun, &error);
             writer.take_if(|_| error.ends_writer());
             let is_asked = context.until(|later| asked_at(later) > asked_at(&map));
-            let _ = tokio::time::timeout(RETRY_INTERVAL, is_asked).await;
+            let _ = tokio::time::timeout(retry, is_asked).await;
+            retry = (retry * 2).min(RETRY_INTERVAL);
         }
     }
 }

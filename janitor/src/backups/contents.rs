@@ -1,8 +1,11 @@
 //! Gives every span a copy in a bucket, whatever policies say: also those of deleted files, and of files that only lend (BK-6).
 
+use std::collections::BTreeSet;
+
 use eggs_client::{ClientError, Directory, Refusal, Span};
+use eggs_janitor_core::Presence;
 use eggs_janitor_core::tiers::Step;
-use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
@@ -24,6 +27,8 @@ struct Pass<'a> {
     beside: Directory,
     since: Time,
     until: Time,
+    /// The disks that were given up.
+    gone: BTreeSet<BlockServiceId>,
     failures: Mutex<Failures>,
 }
 
@@ -45,7 +50,9 @@ pub(super) async fn copy(
 ) -> Result<(), String> {
     let beside = context.client.directory_with(InodeId::ROOT, pb::Policies::default(), "/");
     let beside = beside.map_err(|error| error.to_string())?;
-    let pass = &Pass { context, beside, since, until, failures: Mutex::default() };
+    let disks = context.disks();
+    let gone = disks.iter().filter(|(_, disk)| disk.presence() == Presence::Gone).map(|(id, _)| id).collect();
+    let pass = &Pass { context, beside, since, until, gone, failures: Mutex::default() };
     let of_shard = |shard| async move { pass.note(pass.shard(shard).await) };
     stream::iter(shards).for_each_concurrent(SHARDS_IN_FLIGHT, of_shard).await;
     pass.failures.lock().first.take().map_or(Ok(()), Err)
@@ -99,7 +106,7 @@ impl Pass<'_> {
         let mut tries = 0;
         loop {
             let mut spans = present(self.context.client.spans(file).await)?;
-            spans.retain(Span::is_only_on_disks);
+            spans.retain(|span| span.is_only_on_disks() && !self.is_lost(span));
             let copies = Vec::from_iter(spans.into_iter().map(|span| self.span(file, span)));
             let copied: Vec<_> = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
             let Some(error) = copied.into_iter().find_map(Result::err) else { return Ok(()) };
@@ -109,6 +116,13 @@ impl Pass<'_> {
                 return Err(error);
             }
         }
+    }
+
+    /// Whether too many of its disks were given up. No later pass could copy it, and repair reports it.
+    fn is_lost(&self, span: &Span) -> bool {
+        let is_gone = |block: &&pb::Block| self.gone.contains(&BlockServiceId(block.block_service));
+        let Some(blocks) = &span.blocks else { return false };
+        blocks.blocks.iter().filter(is_gone).count() > blocks.parity as usize
     }
 
     async fn span(&self, file: InodeId, span: Span) -> Result<(), ClientError> {
