@@ -23,6 +23,7 @@ mod million;
 mod mount;
 mod replicated;
 mod report;
+mod restore;
 mod s3;
 mod start;
 mod tiers;

@@ -12,8 +12,8 @@ use super::report::{Report, Sample};
 use super::{Setup, measure, start};
 
 /// Directories are spread over the shards.
-const DIRECTORIES: u32 = 256;
-const FILES: u32 = 3907;
+pub const DIRECTORIES: u32 = 256;
+pub const FILES: u32 = 3907;
 /// Directories that are filled at once.
 const AT_ONCE: u32 = 8;
 /// Files that are written to each of a few more directories, right before a stop or a kill.
@@ -89,7 +89,7 @@ async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
 }
 
 /// Makes so many directories, all with as many files.
-async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) -> Result<()> {
+pub async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) -> Result<()> {
     let mut workers = JoinSet::new();
     for worker in 0..AT_ONCE {
         let (client, name) = (cluster.client().await?, name.to_owned());

@@ -11,7 +11,7 @@ use tokio::time::sleep_until;
 use super::cluster::Cluster;
 use super::load::{new_directory, put_many};
 use super::report::{Report, Sample};
-use super::{Setup, data, measure, million};
+use super::{Setup, data, measure, million, restore};
 
 /// After the start, before rest is measured: connections and first heartbeats are not rest.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -36,6 +36,9 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
     }
     if setup.wants_any(&million::ROWS) {
         million::run(setup, report).await?;
+    }
+    if setup.wants_any(&restore::ROWS) {
+        restore::run(setup, report).await?;
     }
     Ok(())
 }
