@@ -1,6 +1,7 @@
 //! Bugs put in on purpose, to see that the checkers find them. None touches the cores' code: a bug is
 //! a store, a shell, a table or a network that does not do what it should.
 
+pub(crate) mod backups;
 mod holds;
 mod leases;
 mod links;
@@ -295,6 +296,34 @@ bugs! {
     UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 1 of Needs;
     /// The coordinator sends PurgeDeadEdge without a check for locked snapshots.
     UncheckedPurgeDeadEdge = "unchecked-purge-dead-edge", caught by LockedSnapshots, seed 1 of Needs;
+    /// A restore replays every group up to its last entry in the backup.
+    CutAtLastEntry = "cut-at-last-entry", caught by Causes, seed 1 of Backups;
+    /// The logs are not read again after the instant of a cut was taken.
+    NoSecondPass = "no-second-pass", caught by Causes, seed 1 of Backups;
+    /// The steps of a transaction do not carry the coordinator's clock.
+    StepWithoutClock = "step-without-clock", caught by Causes, seed 2 of Backups;
+    /// The requests of a writer carry no clock, so its file may be published at an instant before its loans.
+    LendWithoutClock = "lend-without-clock", caught by Causes, seed 3 of Backups;
+    /// A leader also gives a backup the entries that are not committed yet.
+    UncommittedEntries = "uncommitted-entries", caught by Backups, seed 3 of Backups;
+    /// Whoever thinks that it leads gives a backup its log without asking the others.
+    StaleLog = "stale-log", caught by Backups, seed 2 of Backups;
+    /// The horizon of garbage moves when a round begins.
+    HorizonBeforeManifest = "horizon-before-manifest", caught by Horizon, seed 1 of Backups;
+    /// The blocks that a swap has replaced do not say since when they are garbage.
+    SwapWithoutExpiry = "swap-without-expiry", caught by Horizon, seed 1 of Backups;
+    /// A manifest is written before its files.
+    ManifestFirst = "manifest-first", caught by Places, seed 1 of Backups;
+    /// A janitor that was overtaken removes all files that its own manifest does not name.
+    StaleJanitorDeletes = "stale-janitor-deletes", caught by Places, seed 1 of Backups;
+    /// A place replaces a file of a backup that it has already.
+    PutOverwrites = "put-overwrites", caught by Places, seed 1 of Backups;
+    /// Every restore leaves out the same number of ids.
+    FixedSkip = "fixed-skip", caught by Ids, seed 1 of Backups;
+    /// A restore leaves out no numbers of areas.
+    NoSkipForAreas = "no-skip-for-areas", caught by Ids, seed 1 of Backups;
+    /// A restored cluster has the id of the old one.
+    IdKept = "id-kept", caught by Fence, seed 1 of Backups;
 }
 
 impl Bug {
@@ -404,6 +433,7 @@ impl Machine for BuggyShard {
                 leases::spoil(bug, tx, Time(at), &op)?;
                 holds::spoil(bug, tx, &op)?;
                 tiers::spoil(bug, tx, &op)?;
+                backups::spoil(bug, tx, &op)?;
                 spoil_after(bug, tx, time, &op)?;
             }
         }

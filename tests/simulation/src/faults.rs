@@ -4,6 +4,7 @@
 
 mod blocks;
 mod crashes;
+pub(crate) mod disaster;
 mod network;
 mod operator;
 mod stores;
@@ -16,6 +17,7 @@ pub(crate) use network::Partition;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
+use crate::WorkloadKind;
 use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
 use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
@@ -57,7 +59,7 @@ impl World {
             Fault::Next | Fault::Flap(..) | Fault::ClockBack(..) if !self.chaos => {}
             Fault::Next => {
                 self.something();
-                self.kernel.fault_after(20 * MILLISECOND..900 * MILLISECOND, Fault::Next);
+                self.kernel.fault_after(20 * MILLISECOND..900 * MILLISECOND * self.calm(), Fault::Next);
             }
             Fault::Restart(id) => self.start(id)?,
             Fault::Mend(partition) => self.mend(&partition),
@@ -101,6 +103,12 @@ impl World {
             Fault::Calm => self.kernel.weather = FAIR,
         }
         Ok(())
+    }
+
+    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, so most of its runs have fewer.
+    fn calm(&self) -> u64 {
+        const CALM: [u64; 5] = [4, 4, 2, 4, 1];
+        if self.cluster.workload == WorkloadKind::Backups { CALM[(self.seed / 4 % 5) as usize] } else { 1 }
     }
 
     fn random_node(&mut self, is: impl Fn(&Node) -> bool) -> NodeId {

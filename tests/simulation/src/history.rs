@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use bytes::Bytes;
 use eggs_proto::{InodeId, Time, pb};
@@ -200,6 +201,8 @@ pub(crate) struct Operation {
     pub heard: Time,
     pub outcome: Outcome,
     pub claims: Vec<Claim>,
+    /// What it may bring about if its answer never comes.
+    pub possible: Vec<Claim>,
     /// Size of the file it writes.
     pub size: u32,
     /// Directories it makes below the one whose birth it claims.
@@ -247,6 +250,7 @@ impl History {
             heard: Time::MAX,
             outcome: Outcome::Unknown,
             claims: Vec::new(),
+            possible: Vec::new(),
             size: 0,
             below: 0,
             removes: None,
@@ -266,6 +270,28 @@ impl History {
     /// The contents of the file that an operation writes.
     pub fn contents(&self, seed: u64, id: u32) -> Option<Vec<u8>> {
         self.composed.get(&id).cloned().or_else(|| Some(contents(seed, id, self.get(id)?.size)))
+    }
+
+    /// Goes back to a backup that was made during `round`. What was answered before stays, what began after the cut has not happened,
+    /// and the outcome of the rest is unknown again.
+    pub fn cut(&mut self, round: Range<u64>, cut: Time) {
+        let is_open = |operation: &&mut Operation| operation.returned.is_none_or(|at| at >= round.start);
+        for operation in self.operations.iter_mut().filter(is_open) {
+            // The registry is read after the cut.
+            let is_of_registry =
+                matches!(operation.possible[..], [Claim::Pinned { .. } | Claim::Unpinned { .. }]);
+            if operation.invoked <= round.end && (operation.seen <= cut || is_of_registry) {
+                operation.outcome = Outcome::Unknown;
+                operation.claims.clone_from(&operation.possible);
+                operation.returned = None;
+                operation.heard = Time::MAX;
+            } else {
+                operation.outcome = Outcome::Refused;
+                operation.claims.clear();
+                operation.returned = Some(operation.invoked);
+                operation.removes = None;
+            }
+        }
     }
 
     pub fn fail(&mut self, check: Check, what: String) {

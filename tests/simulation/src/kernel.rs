@@ -47,6 +47,8 @@ pub(crate) enum Rpc {
     FetchBlock,
     EraseBlocks,
     CheckBlocks,
+    /// The files of backups.
+    Backup,
     /// Whether a node can be reached. Every node that runs answers it.
     Probe,
 }

@@ -60,11 +60,16 @@ pub enum WorkloadKind {
     Tiers,
     /// Files that something needs, beside purges, garbage collection and restripes
     Needs,
+    /// Names and loans while backups are made, and restores from them; a third of the seeds has a bucket
+    Backups,
 }
 
 impl WorkloadKind {
     fn has_loans(self) -> bool {
-        matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs)
+        matches!(
+            self,
+            WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs | WorkloadKind::Backups
+        )
     }
 
     /// Its clients do not record names in the history.
@@ -157,6 +162,8 @@ pub struct Report {
     pub bits_flipped: u64,
     /// Faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
+    /// The cuts of backups that were checked, and the rounds that have failed, by kind.
+    pub backups: BTreeMap<&'static str, u64>,
     /// Terms that had a leader, of all groups.
     pub elections: usize,
     pub snapshots_sent: u64,
@@ -262,6 +269,9 @@ impl Totals {
         for (&kind, count) in &report.faults {
             *sum.faults.entry(kind).or_default() += count;
         }
+        for (&kind, count) in &report.backups {
+            *sum.backups.entry(kind).or_default() += count;
+        }
         for (kind, counts) in &report.kinds {
             for (sum, part) in sum.kinds.entry(kind.clone()).or_default().iter_mut().zip(counts) {
                 *sum += part;
@@ -308,6 +318,10 @@ impl fmt::Display for Totals {
             "spans repaired among faults: {}; dead entries collected: {}; blocks erased: {}",
             sum.repaired, sum.collected, sum.blocks_erased
         )?;
+        if !sum.backups.is_empty() {
+            let figures = Vec::from_iter(sum.backups.iter().map(|(kind, count)| format!("{count} {kind}")));
+            writeln!(f, "backups: {}", figures.join(", "))?;
+        }
         write!(f, "faults: crashes {}, disks lost {lost}, bits of blocks flipped {flipped}", sum.crashes)?;
         sum.faults.iter().try_for_each(|(kind, count)| write!(f, ", {kind} {count}"))
     }
@@ -398,6 +412,7 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<V
     Ok(Report {
         seed,
         kinds,
+        backups: std::mem::take(&mut world.common.backups.borrow_mut().figures),
         trace_hash: trace.hash(),
         events: trace.events(),
         replicas: world.cluster.replicas,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use eggs_consensus_core::eraftpb::{Entry, MessageType};
 use eggs_consensus_core::{GroupId, Membership, PeerBatch, PeerMessage};
-use eggs_proto::StoreId;
+use eggs_proto::{StoreId, Time};
 
 use crate::violation::{Check, Violation};
 
@@ -34,6 +34,8 @@ pub(crate) struct Oracle {
     memberships: BTreeMap<(GroupId, u64), (Vec<StoreId>, Vec<StoreId>)>,
     /// How far each store's log was looked at: committed index, last index and term.
     looked: BTreeMap<(StoreId, GroupId), (u64, u64, u64)>,
+    /// The highest clock that any replica of a group had, from each virtual time on.
+    clocks: BTreeMap<(GroupId, u64), Time>,
     pub failures: Vec<Violation>,
     /// Messages between stores.
     pub messages: u64,
@@ -162,6 +164,28 @@ impl Oracle {
     /// The last entry of the group that is known to be committed anywhere.
     pub fn committed(&self, group: GroupId) -> u64 {
         self.committed.range((group, 0)..=(group, u64::MAX)).next_back().map_or(0, |(&(_, index), _)| index)
+    }
+
+    /// A replica has applied entries, and has this clock since.
+    pub fn applied(&mut self, group: GroupId, now: u64, clock: Time) {
+        if clock > self.clock_before(group, u64::MAX) {
+            self.clocks.insert((group, now), clock);
+        }
+    }
+
+    /// How far the clock of the group had got before a virtual time.
+    pub fn clock_before(&self, group: GroupId, at: u64) -> Time {
+        self.clocks.range((group, 0)..(group, at)).next_back().map_or(Time::ZERO, |(_, &clock)| clock)
+    }
+
+    /// A restore has replaced all groups.
+    pub fn forget_groups(&mut self) {
+        self.leaders.clear();
+        self.entries.clear();
+        self.committed.clear();
+        self.memberships.clear();
+        self.looked.clear();
+        self.clocks.clear();
     }
 
     /// The store's log is another one now (a crash).

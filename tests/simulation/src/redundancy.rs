@@ -36,7 +36,7 @@ impl Redundancy {
     /// `None`: what is committed, or what is on a disk, is not known now.
     pub fn of(world: &World) -> Option<Redundancy> {
         let is_down = |(node, up): (&Node, &bool)| matches!(node, Node::Blocks(_)) && !up;
-        if world.nodes.iter().zip(&world.up).any(is_down) {
+        if world.nodes.iter().zip(&world.up).any(is_down) || world.disasters.spares_disks() {
             return None;
         }
         let disks: BTreeMap<u64, &Disk> = world.disks().map(|disk| (disk.identity.service.0, disk)).collect();

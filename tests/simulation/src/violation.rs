@@ -85,6 +85,18 @@ pub enum Check {
     Rest,
     /// The cluster works during partial network failures.
     Cuts,
+    /// A backup has all that was acknowledged before its round, and nothing later or uncommitted (BK-1).
+    Backups,
+    /// A backup is a whole filesystem once its transactions are over (BK-1, `check/backups/causes`).
+    Causes,
+    /// No block of a promised cut is listed to be erased (BK-2, `check/backups`).
+    Horizon,
+    /// The newest manifest of a place has all its files, and can be replayed (BK-3, `check/backups`).
+    Places,
+    /// No two clusters of a run give the same id (BK-4).
+    Ids,
+    /// The old cluster changes no disk after a restore (BK-5, `faults/disaster`).
+    Fence,
 }
 
 impl Check {

@@ -11,11 +11,11 @@ use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
 use rand::Rng;
 
-use crate::Report;
 use crate::client::Client;
 use crate::client::port::Port;
 use crate::client::workload::Common;
 use crate::faults::Fault;
+use crate::faults::disaster::Disasters;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, Rpc, SECOND, Timer, Weather};
 use crate::nodes::blocks::{BlockHost, Disk};
 use crate::nodes::coordinator::Coordinator;
@@ -24,6 +24,7 @@ use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me, Process};
 use crate::violation::{Check, Violation};
+use crate::{Report, WorkloadKind};
 
 /// The network when nothing in particular is wrong with it.
 pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
@@ -130,6 +131,7 @@ pub(crate) struct World {
     pub(crate) cluster: Cluster,
     /// How far wall clocks of clients and disks are off.
     skew_max: i64,
+    pub(crate) disasters: Disasters,
     pub(crate) chaos: bool,
     pub(crate) faults: bool,
     pub seed: u64,
@@ -207,6 +209,9 @@ impl World {
             None => self.dispatch(event)?,
         }
         self.look_at_levels();
+        if self.cluster.workload == WorkloadKind::Backups {
+            crate::check::backups::watch(self)?;
+        }
         if self.ambush && self.kernel.oracle.elections() > elections {
             self.spring_ambush();
         }
@@ -326,6 +331,7 @@ impl World {
             if self.kernel.now >= watch_at {
                 watch_at = self.kernel.now + 100 * MILLISECOND;
                 crate::check::tiers::watch(self).map_err(|why| Check::Tiers.violated(why))?;
+                self.strike_if_due()?;
             }
             let done = |(at, (node, up)): (usize, (&Node, &bool))| match node {
                 Node::Client(client) => self.janitors.contains(&NodeId(at)) || (*up && client.is_done()),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;
 
-use eggs_simulation::{Bug, Failure, Options, Totals, WorkloadKind, run};
+use eggs_simulation::{Bug, Failure, Options, Report, Totals, WorkloadKind, run};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -35,18 +35,31 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 fn seeds_run_and_nothing_is_wrong() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
     for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
-        run_seeds(workload);
+        run_seeds(workload, &SEEDS);
     }
 }
 
-fn run_seeds(workload: WorkloadKind) {
-    let totals = Mutex::new(Totals::default());
+/// One seed of each kind of disaster. Seeds 3 and 6 have a bucket.
+#[test]
+fn backups_are_restored_and_nothing_is_wrong() {
+    let reports = run_seeds(WorkloadKind::Backups, &[3, 4, 5, 6]);
+    let restores = reports.iter().map(|report| report.faults.get("restore").copied().unwrap_or(0));
+    assert_eq!(restores.sum::<u64>(), 6);
+    assert!(reports.iter().all(|report| report.backups["cuts within transactions"] > 0));
+}
+
+fn run_seeds(workload: WorkloadKind, seeds: &[u64]) -> Vec<Report> {
+    let reports = Mutex::new(Vec::new());
     let failures = Mutex::new(Vec::new());
-    on_all_cores(SEEDS.into_iter(), |seed| match run(seed, &Options { workload, ..Options::default() }) {
-        Ok(report) => totals.lock().unwrap().add(&report),
-        Err(failure) => failures.lock().unwrap().push(failure),
+    on_all_cores(seeds.iter().copied(), |seed| {
+        match run(seed, &Options { workload, ..Options::default() }) {
+            Ok(report) => reports.lock().unwrap().push(report),
+            Err(failure) => failures.lock().unwrap().push(failure),
+        }
     });
-    println!("{}", totals.into_inner().unwrap());
+    let (reports, mut totals) = (reports.into_inner().unwrap(), Totals::default());
+    reports.iter().for_each(|report| totals.add(report));
+    println!("{totals}");
     let failures = failures.into_inner().unwrap();
     for failure in &failures {
         failure.trace.iter().for_each(|line| println!("{line}"));
@@ -56,6 +69,7 @@ fn run_seeds(workload: WorkloadKind) {
         );
     }
     assert!(failures.is_empty(), "seeds fail: {:?}", failures.iter().map(|f| f.seed).collect::<Vec<_>>());
+    reports
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use eggs_machine::MemoryTable;
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use eggs_shard_core::schema::Key;
 use prost::Message;
@@ -102,6 +103,7 @@ impl Facts {
                 facts.row(shard, &key, value).map_err(|error| format!("shard {shard}: {error}"))?;
             }
         }
+        facts.known_blocks.extend(&world.common.backups.borrow().unnamed);
         // The history of names knows neither links nor queues.
         if world.cluster.workload.has_own_checks() {
             return Ok(facts);
@@ -112,6 +114,17 @@ impl Facts {
             versions.sort_by_key(|version| version.created_at);
         }
         facts.find_undeleted();
+        Ok(facts)
+    }
+
+    /// What the rows alone say, without what was purged.
+    pub fn of_tables(shards: &BTreeMap<ShardId, MemoryTable>) -> Result<Facts, String> {
+        let mut facts = Facts::default();
+        for (&shard, table) in shards {
+            for (key, value) in table.iter() {
+                facts.row(shard, key, value.clone()).map_err(|error| format!("shard {shard}: {error}"))?;
+            }
+        }
         Ok(facts)
     }
 

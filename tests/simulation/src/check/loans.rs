@@ -21,8 +21,9 @@ pub(crate) struct Loans {
     pub nameless: BTreeSet<InodeId>,
 }
 
-pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
-    let Loans { made, needed, pending, nameless } = &facts.loans;
+/// LN-1, which holds at every instant.
+pub(crate) fn cover_pieces(facts: &Facts, wrong: &mut Vec<String>) {
+    let Loans { made, needed, .. } = &facts.loans;
     for loan @ (lender, borrower) in needed {
         if !facts.is_stored(*lender) {
             wrong.push(format!("LN-1: {borrower} has pieces of {lender}, which is gone"));
@@ -30,6 +31,11 @@ pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
             wrong.push(format!("LN-1: {borrower} has pieces of {lender} without a loan"));
         }
     }
+}
+
+pub(crate) fn check(facts: &Facts, wrong: &mut Vec<String>) {
+    cover_pieces(facts, wrong);
+    let Loans { made, needed, pending, nameless } = &facts.loans;
     for (lender, borrower) in made.difference(needed).filter(|loan| !pending.contains(loan)) {
         wrong.push(format!("LN-2: the loan of {lender} to {borrower} is never returned"));
     }

@@ -19,12 +19,14 @@
 //! [`safety`] at what the cluster says that it can lose, [`silence`] at a writer
 //! that says nothing for hours, [`late_blocks`] at one beside a frozen host,
 //! [`looks`] at what the collector finds after days, [`rest`] at a cluster that sleeps, [`cuts`] at one
-//! with partial network failures; [`run`] adds the audit of every file and the rebuilding of every state.
+//! with partial network failures; [`backups`] at every cut, [`ids`] at restored clusters; [`run`] adds the audit of every file and the rebuilding of every state.
 
 pub(crate) mod access;
+pub(crate) mod backups;
 pub(crate) mod cuts;
 pub(crate) mod edges;
 pub(crate) mod facts;
+pub(crate) mod ids;
 pub(crate) mod kept;
 pub(crate) mod late_blocks;
 pub(crate) mod leases;
@@ -94,6 +96,10 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     if wrong.is_empty() {
         audit(world, &facts, wrong);
     }
+    if world.cluster.workload == crate::WorkloadKind::Backups {
+        of_backups(world, wrong);
+        return Ok(());
+    }
     if wrong.is_empty() {
         let checks = [safety::check, silence::check, late_blocks::check];
         wrong.extend(checks.iter().find_map(|check| check(world).err()));
@@ -108,6 +114,17 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
         rebuild(world, wrong);
     }
     Ok(())
+}
+
+/// The last checks of the workload `backups`. It leaves out those that run a scenario of their own.
+fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
+    Check::Ids.run(wrong, |found| ids::check(world, found));
+    if wrong.is_empty() {
+        expiry(world, wrong);
+    }
+    if wrong.is_empty() {
+        rebuild(world, wrong);
+    }
 }
 
 /// The checks of the workload `links`.

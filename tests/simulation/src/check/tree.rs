@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use eggs_proto::{InodeId, pb};
+use eggs_machine::MemoryTable;
+use eggs_proto::{InodeId, ShardId, pb};
 
 use super::facts::{Facts, Version};
 use crate::history::Edge;
@@ -11,6 +12,13 @@ use crate::world::World;
 
 pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     fsck(world, wrong);
+    shape(facts, wrong);
+    one_name_at_a_time(facts, wrong);
+    coordinator(world, wrong);
+}
+
+/// What holds of the rows alone, once no transaction is under way.
+pub(super) fn shape(facts: &Facts, wrong: &mut Vec<String>) {
     let mut living: BTreeMap<InodeId, Vec<&Edge>> = BTreeMap::new();
     let mut named: BTreeMap<InodeId, ()> = BTreeMap::new();
     for (edge, versions) in &facts.versions {
@@ -22,7 +30,6 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
         }
     }
     directories(facts, &living, wrong);
-    one_name_at_a_time(facts, wrong);
     owned(facts, wrong);
     for (target, edges) in &living {
         if edges.len() > 1 {
@@ -48,7 +55,6 @@ pub(crate) fn check(world: &World, facts: &Facts, wrong: &mut Vec<String>) {
     for (shard, transaction) in facts.outcomes.iter().take(5) {
         wrong.push(format!("shard {shard} still remembers transaction {transaction}"));
     }
-    coordinator(world, wrong);
 }
 
 /// Every inode is owned by one edge: the one it lives under, or the one it died under.
@@ -133,19 +139,23 @@ pub(super) fn fsck(world: &World, wrong: &mut Vec<String>) {
             wrong.push(format!("shard {shard} is not led"));
             continue;
         };
-        let mut op = pb::Check { limit_rows: 500, ..pb::Check::default() };
-        loop {
-            match eggs_shard_core::check(shard, view, &op) {
-                Ok(reply) => {
-                    let findings = reply.findings.iter().take(5);
-                    wrong.extend(findings.map(|f| format!("shard {shard}: {}: {}", f.invariant, f.message)));
-                    op.cursor = reply.cursor;
-                }
-                Err(error) => wrong.push(format!("shard {shard}: check: {error}")),
+        fsck_of(shard, view, wrong);
+    }
+}
+
+pub(super) fn fsck_of(shard: ShardId, view: &MemoryTable, wrong: &mut Vec<String>) {
+    let mut op = pb::Check { limit_rows: 500, ..pb::Check::default() };
+    loop {
+        match eggs_shard_core::check(shard, view, &op) {
+            Ok(reply) => {
+                let findings = reply.findings.iter().take(5);
+                wrong.extend(findings.map(|f| format!("shard {shard}: {}: {}", f.invariant, f.message)));
+                op.cursor = reply.cursor;
             }
-            if op.cursor.is_empty() {
-                break;
-            }
+            Err(error) => wrong.push(format!("shard {shard}: check: {error}")),
+        }
+        if op.cursor.is_empty() {
+            break;
         }
     }
 }

@@ -17,6 +17,7 @@ use rand::RngCore;
 use super::calls::{Calls, GaveUp, refusal};
 use super::port::Port;
 use super::workload::{Common, SHARED_NAMES};
+use crate::WorkloadKind;
 use crate::kernel::{MILLISECOND, SECOND};
 use crate::violation::Check;
 
@@ -87,6 +88,9 @@ impl Keeper {
             Ok(other) => return self.fail(format!("user {name} was added, and its login gives {other:?}")),
             Err(GaveUp) => None,
         };
+        if self.calls.port.cluster.workload == WorkloadKind::Backups {
+            self.grant(&name).await;
+        }
         let is_remembered = self.calls.registry_remembers();
         match self.ask(Op::RemoveUser(pb::RemoveUser { name: name.clone() })).await {
             Ok(Answer::Registered(_)) => {}
@@ -103,6 +107,16 @@ impl Keeper {
             Ok(Answer::Error(_)) | Err(GaveUp) => {}
             Ok(other) => self.fail(format!("user {name} was removed, and its login gives {other:?}")),
         }
+    }
+
+    /// Makes an area, whose number no restored cluster may give again (BK-4).
+    async fn grant(&self, user: &str) {
+        let Some(directory) = self.common.directories.borrow().last().copied() else { return };
+        let role = pb::UserRole::Writer.into();
+        let grant =
+            pb::SetGrant { user: user.to_owned(), directory: directory.0, role, ..Default::default() };
+        let _ = self.ask(Op::Close(pb::Close {})).await;
+        let _ = self.ask(Op::SetGrant(grant)).await;
     }
 
     /// WI-9: a reader may look at everything, and changes nothing. If it changes a name, the check of the history finds that nobody has.

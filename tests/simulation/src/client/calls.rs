@@ -582,6 +582,14 @@ impl Calls {
         }
     }
 
+    pub async fn read_transaction_log(
+        &self,
+        op: pb::ReadLog,
+        until: u64,
+    ) -> Answered<CrossdirAnswer, CrossdirError> {
+        self.crossdir_in(NO_IDS, &CrossdirOp::ReadLog(op), until).await
+    }
+
     /// What an entry of a listing is, which may be locked by a move; `None`: it is not there.
     pub async fn settled(
         &self,
@@ -669,7 +677,8 @@ impl Calls {
             |error: pb::Error| CrossdirError::from_code(error.code).unwrap_or(CrossdirError::Internal);
         loop {
             let attempt = |node: NodeId, pass_on| async move {
-                let (header, placing) = (self.header(ids, pass_on, false), self.placing().into());
+                let header = self.header(ids, pass_on, matches!(op, CrossdirOp::ReadLog(_)));
+                let placing = self.placing().into();
                 let request = self.parts(&pb::CrossdirRequest { header, op: Some(op.clone()), placing });
                 self.attempt(node, Rpc::Crossdir, request, TRANSACTION_TIMEOUT, replies::of_crossdir).await
             };

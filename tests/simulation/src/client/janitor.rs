@@ -203,6 +203,9 @@ impl Janitor {
             found.silent += usize::from(!backer.round().await);
         }
         for shard in self.calls.port.cluster.shards() {
+            if self.thorough && self.rounds <= 2 && self.calls.port.cluster.restores > 0 {
+                found.silent += usize::from(self.calls.end_recovery(shard, self.until()).await.is_err());
+            }
             match self.sweep(shard).await {
                 Ok(garbage) => found.garbage += garbage,
                 Err(GaveUp) => found.silent += 1,
@@ -383,9 +386,14 @@ impl Janitor {
             let Ok(ShardAnswer::ListGarbage(page)) = self.calls.read(shard, op, self.until()).await? else {
                 return Ok(count);
             };
-            if let Some(promised) = promised {
-                count += self.heed_backups(shard, &page, &promised.places).await?;
+            if let Some((backer, promised)) = self.backer.as_ref().zip(promised) {
+                backer.show_listed(&page, &promised);
             }
+            if page.loans_unsure_since != 0 {
+                count += 1;
+                self.calls.trust_loans(shard, page.loans_unsure_since, self.until()).await?;
+            }
+            count += usize::from(page.is_waiting);
             if page.has_marked {
                 count += self.restripe_marked(shard).await?;
             }
@@ -402,25 +410,6 @@ impl Janitor {
                 return Ok(count);
             }
         }
-    }
-
-    /// Shows the checker what a horizon has let go. Returns 1 if garbage waits for a later one.
-    async fn heed_backups(
-        &self,
-        shard: ShardId,
-        page: &pb::ListGarbageReply,
-        places: &[BlockServiceId],
-    ) -> Result<usize, GaveUp> {
-        let listed = self.common.backups.borrow_mut().list(&page.blocks, places);
-        if let Err(what) = listed {
-            self.common.history.borrow_mut().fail(Check::Horizon, what);
-        }
-        // After a restore, fsck would first make the loans that are missing. None may be.
-        if page.loans_unsure_since != 0 {
-            let op = Op::TrustLoans(pb::TrustLoans { unsure_since: page.loans_unsure_since });
-            self.calls.write(shard, vec![op], self.until()).await?;
-        }
-        Ok(usize::from(page.is_waiting))
     }
 
     async fn return_loans(&self, listed_by: ShardId, loans: &[pb::GarbageLoan]) -> Result<(), GaveUp> {

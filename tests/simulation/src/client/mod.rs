@@ -6,6 +6,7 @@
 
 pub(crate) mod access;
 mod alone;
+mod backing;
 mod borrowing;
 pub(crate) mod calls;
 mod changing;
@@ -25,6 +26,7 @@ pub(crate) mod port;
 mod probing;
 mod propagating;
 mod purging;
+mod recovering;
 mod removing;
 mod retention;
 mod reviving;
@@ -52,7 +54,7 @@ pub(crate) type Program = Rc<dyn Fn(&Me, Port) -> Task>;
 
 pub(crate) struct Client {
     pub me: Me,
-    cluster: Cluster,
+    pub cluster: Cluster,
     port: Port,
     program: Program,
     task: Option<Task>,

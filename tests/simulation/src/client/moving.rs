@@ -134,7 +134,7 @@ impl Calls {
         limit: u32,
         until: u64,
     ) -> Result<pb::ListFilesReply, FileError> {
-        let op = Read::ListFiles(pb::ListFiles { after_file, limit });
+        let op = Read::ListFiles(pb::ListFiles { after_file, limit, uncopied_since: None });
         match self.read(shard, op, until).await? {
             Ok(ShardAnswer::ListFiles(reply)) => Ok(reply),
             Ok(other) => Err(FileError::Wrong(format!("ListFiles answered {other:?}"))),

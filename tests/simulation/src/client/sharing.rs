@@ -52,6 +52,11 @@ impl Witnessed {
         self.blocks.borrow_mut().remove(&disk).unwrap_or_default()
     }
 
+    /// A restore has brought other spans back.
+    pub fn forget(&self) {
+        self.blocks.take();
+    }
+
     pub fn note(&self, file: InodeId, span: &pb::Span) {
         for block in span.blocks.iter().flat_map(|blocks| &blocks.blocks) {
             let (disk, key) = (BlockServiceId(block.block_service), SpanKey { file, offset: span.offset });

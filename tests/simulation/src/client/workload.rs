@@ -41,8 +41,9 @@ pub(crate) const MODE_BITS: u32 = 0o7777;
 pub(crate) struct Common {
     pub seed: u64,
     pub shards: usize,
-    /// Only the workload `tiers` has one.
+    /// Only the workloads `tiers` and `backups` have one.
     pub bucket: Option<SharedBucket>,
+    pub backups: RefCell<crate::check::backups::Ledger>,
     pub history: RefCell<History>,
     /// Directories somebody has heard of, removed ones for a while too.
     pub directories: RefCell<Vec<InodeId>>,
@@ -81,6 +82,12 @@ pub(crate) struct Common {
     pub trap_names: Cell<u32>,
     /// Passes of users that were removed.
     pub ended: RefCell<Vec<Pass>>,
+}
+
+impl Common {
+    pub fn bucket_id(&self) -> Option<BlockServiceId> {
+        self.bucket.as_ref().map(|bucket| bucket.borrow().identity.service)
+    }
 }
 
 /// What a name of one's own leads to since when. After a lost answer nothing is known of it any more: what
@@ -152,7 +159,12 @@ impl Workload {
         if self.trap().await {
             return;
         }
-        if self.port().cluster.workload == WorkloadKind::Loans && self.port().chance(45) {
+        let borrows = match self.port().cluster.workload {
+            WorkloadKind::Loans => self.port().chance(45),
+            WorkloadKind::Backups => self.port().chance(25),
+            _ => false,
+        };
+        if borrows {
             return match self.port().below(10) {
                 0..5 => self.compose().await,
                 5..8 => self.purge().await,
@@ -258,6 +270,7 @@ impl Workload {
         let (now, seen) = (self.port().now(), self.port().heard());
         let mut history = self.common.history.borrow_mut();
         let id = history.begin(self.client, what, now, seen);
+        history.begun(id).possible.clone_from(&claims);
         history.begun(id).claims = claims;
         id
     }

@@ -79,6 +79,7 @@ impl World {
         self.report.disks_lost += 1;
         disk.lost = true;
         disk.segments.wipe();
+        host.folders.borrow_mut().lose(disk.identity.service);
         self.kernel.fault_after(SECOND..6 * SECOND, Fault::NewDisk(id));
     }
 

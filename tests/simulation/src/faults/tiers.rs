@@ -14,7 +14,7 @@ impl World {
             // Longer than the janitor waits for a disk.
             Some(0) => 15 * SECOND..20 * SECOND,
             Some(1..7) => SECOND..6 * SECOND,
-            _ => 500 * MILLISECOND..3 * SECOND,
+            _ => 500 * MILLISECOND..3 * SECOND * self.calm(),
         };
         let (is_away, are_full) = (matches!(kind, Some(0..3)), matches!(kind, Some(3..7)));
         self.kernel.note(format_args!("bucket away: {is_away}; all disks full: {are_full}"));

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use eggs_blockd_core::admission::{Space, admit_erase, check_header, check_range};
-use eggs_blockd_core::{Identity, Location, Receiving, WriteAdmission};
+use eggs_blockd_core::fence::{self, Verdict};
+use eggs_blockd_core::{Identity, Location, Owner, Receiving, WriteAdmission};
 use eggs_proto::limits::{CLASS_FLASH, LEVEL};
+use eggs_proto::pb::backup_files_request::Op as FileOp;
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ServiceError, Time, pb};
 use rand::{Rng, RngCore};
 
 use super::bucket::SharedBucket;
+use super::folders::SharedFolders;
 use super::segments::Segments;
 use super::{Cluster, Me, Process, RegistryLine, decode, encode, reply_header, whole_map};
 use crate::bug::Bug;
@@ -20,18 +23,24 @@ const DISK_BYTES: u64 = 256 << 20;
 
 pub(crate) struct BlockHost {
     pub me: Me,
-    cluster: Cluster,
+    pub cluster: Cluster,
     pub disks: Vec<Disk>,
     pub bucket: Option<SharedBucket>,
+    pub folders: SharedFolders,
+    /// The requests to change a disk or the bucket that it has accepted.
+    pub changes: u64,
     line: RegistryLine,
     /// Writes on their way to the disk.
     writing: BTreeMap<u64, Writing>,
     /// The same for the bucket.
     putting: BTreeMap<u64, Putting>,
+    /// The same for the files of backups.
+    filing: BTreeMap<u64, Filing>,
 }
 
 pub(crate) struct Disk {
     pub identity: Identity,
+    pub owner: Owner,
     pub segments: Segments,
     /// Gone, with all that was on it.
     pub lost: bool,
@@ -59,6 +68,13 @@ struct Putting {
     bytes: Bytes,
 }
 
+struct Filing {
+    from: NodeId,
+    tag: u64,
+    place: BlockServiceId,
+    op: FileOp,
+}
+
 pub(crate) fn new_identity(kernel: &mut Kernel, cluster: &Cluster, failure_domain: String) -> Identity {
     let mut key = [0; 32];
     kernel.rng.fill_bytes(&mut key);
@@ -76,8 +92,18 @@ pub(crate) fn new_identity(kernel: &mut Kernel, cluster: &Cluster, failure_domai
 impl BlockHost {
     pub fn new(me: Me, cluster: Cluster, disks: usize, kernel: &mut Kernel) -> BlockHost {
         let line = RegistryLine::new(&me, &cluster);
-        let (disks_of_host, writing, putting) = Default::default();
-        let mut host = BlockHost { me, cluster, disks: disks_of_host, bucket: None, line, writing, putting };
+        let mut host = BlockHost {
+            me,
+            cluster,
+            disks: Vec::new(),
+            bucket: None,
+            folders: SharedFolders::default(),
+            changes: 0,
+            line,
+            writing: BTreeMap::new(),
+            putting: BTreeMap::new(),
+            filing: BTreeMap::new(),
+        };
         (0..disks).for_each(|_| host.add_disk(kernel));
         host
     }
@@ -87,6 +113,7 @@ impl BlockHost {
         let failure_domain = format!("rack{}-{}", self.me.id, self.disks.len());
         self.disks.push(Disk {
             identity: new_identity(kernel, &self.cluster, failure_domain),
+            owner: self.as_owner(),
             segments: Segments::new(DISK_BYTES),
             lost: false,
             full: false,
@@ -100,14 +127,35 @@ impl BlockHost {
         self.me.wall(kernel)
     }
 
+    fn as_owner(&self) -> Owner {
+        Owner { cluster: self.cluster.id, restores: self.cluster.restores }
+    }
+
+    fn may_use(&self, owner: Owner) -> bool {
+        fence::decide(owner, self.as_owner(), true) == Verdict::Use
+    }
+
+    /// Takes over what an earlier cluster had. It tries that with every disk, so only the fence keeps an old host out.
+    fn take_over(&mut self) {
+        let (ours, mut bucket) = (self.as_owner(), self.bucket.as_ref().map(|bucket| bucket.borrow_mut()));
+        let of_disks = self.disks.iter_mut().map(|disk| &mut disk.owner);
+        for owner in of_disks.chain(bucket.as_mut().map(|bucket| &mut bucket.owner)) {
+            if fence::decide(*owner, ours, true) == Verdict::TakeOver {
+                *owner = ours;
+            }
+        }
+    }
+
     fn disk(&self, service: u64) -> Result<usize, BlockError> {
         let found = self.disks.iter().position(|disk| disk.identity.service.0 == service);
-        let at = found.ok_or(BlockError::UnknownBlockService)?;
+        let at =
+            found.filter(|&at| self.may_use(self.disks[at].owner)).ok_or(BlockError::UnknownBlockService)?;
         if self.disks[at].lost { Err(BlockError::DiskLost) } else { Ok(at) }
     }
 
     fn bucket(&self, service: u64) -> Option<SharedBucket> {
-        self.bucket.clone().filter(|bucket| bucket.borrow().identity.service.0 == service)
+        let bucket = self.bucket.clone().filter(|bucket| bucket.borrow().identity.service.0 == service);
+        bucket.filter(|bucket| self.may_use(bucket.borrow().owner))
     }
 
     // ---- writes ----
@@ -125,6 +173,7 @@ impl BlockHost {
             bucket.borrow().answers()?;
             let admission = WriteAdmission::decide(&bucket.borrow().identity, &start)?;
             let (bytes, number) = (receive(parts, &admission)?.into(), kernel.tag());
+            self.changes += 1;
             let is_early = self.cluster.bug == Some(Bug::ProofBeforePut);
             let proof = is_early.then(|| Bytes::copy_from_slice(&admission.proof));
             self.putting
@@ -154,6 +203,7 @@ impl BlockHost {
         let number = kernel.tag();
         let place = disk.segments.append(&disk.identity, &admission, &bytes);
         let place = place.map_err(|_| BlockError::NoSpace)?;
+        self.changes += 1;
         let (from, tag) = (request.from, request.tag);
         if self.cluster.bug == Some(Bug::ProofBeforeSync) {
             disk.segments.placed(&disk.identity, admission.block, place);
@@ -176,6 +226,10 @@ impl BlockHost {
     }
 
     fn go_on(&mut self, kernel: &mut Kernel, number: u64) {
+        if let Some(Filing { from, tag, place, op }) = self.filing.remove(&number) {
+            let reply = self.serve_file(place, op);
+            return self.me.reply(kernel, from, tag, Rpc::Backup, vec![encode(&reply)]);
+        }
         if let Some(Putting { from, tag, bucket, admission, bytes }) = self.putting.remove(&number) {
             let stored = bucket.borrow_mut().put(admission.block, bytes);
             let reply =
@@ -193,6 +247,31 @@ impl BlockHost {
         };
         let reply = write_reply(self.now(kernel), result);
         self.me.reply(kernel, writing.from, writing.tag, Rpc::WriteBlock, vec![encode(&reply)]);
+    }
+
+    // ---- backups ----
+
+    /// Its disk does it with its next step.
+    fn begin_filing(&mut self, kernel: &mut Kernel, request: &Envelope) -> Result<(), BlockError> {
+        let message: pb::BackupFilesRequest = decode(&request.parts).ok_or(BlockError::Malformed)?;
+        check_header(message.header.as_ref(), self.cluster.id)?;
+        let (place, number) = (BlockServiceId(message.block_service), kernel.tag());
+        let op = message.op.ok_or(BlockError::Malformed)?;
+        self.filing.insert(number, Filing { from: request.from, tag: request.tag, place, op });
+        self.next_step(kernel, number);
+        Ok(())
+    }
+
+    fn serve_file(&mut self, place: BlockServiceId, op: FileOp) -> pb::BackupFilesReply {
+        let answers = match self.bucket(place.0) {
+            Some(bucket) => bucket.borrow().answers(),
+            None => self.disk(place.0).map(drop),
+        };
+        if let Err(error) = answers {
+            return file_refusal(error);
+        }
+        self.changes += u64::from(matches!(op, FileOp::Put(_) | FileOp::Delete(_)));
+        self.folders.borrow_mut().serve(place, op, self.cluster.bug)
     }
 
     // ---- reads ----
@@ -220,6 +299,7 @@ impl BlockHost {
         check_header(erase.header.as_ref(), self.cluster.id)?;
         let mut erase_one = |block: pb::EraseBlock| {
             if let Some(bucket) = self.bucket(block.block_service) {
+                self.changes += 1;
                 return Ok(Bytes::copy_from_slice(&bucket.borrow_mut().erase(&block)?));
             }
             let at = self.disk(block.block_service)?;
@@ -228,6 +308,7 @@ impl BlockHost {
             let block = BlockId(block.block);
             disk.segments.erase(&disk.identity, block);
             disk.erased.insert(block);
+            self.changes += 1;
             Ok(Bytes::copy_from_slice(&proof))
         };
         let proven = |erased: Result<Bytes, BlockError>| pb::ProvenBlock {
@@ -269,6 +350,7 @@ impl BlockHost {
                 available_bytes: if disk.full { 0 } else { DISK_BYTES - used },
                 used_bytes: used,
                 blocks: disk.segments.blocks().count() as u64,
+                backup_bytes: self.folders.borrow().bytes(disk.identity.service),
                 io_errors: 0,
                 problem: if disk.lost { "the disk is lost".to_owned() } else { String::new() },
                 ..Default::default()
@@ -341,6 +423,10 @@ fn write_reply(time: Time, result: Result<Bytes, BlockError>) -> pb::WriteBlockR
     pb::WriteBlockReply { header: reply_header(time), result: Some(result) }
 }
 
+fn file_refusal(error: BlockError) -> pb::BackupFilesReply {
+    pb::BackupFilesReply { error: Some(error.bare()), ..Default::default() }
+}
+
 fn fetch_reply(result: Result<Bytes, BlockError>) -> Vec<Bytes> {
     use pb::fetch_block_reply::Part;
     let part = |part| encode(&pb::FetchBlockReply { part: Some(part) });
@@ -355,6 +441,7 @@ fn fetch_reply(result: Result<Bytes, BlockError>) -> Vec<Bytes> {
 
 impl Process for BlockHost {
     fn start(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        self.take_over();
         for disk in &mut self.disks {
             let lose_journal = kernel.rng.random_range(0..8) == 0;
             disk.segments.open(&disk.identity, lose_journal);
@@ -369,6 +456,9 @@ impl Process for BlockHost {
         // The bucket may finish what it has got, and then no proof follows.
         for put in std::mem::take(&mut self.putting).into_values().filter(|_| kernel.chance(500)) {
             let _ = put.bucket.borrow_mut().put(put.admission.block, put.bytes);
+        }
+        for filing in std::mem::take(&mut self.filing).into_values().filter(|_| kernel.chance(500)) {
+            self.serve_file(filing.place, filing.op);
         }
         for disk in &mut self.disks {
             disk.segments.crash(&mut kernel.rng);
@@ -391,6 +481,10 @@ impl Process for BlockHost {
                 let (results, error) = answered(self.check(&request));
                 let header = reply_header(self.now(kernel));
                 vec![encode(&pb::CheckBlocksReply { header, error, results })]
+            }
+            Rpc::Backup => {
+                let Err(error) = self.begin_filing(kernel, &request) else { return Ok(()) };
+                vec![encode(&file_refusal(error))]
             }
             Rpc::Shard | Rpc::Crossdir | Rpc::Registry | Rpc::Probe => return Ok(()),
         };

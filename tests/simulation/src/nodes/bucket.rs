@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
-use eggs_blockd_core::Identity;
 use eggs_blockd_core::admission::admit_erase;
+use eggs_blockd_core::{Identity, Owner};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockError, BlockId, mac, pb};
 
@@ -14,6 +14,7 @@ pub(crate) type SharedBucket = Rc<RefCell<Bucket>>;
 
 pub(crate) struct Bucket {
     pub identity: Identity,
+    pub owner: Owner,
     pub objects: BTreeMap<BlockId, Bytes>,
     /// Every object that it has ever stored.
     pub stored: BTreeSet<BlockId>,
@@ -27,7 +28,8 @@ impl Bucket {
         let identity =
             Identity { storage_class: CLASS_CLOUD, failure_domain: "cloud".to_owned(), ..identity };
         let (objects, stored, erased) = Default::default();
-        Rc::new(RefCell::new(Bucket { identity, objects, stored, erased, is_away: false }))
+        let owner = Owner::first(identity.cluster);
+        Rc::new(RefCell::new(Bucket { identity, owner, objects, stored, erased, is_away: false }))
     }
 
     pub fn answers(&self) -> Result<(), BlockError> {

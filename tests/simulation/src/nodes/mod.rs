@@ -7,6 +7,7 @@
 pub(crate) mod blocks;
 pub(crate) mod bucket;
 pub(crate) mod coordinator;
+pub(crate) mod folders;
 pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod segments;
@@ -61,6 +62,8 @@ pub(crate) struct Cluster {
     pub workload: WorkloadKind,
     /// The release that founded the cluster. Stores go back to it.
     pub founder: Release,
+    /// How many restores there were in this run, the one that has made this cluster included.
+    pub restores: u32,
 }
 
 impl Cluster {

@@ -11,6 +11,7 @@ use eggs_proto::pb::registry_command::Command;
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{RegistryError, ServiceError, Time, pb};
+use eggs_shuckle_core::backups::read_rows;
 use eggs_shuckle_core::{
     Admitted, Health, RegistryMachine, Step, WriteId, admit, get_pass, list_pins, signed,
 };
@@ -42,6 +43,7 @@ enum Reading {
     /// The snapshots, and when the request came in.
     Pins(Time),
     Pass(pb::GetPass),
+    Rows(pb::ReadRegistry),
 }
 
 impl Registry {
@@ -117,6 +119,7 @@ impl Registry {
                 self.read(kernel, waiter, Reading::Pins(now))
             }
             Op::GetPass(op) => self.read(kernel, waiter, Reading::Pass(op)),
+            Op::ReadRegistry(op) => self.read(kernel, waiter, Reading::Rows(op)),
             op => {
                 let now = self.even(kernel);
                 if let Some(health) = self.health.as_mut().filter(|_| passed_on) {
@@ -187,6 +190,7 @@ impl Registry {
         let Some(view) = self.store.view(GROUP) else { return Ok(self.not_leader()) };
         let answer = match reading {
             Reading::Pins(now) => list_pins(view, *now).map(Answer::ListPins),
+            Reading::Rows(op) => read_rows(view, op).map(Answer::RegistryRows),
             Reading::Pass(op) => get_pass(view, op).map(|pass| match pass {
                 Ok(pass) => Answer::Pass(signed(&pass, &self.cluster.pass_key())),
                 Err(error) => Answer::Error(error),

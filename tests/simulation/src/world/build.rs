@@ -14,6 +14,7 @@ use crate::client::port::Port;
 use crate::client::workload::Common;
 use crate::client::{Client, Task, access, janitor, workload};
 use crate::faults::Fault;
+use crate::faults::disaster::Disasters;
 use crate::kernel::{Event, Kernel, MILLISECOND, NodeId, SECOND};
 use crate::nodes::blocks::{BlockHost, new_identity};
 use crate::nodes::bucket::Bucket;
@@ -36,6 +37,9 @@ const DISKS_PER_HOST: usize = 2;
 
 /// The release that has founded the cluster, and the one that its stores of shards begin with.
 fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
+    if options.workload == WorkloadKind::Backups {
+        return (Release::Today, Release::Today);
+    }
     // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
     let at_once = (Release::V0_1, Release::Today);
     // Clients change directories alone only after that switch.
@@ -92,8 +96,10 @@ impl World {
             bug: options.bug,
             workload: options.workload,
             founder,
+            restores: 0,
         };
-        let has_bucket = options.workload == WorkloadKind::Tiers;
+        let has_bucket = options.workload == WorkloadKind::Tiers
+            || (options.workload == WorkloadKind::Backups && seed.is_multiple_of(3));
         let common = Rc::new(Common {
             seed,
             bucket: has_bucket.then(|| Bucket::new(new_identity(&mut kernel, &cluster, String::new()))),
@@ -121,6 +127,7 @@ impl World {
             skews: Vec::new(),
             cluster,
             skew_max,
+            disasters: Disasters::plan(seed, options),
             chaos: true,
             faults: options.faults,
             seed,
@@ -176,6 +183,7 @@ impl World {
             let me = self.me(machines + n);
             let mut host = BlockHost::new(me, cluster.clone(), DISKS_PER_HOST, &mut self.kernel);
             host.bucket = self.common.bucket.clone().filter(|_| n < BUCKET_HOSTS);
+            host.folders = Rc::clone(&self.common.backups.borrow().folders);
             self.add(Node::Blocks(Box::new(host)));
         }
         let first = machines + BLOCK_HOSTS;

@@ -1,0 +1,293 @@
+//! What must hold of backups at every moment (BK-1 to BK-3).
+//!
+//! Each manifest that becomes the newest of its place is restored at once ([`replaying`]). The result is held against what the groups
+//! had applied, and must be a whole filesystem once its transactions are over ([`causes`]). Its blocks are held against all garbage that
+//! janitors list for that place, before and afterwards: a certificate to erase never ends.
+
+mod causes;
+pub(crate) mod replaying;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use eggs_backup_core::files::Name;
+use eggs_backup_core::{Listing, place};
+use eggs_machine::group;
+use eggs_proto::{BlockServiceId, GroupId, InodeId, Time, pb};
+
+use self::replaying::{Tables, at_once};
+use super::facts::Facts;
+use crate::nodes::folders::{Folder, SharedFolders};
+use crate::violation::{Check, Violation};
+use crate::world::World;
+
+/// A block service and a block.
+pub(crate) type BlockOnDisk = (u64, u64);
+
+/// What janitors have done, and what the places have.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    pub folders: SharedFolders,
+    /// The janitors begin no round.
+    pub are_put_off: bool,
+    /// The rounds that have succeeded since the checker has looked.
+    pub ended: Vec<EndedRound>,
+    /// The blocks that were on the disks at a restore, and that its backup does not know.
+    pub unnamed: BTreeSet<BlockOnDisk>,
+    /// Cuts and failed rounds, by kind.
+    pub figures: BTreeMap<&'static str, u64>,
+    /// When the last round of each place began, for the relieved janitor and for the other one.
+    rounds: BTreeMap<(BlockServiceId, bool), u64>,
+    /// When the round of each manifest began.
+    began: BTreeMap<Bytes, u64>,
+    /// The files of runs that janitors have sent to each place, …
+    sent: BTreeSet<(BlockServiceId, String)>,
+    /// … and those from before it was given up. A janitor that still writes there may name them, and misses them after its round.
+    cleared: BTreeSet<(BlockServiceId, String)>,
+    /// The garbage that was listed while each place had a promise.
+    listed: BTreeMap<BlockServiceId, BTreeSet<BlockOnDisk>>,
+    /// The promised cuts of each place, by the numbers of their manifests.
+    cuts: BTreeMap<BlockServiceId, BTreeMap<u64, Rc<Cut>>>,
+}
+
+pub(crate) struct EndedRound {
+    pub place: BlockServiceId,
+    /// The newest one. An earlier round may have written it.
+    pub manifest: pb::BackupManifest,
+    pub began: u64,
+}
+
+/// A manifest, and what its restore has shown.
+pub(crate) struct Cut {
+    pub manifest: pb::BackupManifest,
+    /// When its round began, and when the place got it, in virtual time.
+    pub began: u64,
+    pub written_at: u64,
+    /// The spans of published files, and of those in writing.
+    pub spans: Vec<(InodeId, pb::Span)>,
+    /// The blocks of these that the place promises.
+    blocks: BTreeSet<BlockOnDisk>,
+    clocks: BTreeMap<GroupId, Time>,
+}
+
+impl Ledger {
+    pub fn count(&mut self, figure: &'static str, applies: bool) {
+        *self.figures.entry(figure).or_default() += u64::from(applies);
+    }
+
+    pub fn begin_round(&mut self, place: BlockServiceId, is_relieved: bool, now: u64) {
+        self.rounds.insert((place, is_relieved), now);
+    }
+
+    pub fn send_manifest(&mut self, place: BlockServiceId, is_relieved: bool, file: Bytes) {
+        let began = self.rounds.get(&(place, is_relieved)).copied().unwrap_or(0);
+        self.began.entry(file).or_insert(began);
+    }
+
+    pub fn send_part(&mut self, place: BlockServiceId, name: &str) {
+        self.sent.insert((place, name.to_owned()));
+    }
+
+    /// A janitor removes the backups of a place that it has given up.
+    pub fn clear(&mut self, place: BlockServiceId) {
+        self.cleared.extend(self.sent.extract_if(.., |(of, _)| *of == place));
+    }
+
+    /// Notes garbage that a janitor has listed with a horizon that it has promised to `places`.
+    pub fn list(&mut self, blocks: &[pb::GarbageBlock], places: &[BlockServiceId]) -> Result<(), String> {
+        let blocks = BTreeSet::from_iter(blocks.iter().map(|block| (block.block_service, block.block)));
+        for &place in places {
+            self.listed.entry(place).or_default().extend(&blocks);
+            let mut cuts = self.cuts.get(&place).into_iter().flat_map(BTreeMap::values);
+            cuts.try_for_each(|cut| cut.needs_none_of(place, &blocks))?;
+        }
+        Ok(())
+    }
+
+    /// The newest cut of each place.
+    pub fn newest(&self) -> impl Iterator<Item = (BlockServiceId, &Rc<Cut>)> {
+        self.cuts.iter().filter_map(|(&place, cuts)| Some((place, cuts.values().next_back()?)))
+    }
+
+    /// Whether no janitor has listed a block of the cut, whatever places it had.
+    pub fn is_untouched(&self, cut: &Cut) -> bool {
+        self.listed.values().all(|listed| listed.is_disjoint(&cut.blocks))
+    }
+
+    /// A restored cluster has its own garbage.
+    pub fn forget_garbage(&mut self) {
+        self.listed.clear();
+        self.ended.clear();
+    }
+}
+
+impl Cut {
+    fn needs_none_of(&self, place: BlockServiceId, garbage: &BTreeSet<BlockOnDisk>) -> Result<(), String> {
+        let Some((service, block)) = self.blocks.intersection(garbage).next() else { return Ok(()) };
+        let name = describe(place, &self.manifest);
+        Err(format!("BK-2: {name} names block {block:#x} on {service:#x}, which may be erased"))
+    }
+
+    /// A copy that only takes a number is the same cut.
+    fn is_of(&self, manifest: &pb::BackupManifest) -> bool {
+        (self.manifest.cut, &self.manifest.groups) == (manifest.cut, &manifest.groups)
+    }
+
+    /// Whether it has every entry that was applied anywhere before `began`. Only such entries are acknowledged.
+    fn has_all_before(&self, world: &World, place: BlockServiceId, began: u64) -> Result<(), Violation> {
+        for (&group, &clock) in &self.clocks {
+            let applied = world.kernel.oracle.clock_before(group, began);
+            if clock < applied {
+                let name = describe(place, &self.manifest);
+                let what = format!("BK-1: {name} has {group} until {clock:?}, which had reached {applied:?}");
+                return Err(Check::Backups.violated(what));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Looks at what has happened in the places since the last event.
+pub(crate) fn watch(world: &World) -> Result<(), Violation> {
+    let ledger = &mut *world.common.backups.borrow_mut();
+    let changed = std::mem::take(&mut ledger.folders.borrow_mut().changed);
+    for place in changed {
+        look_at(world, ledger, place)?;
+    }
+    for EndedRound { place, manifest, began } in std::mem::take(&mut ledger.ended) {
+        let mut cuts = ledger.cuts.get(&place).into_iter().flat_map(BTreeMap::values);
+        if let Some(cut) = cuts.find(|cut| cut.is_of(&manifest)) {
+            cut.has_all_before(world, place, began)?;
+        }
+    }
+    Ok(())
+}
+
+fn look_at(world: &World, ledger: &mut Ledger, place: BlockServiceId) -> Result<(), Violation> {
+    let folder = ledger.folders.borrow().of(place);
+    let mut cuts = ledger.cuts.remove(&place).unwrap_or_default();
+    let Some(manifest) = whole_newest(ledger, place, &folder)? else { return Ok(()) };
+    let name = Name::Manifest(manifest.number).to_string();
+    let cut = match cuts.values().find(|cut| cut.is_of(&manifest)) {
+        Some(cut) => Rc::clone(cut),
+        None => {
+            let began = folder.files.get(&name).and_then(|file| ledger.began.get(file));
+            Rc::new(examine(world, ledger, place, &folder, &manifest, began.copied().unwrap_or(0))?)
+        }
+    };
+    let before = cuts.values().next_back().filter(|before| before.manifest.number < manifest.number);
+    if let Some(before) = before.filter(|before| before.manifest.cut > manifest.cut) {
+        let what =
+            format!("{} is earlier than the one before, {}", describe(place, &manifest), before.manifest.cut);
+        return Err(Check::Places.violated(what));
+    }
+    if let Some(listed) = ledger.listed.get(&place) {
+        cut.needs_none_of(place, listed).map_err(|what| Check::Horizon.violated(what))?;
+    }
+    let is_bucket = Some(place) == world.common.bucket_id();
+    cuts.retain(|&number, _| is_bucket && folder.files.contains_key(&Name::Manifest(number).to_string()));
+    cuts.insert(manifest.number, cut);
+    ledger.cuts.insert(place, cuts);
+    Ok(())
+}
+
+/// The newest manifest, which must have all its files (BK-3). `None`: the place has no backup.
+fn whole_newest(
+    ledger: &Ledger,
+    place: BlockServiceId,
+    folder: &Folder,
+) -> Result<Option<pb::BackupManifest>, Violation> {
+    let broken = |error| Check::Places.violated(format!("BK-3: {place}: {error}"));
+    let listing = at_once(Listing::read(folder)).map_err(broken)?;
+    let Some(&number) = listing.manifests().last() else { return Ok(None) };
+    let manifest = at_once(place::read_manifest(folder, number)).map_err(broken)?;
+    let is_cleared = |name: Name| ledger.cleared.contains(&(place, name.to_string()));
+    match listing.lacks(&manifest) {
+        None => Ok((manifest.cut != 0).then_some(manifest)),
+        Some(name) if is_cleared(name) => Ok(None),
+        Some(name) => {
+            Err(Check::Places.violated(format!("BK-3: {} lacks {name}", describe(place, &manifest))))
+        }
+    }
+}
+
+/// Restores a manifest, and checks BK-1.
+fn examine(
+    world: &World,
+    ledger: &mut Ledger,
+    place: BlockServiceId,
+    folder: &Folder,
+    manifest: &pb::BackupManifest,
+    began: u64,
+) -> Result<Cut, Violation> {
+    let violated =
+        |check: Check, what: String| check.violated(format!("{}: {what}", describe(place, manifest)));
+    let tables = replaying::replay(folder, manifest, world.cluster.bug, None);
+    let tables = tables.map_err(|what| violated(Check::Places, what))?;
+    let facts = Facts::of_tables(&tables.shards).map_err(|what| violated(Check::Rows, what))?;
+    let spans = tables.needed_spans(&facts);
+    let bucket = world.common.bucket_id().filter(|&bucket| bucket == place);
+    let blocks = spans.iter().flat_map(|(_, span)| span.all_blocks());
+    let blocks = blocks.filter(|block| bucket.is_none_or(|bucket| block.block_service == bucket.0));
+    let cut = Cut {
+        manifest: manifest.clone(),
+        began,
+        written_at: world.kernel.now,
+        blocks: blocks.map(|block| (block.block_service, block.block)).collect(),
+        clocks: tables.all().map(|(id, table)| (id, group::clock(table).unwrap_or_default())).collect(),
+        spans,
+    };
+    cut.has_all_before(world, place, began)?;
+    has_only_committed(world, manifest).map_err(|what| violated(Check::Backups, what))?;
+    // With such a bug, the check of causes must notice it by itself.
+    if world.cluster.bug.is_none_or(|bug| bug.check() != Check::Causes) {
+        has_nothing_later(world, &facts, Time(manifest.cut))
+            .map_err(|what| violated(Check::Backups, what))?;
+    }
+    count(ledger, manifest, &tables);
+    causes::check(tables, Time(manifest.cut)).map_err(|what| violated(Check::Causes, what))?;
+    Ok(cut)
+}
+
+fn has_only_committed(world: &World, manifest: &pb::BackupManifest) -> Result<(), String> {
+    for stored in &manifest.groups {
+        let group = GroupId(stored.group as u16);
+        let applied = world.kernel.oracle.clock_before(group, u64::MAX);
+        if Time(stored.clock) > applied {
+            return Err(format!(
+                "BK-1: it has {group} until {}, which has only reached {applied:?}",
+                stored.clock
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// No inode is of an operation whose client had heard of a later instant than the cut.
+fn has_nothing_later(world: &World, facts: &Facts, cut: Time) -> Result<(), String> {
+    let history = world.common.history.borrow();
+    let inodes = facts.directories.keys().chain(facts.files.keys());
+    let mut makers = inodes.filter_map(|&inode| history.get(facts.uid(inode)?));
+    makers
+        .find(|maker| maker.seen > cut)
+        .map_or(Ok(()), |maker| Err(format!("BK-1: it has the later {maker}")))
+}
+
+fn count(ledger: &mut Ledger, manifest: &pb::BackupManifest, tables: &Tables) {
+    let unfinished = eggs_crossdir_core::unfinished(&tables.coordinator).unwrap_or_default();
+    let figures = [
+        ("cuts", true),
+        ("cuts within transactions", !unfinished.is_empty()),
+        ("cuts with bases", manifest.groups.iter().any(|group| group.base.is_some())),
+        ("cuts after gaps or renewals", manifest.groups.iter().any(|group| group.generation > 1)),
+        ("cuts before their last entry", manifest.groups.iter().any(|group| group.clock > manifest.cut)),
+    ];
+    for (figure, applies) in figures {
+        ledger.count(figure, applies);
+    }
+}
+
+fn describe(place: BlockServiceId, manifest: &pb::BackupManifest) -> String {
+    format!("manifest {} of {place}, cut at {}", manifest.number, manifest.cut)
+}

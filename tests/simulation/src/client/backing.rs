@@ -1,0 +1,237 @@
+//! A janitor's backups, as in `janitor/src/backups`: `backup/core` chooses the places, runs their rounds, and gives the horizon of garbage.
+//!
+//! Janitor 0 writes all the time. Janitor 1 stands for one that was relieved and does not know it: now and then it goes on with its old
+//! writers, and stands still in the middle of a round.
+
+mod place;
+mod source;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use eggs_backup_core::horizon::{Promise, Promises, WAIT_MAX};
+use eggs_backup_core::writer::{Plan, Round, Sizes};
+use eggs_backup_core::{BackupError, Keep, Writer, choose};
+use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
+use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, pb};
+
+use self::place::RemotePlace;
+use self::source::{Leaders, UNANSWERED};
+use super::calls::Calls;
+use super::workload::Common;
+use crate::bug::Bug;
+use crate::check::backups::EndedRound;
+use crate::kernel::{MILLISECOND, SECOND};
+use crate::nodes::{Asking, go_on, whole_map};
+use crate::violation::Check;
+
+/// How long a request is tried. Then its round fails.
+const PATIENCE: u64 = 3 * SECOND;
+/// For how long the bucket keeps a cut after the next one.
+const BUCKET_KEEPS: Duration = Duration::from_secs(5);
+/// In percent: requests before which a relieved janitor stands still for seconds.
+const STALLS: u32 = 3;
+
+/// Which janitor writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Chosen,
+    Relieved,
+    /// After the faults. Its bucket keeps one cut, so that all garbage goes.
+    Finishing,
+}
+
+pub(super) struct Backer {
+    line: Line,
+    /// The chosen disks and the bucket.
+    promises: RefCell<BTreeMap<BlockServiceId, Promise>>,
+    /// A writer is taken out while its round runs.
+    writers: RefCell<BTreeMap<BlockServiceId, Writer<RemotePlace>>>,
+    /// [`Bug::HorizonBeforeManifest`]: when the last round began.
+    began: Cell<Time>,
+}
+
+/// What the requests of a janitor need.
+#[derive(Clone)]
+struct Line {
+    calls: Calls,
+    common: Rc<Common>,
+    role: Role,
+}
+
+/// The garbage that a shard may list, and the places whose backups stay whole if it is erased.
+pub(super) struct Horizon {
+    pub horizon: pb::GarbageHorizon,
+    places: Vec<BlockServiceId>,
+}
+
+impl Line {
+    fn has_bug(&self, bug: Bug) -> bool {
+        self.calls.port.cluster.bug == Some(bug)
+    }
+
+    fn until(&self) -> u64 {
+        self.calls.port.now() + PATIENCE
+    }
+
+    async fn hesitate(&self, percent: u32) {
+        let port = &self.calls.port;
+        let pause_ms_max = match self.role {
+            Role::Relieved if port.chance(STALLS) => 6000,
+            Role::Chosen | Role::Relieved if port.chance(percent) => 300,
+            _ => return,
+        };
+        port.sleep(port.below(pause_ms_max) as u64 * MILLISECOND).await;
+    }
+}
+
+impl Backer {
+    pub fn new(calls: Calls, common: Rc<Common>, role: Role) -> Rc<Backer> {
+        let promises =
+            RefCell::new(common.bucket_id().map(|id| (id, Promise::default())).into_iter().collect());
+        let line = Line { calls, common, role };
+        Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default() })
+    }
+
+    /// Runs beside the janitor's rounds, and is dropped with them.
+    pub async fn run(self: Rc<Self>) {
+        let port = &self.line.calls.port;
+        loop {
+            let pause_ms_max = if self.line.role == Role::Relieved { 8000 } else { 600 };
+            port.sleep(port.below(pause_ms_max) as u64 * MILLISECOND).await;
+            if !self.line.common.backups.borrow().are_put_off {
+                self.round().await;
+            }
+        }
+    }
+
+    /// Makes a round of all places at once. Returns whether all have succeeded.
+    pub async fn round(self: &Rc<Self>) -> bool {
+        let answer = self.line.calls.registry(whole_map(false), self.line.until()).await;
+        let Ok(RegistryAnswer::Map(map)) = answer else { return false };
+        let disks = self.choose(&map);
+        let places = disks.iter().copied().chain(self.line.common.bucket_id());
+        let round_of = |id| Box::pin(Rc::clone(self).round_of(id)) as Asking<bool>;
+        let mut rounds: Vec<_> = places.map(round_of).collect();
+        let mut are_complete = !disks.is_empty();
+        poll_fn(|_| {
+            are_complete &= !go_on(&mut rounds).contains(&false);
+            if rounds.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        if are_complete && self.line.role != Role::Relieved {
+            for id in choose::abandoned(&map, &disks) {
+                let _ = eggs_backup_core::place::clear(&RemotePlace::to_clear(self.line.clone(), id)).await;
+            }
+        }
+        are_complete
+    }
+
+    pub fn horizon(&self, shard: ShardId) -> Horizon {
+        let now = self.line.calls.port.time();
+        let mut disks = self.promises.borrow().clone();
+        let bucket_id = self.line.common.bucket_id();
+        let bucket = bucket_id.and_then(|id| disks.remove(&id));
+        let promises = Promises { disks: disks.values().cloned().collect(), bucket, are_disks_full: false };
+        let mut horizon = promises.horizon(shard.into(), now);
+        // BK-2 ends after `WAIT_MAX`, and holds for a failing place only while all fail.
+        let has_waited = now.since(Time(horizon.disks)) == WAIT_MAX;
+        let all_fail = disks.values().all(|promise| promise.is_failing);
+        disks.retain(|_, promise| !has_waited && (all_fail || !promise.is_failing));
+        if self.line.has_bug(Bug::HorizonBeforeManifest) {
+            horizon.disks = self.began.get().0;
+        }
+        Horizon { horizon, places: disks.into_keys().chain(bucket_id).collect() }
+    }
+
+    /// Shows the checker the garbage that a horizon has let go.
+    pub fn show_listed(&self, page: &pb::ListGarbageReply, horizon: &Horizon) {
+        let common = &self.line.common;
+        if let Err(what) = common.backups.borrow_mut().list(&page.blocks, &horizon.places) {
+            common.history.borrow_mut().fail(Check::Horizon, what);
+        }
+    }
+
+    fn choose(&self, map: &pb::ClusterMapReply) -> BTreeSet<BlockServiceId> {
+        let mut promises = self.promises.borrow_mut();
+        let current = promises.keys().copied().collect();
+        let failing = promises.iter().filter(|(_, promise)| promise.is_failing).map(|(&id, _)| id).collect();
+        let chosen = choose::disks(map, &current, &failing);
+        promises.retain(|id, _| chosen.contains(id) || Some(*id) == self.line.common.bucket_id());
+        self.writers.borrow_mut().retain(|id, _| promises.contains_key(id));
+        for &id in &chosen {
+            promises.entry(id).or_default().is_failing = false;
+        }
+        chosen
+    }
+
+    async fn round_of(self: Rc<Self>, id: BlockServiceId) -> bool {
+        self.began.set(self.line.calls.port.time());
+        let outcome = self.cut(id).await;
+        if let Err(error) = &outcome {
+            self.line.common.backups.borrow_mut().count(kind_of(error), true);
+        }
+        let is_failing = matches!(outcome, Err(BackupError::Place(_)));
+        self.promises.borrow_mut().entry(id).or_default().is_failing = is_failing;
+        outcome.is_ok()
+    }
+
+    async fn cut(&self, id: BlockServiceId) -> Result<(), BackupError> {
+        let (leaders, place) = (Leaders::new(self.line.clone()), RemotePlace::new(self.line.clone(), id));
+        let known = self.writers.borrow_mut().remove(&id);
+        let mut writer = match known {
+            Some(writer) => writer,
+            None => Writer::open(place.clone(), self.plan(id), &leaders).await?,
+        };
+        let began = self.line.calls.port.now();
+        self.line.common.backups.borrow_mut().begin_round(id, self.line.role == Role::Relieved, began);
+        let outcome = writer.cut(&leaders, Round::default()).await;
+        match (&outcome, writer.newest()) {
+            (Ok(_), Some(newest)) => {
+                let ended = EndedRound { place: id, manifest: newest.clone(), began };
+                self.line.common.backups.borrow_mut().ended.push(ended);
+                self.promises.borrow_mut().insert(id, writer.promise());
+            }
+            (Err(BackupError::Overtaken), Some(newest)) if self.line.has_bug(Bug::StaleJanitorDeletes) => {
+                place.delete_all_but(newest).await;
+            }
+            _ => {}
+        }
+        if !outcome.as_ref().is_err_and(BackupError::ends_writer) {
+            self.writers.borrow_mut().insert(id, writer);
+        }
+        outcome.map(drop)
+    }
+
+    fn plan(&self, place: BlockServiceId) -> Plan {
+        let port = &self.line.calls.port;
+        let keep = match self.line.role {
+            _ if Some(place) != self.line.common.bucket_id() => Keep::Newest,
+            Role::Finishing => Keep::For(Duration::ZERO),
+            Role::Chosen | Role::Relieved => Keep::For(BUCKET_KEEPS),
+        };
+        let sizes = Sizes {
+            file_bytes: [4000, 30_000, 1 << 20][port.below(3)],
+            tail_bytes: [0, 3000, 20_000][port.below(3)],
+            log_bytes_min: [4000, 100_000][port.below(2)],
+            runs_max: [3, 16][port.below(2)],
+        };
+        let groups = port.cluster.shards().map(GroupId::from).chain([GroupId::CROSSDIR]).collect();
+        Plan { cluster: port.cluster.id, place, groups, keep, sizes }
+    }
+}
+
+/// For the report.
+fn kind_of(error: &BackupError) -> &'static str {
+    match error {
+        BackupError::Source(why) if why == UNANSWERED => "rounds without a leader",
+        BackupError::Source(_) => "rounds given up",
+        BackupError::Place(_) => "rounds without their place",
+        BackupError::Overtaken => "rounds overtaken",
+        _ => "rounds that missed files",
+    }
+}

@@ -1,0 +1,126 @@
+//! The leaders of the groups, as one round of a place reaches them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::time::Duration;
+
+use eggs_backup_core::Source;
+use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
+use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
+use eggs_proto::pb::registry_request::Op as RegistryOp;
+use eggs_proto::pb::shard_reply::Result as ShardAnswer;
+use eggs_proto::pb::shard_request::Op as ShardOp;
+use eggs_proto::{GroupId, Time, pb};
+use eggs_wire_core::ask::Link as _;
+use rand::RngCore;
+
+use super::Line;
+use crate::bug::Bug;
+use crate::client::calls::GaveUp;
+use crate::violation::Check;
+
+/// The error of a request that has taken too long.
+pub(super) const UNANSWERED: &str = "no leader answers";
+
+/// In percent: requests before which a janitor waits a little, so that the groups are read at different times.
+const HESITATES: u32 = 10;
+/// The same once it has taken the instant of its cut, so that the groups go on meanwhile.
+const HESITATES_AFTER_CUT: u32 = 25;
+/// In percent: rounds that always ask one replica first, whoever leads.
+const STUBBORN: u32 = 30;
+
+pub(super) struct Leaders {
+    line: Line,
+    /// Which replica of each group it asks first.
+    favourite: Option<usize>,
+    /// [`Bug::NoSecondPass`]: how each log has ended when it was read.
+    ends: RefCell<BTreeMap<u32, pb::LogEnd>>,
+}
+
+impl Leaders {
+    pub fn new(line: Line) -> Leaders {
+        let port = &line.calls.port;
+        let favourite = port.chance(STUBBORN).then(|| port.below(60));
+        Leaders { line, favourite, ends: RefCell::default() }
+    }
+
+    fn turn_to_favourite(&self, group: GroupId) {
+        let (port, Some(favourite)) = (&self.line.calls.port, self.favourite) else { return };
+        let now = Duration::from_nanos(port.now());
+        port.leaders(|leaders| {
+            if let Some(replica) = leaders.members(group).iter().cycle().nth(favourite).cloned() {
+                leaders.learn(group, &replica, now);
+            }
+        });
+    }
+
+    /// No leader may refuse a janitor's request.
+    fn unanswered(&self, answer: Result<impl Debug, GaveUp>) -> String {
+        if let Ok(answer) = answer {
+            let what = format!("a read for a backup was answered {answer:?}");
+            self.line.common.history.borrow_mut().fail(Check::Answers, what);
+        }
+        UNANSWERED.to_owned()
+    }
+
+    async fn ask(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
+        let (calls, until) = (&self.line.calls, self.line.until());
+        self.turn_to_favourite(group);
+        let Some(shard) = group.shard() else {
+            return match calls.read_transaction_log(op, until).await {
+                Ok(Ok(CrossdirAnswer::ReadLog(reply))) => Ok(reply),
+                other => Err(self.unanswered(other)),
+            };
+        };
+        match calls.read(shard, ShardOp::ReadLog(op), until).await {
+            Ok(Ok(ShardAnswer::ReadLog(reply))) => Ok(reply),
+            other => Err(self.unanswered(other)),
+        }
+    }
+
+    /// [`Bug::NoSecondPass`]
+    fn nothing_new(&self, op: &pb::ReadLog) -> pb::ReadLogReply {
+        let part = |&pb::LogCursor { group, term, .. }: &pb::LogCursor| {
+            let end = self.ends.borrow().get(&group).cloned();
+            let end = end.map(|end| pb::LogEnd { has_pending: false, ..end });
+            pb::LogPart { group, term, end, ..Default::default() }
+        };
+        pb::ReadLogReply { parts: op.groups.iter().map(part).collect(), snapshot: None }
+    }
+}
+
+impl Source for Leaders {
+    async fn read_log(&self, group: GroupId, op: pb::ReadLog) -> Result<pb::ReadLogReply, String> {
+        if op.cut != 0 && self.line.has_bug(Bug::NoSecondPass) {
+            return Ok(self.nothing_new(&op));
+        }
+        if op.snapshot.is_none() {
+            self.line.hesitate(if op.cut == 0 { HESITATES } else { HESITATES_AFTER_CUT }).await;
+        }
+        let reply = self.ask(group, op).await?;
+        let ends = reply.parts.iter().filter_map(|part| Some((part.group, part.end.clone()?)));
+        self.ends.borrow_mut().extend(ends);
+        Ok(reply)
+    }
+
+    async fn read_registry(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, String> {
+        self.line.hesitate(HESITATES).await;
+        match self.line.calls.registry(RegistryOp::ReadRegistry(op), self.line.until()).await {
+            Ok(RegistryAnswer::RegistryRows(rows)) => Ok(rows),
+            other => Err(self.unanswered(other)),
+        }
+    }
+
+    async fn pause(&self, pause: Duration) {
+        self.line.calls.port.sleep(pause.as_nanos() as u64).await;
+    }
+
+    fn now(&self) -> Time {
+        self.line.calls.port.time()
+    }
+
+    fn entropy(&self) -> u64 {
+        self.line.calls.port.random(RngCore::next_u64)
+    }
+}

@@ -1,0 +1,318 @@
+//! All stores vanish, and the cluster is restored from its disks. The history is cut, and the clients go on in the new cluster.
+//!
+//! The seed says what else happens: the old hosts run on for a while (BK-5), the same backup is restored again (BK-4), or the
+//! restored cluster is lost, too.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use eggs_machine::{Batch, MemoryTable, Table};
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{BlockId, GroupId, ShardId, Time, pb};
+use eggs_shuckle_core::restored::{self, Restored};
+use prost::Message;
+use rand::RngCore;
+
+use crate::bug::Bug;
+use crate::check::backups::Cut;
+use crate::check::backups::replaying::{self, Skip, Tables};
+use crate::check::facts::Facts;
+use crate::check::ids::{self, Ids, META_KEY};
+use crate::history::Outcome;
+use crate::kernel::{NodeId, SECOND, wall};
+use crate::nodes::blocks::Disk;
+use crate::nodes::coordinator::Coordinator;
+use crate::nodes::folders::Folder;
+use crate::nodes::registry::Registry;
+use crate::nodes::shards::ShardStore;
+use crate::nodes::{Cluster, encode};
+use crate::release::Release;
+use crate::violation::{Check, Violation};
+use crate::world::{Node, World, with_store};
+use crate::{Options, WorkloadKind};
+
+/// For how long the old hosts run on, and the first of two clusters from one backup.
+const INTERLUDE: u64 = 5 * SECOND;
+/// The clients go on for a disaster that finds no backup, until this time.
+const WAIT_UNTIL: u64 = 150 * SECOND;
+/// The operations that are left to the clients while a disaster waits.
+const OPERATIONS_MIN: usize = 20;
+
+#[derive(Default)]
+pub(crate) struct Disasters {
+    /// The last one comes first.
+    planned: Vec<Disaster>,
+    /// The restored cluster gets at least this many operations.
+    operations_after: usize,
+    are_old_hosts_back: bool,
+    do_old_hosts_run: bool,
+    /// The backup that will be restored again, and when.
+    again: Option<(Backup, u64)>,
+    pub ids: Ids,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Disaster {
+    /// It comes once the clients have no more operations left than this.
+    operations_left: usize,
+    is_restored_twice: bool,
+}
+
+struct Backup {
+    folder: Folder,
+    cut: Rc<Cut>,
+}
+
+impl Disasters {
+    pub fn plan(seed: u64, options: &Options) -> Disasters {
+        if options.workload != WorkloadKind::Backups || !options.faults {
+            return Disasters::default();
+        }
+        let at = |percent: usize, is_restored_twice| Disaster {
+            operations_left: options.operations * percent / 100,
+            is_restored_twice,
+        };
+        let (planned, are_old_hosts_back) = match (options.bug.map(Bug::check), seed % 4) {
+            (Some(Check::Ids), _) | (None, 0) => (vec![at(40, true)], false),
+            (Some(Check::Fence), _) | (None, 3) => (vec![at(30, false)], true),
+            (None, 2) => (vec![at(20, false), at(55, false)], false),
+            (None, _) => (vec![at(30, false)], false),
+            (Some(_), _) => (Vec::new(), false),
+        };
+        Disasters {
+            planned,
+            operations_after: options.operations / 6,
+            are_old_hosts_back,
+            ..Disasters::default()
+        }
+    }
+
+    /// Whether faults must take no block, because a backup that is being restored may need it.
+    pub fn spares_disks(&self) -> bool {
+        self.again.is_some() || self.do_old_hosts_run
+    }
+}
+
+impl World {
+    /// Brings the next disaster if it is due, and what people do after the last one.
+    pub(crate) fn strike_if_due(&mut self) -> Result<(), Violation> {
+        self.raise_replicas();
+        let (now, left) = (self.kernel.now, self.common.left.get());
+        let is_waiting =
+            self.disasters.again.is_some() || (!self.disasters.planned.is_empty() && now < WAIT_UNTIL);
+        if is_waiting {
+            self.common.left.set(left.max(OPERATIONS_MIN));
+        }
+        if let Some((backup, _)) = self.disasters.again.take_if(|(_, due)| now >= *due) {
+            self.common.backups.borrow_mut().are_put_off = false;
+            return self.strike(&backup);
+        }
+        let Some(&next) = self.disasters.planned.last().filter(|next| left <= next.operations_left) else {
+            return Ok(());
+        };
+        let Some(backup) = self.backup_to_restore()? else { return Ok(()) };
+        self.disasters.planned.pop();
+        self.strike(&backup)?;
+        if next.is_restored_twice {
+            self.common.backups.borrow_mut().are_put_off = true;
+            self.disasters.again = Some((backup, self.kernel.now + INTERLUDE));
+        }
+        Ok(())
+    }
+
+    /// A restored cluster has one replica.
+    fn raise_replicas(&mut self) {
+        let replicas = self.cluster.replicas;
+        if self.cluster.restores > 0 && self.map().is_some_and(|map| map.replicas < replicas) {
+            self.operator(Op::RaiseReplicas(pb::RaiseReplicas { replicas }));
+        }
+    }
+
+    /// The latest cut on the disks. `None`: faults have left no promised one, or have taken too many of its blocks.
+    fn backup_to_restore(&self) -> Result<Option<Backup>, Violation> {
+        let ledger = self.common.backups.borrow();
+        let is_ours = |cut: &Cut| cut.manifest.cluster_id[..] == self.cluster.id.0[..];
+        let on_disks =
+            ledger.newest().filter(|(place, cut)| Some(*place) != self.common.bucket_id() && is_ours(cut));
+        let on_disks: Vec<_> = on_disks.collect();
+        let is_promised = on_disks.iter().any(|(_, cut)| ledger.is_untouched(cut));
+        let latest = on_disks.into_iter().max_by_key(|(_, cut)| cut.manifest.cut);
+        let Some((place, cut)) = latest.filter(|_| is_promised) else { return Ok(None) };
+        if !ledger.is_untouched(cut) {
+            let what =
+                format!("BK-2: the latest cut, of {place}, names garbage, and an earlier one does not");
+            return Err(Check::Horizon.violated(what));
+        }
+        let backup = Backup { folder: ledger.folders.borrow().of(place), cut: Rc::clone(cut) };
+        Ok(cut.spans.iter().all(|(_, span)| self.has_enough_of(span)).then_some(backup))
+    }
+
+    /// Faults spare only what the living cluster needs. An erased block counts as there, so that the checkers miss it.
+    fn has_enough_of(&self, span: &pb::Span) -> bool {
+        let Some(blocks) = span.blocks.as_ref().filter(|_| !span.is_object()) else { return true };
+        let is_taken = |block: &&pb::Block| {
+            let has_lost = |disk: &Disk| disk.lost || disk.damaged.contains(&BlockId(block.block));
+            self.disks().any(|disk| disk.identity.service.0 == block.block_service && has_lost(disk))
+        };
+        blocks.blocks.iter().filter(is_taken).count() <= blocks.parity as usize
+    }
+
+    fn strike(&mut self, backup: &Backup) -> Result<(), Violation> {
+        let manifest = &backup.cut.manifest;
+        self.kernel.note(format_args!("restore of the cut at {}", manifest.cut));
+        self.report.fault("restore");
+        let mut restored = Cluster { restores: self.cluster.restores + 1, ..self.cluster.clone() };
+        if self.cluster.bug != Some(Bug::IdKept) {
+            self.kernel.rng.fill_bytes(&mut restored.id.0[1..]);
+        }
+        let block_hosts = self.select(|node| matches!(node, Node::Blocks(_)));
+        self.move_block_hosts(&block_hosts, &restored)?;
+        if self.disasters.are_old_hosts_back {
+            self.run_old_hosts(&block_hosts, &restored)?;
+        }
+        let mut wrong = Vec::new();
+        Check::Ids.run(&mut wrong, |found| ids::check(self, found));
+        wrong.into_iter().next().map_or(Ok(()), Err)?;
+        let others = self.select(|node| !matches!(node, Node::Blocks(_)));
+        others.iter().for_each(|&id| self.crash(id));
+        self.cluster = restored;
+        others.iter().for_each(|&id| self.install_anew(id));
+        let tables = self.restore(backup).map_err(|what| Check::Places.violated(what))?;
+        self.cut_history(&backup.cut, &tables).map_err(|what| Check::Rows.violated(what))?;
+        self.common.left.set(self.common.left.get().max(self.disasters.operations_after));
+        self.late.clear();
+        others.into_iter().try_for_each(|id| self.start(id))
+    }
+
+    /// Starts these hosts again, as hosts of `cluster`. They take over the disks that they may.
+    fn move_block_hosts(&mut self, hosts: &[NodeId], cluster: &Cluster) -> Result<(), Violation> {
+        for &id in hosts {
+            self.crash(id);
+            if let Node::Blocks(host) = &mut self.nodes[id.0] {
+                host.cluster = cluster.clone();
+            }
+            self.start(id)?;
+        }
+        Ok(())
+    }
+
+    /// The old cluster was only out of reach. Its stores and clients go on, and half of the disks come back to its hosts.
+    fn run_old_hosts(&mut self, block_hosts: &[NodeId], restored: &Cluster) -> Result<(), Violation> {
+        self.report.fault("old hosts after a restore");
+        let changes = |world: &World| -> u64 {
+            world.nodes.iter().map(|node| if let Node::Blocks(host) = node { host.changes } else { 0 }).sum()
+        };
+        let (before, left) = (changes(self), self.common.left.get());
+        let failures = self.common.history.borrow().failures.len();
+        let old_hosts: Vec<NodeId> = block_hosts.iter().copied().step_by(2).collect();
+        self.move_block_hosts(&old_hosts, &self.cluster.clone())?;
+        self.disasters.do_old_hosts_run = true;
+        self.run_for(INTERLUDE)?;
+        self.disasters.do_old_hosts_run = false;
+        // Its clients could reach no block.
+        self.common.history.borrow_mut().failures.truncate(failures);
+        self.common.left.set(left);
+        match changes(self) - before {
+            0 => self.move_block_hosts(&old_hosts, restored),
+            count => {
+                Err(Check::Fence.violated(format!("BK-5: the old cluster has changed disks {count} times")))
+            }
+        }
+    }
+
+    /// Gives a node that is down the new cluster's settings, and a store an empty disk.
+    fn install_anew(&mut self, id: NodeId) {
+        let (kernel, cluster) = (&mut self.kernel, self.cluster.clone());
+        let node = &mut self.nodes[id.0];
+        let me = node.me().clone();
+        match node {
+            Node::Registry(host) => **host = Registry::new(kernel, me, cluster),
+            Node::Shards(host) => **host = ShardStore::new(kernel, me, cluster, Release::Today),
+            Node::Coordinator(host) => **host = Coordinator::new(kernel, me, cluster),
+            Node::Client(client) => client.cluster = cluster,
+            Node::Blocks(_) => {}
+        }
+    }
+
+    /// Writes the stores of the first machine.
+    fn restore(&mut self, Backup { folder, cut }: &Backup) -> Result<Tables, String> {
+        let (manifest, bug) = (&cut.manifest, self.cluster.bug);
+        let latest = manifest.groups.iter().map(|group| group.clock).fold(manifest.cut, u64::max);
+        let now = wall(self.kernel.now, self.clocks[0].0).max(Time(latest).next());
+        let restores =
+            if bug == Some(Bug::FixedSkip) { 1 } else { self.cluster.restores - manifest.restores };
+        let tables = replaying::replay(folder, manifest, bug, Some(Skip { restores, now }))?;
+        let hosts = self.on_machine(0);
+        let store = |&id: &NodeId| Some((self.store_of(id)?, self.nodes[id.0].kind()?));
+        let restored = Restored {
+            cluster: self.cluster.id,
+            restores: self.cluster.restores,
+            restores_of_backup: manifest.restores,
+            cut: Time(manifest.cut),
+            now,
+            stores: hosts.iter().filter_map(store).collect(),
+            host: "host0".to_owned(),
+            has_old_secret: true,
+        };
+        let backed_up = replaying::registry(folder, manifest)?;
+        let mut registry = restored::rows(&backed_up, &restored).map_err(|error| error.to_string())?;
+        drop_other_shards(&mut registry, self.cluster.shards);
+        if bug == Some(Bug::NoSkipForAreas) {
+            keep_area_numbers(&backed_up, &mut registry);
+        }
+        self.kernel.oracle.forget_groups();
+        self.passing.clear();
+        self.drained.clear();
+        for (group, table) in tables.all().chain([(GroupId::SHUCKLE, &registry)]) {
+            self.disasters.ids.begin(group, table);
+            let kind = eggs_shuckle_core::kind_of(group);
+            let id = hosts.iter().find(|id| self.nodes[id.0].kind() == kind).ok_or("a store is missing")?;
+            with_store!(&mut self.nodes[id.0], |host| host.store.restore(group, table))
+                .transpose()
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(tables)
+    }
+
+    /// Makes clients and checkers forget what the backup does not have.
+    fn cut_history(&mut self, cut: &Cut, tables: &Tables) -> Result<(), String> {
+        let (common, facts) = (&self.common, Facts::of_tables(&tables.shards)?);
+        let mut history = common.history.borrow_mut();
+        history.cut(cut.began..cut.written_at, Time(cut.manifest.cut));
+        let maker = |&directory: &_| history.get(facts.uid(directory)?);
+        let is_certain =
+            |directory: &_| maker(directory).is_some_and(|made| made.outcome == Outcome::Acknowledged);
+        common.directories.borrow_mut().retain(is_certain);
+        common.recent.take();
+        common.moving.take();
+        common.traps.take();
+        common.snapshots.take();
+        common.witnessed.forget();
+        let on_disks =
+            self.disks().flat_map(|disk| disk.segments.blocks().map(|id| (disk.identity.service.0, id.0)));
+        let mut stored: Vec<_> = on_disks.collect();
+        for bucket in common.bucket.iter().map(|bucket| bucket.borrow()) {
+            stored.extend(bucket.objects.keys().map(|id| (bucket.identity.service.0, id.0)));
+        }
+        let mut ledger = common.backups.borrow_mut();
+        ledger.unnamed = stored.into_iter().filter(|block| !facts.known_blocks.contains(block)).collect();
+        ledger.forget_garbage();
+        Ok(())
+    }
+}
+
+/// A restored registry knows all 256 shards, and a run has fewer.
+fn drop_other_shards(registry: &mut MemoryTable, shards: usize) {
+    let key = |shard| [&b"G"[..], &GroupId::from(shard).0.to_be_bytes()].concat().into();
+    registry.apply(Batch { changes: ShardId::all().skip(shards).map(|shard| (key(shard), None)).collect() });
+}
+
+/// [`Bug::NoSkipForAreas`]
+fn keep_area_numbers(backed_up: &MemoryTable, restored: &mut MemoryTable) {
+    let meta = |table: &MemoryTable| {
+        pb::RegistryMetaRow::decode(table.get(META_KEY).ok().flatten().unwrap_or_default())
+            .unwrap_or_default()
+    };
+    let row = pb::RegistryMetaRow { areas_added: meta(backed_up).areas_added, ..meta(restored) };
+    restored.apply(Batch { changes: vec![(Bytes::from_static(META_KEY), Some(encode(&row)))] });
+}
