@@ -15,7 +15,8 @@
 //! - **BK-2** No block that a promised cut names is erased. The newest cut of each working disk is promised for an hour after the first
 //!   change that it lacks, and every cut of a bucket for as long as it is kept.
 //! - **BK-3** The newest manifest of a place names only durable files, which have each group's entries without a gap. That holds also
-//!   while two janitors write there.
+//!   while two janitors write there. In a place that one of them has cleared, the other may add a manifest without its files, which no
+//!   restore takes.
 //! - **BK-4** No id is given twice, also by two restores of one backup.
 //! - **BK-5** The old cluster changes nothing on a disk or in a bucket that a restore has taken over.
 //! - **BK-6** A bucket that is a place has every byte of the files as of the instant to which its manifest is complete.
