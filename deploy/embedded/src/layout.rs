@@ -150,6 +150,16 @@ impl Layout {
         self.named.get(&n).is_some_and(|named| named.state == State::Retired)
     }
 
+    /// A restore without disks plans the default folders. Named disks take their place, as in a new cluster, unless one was made already.
+    pub fn drop_unmade_folders(&mut self) {
+        let is_unmade = |n| self.is_free(n) && is_vacant(&self.place(n));
+        if self.is_restored && self.named.is_empty() && (0..self.disks).all(is_unmade) {
+            self.disks = 0;
+            self.held = 0;
+            self.free.clear();
+        }
+    }
+
     /// Default folders without a disk.
     pub fn vacant(&self) -> Vec<usize> {
         (0..self.disks).filter(|n| !self.named.contains_key(n) && is_vacant(&self.place(*n))).collect()

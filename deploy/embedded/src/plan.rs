@@ -32,6 +32,8 @@ impl Layout {
         }
         if more.disks.is_empty() {
             layout.count_folders(config.disks)?;
+        } else {
+            layout.drop_unmade_folders();
         }
         let sites = survey(&Vec::from_iter((0..layout.disks).map(|n| layout.place(n))));
         let given = survey(&absolute_paths(more)).into_iter().zip(&more.disks);
@@ -110,4 +112,38 @@ pub(crate) fn absolute_paths(more: &More) -> Vec<PathBuf> {
 /// Also without a slash at the end.
 pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).as_deref().unwrap_or(path).components().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::write_restored;
+
+    #[test]
+    fn named_disks_replace_the_folders_that_a_restore_has_only_planned() {
+        let directory = tempfile::tempdir().unwrap();
+        let (data, disk) = (directory.path().join("data"), directory.path().join("disk"));
+        fs::create_dir(&data).unwrap();
+        fs::create_dir(&disk).unwrap();
+        let cluster = ClusterId([7; 16]);
+        write_restored(&data, cluster, &[]).unwrap();
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let config = Config {
+            data: data.clone(),
+            listen,
+            disks: None,
+            replicas: None,
+            read_lease: false,
+            janitor: None,
+        };
+        let count = |more: &More| Layout::plan(&data, Some(cluster), &config, more).unwrap().disks;
+        let named = More { disks: vec![disk.into()], ..More::default() };
+        assert_eq!(count(&More::default()), 8);
+        assert_eq!(count(&named), 1);
+
+        fs::create_dir_all(data.join("disks/03/something")).unwrap();
+        assert_eq!(count(&named), 9);
+    }
 }
