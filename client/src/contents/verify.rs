@@ -186,12 +186,16 @@ impl Client {
             Body::Blocks { .. } => {
                 // The span is lost only if the disks and the bucket have both lost it.
                 let (was_lost, mut is_lost) = (verified.lost, true);
+                let known = verified.findings.len();
                 for set in std::iter::once(span).chain(&span.copy) {
                     verified.lost = false;
                     self.verify_span(file, set, report, verified).await;
                     is_lost &= verified.lost;
                 }
                 verified.lost = was_lost || is_lost;
+                if !is_lost {
+                    verified.forget_loss_since(known);
+                }
             }
         }
     }
@@ -289,6 +293,15 @@ impl Verified {
     fn lose(&mut self, kind: &'static str, message: String) {
         self.lost = true;
         self.note(None, None, kind, message);
+    }
+
+    /// Drops the findings "lost" from number `first` on, if other findings there tell what is wrong with the blocks.
+    fn forget_loss_since(&mut self, first: usize) {
+        let mut found = self.findings.split_off(first);
+        if found.iter().any(|finding| finding.kind != "lost") {
+            found.retain(|finding| finding.kind != "lost");
+        }
+        self.findings.append(&mut found);
     }
 
     fn note(
