@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use eggs_proto::{flags, pb};
-use eggs_shuckle_core::repairs::{Emptying, emptying};
+use eggs_shuckle_core::repairs::{Emptying, emptying, lost};
 
 use crate::{Error, Result, Wait};
 
@@ -60,7 +60,13 @@ impl Wait<'_> {
         let judge = |map: &pb::ClusterMapReply| {
             let mut waited = emptying(map).into_iter().filter(|(info, _)| ids.contains(&info.id));
             let left = waited.find(|(_, state)| *state != Emptying::Empty);
-            left.map_or(Break(()), |(info, state)| Continue(format!("{}: {}", info.path, state.words())))
+            let Some((info, state)) = left else { return Break(()) };
+            let mut words = format!("{}: {}", info.path, state.words());
+            if let Some(lost) = lost(map) {
+                words
+                    .push_str(&format!("; {lost}: bring the disks back, or delete and purge the lost files"));
+            }
+            Continue(words)
         };
         self.until(judge).await
     }
