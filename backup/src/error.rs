@@ -57,7 +57,7 @@ pub enum Error {
     #[error("{one} and {other} belong to different clusters: give only those of one")]
     TwoClusters { one: String, other: String },
     #[error(
-        "no backup was found: three disks of a cluster have one, so give all that are left, or its bucket"
+        "no backup was found: three disks of a cluster have one, so give all that are left. A bucket has one only after `eggsctl backup add`"
     )]
     NoBackup,
     #[error("this cluster was restored {RESTORES_MAX} times, and its ids have no room for more")]

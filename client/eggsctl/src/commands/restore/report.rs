@@ -111,6 +111,7 @@ pub(super) fn plan(plan: &Plan, now: Time) -> String {
     lines.push(("users", users(plan)));
     lines.extend(other_contents(plan).map(|words| ("also back", words)));
     lines.push(("secret", secret(plan)));
+    lines.extend(replicas(plan).map(|words| ("replicas", words)));
     lines.extend(changes(plan).into_iter().map(|change| ("it will", change)));
     Vec::from_iter(lines.into_iter().map(|(label, words)| format!("{label:<10} {words}"))).join("\n")
 }
@@ -180,6 +181,21 @@ fn secret(plan: &Plan) -> String {
     }
 }
 
+/// `None` if the old cluster had one, too.
+fn replicas(plan: &Plan) -> Option<String> {
+    let old = plan.contents.replicas;
+    let way = match is_packaged(plan) {
+        true => format!("when the other hosts have joined, run `eggsctl shard set-replicas {old}`"),
+        false => "`eggsctl up` runs a restored cluster as one host, without --replicas".to_owned(),
+    };
+    (old > 1).then(|| format!("1, where the old cluster had {old}; {way}"))
+}
+
+/// Whether the packaged services will run the cluster, and not `eggsctl up`.
+fn is_packaged(plan: &Plan) -> bool {
+    plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed
+}
+
 fn changes(plan: &Plan) -> Vec<String> {
     let disks = (!plan.disks.is_empty()).then(|| count(plan.disks.len() as u64, "disk", "disks"));
     let taken = Vec::from_iter(disks.into_iter().chain(plan.buckets.iter().cloned())).join(" and ");
@@ -207,18 +223,43 @@ fn commands(plan: &Plan, cloud: &eggs_cloud::Settings) -> Vec<(String, &'static 
     if plan.secret.is_none() && !plan.contents.users.is_empty() {
         commands.push((command("user renew NAME"), "print a new login for each user"));
     }
+    if plan.secret.is_none() && plan.contents.access_keys > 0 {
+        commands
+            .push((command("s3 key ls"), "these access keys no longer work: remove each, and add a new one"));
+    }
     commands.push((
         command("gc run"),
         "when all disks that still exist are back: resume collection and exports, and repair what the others had",
     ));
+    if plan.missing.iter().any(|disk| !disk.is_bucket) {
+        commands.extend(giving_up_disks(plan));
+    }
     commands
+}
+
+/// They name no ids, because the disks of other hosts are missing, too, until those have joined.
+fn giving_up_disks(plan: &Plan) -> Vec<(String, &'static str)> {
+    let purge = (plan.unreadable.files > 0).then_some((
+        "purge --yes PATH",
+        "for each lost file, once it is deleted or replaced: its disks cannot be given up before that",
+    ));
+    let doctor = (
+        "doctor",
+        "if disks are lost for good: add new ones, and remove the old ones with the commands that this prints",
+    );
+    let restripe = (!plan.buckets.is_empty()).then_some((
+        "restripe --wait /",
+        "when those disks are removed, and not earlier: bring the files from the bucket to the new ones",
+    ));
+    let steps = purge.into_iter().chain([doctor]).chain(restripe);
+    steps.map(|(words, purpose)| (format!("eggsctl {words}"), purpose)).collect()
 }
 
 fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
     let word = |path: &Path| quoted(path.as_os_str().as_encoded_bytes());
     let buckets = plan.buckets.iter().map(|bucket| format!(" --disk {}", quoted(format!("{bucket}:CLOUD"))));
     let buckets = String::from_iter(buckets);
-    if plan.data == Path::new(PACKAGED_DATA) && plan.contents.is_closed {
+    if is_packaged(plan) {
         let class =
             |class: u8| if class == CLASS_FLASH { String::new() } else { format!(":{}", typed_class(class)) };
         let disks = plan
@@ -226,13 +267,17 @@ fn start(plan: &Plan, cloud: &eggs_cloud::Settings) -> (String, &'static str) {
             .iter()
             .map(|disk| format!(" --disk {}{}", word(&disk.path), class(disk.storage_class)));
         let init = format!("eggsctl host init{}{buckets}", String::from_iter(disks));
-        return (init, "as root: start its services here; other hosts then come by `eggsctl host join`");
+        return (
+            init,
+            "as root, with a --disk for each new disk: start its services here; other hosts then come by `eggsctl host join`",
+        );
     }
     let flags = match plan.buckets.is_empty() || *cloud == eggs_cloud::Settings::default() {
         true => String::new(),
         false => format!(" {}", cloud.to_flags().join(" ")),
     };
-    (format!("eggsctl up --data {}{buckets}{flags}", word(&plan.data)), "start the cluster")
+    let up = format!("eggsctl up --data {} -d{buckets}{flags}", word(&plan.data));
+    (up, "start the cluster; add its --listen and --s3 if it had them, and a --disk for each new disk")
 }
 
 /// As `--disk` takes it.
