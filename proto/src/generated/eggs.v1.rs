@@ -10522,6 +10522,9 @@ pub struct ShardMetaRow {
     /// Of the DiskDomains that the leader logged last.
     #[prost(fixed64, tag = "21")]
     pub domains_hash: u64,
+    /// When the group got level 4. Garbage without `expired_at` is older.
+    #[prost(fixed64, tag = "280")]
+    pub expiries_since: u64,
 }
 /// Leases, locks and keys
 #[derive(Clone, PartialEq, ::prost::Message)]

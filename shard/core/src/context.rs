@@ -295,6 +295,7 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     keys: 0,
     counted_until: None,
     domains_hash: 0,
+    expiries_since: 0,
 };
 
 pub(crate) fn local(shard: ShardId, id: u64) -> Result<InodeId, pb::Error> {

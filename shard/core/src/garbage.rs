@@ -54,13 +54,14 @@ pub(crate) fn list<T: Table + ?Sized>(
     // Janitors that send no horizon go on after the last file that is listed, so their pages cannot end anywhere.
     let mut rows = if op.horizon.is_some() { ROWS_MAX } else { usize::MAX };
     let mut looked_at = 0;
+    let meta = read_meta(view)?;
     let from = after(&schema::eden_key(InodeId(op.after_file)));
     scan(view, &from, &prefix_end(&[schema::EDEN]), |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else {
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        let waiting = Waiting::of(&row, op.horizon);
+        let waiting = Waiting::of(&row, &meta, op.horizon);
         if is_deferred(file) && waiting != Waiting::Nothing {
             return Ok(false);
         }
@@ -99,7 +100,7 @@ pub(crate) fn list<T: Table + ?Sized>(
     }
     if op.with_loans {
         reply.has_marked = !view.page(&[schema::MARK], &prefix_end(&[schema::MARK]), 1)?.is_empty();
-        reply.loans_unsure_since = read_meta(view)?.loans_unsure_since;
+        reply.loans_unsure_since = meta.loans_unsure_since;
     }
     Ok(reply)
 }

@@ -27,11 +27,14 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
-    /// A file that has expired below level 4 has no time, and is in no backup.
-    pub fn of(row: &pb::EdenRow, horizon: Option<pb::GarbageHorizon>) -> Waiting {
+    /// A file that has expired below level 4 has no time. Backups begin with the cluster's level, which a shard gets later, so it waits
+    /// for a backup that has that change.
+    pub fn of(row: &pb::EdenRow, meta: &pb::ShardMetaRow, horizon: Option<pb::GarbageHorizon>) -> Waiting {
+        let expired_by =
+            if meta.level < LEVEL_NEEDS { u64::MAX } else { row.expired_at.max(meta.expiries_since) };
         match horizon {
-            Some(horizon) if row.expired_at > horizon.disks => Waiting::All,
-            Some(horizon) if row.expired_at > horizon.buckets => Waiting::Objects,
+            Some(horizon) if expired_by > horizon.disks => Waiting::All,
+            Some(horizon) if expired_by > horizon.buckets => Waiting::Objects,
             _ => Waiting::Nothing,
         }
     }

@@ -1,7 +1,7 @@
 //! SetLevel: from here on the group does what this level can do. Its leader writes it, when all stores can ([`crate::level`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL_LOANS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{LEVEL_LOANS, LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, pb, policy, retention};
 
 use super::count_spans;
@@ -13,6 +13,10 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let before = context.meta().level;
     if op.level > before {
         context.change_meta().level = op.level;
+    }
+    if before < LEVEL_NEEDS && op.level >= LEVEL_NEEDS {
+        let now = context.time;
+        context.change_meta().expiries_since = now.0;
     }
     let is_new = before < LEVEL_PAST && op.level >= LEVEL_PAST;
     if is_new && op.root_keep_ns != 0 && context.shard == InodeId::ROOT.shard() {

@@ -144,7 +144,7 @@ fn all_garbage_waits_until_the_horizon_has_reached_its_command() {
 
 /// SH-21.
 #[test]
-fn garbage_from_below_the_level_never_waits() {
+fn garbage_from_below_the_level_waits_for_a_backup_with_the_level() {
     let (mut shard, _) = with_file(Shard::at_level(LEVEL_NEEDS - 1));
     purge(&mut shard, "f");
     let all = shard.garbage();
@@ -152,8 +152,11 @@ fn garbage_from_below_the_level_never_waits() {
     let before = shard.rows();
     forget(&mut shard, &[to_defer]);
     assert_eq!(shard.rows(), before);
+    let late = u64::MAX - 1;
+    assert!(page(&shard, 0, late, late).blocks.is_empty());
     shard.raise();
-    assert_eq!(page(&shard, 0, 0, 0).blocks, all);
+    assert!(page(&shard, 0, 1, 1).blocks.is_empty());
+    assert_eq!(page(&shard, 0, late, late).blocks, all);
 }
 
 #[test]
