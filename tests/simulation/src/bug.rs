@@ -312,6 +312,8 @@ bugs! {
     HorizonBeforeManifest = "horizon-before-manifest", caught by Horizon, seed 1 of Backups;
     /// The blocks that a swap has replaced do not say since when they are garbage.
     SwapWithoutExpiry = "swap-without-expiry", caught by Horizon, seed 1 of Backups;
+    /// A drained disk is called empty although its garbage waits for a backup.
+    EmptyTooEarly = "empty-too-early", caught by Horizon, seed 4 of Backups;
     /// A manifest is written before its files.
     ManifestFirst = "manifest-first", caught by Places, seed 1 of Backups;
     /// A janitor that was overtaken removes all files that its own manifest does not name.

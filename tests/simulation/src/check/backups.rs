@@ -14,7 +14,7 @@ use bytes::Bytes;
 use eggs_backup_core::files::Name;
 use eggs_backup_core::{Listing, place};
 use eggs_machine::group;
-use eggs_proto::{BlockServiceId, GroupId, InodeId, Time, pb};
+use eggs_proto::{BlockServiceId, ClusterId, GroupId, InodeId, Time, pb};
 
 use self::replaying::{Tables, at_once};
 use super::facts::Facts;
@@ -96,7 +96,8 @@ impl Ledger {
 
     /// Notes garbage that a janitor has listed with a horizon that it has promised to `places`.
     pub fn list(&mut self, blocks: &[pb::GarbageBlock], places: &[BlockServiceId]) -> Result<(), String> {
-        let blocks = BTreeSet::from_iter(blocks.iter().map(|block| (block.block_service, block.block)));
+        let signed = blocks.iter().filter(|block| !block.certificate.is_empty());
+        let blocks = BTreeSet::from_iter(signed.map(|block| (block.block_service, block.block)));
         for &place in places {
             self.listed.entry(place).or_default().extend(&blocks);
             let mut cuts = self.cuts.get(&place).into_iter().flat_map(BTreeMap::values);
@@ -113,6 +114,24 @@ impl Ledger {
     /// Whether no janitor has listed a block of the cut, whatever places it had.
     pub fn is_untouched(&self, cut: &Cut) -> bool {
         self.listed.values().all(|listed| listed.is_disjoint(&cut.blocks))
+    }
+
+    /// The latest cut of a cluster on any disk.
+    pub fn latest_on_disks(&self, cluster: ClusterId, bucket: Option<BlockServiceId>) -> Option<Rc<Cut>> {
+        let on_disks = self.newest().filter(|(place, _)| Some(*place) != bucket).map(|(_, cut)| cut);
+        let ours = on_disks.filter(|cut| cut.manifest.cluster_id[..] == cluster.0[..]);
+        ours.max_by_key(|cut| cut.manifest.cut).cloned()
+    }
+
+    /// A disk that is called empty may be removed, so `cut` must have let go of it. It is from before the search.
+    pub fn allow_removal(&self, cut: &Cut, disk: BlockServiceId) -> Result<(), String> {
+        match cut.blocks.range((disk.0, 0)..=(disk.0, u64::MAX)).next() {
+            Some((_, block)) if self.is_untouched(cut) => Err(format!(
+                "BK-2: {disk} is called empty, and the cut at {} names its block {block:#x}",
+                cut.manifest.cut
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// A restored cluster has its own garbage.

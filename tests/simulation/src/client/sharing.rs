@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use eggs_janitor_core::share::Search;
-use eggs_janitor_core::{Disks, Share, SpanKey};
+use eggs_janitor_core::{Disks, Presence, Share, SpanKey};
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::registry_request::Op;
@@ -38,6 +38,13 @@ const FEW_BLOCKS: usize = 8;
 
 /// Spans by the id of a block of theirs.
 type Blocks = BTreeMap<u64, SpanKey>;
+
+/// Whether a disk with garbage is empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Garbage {
+    Ignored,
+    Counts,
+}
 
 /// Blocks that were seen in spans before any janitor searched their disks to empty them.
 #[derive(Debug, Default)]
@@ -113,14 +120,14 @@ impl Member {
             .min_by_key(|(_, blocks)| blocks.len())
             .map(|(&disk, blocks)| (disk, blocks.clone()));
         if let Some((disk, blocks)) = few
-            && self.search(disk).await.0.is_empty()
+            && self.search(disk, Garbage::Ignored).await.0.is_empty()
         {
             self.check_empty(disk, blocks, &self.host).await;
         }
         let mut tasks = Vec::new();
         for disk in Disks::of(map).to_be_emptied() {
             witnessed.searched.borrow_mut().insert(disk);
-            let (search, spans_total) = self.search(disk).await;
+            let (search, spans_total) = self.search_drained(disk, Disks::of(map).presence(disk)).await;
             if search.is_empty() {
                 self.check_empty(disk, witnessed.take(disk), &self.host).await;
             }
@@ -135,11 +142,29 @@ impl Member {
         tasks
     }
 
+    /// A disk that works is not empty while its garbage waits for a backup (BK-2).
+    async fn search_drained(&self, disk: BlockServiceId, presence: Presence) -> (Search, u64) {
+        let cluster = &self.calls.port.cluster;
+        let cut = self.common.backups.borrow().latest_on_disks(cluster.id, self.common.bucket_id());
+        let Some(cut) = cut.filter(|_| presence == Presence::Here) else {
+            return self.search(disk, Garbage::Ignored).await;
+        };
+        let garbage =
+            if cluster.bug == Some(Bug::EmptyTooEarly) { Garbage::Ignored } else { Garbage::Counts };
+        let (search, own) = self.search(disk, garbage).await;
+        if search.is_empty()
+            && let Err(what) = self.common.backups.borrow().allow_removal(&cut, disk)
+        {
+            self.common.history.borrow_mut().fail(Check::Horizon, what);
+        }
+        (search, own)
+    }
+
     /// Also returns how many files of its share the disk has.
-    async fn search(&self, disk: BlockServiceId) -> (Search, u64) {
+    async fn search(&self, disk: BlockServiceId, garbage: Garbage) -> (Search, u64) {
         let (mut search, mut own) = (Search::new(self.share.get()), 0);
         for shard in ShardId::all().take(self.common.shards) {
-            match self.search_in(disk, shard, &mut search).await {
+            match self.search_in(disk, shard, garbage, &mut search).await {
                 Ok(more) => own += more,
                 Err(GaveUp) => search.doubt(),
             }
@@ -151,6 +176,7 @@ impl Member {
         &self,
         disk: BlockServiceId,
         shard: ShardId,
+        garbage: Garbage,
         search: &mut Search,
     ) -> Result<u64, GaveUp> {
         let (mut after_file, mut own) = (0, 0);
@@ -166,6 +192,9 @@ impl Member {
             };
             for file in &page.files {
                 after_file = file.file;
+                if garbage == Garbage::Counts && file.expired && !file.published {
+                    search.doubt();
+                }
                 if self.calls.port.cluster.bug == Some(Bug::ShareIsDisk)
                     && !self.share.get().has_some_of(file)
                 {

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use eggs_machine::{Batch, MemoryTable, Table};
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{BlockId, GroupId, ShardId, Time, pb};
+use eggs_proto::{BlockId, GroupId, ShardId, Time, flags, pb};
 use eggs_shuckle_core::restored::{self, Restored};
 use prost::Message;
 use rand::RngCore;
@@ -44,6 +44,8 @@ pub(crate) struct Disasters {
     planned: Vec<Disaster>,
     /// The restored cluster gets at least this many operations.
     operations_after: usize,
+    /// A disk is drained once the clients have no more operations left than this.
+    drain_at: Option<usize>,
     are_old_hosts_back: bool,
     do_old_hosts_run: bool,
     /// The backup that will be restored again, and when.
@@ -82,6 +84,7 @@ impl Disasters {
         Disasters {
             planned,
             operations_after: options.operations / 6,
+            drain_at: Some(options.operations * 85 / 100),
             are_old_hosts_back,
             ..Disasters::default()
         }
@@ -97,6 +100,7 @@ impl World {
     /// Brings the next disaster if it is due, and what people do after the last one.
     pub(crate) fn strike_if_due(&mut self) -> Result<(), Violation> {
         self.raise_replicas();
+        self.drain_disk();
         let (now, left) = (self.kernel.now, self.common.left.get());
         let is_waiting =
             self.disasters.again.is_some() || (!self.disasters.planned.is_empty() && now < WAIT_UNTIL);
@@ -118,6 +122,20 @@ impl World {
             self.disasters.again = Some((backup, self.kernel.now + INTERLUDE));
         }
         Ok(())
+    }
+
+    /// People drain a disk that works, once in a run.
+    fn drain_disk(&mut self) {
+        let left = self.common.left.get();
+        if self.disasters.drain_at.take_if(|due| left <= *due).is_some() {
+            let fullest = self.disks().max_by_key(|disk| disk.segments.blocks().count());
+            let block_services = Vec::from_iter(fullest.map(|disk| disk.identity.service.0));
+            self.operator(Op::SetFlags(pb::SetFlags {
+                block_services,
+                set: flags::DECOMMISSIONED,
+                clear: 0,
+            }));
+        }
     }
 
     /// A restored cluster has one replica.
