@@ -19,7 +19,7 @@ const SEEDS: [(&str, &str); 9] = [
     ("holds", "4..12"),
     ("tiers", "4..12"),
     ("needs", "5..13"),
-    ("backups", "7..40"),
+    ("backups", "5..40"),
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.

@@ -321,7 +321,7 @@ bugs! {
     /// A place replaces a file of a backup that it has already.
     PutOverwrites = "put-overwrites", caught by Places, seed 1 of Backups;
     /// Every restore leaves out the same number of ids.
-    FixedSkip = "fixed-skip", caught by Ids, seed 1 of Backups;
+    FixedSkip = "fixed-skip", caught by Ids, seed 4 of Backups;
     /// A restore leaves out no numbers of areas.
     NoSkipForAreas = "no-skip-for-areas", caught by Ids, seed 1 of Backups;
     /// A restored cluster has the id of the old one.
