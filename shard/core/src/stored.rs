@@ -2,9 +2,10 @@
 
 use eggs_machine::table::{after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::{BlockServiceId, InodeId, InodeType, ShardId, pb};
 
-use crate::context::Stop;
+use crate::context::{Stop, read_meta};
 use crate::horizon::is_deferred;
 use crate::read::page_limit;
 use crate::schema::{self, Key};
@@ -102,13 +103,14 @@ fn outside_spans<T: Table + ?Sized>(
     limit: usize,
 ) -> Result<Vec<pb::ServiceFile>, TableError> {
     let mut files = Vec::new();
+    let has_horizon = read_meta(view)?.level >= LEVEL_NEEDS;
     scan(view, &after(&schema::eden_key(after_file)), to, |key, value| {
         let Some(Key::Eden(file)) = Key::parse(key) else { return Err(not_a_key()) };
         if is_deferred(file) {
             return Ok(false);
         }
         let row: pb::EdenRow = schema::decode(value.clone())?;
-        let may_wait = row.expired_at != 0;
+        let may_wait = row.expired && has_horizon;
         let pending = row.pending.iter().filter(|_| !row.expired || may_wait).flat_map(block_index::blocks);
         let all = pending.chain(row.garbage.iter().filter(|_| may_wait));
         let blocks = all.filter(|block| block.block_service == service.0).count() as u32;
