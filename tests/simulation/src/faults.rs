@@ -79,6 +79,10 @@ impl World {
                     host.disks[disk].full = false;
                 }
             }
+            // The old cluster may change a disk that it has formatted itself.
+            Fault::NewDisk(_) if self.disasters.do_old_hosts_run => {
+                self.kernel.fault_after(SECOND..2 * SECOND, fault);
+            }
             Fault::NewDisk(host) => self.add_disk(host),
             Fault::LogHasRoom(id) => {
                 self.set_full(id, false);

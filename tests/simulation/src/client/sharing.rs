@@ -146,7 +146,9 @@ impl Member {
     async fn search_drained(&self, disk: BlockServiceId, presence: Presence) -> (Search, u64) {
         let cluster = &self.calls.port.cluster;
         let cut = self.common.backups.borrow().latest_on_disks(cluster.id, self.common.bucket_id());
-        let Some(cut) = cut.filter(|_| presence == Presence::Here) else {
+        // A shard lists all its garbage only from level 4 on. The real janitor waits longer than that takes.
+        let is_raised = self.common.raised_at.get().is_some();
+        let Some(cut) = cut.filter(|_| is_raised && presence == Presence::Here) else {
             return self.search(disk, Garbage::Ignored).await;
         };
         let garbage =

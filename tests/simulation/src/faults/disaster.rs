@@ -47,7 +47,7 @@ pub(crate) struct Disasters {
     /// A disk is drained once the clients have no more operations left than this.
     drain_at: Option<usize>,
     are_old_hosts_back: bool,
-    do_old_hosts_run: bool,
+    pub(super) do_old_hosts_run: bool,
     /// The backup that will be restored again, and when.
     again: Option<(Backup, u64)>,
     pub ids: Ids,
