@@ -448,7 +448,11 @@ fn scrubs_are_recorded() {
     }));
     let (time, done) = shard.one(Op::RecordScrub(pb::RecordScrub { files: vec![other, other + 9] }));
     done.unwrap();
-    let list = |after_file, limit| match shard.read(Read::ListFiles(pb::ListFiles { after_file, limit })) {
+    let list = |after_file, limit| match shard.read(Read::ListFiles(pb::ListFiles {
+        after_file,
+        limit,
+        uncopied_since: None,
+    })) {
         Reply::ListFiles(reply) => (
             reply.files.iter().map(|f| (f.file, f.size, Time(f.scrubbed_at))).collect::<Vec<_>>(),
             reply.more,

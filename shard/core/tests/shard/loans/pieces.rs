@@ -12,7 +12,7 @@ fn a_file_is_made_of_others_of_its_own_bytes_and_of_zeros() {
         shard.compose("f", b"!J", &[piece(0, 1, b"J"), piece(base, 1, b"ello"), zeros(2), piece(0, 0, b"!")]);
     shard.verify();
     assert_eq!(shard.stat(file).unwrap().own_size, Some(2));
-    assert_eq!(ask!(shard, ListFiles { after_file: base, limit: 0 }).files[0].size, 2);
+    assert_eq!(ask!(shard, ListFiles { after_file: base, limit: 0, uncopied_since: None }).files[0].size, 2);
     assert_eq!(ask!(shard, ListLoans { lender: base, after_borrower: 0, limit: 0 }).borrowers, [file]);
     assert_eq!(contents(&[shard], file), b"Jello\0\0!");
 }
