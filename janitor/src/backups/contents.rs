@@ -58,7 +58,8 @@ pub(super) async fn copy(
     pass.failures.lock().first.take().map_or(Ok(()), Err)
 }
 
-/// Whether one of the files that [`copy`] would find has been there since `instant`.
+/// Whether one of the files that [`copy`] would find was begun by `instant`. It may have been published later, but no row
+/// shows that: a rename sets the time of the last change, too.
 pub(super) async fn lacks_copies(
     context: &Context,
     shards: Vec<ShardId>,
@@ -70,15 +71,8 @@ pub(super) async fn lacks_copies(
         while let Some(last) = after {
             let page = context.upkeep.uncopied_of_shard(shard, since, last, PAGE).await?;
             after = page.more.then_some(InodeId(page.looked_at));
-            for file in page.files {
-                if Time(file.created_at) > instant {
-                    continue;
-                }
-                // It may have been begun before the instant, and published later.
-                let attributes = context.upkeep.attributes_of(InodeId(file.file)).await?;
-                if attributes.is_some_and(|attributes| Time(attributes.changed_at) <= instant) {
-                    return Ok(true);
-                }
+            if page.files.iter().any(|file| Time(file.created_at) <= instant) {
+                return Ok(true);
             }
         }
     }
