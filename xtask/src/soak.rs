@@ -10,7 +10,7 @@ use crate::steps::{Steps, run};
 use crate::test::{self, Profile, Suite, UPGRADES};
 
 /// Seeds of the simulation, besides those of its tests. Loans can lose data, so they get the most.
-const SEEDS: [(&str, &str); 9] = [
+const SEEDS: [(&str, &str); 10] = [
     ("names", "9..25"),
     ("loans", "9..35"),
     ("links", "3..9"),
@@ -20,6 +20,7 @@ const SEEDS: [(&str, &str); 9] = [
     ("tiers", "4..12"),
     ("needs", "5..13"),
     ("backups", "5..40"),
+    ("offsite", "1..8"),
 ];
 
 /// Tests of which the full suite runs a smaller version, and the variable that gives them their full size.

@@ -326,6 +326,14 @@ bugs! {
     NoSkipForAreas = "no-skip-for-areas", caught by Ids, seed 1 of Backups;
     /// A restored cluster has the id of the old one.
     IdKept = "id-kept", caught by Fence, seed 1 of Backups;
+    /// A janitor does not copy a purged file to the bucket, although others borrow from it.
+    NamelessLenderLeftOut = "nameless-lender-left-out", caught by Offsite, seed 1 of Offsite;
+    /// A restripe does not wait for the round of the bucket.
+    RestripeWithinRound = "restripe-within-round", caught by Offsite, seed 4 of Offsite;
+    /// A janitor whose copies have failed takes a file whose attributes have changed since the last backup for a new one.
+    ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 4 of Offsite;
+    /// A shard does not record when a file was restriped.
+    RestripeWithoutTime = "restripe-without-time", caught by Offsite, seed 1 of Offsite;
 }
 
 impl Bug {

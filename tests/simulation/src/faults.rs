@@ -17,7 +17,6 @@ pub(crate) use network::Partition;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
-use crate::WorkloadKind;
 use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
 use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
@@ -112,7 +111,7 @@ impl World {
     /// How many times rarer faults are than usual. A backup needs a leader in every group at once, so most of its runs have fewer.
     fn calm(&self) -> u64 {
         const CALM: [u64; 5] = [4, 4, 2, 4, 1];
-        if self.cluster.workload == WorkloadKind::Backups { CALM[(self.seed / 4 % 5) as usize] } else { 1 }
+        if self.cluster.workload.has_backups() { CALM[(self.seed / 4 % 5) as usize] } else { 1 }
     }
 
     fn random_node(&mut self, is: impl Fn(&Node) -> bool) -> NodeId {

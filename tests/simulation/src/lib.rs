@@ -62,14 +62,17 @@ pub enum WorkloadKind {
     Needs,
     /// Names and loans while backups are made, and restores from them; a third of the seeds has a bucket
     Backups,
+    /// Files, loans and restripes while a bucket gets backups with all contents
+    Offsite,
 }
 
 impl WorkloadKind {
     fn has_loans(self) -> bool {
-        matches!(
-            self,
-            WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs | WorkloadKind::Backups
-        )
+        self.has_backups() || matches!(self, WorkloadKind::Loans | WorkloadKind::Tiers | WorkloadKind::Needs)
+    }
+
+    fn has_backups(self) -> bool {
+        matches!(self, WorkloadKind::Backups | WorkloadKind::Offsite)
     }
 
     /// Its clients do not record names in the history.

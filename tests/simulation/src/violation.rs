@@ -97,6 +97,8 @@ pub enum Check {
     Ids,
     /// The old cluster changes no disk after a restore (BK-5, `faults/disaster`).
     Fence,
+    /// A bucket has the contents of the files that its manifests promise (BK-6, `check/backups/offsite`).
+    Offsite,
 }
 
 impl Check {

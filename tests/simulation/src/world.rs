@@ -11,6 +11,7 @@ use eggs_proto::limits::LEVEL_PAST;
 use eggs_proto::{ShardId, StoreId, pb};
 use rand::Rng;
 
+use crate::Report;
 use crate::client::Client;
 use crate::client::port::Port;
 use crate::client::workload::Common;
@@ -24,7 +25,6 @@ use crate::nodes::relay::Passing;
 use crate::nodes::shards::ShardStore;
 use crate::nodes::{Cluster, Me, Process};
 use crate::violation::{Check, Violation};
-use crate::{Report, WorkloadKind};
 
 /// The network when nothing in particular is wrong with it.
 pub(crate) const FAIR: Weather = Weather { lost: 5, duplicated: 10, slow: 10, broken: 1 };
@@ -209,7 +209,7 @@ impl World {
             None => self.dispatch(event)?,
         }
         self.look_at_levels();
-        if self.cluster.workload == WorkloadKind::Backups {
+        if self.cluster.workload.has_backups() {
             crate::check::backups::watch(self)?;
         }
         if self.ambush && self.kernel.oracle.elections() > elections {

@@ -35,28 +35,42 @@ fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Syn
 fn seeds_run_and_nothing_is_wrong() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
     for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
-        run_seeds(workload, &SEEDS);
+        run_seeds(&Options { workload, ..Options::default() }, &SEEDS);
     }
 }
 
 /// Old hosts that run on, one backup restored twice, and two losses in a row. Seeds 3 and 6 have a bucket.
 #[test]
 fn backups_are_restored_and_nothing_is_wrong() {
-    let reports = run_seeds(WorkloadKind::Backups, &[3, 4, 6]);
+    let reports = run_seeds(&Options { workload: WorkloadKind::Backups, ..Options::default() }, &[3, 4, 6]);
     let restores = reports.iter().map(|report| report.faults.get("restore").copied().unwrap_or(0));
     // Five are planned, but faults may leave no backup for one.
     assert!(restores.sum::<u64>() >= 3);
     assert!(reports.iter().all(|report| report.backups["cuts within transactions"] > 0));
 }
 
-fn run_seeds(workload: WorkloadKind, seeds: &[u64]) -> Vec<Report> {
+/// Each run ends with restripes of files that are older than the margin of the listing.
+#[test]
+fn a_bucket_has_the_contents_of_its_backups() {
+    let options =
+        Options { workload: WorkloadKind::Offsite, operations: 150, shards: 3, ..Options::default() };
+    let reports = run_seeds(&options, &[1, 3, 4]);
+    for figure in [
+        "complete cuts with nameless lenders",
+        "complete cuts with late restripes",
+        "listings that defer objects",
+    ] {
+        assert!(reports.iter().any(|report| report.backups[figure] > 0), "no {figure}");
+    }
+}
+
+fn run_seeds(options: &Options, seeds: &[u64]) -> Vec<Report> {
+    let Options { workload, operations, shards, .. } = options;
     let reports = Mutex::new(Vec::new());
     let failures = Mutex::new(Vec::new());
-    on_all_cores(seeds.iter().copied(), |seed| {
-        match run(seed, &Options { workload, ..Options::default() }) {
-            Ok(report) => reports.lock().unwrap().push(report),
-            Err(failure) => failures.lock().unwrap().push(failure),
-        }
+    on_all_cores(seeds.iter().copied(), |seed| match run(seed, options) {
+        Ok(report) => reports.lock().unwrap().push(report),
+        Err(failure) => failures.lock().unwrap().push(failure),
     });
     let (reports, mut totals) = (reports.into_inner().unwrap(), Totals::default());
     reports.iter().for_each(|report| totals.add(report));
@@ -65,7 +79,7 @@ fn run_seeds(workload: WorkloadKind, seeds: &[u64]) -> Vec<Report> {
     for failure in &failures {
         failure.trace.iter().for_each(|line| println!("{line}"));
         println!(
-            "{failure}\nto replay: cargo xtask sim --workload {workload} --seed {} --trace",
+            "{failure}\nto replay: cargo xtask sim --workload {workload} --operations {operations} --shards {shards} --seed {} --trace",
             failure.seed
         );
     }
@@ -115,7 +129,9 @@ fn planted_bugs_are_caught() {
     let stride = std::env::var("EGGS_TEST_STRIDE").map_or(BUG_STRIDE, |text| text.parse().unwrap());
     // The bugs against needs are caught early in their runs, so all of them are planted.
     let of_needs = Bug::ALL.iter().filter(|bug| bug.workload() == WorkloadKind::Needs);
-    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(of_needs));
+    // So are these.
+    let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
+    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(of_needs).chain(of_buckets));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
         Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),

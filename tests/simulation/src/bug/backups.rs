@@ -3,15 +3,18 @@
 use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, pb};
-use eggs_shard_core::schema::eden_key;
+use eggs_shard_core::schema::{eden_key, file_key};
 
 use super::{Bug, edit};
 
-/// Changes the garbage that an operation has listed.
+/// Changes the rows that an operation has written.
 pub(super) fn spoil<T: Table + ?Sized>(bug: Bug, tx: &mut Tx<'_, T>, op: &Op) -> Result<(), TableError> {
     match (bug, op) {
         (Bug::SwapWithoutExpiry, Op::SwapBlocks(swap)) => {
             edit(tx, &eden_key(InodeId(swap.eden)), |row: &mut pb::EdenRow| row.expired_at = 0)
+        }
+        (Bug::RestripeWithoutTime, Op::SwapContents(swap)) => {
+            edit(tx, &file_key(InodeId(swap.file)), |row: &mut pb::FileRow| row.spans_changed_at = 0)
         }
         _ => Ok(()),
     }

@@ -1,10 +1,11 @@
-//! What must hold of backups at every moment (BK-1 to BK-3).
+//! What must hold of backups at every moment (BK-1 to BK-3; BK-6 is in [`offsite`]).
 //!
 //! Each manifest that becomes the newest of its place is restored at once ([`replaying`]). The result is held against what the groups
 //! had applied, and must be a whole filesystem once its transactions are over ([`causes`]). Its blocks are held against all garbage that
 //! janitors list for that place, before and afterwards: a certificate to erase never ends.
 
 mod causes;
+pub(crate) mod offsite;
 pub(crate) mod replaying;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use eggs_proto::{BlockServiceId, ClusterId, GroupId, InodeId, Time, pb};
 
 use self::replaying::{Tables, at_once};
 use super::facts::Facts;
+use crate::WorkloadKind;
 use crate::nodes::folders::{Folder, SharedFolders};
 use crate::violation::{Check, Violation};
 use crate::world::World;
@@ -49,6 +51,8 @@ pub(crate) struct Ledger {
     listed: BTreeMap<BlockServiceId, BTreeSet<BlockOnDisk>>,
     /// The promised cuts of each place, by the numbers of their manifests.
     cuts: BTreeMap<BlockServiceId, BTreeMap<u64, Rc<Cut>>>,
+    /// How many objects the bucket had erased when the checker last looked.
+    objects_erased: usize,
 }
 
 pub(crate) struct EndedRound {
@@ -68,6 +72,8 @@ pub(crate) struct Cut {
     pub spans: Vec<(InodeId, pb::Span)>,
     /// The blocks of these that the place promises.
     blocks: BTreeSet<BlockOnDisk>,
+    /// The files of which the bucket must have all contents.
+    whole: BTreeSet<InodeId>,
     clocks: BTreeMap<GroupId, Time>,
 }
 
@@ -171,9 +177,10 @@ impl Cut {
 pub(crate) fn watch(world: &World) -> Result<(), Violation> {
     let ledger = &mut *world.common.backups.borrow_mut();
     let changed = std::mem::take(&mut ledger.folders.borrow_mut().changed);
-    for place in changed {
+    for &place in &changed {
         look_at(world, ledger, place)?;
     }
+    offsite::watch(world, ledger, world.common.bucket_id().is_some_and(|bucket| changed.contains(&bucket)))?;
     for EndedRound { place, manifest, began } in std::mem::take(&mut ledger.ended) {
         let mut cuts = ledger.cuts.get(&place).into_iter().flat_map(BTreeMap::values);
         if let Some(cut) = cuts.find(|cut| cut.is_of(&manifest)) {
@@ -249,7 +256,14 @@ fn examine(
     let bucket = world.common.bucket_id().filter(|&bucket| bucket == place);
     let blocks = spans.iter().flat_map(|(_, span)| span.all_blocks());
     let blocks = blocks.filter(|block| bucket.is_none_or(|bucket| block.block_service == bucket.0));
+    let whole = match (bucket, world.cluster.workload) {
+        (Some(_), WorkloadKind::Offsite) => {
+            offsite::promised(ledger, &tables, &facts, Time(manifest.complete_at))
+        }
+        _ => BTreeSet::new(),
+    };
     let cut = Cut {
+        whole,
         manifest: manifest.clone(),
         began,
         written_at: world.kernel.now,

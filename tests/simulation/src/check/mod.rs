@@ -96,7 +96,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     if wrong.is_empty() {
         audit(world, &facts, wrong);
     }
-    if world.cluster.workload == crate::WorkloadKind::Backups {
+    if world.cluster.workload.has_backups() {
         of_backups(world, wrong);
         return Ok(());
     }
@@ -116,11 +116,14 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     Ok(())
 }
 
-/// The last checks of the workload `backups`. It leaves out those that run a scenario of their own.
+/// The last checks of the workloads with backups. They leave out those that run a scenario of their own.
 fn of_backups(world: &mut World, wrong: &mut Vec<Violation>) {
     Check::Ids.run(wrong, |found| ids::check(world, found));
     if wrong.is_empty() {
         expiry(world, wrong);
+    }
+    if wrong.is_empty() && world.cluster.workload == crate::WorkloadKind::Offsite {
+        wrong.extend(backups::offsite::restripe_old_files(world).err());
     }
     if wrong.is_empty() {
         rebuild(world, wrong);

@@ -1,8 +1,10 @@
 //! A janitor's backups, as in `janitor/src/backups`: `backup/core` chooses the places, runs their rounds, and gives the horizon of garbage.
 //!
 //! Janitor 0 writes all the time. Janitor 1 stands for one that was relieved and does not know it: now and then it goes on with its old
-//! writers, and stands still in the middle of a round.
+//! writers, and stands still in the middle of a round. In the workload `offsite` the bucket gets the contents of files, too ([`offsite`]).
 
+mod contents;
+mod offsite;
 mod place;
 mod source;
 
@@ -17,12 +19,17 @@ use eggs_backup_core::horizon::{Promise, Promises, WAIT_MAX};
 use eggs_backup_core::writer::{Plan, Round, Sizes};
 use eggs_backup_core::{BackupError, Keep, Writer, choose};
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
-use eggs_proto::{BlockServiceId, GroupId, ShardId, Time, pb};
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{BlockServiceId, GroupId, InodeId, ShardId, Time, pb};
 
+use self::offsite::BucketRound;
 use self::place::RemotePlace;
 use self::source::{Leaders, UNANSWERED};
 use super::calls::Calls;
+use super::files::FileError;
+use super::restriping::Gate;
 use super::workload::Common;
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::check::backups::EndedRound;
 use crate::kernel::{MILLISECOND, SECOND};
@@ -53,6 +60,7 @@ pub(super) struct Backer {
     writers: RefCell<BTreeMap<BlockServiceId, Writer<RemotePlace>>>,
     /// [`Bug::HorizonBeforeManifest`]: when the last round began.
     began: Cell<Time>,
+    restripes: Rc<Gate>,
 }
 
 /// What the requests of a janitor need.
@@ -90,18 +98,54 @@ impl Line {
 }
 
 impl Backer {
-    pub fn new(calls: Calls, common: Rc<Common>, role: Role) -> Rc<Backer> {
+    pub fn new(calls: Calls, common: Rc<Common>, role: Role, restripes: Rc<Gate>) -> Rc<Backer> {
         let promises =
             RefCell::new(common.bucket_id().map(|id| (id, Promise::default())).into_iter().collect());
         let line = Line { calls, common, role };
-        Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default() })
+        Rc::new(Backer { line, promises, writers: RefCell::default(), began: Cell::default(), restripes })
+    }
+
+    /// Whether the bucket gets the contents of files.
+    pub fn has_contents(&self) -> bool {
+        self.line.calls.port.cluster.workload == WorkloadKind::Offsite
+    }
+
+    /// Restripes random files, as a job does. It runs beside the janitor's rounds, and is dropped with them.
+    pub async fn restripe(self: Rc<Self>) {
+        let (calls, port) = (&self.line.calls, &self.line.calls.port);
+        loop {
+            port.sleep(port.below(600) as u64 * MILLISECOND).await;
+            let shard = ShardId(port.below(port.cluster.shards) as u8);
+            let Ok(page) = calls.files_after(shard, 0, 0, self.line.until()).await else { continue };
+            let Some(file) = page.files.get(port.below(page.files.len().max(1))) else { continue };
+            let restriped = calls.replace_contents_through(&self.restripes, file, self.line.until()).await;
+            if let Err(FileError::Wrong(what)) = restriped {
+                self.line.common.history.borrow_mut().fail(Check::Repair, what);
+            }
+            self.use_restriped(InodeId(file.file)).await;
+        }
+    }
+
+    /// In half of the runs people use a file after its restripe, so the time of its last change does not tell its age.
+    pub async fn use_restriped(&self, file: InodeId) {
+        let is_used = self.line.common.seed % 2 == 1 || self.line.has_bug(Bug::ChangedFileIsNew);
+        if self.has_contents() && is_used {
+            let (calls, until) = (&self.line.calls, self.line.until());
+            let op =
+                pb::SetAttributes { inode: file.0, atime: Some(calls.port.heard().0), ..Default::default() };
+            let _ = calls.write(file.shard(), vec![Op::SetAttributes(op)], until).await;
+        }
     }
 
     /// Runs beside the janitor's rounds, and is dropped with them.
     pub async fn run(self: Rc<Self>) {
         let port = &self.line.calls.port;
         loop {
-            let pause_ms_max = if self.line.role == Role::Relieved { 8000 } else { 600 };
+            let pause_ms_max = match self.line.role {
+                Role::Relieved => 8000,
+                _ if self.has_contents() => 3000,
+                _ => 600,
+            };
             port.sleep(port.below(pause_ms_max) as u64 * MILLISECOND).await;
             if !self.line.common.backups.borrow().are_put_off {
                 self.round().await;
@@ -113,6 +157,11 @@ impl Backer {
     pub async fn round(self: &Rc<Self>) -> bool {
         let answer = self.line.calls.registry(whole_map(false), self.line.until()).await;
         let Ok(RegistryAnswer::Map(map)) = answer else { return false };
+        let is_added = map.backup_settings.as_ref().is_some_and(|settings| settings.bucket.is_some());
+        if let Some(id) = self.line.common.bucket_id().filter(|_| self.has_contents() && !is_added) {
+            self.line.add_bucket(id).await;
+            return false;
+        }
         let disks = self.choose(&map);
         let places = disks.iter().copied().chain(self.line.common.bucket_id());
         let round_of = |id| Box::pin(Rc::clone(self).round_of(id)) as Asking<bool>;
@@ -151,6 +200,8 @@ impl Backer {
     /// Shows the checker the garbage that a horizon has let go.
     pub fn show_listed(&self, page: &pb::ListGarbageReply, horizon: &Horizon) {
         let common = &self.line.common;
+        let defers = page.blocks.iter().any(|block| block.block_service == 0);
+        common.backups.borrow_mut().count("listings that defer objects", defers);
         if let Err(what) = common.backups.borrow_mut().list(&page.blocks, &horizon.places) {
             common.history.borrow_mut().fail(Check::Horizon, what);
         }
@@ -189,7 +240,11 @@ impl Backer {
         };
         let began = self.line.calls.port.now();
         self.line.common.backups.borrow_mut().begin_round(id, self.line.role == Role::Relieved, began);
-        let outcome = writer.cut(&leaders, Round::default()).await;
+        let outcome = if self.has_contents() && Some(id) == self.line.common.bucket_id() {
+            BucketRound::new(&self.line, &leaders, &mut writer).run(&self.restripes).await
+        } else {
+            writer.cut(&leaders, Round::default()).await.map(|_| Ok(()))
+        };
         match (&outcome, writer.newest()) {
             (Ok(_), Some(newest)) => {
                 let ended = EndedRound { place: id, manifest: newest.clone(), began };
@@ -204,7 +259,7 @@ impl Backer {
         if !outcome.as_ref().is_err_and(BackupError::ends_writer) {
             self.writers.borrow_mut().insert(id, writer);
         }
-        outcome.map(drop)
+        outcome?.map_err(BackupError::Contents)
     }
 
     fn plan(&self, place: BlockServiceId) -> Plan {
@@ -230,6 +285,7 @@ fn kind_of(error: &BackupError) -> &'static str {
     match error {
         BackupError::Source(why) if why == UNANSWERED => "rounds without a leader",
         BackupError::Source(_) => "rounds given up",
+        BackupError::Contents(_) => "rounds without all contents",
         BackupError::Place(_) => "rounds without their place",
         BackupError::Overtaken => "rounds overtaken",
         _ => "rounds that missed files",

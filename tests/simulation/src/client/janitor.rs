@@ -29,6 +29,7 @@ use super::collecting::Collector;
 use super::files::FileError;
 use super::port::Port;
 use super::propagating::Propagator;
+use super::restriping::Gate;
 use super::sharing::Member;
 use super::workload::Common;
 use crate::WorkloadKind;
@@ -59,8 +60,9 @@ pub(crate) struct Janitor {
     share: Rc<Cell<Share>>,
     /// It also gives up disks, collects and erases.
     does_the_rest: bool,
-    /// In the workload `backups`. A janitor that has one also erases.
+    /// In the workloads with backups. A janitor that has one also erases.
     backer: Option<Rc<Backer>>,
+    restripes: Rc<Gate>,
     watch: Watch,
     /// Blocks that were found not to be right; true: not to be there.
     bad: BTreeMap<BlockOnDisk, bool>,
@@ -94,6 +96,8 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     janitor.share.set(Share::NONE);
     janitor.back_up_as([Role::Chosen, Role::Relieved].get(number).copied());
     let mut backups = janitor.backer.clone().map(|backer| Box::pin(backer.run()));
+    let offsite = janitor.backer.clone().filter(|backer| backer.has_contents());
+    let mut restripes = offsite.map(|backer| Box::pin(backer.restripe()));
     let (calls, share) = (janitor.calls.clone(), Rc::clone(&janitor.share));
     let mut member = pin!(Member { calls, common, host: format!("janitor{number}"), share }.run());
     let mut rounds = pin!(async {
@@ -106,6 +110,7 @@ pub(crate) async fn run(number: usize, port: Port, common: Rc<Common>) {
     poll_fn(|context| {
         let _ = member.as_mut().poll(context);
         let _ = backups.as_mut().map(|backups| backups.as_mut().poll(context));
+        let _ = restripes.as_mut().map(|restripes| restripes.as_mut().poll(context));
         rounds.as_mut().poll(context)
     })
     .await;
@@ -144,6 +149,7 @@ impl Janitor {
             share: Rc::new(Cell::new(Share::ALL)),
             does_the_rest: true,
             backer: None,
+            restripes: Rc::default(),
             watch: Watch::default(),
             bad: BTreeMap::new(),
             rounds: 0,
@@ -153,8 +159,14 @@ impl Janitor {
     }
 
     fn back_up_as(&mut self, role: Option<Role>) {
-        let role = role.filter(|_| self.calls.port.cluster.workload == WorkloadKind::Backups);
-        self.backer = role.map(|role| Backer::new(self.calls.clone(), Rc::clone(&self.common), role));
+        let role = match self.calls.port.cluster.workload {
+            WorkloadKind::Backups => role,
+            // The gate of one janitor does not hold the restripes of another.
+            WorkloadKind::Offsite => role.filter(|&role| role != Role::Relieved),
+            _ => None,
+        };
+        let (calls, common) = (self.calls.clone(), Rc::clone(&self.common));
+        self.backer = role.map(|role| Backer::new(calls, common, role, Rc::clone(&self.restripes)));
     }
 
     fn until(&self) -> u64 {
@@ -433,8 +445,12 @@ impl Janitor {
         };
         for marked in &page.files {
             let file = pb::StoredFile { file: marked.file, ..Default::default() };
-            if let Err(FileError::Wrong(what)) = self.calls.replace_contents(&file, self.until()).await {
+            let restriped = self.calls.replace_contents_through(&self.restripes, &file, self.until()).await;
+            if let Err(FileError::Wrong(what)) = restriped {
                 self.common.history.borrow_mut().fail(Check::Repair, what);
+            }
+            if let Some(backer) = &self.backer {
+                backer.use_restriped(InodeId(marked.file)).await;
             }
         }
         Ok(page.files.len())

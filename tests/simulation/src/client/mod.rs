@@ -28,6 +28,7 @@ mod propagating;
 mod purging;
 mod recovering;
 mod removing;
+pub(crate) mod restriping;
 mod retention;
 mod reviving;
 pub(crate) mod sharing;

@@ -15,7 +15,9 @@ use rand::RngCore;
 
 use super::calls::{Calls, refusal};
 use super::files::{FileError, one, other_policies, policies, proof};
+use super::restriping::Gate;
 use super::workload::Workload;
+use crate::WorkloadKind;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
@@ -102,6 +104,16 @@ impl Calls {
 
     /// Writes what the file holds once more, cut in another way, and swaps it in.
     pub(super) async fn replace_contents(&self, file: &pb::StoredFile, until: u64) -> Result<(), FileError> {
+        self.replace_contents_through(&Gate::default(), file, until).await
+    }
+
+    /// The same, but the swap waits for `gate`. That time does not count.
+    pub(super) async fn replace_contents_through(
+        &self,
+        gate: &Gate,
+        file: &pb::StoredFile,
+        until: u64,
+    ) -> Result<(), FileError> {
         let (inode, mut size, mut crc) = (InodeId(file.file), file.size, file.crc);
         // Those are the sums of its own spans.
         if self.port.cluster.workload.has_loans() {
@@ -122,7 +134,12 @@ impl Calls {
         let Some(written) = written else { return Ok(()) };
         let (eden, cookie) = (written.eden.file, written.eden.cookie);
         let swap = pb::SwapContents { file: file.file, eden, cookie, certify: written.certify };
-        let result = one(self.write(inode.shard(), vec![Op::SwapContents(swap)], until).await?)?;
+        let arrived = self.port.now();
+        let swap = async {
+            let waited = self.port.now() - arrived;
+            self.write(inode.shard(), vec![Op::SwapContents(swap)], until + waited).await
+        };
+        let result = one(gate.pass(&self.port, swap).await?)?;
         refusal(&result).map_or(Ok(()), |error| Err(FileError::Refused(error, result.time)))
     }
 
@@ -183,7 +200,8 @@ impl Workload {
             indexes.push((first + 1) % blocks);
         }
         self.common.moving.borrow_mut().push(inode);
-        let moved = calls.replace_blocks(inode, span, &indexes, until, || {}, Some(&file)).await;
+        let outrun = (self.port().cluster.workload != WorkloadKind::Offsite).then_some(&file);
+        let moved = calls.replace_blocks(inode, span, &indexes, until, || {}, outrun).await;
         self.common.moving.borrow_mut().retain(|other| *other != inode);
         moved
     }

@@ -41,7 +41,7 @@ pub(crate) const MODE_BITS: u32 = 0o7777;
 pub(crate) struct Common {
     pub seed: u64,
     pub shards: usize,
-    /// Only the workloads `tiers` and `backups` have one.
+    /// Only the workloads `tiers`, `backups` and `offsite` have one.
     pub bucket: Option<SharedBucket>,
     pub backups: RefCell<crate::check::backups::Ledger>,
     pub history: RefCell<History>,
@@ -149,6 +149,9 @@ impl Workload {
         }
         if self.port().cluster.workload == WorkloadKind::Needs {
             return self.one_of_needs().await;
+        }
+        if self.port().cluster.workload == WorkloadKind::Offsite {
+            return self.one_of_offsite().await;
         }
         if super::mounting::is_due(self) {
             return super::mounting::run(self.clone()).await;

@@ -37,7 +37,7 @@ const DISKS_PER_HOST: usize = 2;
 
 /// The release that has founded the cluster, and the one that its stores of shards begin with.
 fn releases(kernel: &mut Kernel, options: &Options) -> (Release, Release) {
-    if options.workload == WorkloadKind::Backups {
+    if options.workload.has_backups() {
         return (Release::Today, Release::Today);
     }
     // All programs were replaced at once, as those of `eggsctl up` are. The cluster switches to today's level in its first seconds.
@@ -98,7 +98,7 @@ impl World {
             founder,
             restores: 0,
         };
-        let has_bucket = options.workload == WorkloadKind::Tiers
+        let has_bucket = matches!(options.workload, WorkloadKind::Tiers | WorkloadKind::Offsite)
             || (options.workload == WorkloadKind::Backups && seed.is_multiple_of(3));
         let common = Rc::new(Common {
             seed,
