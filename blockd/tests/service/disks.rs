@@ -153,7 +153,7 @@ async fn what_is_not_ours_is_refused_in_one_line_and_untouched() {
     assert_eq!(tree(folder.path()), before);
 
     let mut newer = std::fs::read(path.join("identity")).unwrap();
-    newer[8] += 1;
+    newer[8] = 99;
     let good = std::fs::read(path.join("identity")).unwrap();
     std::fs::write(path.join("identity"), newer).unwrap();
     assert!(refusal(vec![disk(&path)]).contains("newer"));
