@@ -591,6 +591,145 @@ pub struct Spared {
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
 }
+/// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorCause {
+    Unspecified = 0,
+    /// The registry does not know the operation: it runs an earlier version.
+    UnknownOperation = 1,
+    /// This host of the registry is in no cluster yet.
+    NoCluster = 2,
+}
+impl ErrorCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
+            Self::UnknownOperation => "ERROR_CAUSE_UNKNOWN_OPERATION",
+            Self::NoCluster => "ERROR_CAUSE_NO_CLUSTER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
+            "ERROR_CAUSE_NO_CLUSTER" => Some(Self::NoCluster),
+            _ => None,
+        }
+    }
+}
+/// What a shard changes of the attributes that a writer has given (`eggs_proto::properties`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Inheritance {
+    /// A file with an `identity` loses what S3 has noted, because mounts of 0.3.0 pass that on to other contents.
+    Unspecified = 0,
+    Nothing = 1,
+    /// The file gets mode, owner and ACL of the regular file that it replaces.
+    Permissions = 2,
+}
+impl Inheritance {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "INHERITANCE_UNSPECIFIED",
+            Self::Nothing => "INHERITANCE_NOTHING",
+            Self::Permissions => "INHERITANCE_PERMISSIONS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "INHERITANCE_UNSPECIFIED" => Some(Self::Unspecified),
+            "INHERITANCE_NOTHING" => Some(Self::Nothing),
+            "INHERITANCE_PERMISSIONS" => Some(Self::Permissions),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UserRole {
+    Unspecified = 0,
+    /// Reads files, names and the past.
+    Reader = 1,
+    /// Also changes and deletes them. What is deleted stays in the past.
+    Writer = 2,
+    /// Also changes the cluster, and what is kept of the past.
+    Admin = 3,
+    /// No role in the cluster: the user has only its grants.
+    None = 4,
+    /// A gateway of S3, which may fetch access keys and nothing else.
+    Gateway = 5,
+}
+impl UserRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
+            Self::Reader => "USER_ROLE_READER",
+            Self::Writer => "USER_ROLE_WRITER",
+            Self::Admin => "USER_ROLE_ADMIN",
+            Self::None => "USER_ROLE_NONE",
+            Self::Gateway => "USER_ROLE_GATEWAY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
+            "USER_ROLE_READER" => Some(Self::Reader),
+            "USER_ROLE_WRITER" => Some(Self::Writer),
+            "USER_ROLE_ADMIN" => Some(Self::Admin),
+            "USER_ROLE_NONE" => Some(Self::None),
+            "USER_ROLE_GATEWAY" => Some(Self::Gateway),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TicketKind {
+    /// To fetch and check a block.
+    TicketBlock = 0,
+    /// To read the contents of a file, and to borrow them.
+    TicketLender = 1,
+    /// To lock the file of an identity, and to publish its next version.
+    TicketIdentity = 2,
+}
+impl TicketKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::TicketBlock => "TICKET_BLOCK",
+            Self::TicketLender => "TICKET_LENDER",
+            Self::TicketIdentity => "TICKET_IDENTITY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TICKET_BLOCK" => Some(Self::TicketBlock),
+            "TICKET_LENDER" => Some(Self::TicketLender),
+            "TICKET_IDENTITY" => Some(Self::TicketIdentity),
+            _ => None,
+        }
+    }
+}
 /// Reads committed entries, or a snapshot, of the groups that a store leads. It has all that was committed before it was sent.
 /// Needs the cluster secret.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -935,145 +1074,6 @@ pub struct BackupPlace {
     /// For people: why the last round has failed.
     #[prost(string, tag = "8")]
     pub problem: ::prost::alloc::string::String,
-}
-/// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum ErrorCause {
-    Unspecified = 0,
-    /// The registry does not know the operation: it runs an earlier version.
-    UnknownOperation = 1,
-    /// This host of the registry is in no cluster yet.
-    NoCluster = 2,
-}
-impl ErrorCause {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
-            Self::UnknownOperation => "ERROR_CAUSE_UNKNOWN_OPERATION",
-            Self::NoCluster => "ERROR_CAUSE_NO_CLUSTER",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
-            "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
-            "ERROR_CAUSE_NO_CLUSTER" => Some(Self::NoCluster),
-            _ => None,
-        }
-    }
-}
-/// What a shard changes of the attributes that a writer has given (`eggs_proto::properties`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum Inheritance {
-    /// A file with an `identity` loses what S3 has noted, because mounts of 0.3.0 pass that on to other contents.
-    Unspecified = 0,
-    Nothing = 1,
-    /// The file gets mode, owner and ACL of the regular file that it replaces.
-    Permissions = 2,
-}
-impl Inheritance {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "INHERITANCE_UNSPECIFIED",
-            Self::Nothing => "INHERITANCE_NOTHING",
-            Self::Permissions => "INHERITANCE_PERMISSIONS",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "INHERITANCE_UNSPECIFIED" => Some(Self::Unspecified),
-            "INHERITANCE_NOTHING" => Some(Self::Nothing),
-            "INHERITANCE_PERMISSIONS" => Some(Self::Permissions),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum UserRole {
-    Unspecified = 0,
-    /// Reads files, names and the past.
-    Reader = 1,
-    /// Also changes and deletes them. What is deleted stays in the past.
-    Writer = 2,
-    /// Also changes the cluster, and what is kept of the past.
-    Admin = 3,
-    /// No role in the cluster: the user has only its grants.
-    None = 4,
-    /// A gateway of S3, which may fetch access keys and nothing else.
-    Gateway = 5,
-}
-impl UserRole {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "USER_ROLE_UNSPECIFIED",
-            Self::Reader => "USER_ROLE_READER",
-            Self::Writer => "USER_ROLE_WRITER",
-            Self::Admin => "USER_ROLE_ADMIN",
-            Self::None => "USER_ROLE_NONE",
-            Self::Gateway => "USER_ROLE_GATEWAY",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "USER_ROLE_UNSPECIFIED" => Some(Self::Unspecified),
-            "USER_ROLE_READER" => Some(Self::Reader),
-            "USER_ROLE_WRITER" => Some(Self::Writer),
-            "USER_ROLE_ADMIN" => Some(Self::Admin),
-            "USER_ROLE_NONE" => Some(Self::None),
-            "USER_ROLE_GATEWAY" => Some(Self::Gateway),
-            _ => None,
-        }
-    }
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum TicketKind {
-    /// To fetch and check a block.
-    TicketBlock = 0,
-    /// To read the contents of a file, and to borrow them.
-    TicketLender = 1,
-    /// To lock the file of an identity, and to publish its next version.
-    TicketIdentity = 2,
-}
-impl TicketKind {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::TicketBlock => "TICKET_BLOCK",
-            Self::TicketLender => "TICKET_LENDER",
-            Self::TicketIdentity => "TICKET_IDENTITY",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "TICKET_BLOCK" => Some(Self::TicketBlock),
-            "TICKET_LENDER" => Some(Self::TicketLender),
-            "TICKET_IDENTITY" => Some(Self::TicketIdentity),
-            _ => None,
-        }
-    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Steps {
