@@ -35,6 +35,7 @@ const CRATES: &[&str] = &[
     "base/wire",
     "client/core",
     "janitor/core",
+    "backup/core",
     "client",
     "gateways/mount/core",
     "gateways/mount",
