@@ -165,9 +165,10 @@ fn disks_without_owners_and_permissions_take_a_copy() {
     ctl.ok("mkdir /d");
     ctl.run_with(["put", "-", "/d/f"], b"contents").ok();
     ctl.ok("chmod 640 /d/f");
-    // The first one ignores owners and permissions, and the second one refuses them.
-    for (name, format, mount) in [("ntfs", "mkntfs -FQq", "ntfs-3g"), ("fat", "mkfs.vfat", "fusefat -o rw+")]
-    {
+    // The first one ignores owners and permissions, and the second one refuses them. That one stores no given times either.
+    let disks =
+        [("ntfs", "mkntfs -FQq", "ntfs-3g", ""), ("fat", "mkfs.vfat", "fusefat -o rw+", "--checksum")];
+    for (name, format, mount, compare) in disks {
         let script = format!(
             "truncate -s 16M {name}.img && mkdir {name} && {format} {name}.img && {mount} {name}.img {name}"
         );
@@ -175,7 +176,8 @@ fn disks_without_owners_and_permissions_take_a_copy() {
         shell.args(["-c", &script]).current_dir(folder.path()).stdout(Stdio::null()).stderr(Stdio::null());
         assert!(shell.status().unwrap().success(), "{script}");
         let disk = Mount(folder.path().join(name));
-        let copy = || counts(&ctl.run(["sync", "--json", "eggs:/d", &format!("{name}/copy")]).code(0).json());
+        let command = format!("sync --json eggs:/d {name}/copy {compare}");
+        let copy = || counts(&ctl.run(Vec::from_iter(command.split_whitespace())).code(0).json());
         assert_eq!([copy(), copy()], [[1, 0, 0, 0], [0, 1, 0, 0]], "{name}");
         assert_eq!(fs::read(disk.0.join("copy/f")).unwrap(), b"contents");
     }
