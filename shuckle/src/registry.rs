@@ -202,7 +202,9 @@ impl Registry {
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
             Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
             // These answers have secrets.
-            Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_) if !is_private(extensions) => {
+            Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
+                if !is_private(extensions) =>
+            {
                 audit::refused(&caller, operation, "a connection in plain text");
                 let what = match op {
                     Op::Join(_) => "a host can join",
@@ -355,12 +357,18 @@ impl Registry {
 
     /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was acknowledged.
     async fn rows(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, pb::Error> {
-        let read = move |views: &Views<'_>, _: Time| views.get(GROUP).map(|view| backups::read_rows(view, &op));
+        let read =
+            move |views: &Views<'_>, _: Time| views.get(GROUP).map(|view| backups::read_rows(view, &op));
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
     /// The answer does not say which passes have ended, so this port reads that from the rows. The others hear it with their heartbeats.
-    async fn renew_user(&self, op: Op, write: WriteId, entry: Option<pb::AuditEntry>) -> Result<Answer, pb::Error> {
+    async fn renew_user(
+        &self,
+        op: Op,
+        write: WriteId,
+        entry: Option<pb::AuditEntry>,
+    ) -> Result<Answer, pb::Error> {
         let answer = self.run(op, write, entry, None).await?;
         self.hello().await?;
         Ok(answer)

@@ -15,8 +15,8 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, backups, exports, forgetting, grants, handovers, invitations, janitor, numbers, pins, replicas, schema, usage,
-    users, validate,
+    access, access_keys, backups, exports, forgetting, grants, handovers, invitations, janitor, numbers,
+    pins, replicas, schema, usage, users, validate,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
