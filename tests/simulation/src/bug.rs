@@ -85,7 +85,7 @@ bugs! {
     /// Snapshots come without the sessions' last answers.
     SnapshotWithoutSessions = "snapshot-without-sessions", caught by Daemons, seed 1;
     /// A store whose log is damaged cuts it there and goes on under its old id.
-    DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 14;
+    DamagedLogKept = "damaged-log-kept", caught by Consensus, seed 11;
     /// Stores believe their state after a power cut as they do after a killed process.
     BelieveAfterPowerCut = "believe-after-power-cut", caught by Daemons, seed 1;
     /// A store deletes all rows of a group in one turn, while its other groups wait.
@@ -213,7 +213,7 @@ bugs! {
     /// A directory that a shard alone has removed is not owned by its death.
     RemovedUnowned = "removed-unowned", caught by Tree, seed 1;
     /// A shard alone removes a directory with entries.
-    RemoveFilled = "remove-filled", caught by Tree, seed 2;
+    RemoveFilled = "remove-filled", caught by Tree, seed 1;
     /// The names of a file that a shard alone has moved change an instant apart.
     MoveApart = "move-apart", caught by Tree, seed 1;
     /// The coordinator runs other transactions on a directory that it undeletes.
@@ -269,7 +269,7 @@ bugs! {
     /// A copy that was dropped is not listed to be erased.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 2 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 7 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
     OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
     /// An inode counts as propagated once its own directory has its report.
