@@ -112,7 +112,12 @@ async fn round(
     check_clocks(&map)?;
     let writer = match writer {
         Some(writer) => writer,
-        None => writer.insert(open(context, id, keep(&map)).await?),
+        None => {
+            let opened = open(context, id, keep(&map)).await?;
+            // The round may take hours, and the bucket answers again.
+            context.backups.end_problem(id);
+            writer.insert(opened)
+        }
     };
     writer.set_keep(keep(&map));
     let before = writer.complete_at();

@@ -212,6 +212,10 @@ impl Backups {
         });
     }
 
+    pub(super) fn end_problem(&self, id: BlockServiceId) {
+        self.change(id, |progress| progress.report.problem.clear());
+    }
+
     /// Records that the place lacks nothing.
     pub(super) fn rest(&self, id: BlockServiceId) {
         self.change(id, |progress| progress.is_idle = true);
