@@ -372,7 +372,8 @@ tests:
         eval_time: 70m
         exp_alerts:
           - exp_labels: { severity: warning }
-            exp_annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+            exp_annotations:
+              summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both"
   - interval: 1m
     input_series:
       - { series: 'eggs_cache_registered{instance="a"}', values: 1x9 0x9 }
