@@ -54,7 +54,7 @@ pub struct HostInit {
     machine: Machine,
     #[command(flatten)]
     named: Named,
-    /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many, and this cannot be changed
+    /// How many hosts have a copy of all metadata: 1, 3 or 5. The cluster serves once it has that many. It can be raised later, not lowered
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = crate::args::replicas)]
     replicas: u32,
 }
