@@ -4,12 +4,9 @@
 //! The horizon is one instant for each shard, because a new leader with a slow clock may add entries before a cut that was made already.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use eggs_proto::backups::OVERDUE_AFTER;
 use eggs_proto::{GroupId, Time, pb};
-
-/// Garbage on disks waits no longer. Otherwise a cluster whose backups fail could never free space.
-pub const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// What one place needs. The default is that of a place without a cut: its first one may name any block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,7 +41,8 @@ pub struct Promises {
 impl Promises {
     /// The garbage that a shard may list. `now` is when the promises were collected: a round that begins later has a later cut.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
-        let waited = Time(now.0.saturating_sub(WAIT_MAX.as_nanos() as u64));
+        // Without this limit, a cluster whose backups fail could never free space.
+        let waited = Time(now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
         let disks = self.of_disks(shard, now).max(waited);
         let buckets = self.bucket.as_ref().map_or(disks, |bucket| bucket.of_group(shard).min(disks));
         pb::GarbageHorizon { disks: disks.0, buckets: buckets.0 }
@@ -99,7 +97,7 @@ mod tests {
     fn only_garbage_in_buckets_waits_for_more_than_an_hour() {
         let promises =
             Promises { disks: vec![promise(50, 60)], bucket: Some(promise(20, 60)), are_disks_full: false };
-        let horizon = promises.horizon(SHARD, Time(900).saturating_add(WAIT_MAX));
+        let horizon = promises.horizon(SHARD, Time(900).saturating_add(OVERDUE_AFTER));
         assert_eq!((horizon.disks, horizon.buckets), (900, 20));
     }
 }

@@ -15,9 +15,10 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use eggs_backup_core::horizon::{Promise, Promises, WAIT_MAX};
+use eggs_backup_core::horizon::{Promise, Promises};
 use eggs_backup_core::writer::{Plan, Round, Sizes};
 use eggs_backup_core::{BackupError, Keep, Writer, choose};
+use eggs_proto::backups::OVERDUE_AFTER;
 use eggs_proto::pb::registry_reply::Result as RegistryAnswer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{BlockServiceId, GroupId, InodeId, ShardId, Time, pb};
@@ -187,8 +188,8 @@ impl Backer {
         let bucket = bucket_id.and_then(|id| disks.remove(&id));
         let promises = Promises { disks: disks.values().cloned().collect(), bucket, are_disks_full: false };
         let mut horizon = promises.horizon(shard.into(), now);
-        // BK-2 ends after `WAIT_MAX`, and holds for a failing place only while all fail.
-        let has_waited = now.since(Time(horizon.disks)) == WAIT_MAX;
+        // BK-2 ends after `OVERDUE_AFTER`, and holds for a failing place only while all fail.
+        let has_waited = now.since(Time(horizon.disks)) == OVERDUE_AFTER;
         let all_fail = disks.values().all(|promise| promise.is_failing);
         disks.retain(|_, promise| !has_waited && (all_fail || !promise.is_failing));
         if self.line.has_bug(Bug::HorizonBeforeManifest) {
