@@ -80,7 +80,8 @@ impl Backup {
         let runs: Vec<pb::BackupRun> = bases.chain(self.manifest.log.iter().copied()).collect();
         progress.begin(Stage::Reading, self.bytes());
         let (sender, receiver) = mpsc::channel(RECORDS_WAITING_MAX);
-        let (folder, groups) = (Arc::clone(folder), self.manifest.groups.clone());
+        let folder = Arc::clone(folder);
+        let groups = self.manifest.groups.clone();
         let sorting = blocking(move || sort(&folder, groups, receiver));
         let (read, sorted) = tokio::join!(read(place, &runs, sender, progress), sorting);
         read.and(sorted)

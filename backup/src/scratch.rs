@@ -185,7 +185,8 @@ mod tests {
             let batch = Batch { changes: vec![(key_of(step * step), value)] };
             model.apply(batch.clone());
             table.commit(batch).unwrap();
-            let (from, to) = (key_of(step), key_of(step * 7));
+            let from = key_of(step);
+            let to = key_of(step * 7);
             assert_eq!(table.get(&from).unwrap(), model.get(&from).unwrap(), "{step}");
             assert_eq!(table.page(&from, &to, 5).unwrap(), model.page(&from, &to, 5).unwrap(), "{step}");
             assert!(budget.held.load(Relaxed) <= BYTES_MAX, "{step}");

@@ -108,7 +108,9 @@ impl Given {
         if matches!(rustix::fs::access(&path, Access::WRITE_OK), Err(Errno::ROFS | Errno::ACCESS)) {
             return Err(Error::ReadOnly(path));
         }
-        let (id, formatted_by, owner) = (disk.service(), disk.formatted_by(), disk.owner());
+        let id = disk.service();
+        let formatted_by = disk.formatted_by();
+        let owner = disk.owner();
         let medium = Medium::Disk(Arc::new(disk), GivenDisk { path, id, storage_class });
         Ok(Given { name, id, formatted_by, owner, medium })
     }
@@ -117,7 +119,9 @@ impl Given {
         let name = objects.address().to_string();
         let bucket = OfflineBucket::open(objects).await;
         let bucket = bucket.map_err(|error| Error::Given { name: name.clone(), error })?;
-        let (id, formatted_by, owner) = (bucket.service(), bucket.formatted_by(), bucket.owner());
+        let id = bucket.service();
+        let formatted_by = bucket.formatted_by();
+        let owner = bucket.owner();
         Ok(Given { name, id, formatted_by, owner, medium: Medium::Bucket(Box::new(bucket)) })
     }
 

@@ -14,7 +14,7 @@ use crate::plan::absolute;
 use crate::survey::{resolve, survey};
 
 /// Writes `cluster.toml` and, last, `FORMAT` for a cluster of one host whose stores and secret are in `data`. A start then serves
-/// `disks`, which may be anywhere; if there are none, it makes the default folders. It can be repeated, and takes no lock.
+/// `disks`, which may be anywhere. Without disks, the start makes the default folders. This call can be repeated, and takes no lock.
 ///
 /// # Errors
 /// If one of `disks` is no disk, if they are too many, or if `data` cannot be written.

@@ -575,7 +575,7 @@ pub struct PurgeCheck {
     /// As in Removal. Only daemons get it.
     #[prost(fixed64, repeated, tag = "2")]
     pub pinned: ::prost::alloc::vec::Vec<u64>,
-    /// With `only_locks`, for people: the lock that ends last. If there is none, this and `pinned` are empty.
+    /// With `only_locks`, for people: the lock that ends last. Without any lock, this and `pinned` are empty.
     #[prost(string, tag = "270")]
     pub lock: ::prost::alloc::string::String,
 }
@@ -905,7 +905,7 @@ pub struct BackupGroup {
     /// It rises with each gap in the log. Records of another generation do not count.
     #[prost(uint64, tag = "4")]
     pub generation: u64,
-    /// No run with a lower number has entries after the base. 0: there are none.
+    /// The entries after the base are in the runs from this number on. 0: the place has no such entry.
     #[prost(uint64, tag = "5")]
     pub log_from: u64,
     /// The last entry in the place, which may be after the cut, and the group's state after it.

@@ -294,7 +294,7 @@ impl Health {
         now.since(self.started_at) < self.patience
     }
 
-    /// Whether a disk that was not heard of is believed to be where its row says. One without a key was there in another cluster.
+    /// Whether the registry still expects a silent disk at the address in its row. A row without a key has an address from before a restore.
     pub(crate) fn awaits_disk(&self, row: &pb::BlockServiceRow, now: Time) -> bool {
         self.patient(now) && !row.key.is_empty()
     }

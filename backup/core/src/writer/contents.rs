@@ -12,7 +12,7 @@ use crate::place::Place;
 const LATE_MAX: Duration = CLOCK_AHEAD_MAX.saturating_mul(2);
 
 impl<P: Place> Writer<P> {
-    /// The instant as of which the bucket has all contents; [`Time::ZERO`] if there is none, or the backup was begun afresh.
+    /// The bucket has the contents of all files up to this instant. It is [`Time::ZERO`] until the first copy is complete, also after a fresh start.
     pub fn complete_at(&self) -> Time {
         Time(self.draft.complete_at)
     }

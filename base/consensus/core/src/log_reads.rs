@@ -102,7 +102,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         for id in op.groups.iter().filter_map(group_of).filter(|&id| id != group) {
             grants.extend(self.read(id, now).ok().map(|grant| (id, grant)));
         }
-        let (mut confirmed, mut unconfirmed) = (BTreeSet::new(), BTreeMap::new());
+        let mut confirmed = BTreeSet::new();
+        let mut unconfirmed = BTreeMap::new();
         for (id, grant) in grants {
             match grant {
                 Grant::Now => _ = confirmed.insert(id),

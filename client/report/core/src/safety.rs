@@ -18,7 +18,7 @@ pub struct CanLose {
     pub metadata_devices: Option<u32>,
     /// One device has all disks and all metadata.
     pub is_on_one_device: bool,
-    /// If the metadata is lost with one device: the age of the newest backup that would bring all files back. Null if there is none.
+    /// The age of the newest backup that would bring all files back after the loss of the metadata's only device. Null without such a backup.
     pub restore_age_ms: Option<u64>,
     /// Failure domains that expose files; the most files first.
     pub exposed: Vec<Exposed>,

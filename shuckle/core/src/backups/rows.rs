@@ -96,7 +96,7 @@ pub fn read_rows<T: Table + ?Sized>(
     Ok(reply)
 }
 
-/// The kinds of rows that the table and a backup have, in key order. Sessions and the clock are none of them.
+/// The kinds of the table's rows that go into a backup, in key order. Sessions and the clock are left out.
 fn kept_kinds<T: Table + ?Sized>(table: &T) -> Result<Vec<(RowKind, Keep)>, TableError> {
     let mut kinds = Vec::new();
     let mut from = prefix_end(&[RESERVED]);
