@@ -129,7 +129,8 @@ impl Shards {
             pass_on,
             ..pb::RequestHeader::default()
         };
-        let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
+        let request =
+            pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op), share: None };
         let reply = match tokio::time::timeout(ATTEMPT_TIMEOUT, client.call(request)).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(status)) => return Outcome::Gone(reason(&status)),

@@ -195,7 +195,8 @@ type ShardResult = Result<shard_reply::Result, pb::Error>;
 async fn ask_shard(address: &str, op: shard_request::Op, sequence: u64) -> ShardResult {
     let mut client = ShardServiceClient::new(channel::connect(address, None).unwrap());
     let session = if matches!(op, shard_request::Op::Write(_)) { 77 } else { 0 };
-    let request = pb::ShardRequest { header: Some(header(session, sequence)), shard: 1, op: Some(op) };
+    let request =
+        pb::ShardRequest { header: Some(header(session, sequence)), shard: 1, op: Some(op), share: None };
     let unreachable = |status: Status| ShardError::Busy.with(status.message());
     match client.call(request).await.map_err(unreachable)?.into_inner().result.unwrap() {
         shard_reply::Result::Error(error) => Err(error),

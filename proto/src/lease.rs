@@ -20,6 +20,20 @@ pub const AWAIT_MAX: Duration = Duration::from_secs(10);
 /// A queued request for a lock is sent again this often, or it loses its place.
 pub const ASK_AGAIN: Duration = Duration::from_secs(5);
 
+/// The lifetime of a reader's lease: the longest that a dead reader delays a writer.
+pub const READER_LEASE: Duration = Duration::from_secs(5);
+/// A reader trusts its shared holds for this long after it has sent an `AwaitRecall` that was answered. The rest of the lifetime allows
+/// for clocks that run at different rates.
+pub const READER_TRUST: Duration = Duration::from_secs(4);
+/// The longest that a leader keeps an `AwaitRecall`. Two in a row end well within [`READER_TRUST`].
+pub const AWAIT_RECALL_MAX: Duration = Duration::from_millis(1500);
+/// Readers' leases of one shard. They do not count towards [`LEASES_MAX`].
+pub const READER_LEASES_MAX: u32 = 8192;
+/// Directories of one shard that one reader holds, including recalled ones that it has not acknowledged.
+pub const READER_HOLDS_MAX: usize = 16_384;
+/// Directories that one read asks to hold.
+pub const SHARE_MAX: usize = 64;
+
 /// Leases of one shard. Its leader has a timer for each. Keys can take only half of them.
 pub const LEASES_MAX: u32 = 2 * KEYS_MAX;
 /// Ranges that are held or asked for on one shard.
@@ -44,10 +58,20 @@ impl pb::AwaitChange {
     }
 }
 
+impl pb::AwaitRecall {
+    pub fn kept_for(&self) -> Duration {
+        Duration::from_millis(self.wait_ms.into()).min(AWAIT_RECALL_MAX)
+    }
+}
+
 impl pb::shard_request::Op {
     /// For how long a leader may keep the request, so that its silence means nothing.
     pub fn kept_for(&self) -> Duration {
-        if let Self::AwaitChange(op) = self { op.kept_for() } else { Duration::ZERO }
+        match self {
+            Self::AwaitChange(op) => op.kept_for(),
+            Self::AwaitRecall(op) => op.kept_for(),
+            _ => Duration::ZERO,
+        }
     }
 }
 

@@ -49,6 +49,8 @@ macro_rules! shard_requests {
                 ListGarbage       "list_garbage"        Old    DAEMON;
                 ListDue           "list_due"            Old    DAEMON;
                 ListUntold        "list_untold"         Long   READER;
+                // It is answered from the leader's memory.
+                AwaitRecall       "await_recall"        Brief  READER;
                 // These three read no rows for the caller, and count as long.
                 ReadLog           "read_log"            Long   DAEMON;
                 Status            "status"              Long   READER;
@@ -108,6 +110,8 @@ macro_rules! shard_writes {
                 PutKey         WRITER       CHANGE_KEYS         refused  keys::put(op);
                 RemoveKey      WRITER       CHANGE_KEYS         works    keys::remove(&op);
                 ExpireEden     WRITER       WRITE               refused  expire_eden::apply(&op);
+                TakeReaderLease READER      READ                refused  readers::take(op);
+                EndReaderLease READER       READ                works    readers::end(&op);
             }
             {
                 // Of the janitor.
@@ -132,6 +136,7 @@ macro_rules! shard_writes {
                 // Of the shard's own leader. No caller may ask for it.
                 SetLevel            set_level::apply(&op);
                 ExpireLease         leases::expire(&op);
+                ExpireReaderLease   readers::expire(&op);
                 RecallHold          holds::recall(&op);
                 CountSpans          count_spans::apply(&op);
                 // It is written into the log of a store that is stopped. No caller may ask for it.

@@ -25,8 +25,12 @@ fn a_request_to_a_shard() {
         pb::Unlink { directory: 0x0020_0000_0000_0000, name: "f".into(), expected: 0, ..Default::default() };
     let op = pb::WriteOp { op: Some(pb::write_op::Op::Unlink(unlink)) };
     let write = pb::Write { ops: vec![op], ..Default::default() };
-    let request =
-        pb::ShardRequest { header: Some(header()), shard: 1, op: Some(pb::shard_request::Op::Write(write)) };
+    let request = pb::ShardRequest {
+        header: Some(header()),
+        shard: 1,
+        op: Some(pb::shard_request::Op::Write(write)),
+        share: None,
+    };
     assert_eq!(hex(&request), SHARD_REQUEST);
     let bytes = request.encode_to_vec();
     assert_eq!(pb::ShardRequest::decode(&bytes[..]).unwrap(), request);

@@ -50,7 +50,11 @@ fn object(op: &write_op::Op) -> Object {
         Op::LocalExchange(op) => audit::entry(op.directory, &op.name),
         Op::PutKey(op) => audit::entry(op.directory, &op.name),
         Op::RemoveKey(op) => audit::entry(op.directory, &op.name),
-        Op::TakeLease(_) | Op::RenewLease(_) | Op::EndLease(_) => Object::Other("a lease"),
+        Op::TakeLease(_)
+        | Op::RenewLease(_)
+        | Op::EndLease(_)
+        | Op::TakeReaderLease(_)
+        | Op::EndReaderLease(_) => Object::Other("a lease"),
         Op::SetLock(op) => Object::Inode("file", op.lock.unwrap_or_default().identity),
         Op::TakeNumbers(_) => Object::Other("numbers for new files"),
         // Users have no reason to ask for the others.

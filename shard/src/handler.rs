@@ -70,7 +70,7 @@ impl Handler {
             audit::answered(caller, name, &changes::made(tried, &result), error);
         }
         let tickets = self.secret.gate().ticket_key().office(caller).issue(&result);
-        pb::ShardReply { header: self.shell.header(), result: Some(result), tickets }
+        pb::ShardReply { header: self.shell.header(), result: Some(result), tickets, shared: None }
     }
 
     async fn answer(&self, request: pb::ShardRequest, caller: &Caller) -> Result<Answer, pb::Error> {

@@ -90,7 +90,8 @@ impl Answers {
     pub fn answered(&mut self, question: &Question, read: u64, answer: shard_reply::Result) {
         if let Some(entry) = self.generations[0].get_mut(question).filter(|entry| entry.since <= read) {
             let answer =
-                pb::ShardReply { header: None, result: Some(answer), tickets: Vec::new() }.encode_to_vec();
+                pb::ShardReply { header: None, result: Some(answer), tickets: Vec::new(), shared: None }
+                    .encode_to_vec();
             self.bytes = self.bytes + answer.len() - entry.answer.as_ref().map_or(0, Vec::len);
             *entry = Entry { answer: Some(answer), since: read };
         }

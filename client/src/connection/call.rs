@@ -274,7 +274,7 @@ impl Shared {
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
                 let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
-                self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op })
+                self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op, share: None })
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };

@@ -39,6 +39,7 @@ requests! {
     List(List) => List(ListReply), "list";
     OpenMany(OpenMany) => OpenMany(OpenManyReply), "open";
     AwaitChange(AwaitChange) => AwaitChange(AwaitChangeReply), "changes";
+    AwaitRecall(AwaitRecall) => AwaitRecall(AwaitRecallReply), "recalls";
     TestLock(TestLock) => TestLock(TestLockReply), "lock";
     ListKeys(ListKeys) => ListKeys(ListKeysReply), "keys";
     GetSpans(GetSpans) => GetSpans(GetSpansReply), "spans";

@@ -270,7 +270,7 @@ impl Directory {
                     ops: asked.iter().map(|(n, ..)| queue.ops[*n]).collect(),
                 };
                 let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-                let write = pb::Write { ops, token, queue: queue.map(queued), unchanged: None };
+                let write = pb::Write { ops, token, queue: queue.map(queued), unchanged: None, reader: None };
                 let sender = Arc::clone(shared);
                 let sending = async move { sender.send_as_is(shard, write, Some(sender.deadline())).await };
                 Unpublished::begun_by(shared, shard, Box::pin(sending)).await

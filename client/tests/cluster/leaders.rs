@@ -140,7 +140,7 @@ impl ShardService for FakeHost {
         };
         let header =
             Some(pb::ReplyHeader { version: PROTOCOL_VERSION, time: header.time, ..Default::default() });
-        Ok(Response::new(pb::ShardReply { header, result: Some(result), tickets: Vec::new() }))
+        Ok(Response::new(pb::ShardReply { header, result: Some(result), tickets: Vec::new(), shared: None }))
     }
 }
 

@@ -75,7 +75,7 @@ mod tests {
             secret: Bytes::from_static(secret),
             ..Default::default()
         };
-        let request = pb::ShardRequest { header: Some(header), shard: 1, op: Some(op) };
+        let request = pb::ShardRequest { header: Some(header), shard: 1, op: Some(op), share: None };
         let admitted =
             admit(request, Some(CLUSTER), |time| time <= BELIEVED, caller, |shown| shown == "secret");
         admitted.map(|admitted| admitted.authorized)

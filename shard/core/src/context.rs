@@ -296,6 +296,7 @@ const FIRST_META: pb::ShardMetaRow = pb::ShardMetaRow {
     counted_until: None,
     domains_hash: 0,
     expiries_since: 0,
+    reader_leases: 0,
 };
 
 pub(crate) fn local(shard: ShardId, id: u64) -> Result<InodeId, pb::Error> {

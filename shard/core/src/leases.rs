@@ -6,6 +6,7 @@
 pub(crate) mod keys;
 pub(crate) mod locks;
 mod queue;
+pub(crate) mod readers;
 mod timers;
 
 use std::time::Duration;
@@ -36,6 +37,15 @@ pub enum Effect {
     },
     /// This [`subject`] has a new version.
     Changed(Vec<u8>),
+    /// A reader has taken a lease. `user` is as in its row.
+    ReaderBegan {
+        lease: u64,
+        token: u64,
+        user: u64,
+    },
+    ReaderEnded {
+        lease: u64,
+    },
 }
 
 /// What a read waits for: the key of the row that has its version.
@@ -98,8 +108,10 @@ pub(crate) fn expire<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &p
     end(context, &pb::EndLease { lease: op.lease })
 }
 
+/// The row of a lease that is not a reader's.
 pub(crate) fn living<T: Table + ?Sized>(view: &T, lease: u64) -> Result<pb::LeaseRow, Stop> {
-    schema::get(view, &schema::lease_key(lease))?.ok_or_else(|| ShardError::LeaseEnded.into())
+    let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
+    row.filter(|row| row.reader_token == 0).ok_or_else(|| ShardError::LeaseEnded.into())
 }
 
 /// A row that another row names.

@@ -140,8 +140,11 @@ fn take_inheritance(op: &mut Op) -> Addition {
     Addition::Parts(None)
 }
 
-/// The part of level 4 that is about open files.
+/// The part of level 4 that is about open files and shared holds.
 fn take_uses(op: &mut Op) -> Addition {
+    if let Op::TakeReaderLease(_) | Op::EndReaderLease(_) | Op::ExpireReaderLease(_) = op {
+        return Addition::All("shared holds");
+    }
     let Op::HoldFiles(op) = op else { return Addition::Parts(None) };
     op.release = false;
     Addition::Parts((take(&mut op.holder) != 0).then_some("reporting open files"))
@@ -331,6 +334,9 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::RenewLease(_)
         | Op::EndLease(_)
         | Op::ExpireLease(_)
+        | Op::TakeReaderLease(_)
+        | Op::EndReaderLease(_)
+        | Op::ExpireReaderLease(_)
         | Op::SetLock(_)
         | Op::PutKey(_)
         | Op::RemoveKey(_)

@@ -165,9 +165,13 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             })) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
             Some(Op::RenewLease(op)) => holds::check_renewal(self.view, op.lease, self.now),
             Some(Op::ForgetGarbage(op)) => self.forget_garbage(op).map_err(Stop::Refused),
-            Some(Op::SkipNumbers(_) | Op::CountSpans(_) | Op::ExpireLease(_) | Op::RecallHold(_)) => {
-                Err(ShardError::Unauthorized.bare().into())
-            }
+            Some(
+                Op::SkipNumbers(_)
+                | Op::CountSpans(_)
+                | Op::ExpireLease(_)
+                | Op::ExpireReaderLease(_)
+                | Op::RecallHold(_),
+            ) => Err(ShardError::Unauthorized.bare().into()),
             _ => Ok(()),
         };
         match outcome {

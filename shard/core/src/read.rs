@@ -168,6 +168,7 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         successor: row.successor,
         later: false,
         areas: row.areas,
+        home: 0,
     }
 }
 
@@ -199,6 +200,7 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         linked: (row.anchor != 0).then_some(pb::Linked { version: inode.0, anchor: row.anchor, names: 0 }),
         later: false,
         areas: row.areas,
+        home: 0,
     }
 }
 

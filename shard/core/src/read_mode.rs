@@ -97,6 +97,7 @@ pub fn instant(op: &Op) -> Time {
         | Op::Check(_)
         | Op::OpenMany(_)
         | Op::AwaitChange(_)
+        | Op::AwaitRecall(_)
         | Op::TestLock(_)
         | Op::ListKeys(_)
         | Op::ListFiles(_)

@@ -136,6 +136,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             | Op::ReleaseHolds(_)
             | Op::ReserveInodes(_)
             | Op::TakeLease(_)
+            | Op::TakeReaderLease(_)
+            | Op::EndReaderLease(_)
             | Op::TakeNumbers(_) => Ok(()),
             // A quota must limit the admins of an area, too.
             Op::SetQuota(_) => {

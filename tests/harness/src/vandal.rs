@@ -43,6 +43,7 @@ impl Vandal {
             header: Some(self.header.clone()),
             shard: u32::from(shard.0),
             op: Some(pb::shard_request::Op::Write(write)),
+            share: None,
         };
         let reply = self.shards.call(request).await.expect("answer").into_inner();
         let Some(pb::shard_reply::Result::Write(write)) = reply.result else { panic!("{op:?}: {reply:?}") };

@@ -55,7 +55,7 @@ const MEET_NO_HOLD: &str = "GetSpans ListEden StatEden Check OpenMany GetPieces 
     AwaitChange TestLock GetPlaces GetTotals ListChildren ListUntold Status \
     ExtendEden CertifyEarly ReplaceBlocks AbandonEden ExpireEden MarkLink Lend ReturnLoans TrustLoans \
     TakeNumbers HoldFiles TakeLease RenewLease EndLease ReleaseHolds ReserveInodes ListTransactions ResolveMove \
-    ReadLog";
+    ReadLog AwaitRecall TakeReaderLease EndReaderLease";
 
 /// These rows must succeed, too, but need not recall the hold.
 const NEED_NO_RECALL: [&str; 6] = ["Stat", "ListKeys", "PutKey", "RemoveKey", "Purge", "across PurgeInode"];

@@ -81,7 +81,7 @@ mod tests {
     fn a_request_is_passed_on_once_and_only_if_its_asker_wants_that() {
         let request = |shard, pass_on| {
             let header = pb::RequestHeader { session: 4, sequence: 5, pass_on, ..Default::default() };
-            pb::ShardRequest { header: Some(header), shard, op: None }
+            pb::ShardRequest { header: Some(header), shard, op: None, share: None }
         };
         assert_eq!(take_wish(&mut request(7, false)), None);
         assert_eq!(take_wish(&mut request(256, true)), None);

@@ -147,8 +147,12 @@ mod tests {
     fn shard(error: ShardError, time: u64, clock: &mut ClientClock) -> Outcome<Answer<shard_reply::Result>> {
         let error = pb::Error { leader: "a:1".to_owned(), ..error.bare() };
         let header = Some(pb::ReplyHeader { time, ..pb::ReplyHeader::default() });
-        let reply =
-            pb::ShardReply { header, result: Some(shard_reply::Result::Error(error)), tickets: Vec::new() };
+        let reply = pb::ShardReply {
+            header,
+            result: Some(shard_reply::Result::Error(error)),
+            tickets: Vec::new(),
+            shared: None,
+        };
         of_shard(reply, clock, Duration::ZERO).unwrap()
     }
 

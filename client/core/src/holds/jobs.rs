@@ -155,7 +155,7 @@ pub(super) fn refusal(result: &pb::WriteResult) -> Option<&pb::Error> {
 impl Holder {
     pub(super) fn write(&self, ops: Vec<Op>, queue: Option<pb::Queue>, patience: Patience) -> Work {
         let ops = ops.into_iter().map(|op| pb::WriteOp { op: Some(op) }).collect();
-        Work::Write(pb::Write { ops, token: self.token, queue, unchanged: None }, patience)
+        Work::Write(pb::Write { ops, token: self.token, queue, unchanged: None, reader: None }, patience)
     }
 
     pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {

@@ -211,7 +211,13 @@ impl Holder {
             replaced: shared.real(seen.replaced),
             ..seen
         });
-        pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], token: self.token, queue: None, unchanged }
+        pb::Write {
+            ops: vec![pb::WriteOp { op: Some(op) }],
+            token: self.token,
+            queue: None,
+            unchanged,
+            reader: None,
+        }
     }
 
     pub(super) fn on_replay_reply(&mut self, done: Done, shared: &mut SharedState) {

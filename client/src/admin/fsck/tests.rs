@@ -42,7 +42,12 @@ impl ShardService for FakeShard {
             }
             _ => shard_reply::Result::Error(ShardError::Internal.bare()),
         };
-        Ok(Response::new(pb::ShardReply { header: None, result: Some(result), tickets: Vec::new() }))
+        Ok(Response::new(pb::ShardReply {
+            header: None,
+            result: Some(result),
+            tickets: Vec::new(),
+            shared: None,
+        }))
     }
 }
 

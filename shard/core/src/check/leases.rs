@@ -29,8 +29,12 @@ impl<T: Table + ?Sized> Checker<'_, T> {
 
     pub(super) fn lease_counts(&mut self) -> Result<(), TableError> {
         let of_file = |value: &Bytes| pb::LocksRow::decode(value.clone()).map_or(0, |row| claims(&row));
+        let is_reader =
+            |value: &Bytes| pb::LeaseRow::decode(value.clone()).is_ok_and(|row| row.reader_token != 0);
+        let readers = self.sum_of(&[schema::LEASE], |value| is_reader(value).into())?;
         for (what, counted, found) in [
-            ("leases", self.meta.leases, self.sum_of(&[schema::LEASE], |_| 1)?),
+            ("leases", self.meta.leases, self.sum_of(&[schema::LEASE], |value| (!is_reader(value)).into())?),
+            ("leases of readers", self.meta.reader_leases, readers),
             ("locks", self.meta.claims, self.sum_of(&[schema::LOCKS], of_file)?),
             ("keys", self.meta.keys, self.sum_of(&[schema::NAMED], |_| 1)?),
         ] {

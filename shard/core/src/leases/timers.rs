@@ -48,6 +48,9 @@ impl Timers {
         scan(view, &[schema::LEASE], &[schema::LEASE + 1], |key, value| {
             if let Some(Key::Lease(lease)) = Key::parse(key) {
                 let row: pb::LeaseRow = schema::decode(value.clone())?;
+                if row.reader_token != 0 {
+                    return Ok(true);
+                }
                 self.apply(
                     shard,
                     &Effect::Renewed { lease, renewals: row.renewals, lifetime: lifetime(&row) },
@@ -72,7 +75,7 @@ impl Timers {
                 self.start(shard, lease, Timer { at: now + lifetime, renewals, after_stall: Some(lifetime) });
             }
             Effect::Ended { lease } => self.stop(shard, lease),
-            Effect::Changed(_) => {}
+            Effect::Changed(_) | Effect::ReaderBegan { .. } | Effect::ReaderEnded { .. } => {}
         }
     }
 

@@ -65,4 +65,4 @@ pub(crate) mod unmark;
 pub(crate) mod visited;
 
 pub(crate) use crate::holds;
-pub(crate) use crate::leases::{self, keys, locks};
+pub(crate) use crate::leases::{self, keys, locks, readers};

@@ -387,7 +387,7 @@ impl Calls {
     /// Asks one replica, once; `None`: it did not answer, or does not lead.
     pub async fn shard_at(&self, node: NodeId, shard: ShardId, op: ShardOp) -> Option<ShardAnswer> {
         let header = Some(request_header(&self.port.cluster, self.port.heard(), false));
-        let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op) };
+        let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op), share: None };
         let parts = self.port.call(node, Rpc::Shard, self.parts(&request), SHORT_TIMEOUT).await?;
         let reply = decode::<pb::ShardReply>(&parts)?;
         self.port.clock(|clock, at| clock.observe(Time(reply.header.map_or(0, |header| header.time)), at));
@@ -420,7 +420,8 @@ impl Calls {
         loop {
             let attempt = async |node, pass_on| {
                 let header = self.header(ids, pass_on, self.secret);
-                let request = pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op.clone()) };
+                let request =
+                    pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op.clone()), share: None };
                 self.attempt(node, Rpc::Shard, self.parts(&request), timeout, replies::of_shard).await
             };
             let answer = self.ask(Target::of(shard, &op), kept, until, attempt).await?;

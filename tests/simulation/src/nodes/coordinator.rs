@@ -345,7 +345,8 @@ impl Coordinator {
     fn ask(&mut self, kernel: &mut Kernel, shard: ShardId, op: pb::shard_request::Op, asked: Asked) {
         let now = self.now(kernel);
         let header = request_header(&self.cluster, now, true);
-        let request = pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op) };
+        let request =
+            pb::ShardRequest { header: Some(header), shard: u32::from(shard.0), op: Some(op), share: None };
         // The first time it may be lost; then it is repeated.
         let is_lost = kernel.chance(self.cluster.steps_lost);
         let port = self.line.port.clone();

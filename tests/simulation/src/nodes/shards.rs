@@ -180,7 +180,12 @@ impl ShardStore {
         }
         self.recall(kernel, &result);
         let time = self.store.clock.now(self.me.wall(kernel));
-        let reply = pb::ShardReply { header: reply_header(time), result: Some(result), tickets: Vec::new() };
+        let reply = pb::ShardReply {
+            header: reply_header(time),
+            result: Some(result),
+            tickets: Vec::new(),
+            shared: None,
+        };
         self.me.reply(kernel, waiter.from, waiter.tag, Rpc::Shard, vec![encode(&reply)]);
     }
 

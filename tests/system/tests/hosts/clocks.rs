@@ -27,7 +27,8 @@ pub(crate) fn ask_at(shard: SocketAddr, cluster: &[u8], time: Duration) -> pb::S
         ..pb::RequestHeader::default()
     });
     let op = Some(pb::shard_request::Op::Stat(pb::Stat { inode: InodeId::ROOT.0, at: 0 }));
-    let request = pb::ShardRequest { header, shard: InodeId::ROOT.shard().0.into(), op }.encode_to_vec();
+    let request =
+        pb::ShardRequest { header, shard: InodeId::ROOT.shard().0.into(), op, share: None }.encode_to_vec();
     let mut connection = Connection::open(shard);
     let stream = connection.post("/eggs.v1.ShardService/Call", &grpc_message(&request)).expect("sent");
     let answer = connection.answer(stream, TOO_LONG).expect("an answer");

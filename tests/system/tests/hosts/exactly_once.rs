@@ -47,7 +47,7 @@ fn write(cluster: &[u8], sequence: u64, directory: InodeId, op: Op) -> Vec<u8> {
         ops: vec![pb::WriteOp { op: Some(op) }],
         ..Default::default()
     }));
-    pb::ShardRequest { header: header(cluster, sequence), shard, op }.encode_to_vec()
+    pb::ShardRequest { header: header(cluster, sequence), shard, op, share: None }.encode_to_vec()
 }
 
 /// The result without the header, whose time is another one each time.

@@ -350,6 +350,7 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
         header,
         shard,
         op: Some(pb::shard_request::Op::Stat(pb::Stat { inode: eggs_proto::InodeId::ROOT.0, at: 0 })),
+        share: None,
     };
     let mut refused_by_shard = |request: pb::ShardRequest, code: ShardError, why: &str| {
         let reply: pb::ShardReply = call(&mut shards, SHARD, &request);
@@ -363,7 +364,7 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
     for number in [256, 257, u32::MAX] {
         refused_by_shard(stat(number, Some(header.clone())), ShardError::Malformed, "no such shard");
     }
-    let nothing = pb::ShardRequest { header: Some(header.clone()), shard: 1, op: None };
+    let nothing = pb::ShardRequest { header: Some(header.clone()), shard: 1, op: None, share: None };
     refused_by_shard(nothing, ShardError::Malformed, "no operation");
     for ((why, header), code) in headers.iter().zip(crossdir_codes) {
         let op = pb::crossdir_request::Op::ListTransactions(pb::ListTransactions {});
@@ -436,7 +437,7 @@ fn without_secret([shard, crossdir, registry]: [SocketAddr; 3], known: &Known, a
         let refused = |code: Option<u32>, unauthorized: u32| code == Some(unauthorized);
         let mut found = [const { Vec::new() }; 4];
         for number in 1..=1000 {
-            let request = pb::ShardRequest { header: header.clone(), shard: 1, op: None };
+            let request = pb::ShardRequest { header: header.clone(), shard: 1, op: None, share: None };
             let is_known = |request: pb::ShardRequest| {
                 !matches!(request.op, None | Some(pb::shard_request::Op::Write(_)))
             };

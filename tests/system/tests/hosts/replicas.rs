@@ -332,7 +332,8 @@ fn rename(
     let ops = vec![pb::WriteOp { op: Some(pb::write_op::Op::Rename(rename)) }];
     let op = Some(pb::shard_request::Op::Write(pb::Write { ops, ..Default::default() }));
     let shard = InodeId::ROOT.shard().0.into();
-    let request = pb::ShardRequest { header: header(cluster, sequence), shard, op }.encode_to_vec();
+    let request =
+        pb::ShardRequest { header: header(cluster, sequence), shard, op, share: None }.encode_to_vec();
     leader(hosts, "shard", |address| {
         let reply: pb::ShardReply = call(address, "/eggs.v1.ShardService/Call", &request)?;
         match reply.result? {

@@ -75,6 +75,7 @@ fn each_step_is_answered_by_itself_within_the_limits_of_a_call() {
             header: Some(header.clone()),
             shard: InodeId::ROOT.shard().0.into(),
             op: Some(pb::shard_request::Op::Stat(pb::Stat { inode: InodeId::ROOT.0, at })),
+            share: None,
         };
         let stat = stat_at(0);
 

@@ -113,7 +113,7 @@ impl Plain {
 
     pub async fn shard(&self, op: shard_request::Op) -> Result<shard_reply::Result, Status> {
         let header = Some(self.header.clone());
-        let message = pb::ShardRequest { header, shard: ROOT_SHARD, op: Some(op) };
+        let message = pb::ShardRequest { header, shard: ROOT_SHARD, op: Some(op), share: None };
         let reply = ShardServiceClient::new(self.channel.clone()).call(self.request(message)).await?;
         Ok(reply.into_inner().result.expect("a result"))
     }
@@ -126,7 +126,7 @@ impl Plain {
     /// Asks the shard of an inode.
     pub async fn about(&self, inode: u64, op: shard_request::Op) -> pb::ShardReply {
         let (header, shard) = (Some(self.header.clone()), InodeId(inode).shard().0.into());
-        let request = self.request(pb::ShardRequest { header, shard, op: Some(op) });
+        let request = self.request(pb::ShardRequest { header, shard, op: Some(op), share: None });
         ShardServiceClient::new(self.channel.clone()).call(request).await.expect("an answer").into_inner()
     }
 

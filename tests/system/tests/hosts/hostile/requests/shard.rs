@@ -503,6 +503,6 @@ impl Requests {
             }),
             _ => Op::Write(pb::Write { ops: self.many(Self::write_op), ..Default::default() }),
         };
-        pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op) }
+        pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op), share: None }
     }
 }
