@@ -36,7 +36,7 @@ enum Command {
     Ci(ci::Ci),
     /// Build the programs and run all tests that this machine can run (without cargo-nextest, the quick ones)
     Test(test::Test),
-    /// The long runs: more seeds, tests at their full sizes, upgrades from older releases
+    /// The long runs: more seeds, tests at their full sizes, long tests, upgrades from older releases
     Soak(soak::Soak),
     /// Run the simulation: --seed N replays, --seeds A..B looks for trouble, --bug NAME plants some
     Sim(programs::Sim),

@@ -1,7 +1,8 @@
 //! `cargo xtask test`: builds the programs, runs all tests that this machine can run, and says what it left out.
 //!
-//! `.config/nextest.toml` says which tests run beside each other.
+//! `.config/nextest.toml` says which tests run beside each other, and `.config/soak.txt` which are left to `cargo xtask soak`.
 
+mod long;
 mod needs;
 pub mod quick;
 mod report;
@@ -12,6 +13,7 @@ use clap::Args;
 
 use crate::old::{self, Release};
 use crate::steps::{Steps, cargo_has, run};
+pub use long::LongTests;
 pub use suite::{Profile, Suite};
 
 /// The tests that need the programs of a release. Each has that release in its name.
@@ -61,10 +63,11 @@ impl Test {
     }
 
     fn everything(&self) -> Result<()> {
+        let long = LongTests::read()?;
         let suite = Suite::prepare(self.profile)?;
         // nextest runs no doc tests.
         let mut doc_tests = self.profile.cargo(&["test", "--doc", "--workspace", "--quiet"]);
-        let mut filter = format!("all() - {UPGRADES}");
+        let mut filter = format!("all() - {UPGRADES} - {}", long.filter());
         if self.without_quick {
             for package in quick::packages()? {
                 doc_tests.args(["--exclude", &package]);
@@ -72,11 +75,14 @@ impl Test {
             }
         }
         let mut steps = Steps::default();
+        steps.step("list of long tests", || long.check(self.profile));
         steps.step("doc tests", || run(doc_tests));
         steps.step("tests", || suite.run(&filter));
         let outcome = suite.finish(steps);
         eprintln!(
-            "not run: the upgrade (`cargo xtask test --upgrade`) and the long runs (`cargo xtask soak`)"
+            "not run: the upgrade (`cargo xtask test --upgrade`); the long runs and the {} tests of {} (`cargo xtask soak`)",
+            long.count(),
+            long::LIST
         );
         outcome
     }
