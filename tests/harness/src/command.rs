@@ -20,6 +20,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 /// Between two looks of [`until`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The same after a long wait.
+const LATE_PAUSE_MAX: Duration = Duration::from_millis(600);
 
 /// Why programs are started, which decides their environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -335,7 +337,8 @@ impl Ctl {
 /// # Panics
 /// When it has none within `limit`.
 pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + limit;
+    let first = Instant::now();
+    let deadline = first + limit;
     loop {
         let began = Instant::now();
         if let Some(found) = look() {
@@ -343,6 +346,7 @@ pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>
         }
         assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
         // Many looks run a program. A test that waits must leave the processors to those that work.
-        std::thread::sleep((10 * began.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX));
+        let pause_max = (first.elapsed() / 8).clamp(PAUSE_MAX, LATE_PAUSE_MAX);
+        std::thread::sleep((10 * began.elapsed()).clamp(PAUSE_MIN, pause_max));
     }
 }

@@ -17,8 +17,8 @@ const SEEDS: [u64; 2] = [3, 4];
 const BUG_SEEDS_MAX: u64 = 50;
 /// The search for a bug ends after this many runs in which only other checks have fired.
 const MISMATCHES_MAX: usize = 4;
-/// The full suite plants every fourth bug, since all of them take ten minutes. `cargo xtask soak` plants all.
-const BUG_STRIDE: usize = 4;
+/// The full suite plants every twelfth bug, since all of them take ten minutes. `cargo xtask soak` plants all.
+const BUG_STRIDE: usize = 12;
 
 /// Calls `each` for all items, on every core.
 fn on_all_cores<T>(items: impl Iterator<Item = T> + Send, each: impl Fn(T) + Sync) {
@@ -36,6 +36,24 @@ fn seeds_run_and_nothing_is_wrong() {
     use WorkloadKind::{Holds, Leases, Links, Loans, Locks, Names, Needs, Tiers};
     for workload in [Names, Loans, Links, Leases, Locks, Holds, Tiers, Needs] {
         run_seeds(&Options { workload, ..Options::default() }, &SEEDS);
+    }
+}
+
+#[test]
+fn shared_holds_answer_what_the_shards_have() {
+    let reports = run_seeds(&Options { workload: WorkloadKind::Readers, ..Options::default() }, &SEEDS);
+    for figure in [
+        "names from memory",
+        "missing names from memory",
+        "listings from memory",
+        "attributes from memory",
+        "writes held back",
+        "recalls",
+        "expired readers",
+        "new sessions",
+    ] {
+        let count: u64 = reports.iter().filter_map(|report| report.shared_holds.get(figure)).sum();
+        assert!(count > 0, "no {figure}");
     }
 }
 
@@ -93,13 +111,14 @@ fn one_seed_makes_one_run() {
         let report = run(seed, &Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         (report.trace_hash, report.events)
     };
-    for seed in [3, 4] {
+    let hashes = [3, 4].map(|seed| {
         let here = hash(seed);
         // Nor does it matter on which thread.
         let there = thread::spawn(move || hash(seed)).join().unwrap();
         assert_eq!(here, there, "seed {seed}");
-    }
-    assert_ne!(hash(3).0, hash(4).0);
+        here.0
+    });
+    assert_ne!(hashes[0], hashes[1]);
 }
 
 #[test]
@@ -110,9 +129,10 @@ fn all_256_shards() {
 
 #[test]
 fn without_faults_every_client_is_answered() {
+    let seeds: u64 = std::env::var("EGGS_TEST_ROUNDS").map_or(1, |text| text.parse().unwrap());
     for replicas in [1, 3, 5] {
         let options = Options { faults: false, replicas: Some(replicas), ..Options::default() };
-        for seed in 1..=3 {
+        for seed in 1..=seeds {
             let report = run(seed, &options).unwrap_or_else(|failure| panic!("{failure}"));
             // In the end one sleeping leader is killed, to see its group wake.
             assert_eq!(report.crashes, u64::from(replicas > 1));

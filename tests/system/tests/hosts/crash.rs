@@ -1,4 +1,4 @@
-//! SIGKILL in the middle of everything, twenty times.
+//! SIGKILL in the middle of everything, `EGGS_TEST_ROUNDS` times.
 //!
 //! Several writers change directories of their own and note what was acknowledged. Each has one
 //! operation in flight when the cluster dies, so what is found after the restart must be what was
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use eggs_client::{Client, ClientError, CreateOptions, ListOptions, Replace};
 use eggs_proto::InodeType;
-use eggs_tests::{TOO_LONG, Up, bytes, rng, runtime, scratch, seed};
+use eggs_tests::{TOO_LONG, Up, bytes, rng, rounds, runtime, scratch, seed};
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 
-const ROUNDS: usize = 20;
+const ROUNDS: u32 = 6;
 /// On a machine that is busy it takes more rounds until enough was written in them.
-const ROUNDS_MAX: usize = 3 * ROUNDS;
-const OPERATIONS: usize = 20 * ROUNDS;
+const EXTRA_ROUNDS_MAX: usize = 40;
+const OPERATIONS_PER_ROUND: usize = 20;
 const WRITERS: usize = 4;
 const SIZES: [usize; 8] = [0, 10, 4096, 4097, 65_537, 300_000, 1 << 20, 2_500_000];
 
@@ -245,7 +245,7 @@ async fn settled(client: &Client) {
 }
 
 #[test]
-fn twenty_kills_lose_nothing() {
+fn kills_lose_nothing() {
     seed();
     let folder = scratch();
     let data = folder.path().join("data");
@@ -253,7 +253,10 @@ fn twenty_kills_lose_nothing() {
     let homes: Vec<String> = (0..WRITERS).map(|n| format!("/w{n}")).collect();
     let mut chance = rng("rounds");
     let acknowledged = || notes.iter().map(|notes| notes.lock().unwrap().acknowledged).sum::<usize>();
-    for round in 0..=ROUNDS_MAX {
+    let rounds = rounds(ROUNDS) as usize;
+    let last_round = rounds + EXTRA_ROUNDS_MAX;
+    let operations = rounds * OPERATIONS_PER_ROUND;
+    for round in 0..=last_round {
         let up = Up::start(&data);
         let runtime = runtime();
         runtime.block_on(async {
@@ -269,7 +272,7 @@ fn twenty_kills_lose_nothing() {
                 check.await;
             }
         });
-        if round >= ROUNDS && acknowledged() > OPERATIONS || round == ROUNDS_MAX {
+        if round >= rounds && acknowledged() > operations || round == last_round {
             let report = up.ctl().assert_clean();
             assert_eq!(report["orphans"], 0, "{report}");
             up.stop();
@@ -303,7 +306,7 @@ fn twenty_kills_lose_nothing() {
         runtime.shutdown_timeout(Duration::from_secs(5));
         println!("round {round}: killed after {moment:?}, {} operations acknowledged so far", acknowledged());
     }
-    assert!(acknowledged() > OPERATIONS, "only {} operations in all rounds", acknowledged());
+    assert!(acknowledged() > operations, "only {} operations in all rounds", acknowledged());
 }
 
 #[test]

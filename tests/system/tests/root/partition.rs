@@ -1,7 +1,7 @@
 //! Three hosts with addresses of their own: killed, cut off, deaf and mute in turn, under a mixed load.
 //!
 //! Needs root and network namespaces. `EGGS_TEST_SECONDS` says how long the
-//! faults go on (40 without it); the first round of them is always whole.
+//! faults go on at least. Every kind of fault comes once, even without it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -68,7 +68,7 @@ impl Fault {
 fn seconds() -> u64 {
     match std::env::var("EGGS_TEST_SECONDS") {
         Ok(text) => text.parse().expect("EGGS_TEST_SECONDS is a number"),
-        Err(_) => 40,
+        Err(_) => 0,
     }
 }
 

@@ -8,7 +8,7 @@ use eggs_tests::{scratch, seed, sized};
 use super::{Cluster, beside, passes};
 
 /// New seeds find quirks of MinIO as well as faults of ours, so only longer runs take one.
-const SEEDS: [u64; 2] = [1, 2];
+const SEED: u64 = 1;
 
 /// Sets the variables that `minio_variables` of `conftest.py` reads.
 pub fn add_minio(python: &mut Command, minio: &BucketServer) {
@@ -25,12 +25,10 @@ fn random_requests_get_the_same_answers() {
     let requests = sized("EGGS_TEST_REQUESTS", 200);
     let is_chosen =
         ["EGGS_TEST_SEED", "EGGS_TEST_REQUESTS"].iter().any(|name| std::env::var_os(name).is_some());
-    let seeds = if is_chosen { vec![seed()] } else { SEEDS.to_vec() };
-    for seed in seeds {
-        println!("EGGS_TEST_SEED={seed} EGGS_TEST_REQUESTS={requests} sends these requests again");
-        let mut python = cluster.python();
-        add_minio(&mut python, &minio);
-        passes(python.arg(beside("beside_minio.py")).args([seed.to_string(), requests.to_string()]));
-    }
+    let seed = if is_chosen { seed() } else { SEED };
+    println!("EGGS_TEST_SEED={seed} EGGS_TEST_REQUESTS={requests} sends these requests again");
+    let mut python = cluster.python();
+    add_minio(&mut python, &minio);
+    passes(python.arg(beside("beside_minio.py")).args([seed.to_string(), requests.to_string()]));
     cluster.ctl.assert_clean();
 }

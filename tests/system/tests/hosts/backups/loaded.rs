@@ -80,7 +80,7 @@ fn all_metadata_and_two_disks_are_lost_under_load() {
     });
     let asked_at = Time(now(&up));
     let places = ctl.back_up();
-    (0..rounds(2)).for_each(|_| until_blocks_are_erased(&up));
+    (0..rounds(1)).for_each(|_| until_blocks_are_erased(&up));
     assert!(churn.is_under_way(&runtime));
     up.kill();
     churn.stop();

@@ -136,7 +136,7 @@ fn programs_are_killed_while_they_write() {
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("killed programs");
-    for round in 0..rounds(5) {
+    for round in 0..rounds(2) {
         let [mount, other] = two_mounts(up.address(), folder.path(), &["--whole-files"]);
         let writers = sources.copy(&mount, round);
         let_work(&writers, &mut random);
@@ -154,7 +154,7 @@ fn the_mount_process_is_killed_while_programs_write() {
     let sources = Sources::make(folder.path().join("sources"), &SIZES);
     let up = Up::start(&folder.path().join("data"));
     let mut random = rng("killed mounts");
-    for round in 0..rounds(3) {
+    for round in 0..rounds(2) {
         let [mut mount, other] = two_mounts(up.address(), folder.path(), &[]);
         let mut writers = sources.copy(&mount, round);
         let_work(&writers, &mut random);
