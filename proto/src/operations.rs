@@ -110,7 +110,7 @@ macro_rules! shard_writes {
                 PutKey         WRITER       CHANGE_KEYS         refused  keys::put(op);
                 RemoveKey      WRITER       CHANGE_KEYS         works    keys::remove(&op);
                 ExpireEden     WRITER       WRITE               refused  expire_eden::apply(&op);
-                TakeReaderLease READER      READ                refused  readers::take(op);
+                TakeReaderLease READER      READ                works    readers::take(op);
                 EndReaderLease READER       READ                works    readers::end(&op);
             }
             {

@@ -15,6 +15,7 @@ use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
+use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
     Admitted, Cluster, admit, check_room, holds, leases, limited_purge, locked, prepare, read_access,
     settings, totals,
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 
 use crate::changes;
 use crate::leases::Leases;
+use crate::readers::Readers;
 
 /// The most looks at the past for one request. One may have to wait for the instant, one has shards settled, and the next
 /// one is answered, unless the replica here goes away.
@@ -34,6 +36,24 @@ pub(crate) const SHELL: ShellOptions =
 /// What limits a caller that has only grants for its request.
 type Reach = Option<Arc<pb::Reach>>;
 
+/// An answer, and the shared holds that come with it.
+type Granting = (Answer, Option<pb::Shared>);
+
+/// Who asks for a write, and what the registry has said of it.
+struct Writer {
+    caller: Caller,
+    authorized: bool,
+    reach: Reach,
+    locks: Option<pb::PurgeCheck>,
+}
+
+/// How one attempt at a write has ended.
+enum Attempt {
+    Answered(pb::WriteReply),
+    /// Readers are in its way, at most until this time of [`Readers::now`].
+    Waits(Duration),
+}
+
 /// Everything that requests need. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Handler {
@@ -44,6 +64,7 @@ pub(crate) struct Handler {
     /// The block services in the latest map of shuckle.
     pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
     pub(crate) leases: Arc<Leases>,
+    pub(crate) readers: Arc<Readers>,
     /// Set once this store has joined.
     pub(crate) registry: Arc<OnceLock<Registry>>,
 }
@@ -57,7 +78,8 @@ impl Handler {
             .in_history(&self.shell, !caller.is_daemon() && request.op.as_ref().is_some_and(is_of_user));
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
-        let result = self.answer(request, caller).await.unwrap_or_else(Answer::Error);
+        let answered = self.answer(request, caller).await;
+        let (result, shared) = answered.unwrap_or_else(|error| (Answer::Error(error), None));
         for directory in holds::wanted(&result) {
             self.recall(directory).await;
         }
@@ -70,26 +92,29 @@ impl Handler {
             audit::answered(caller, name, &changes::made(tried, &result), error);
         }
         let tickets = self.secret.gate().ticket_key().office(caller).issue(&result);
-        pb::ShardReply { header: self.shell.header(), result: Some(result), tickets, shared: None }
+        pb::ShardReply { header: self.shell.header(), result: Some(result), tickets, shared }
     }
 
-    async fn answer(&self, request: pb::ShardRequest, caller: &Caller) -> Result<Answer, pb::Error> {
+    async fn answer(&self, mut request: pb::ShardRequest, caller: &Caller) -> Result<Granting, pb::Error> {
+        let share = request.share.take();
         let cluster = self.cluster_id.get().copied();
         let (observe, is_secret) =
             (|time| self.shell.consensus.observe(time), |secret: &Bytes| self.secret.matches(secret));
         let Admitted { header, shard, op, authorized } = admit(request, cluster, observe, caller, is_secret)?;
         let office = self.secret.gate().ticket_key().office(caller);
         let reach = office.reach(op.needs().role, &header.tickets).filter(|_| !authorized).map(Arc::new);
-        match op {
+        let answer = match op {
             Op::Write(write) => self.write(shard, &header, (caller.clone(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
             Op::ReadLog(op) => self.shell.read_log(shard.into(), op).await.map(Answer::ReadLog),
             Op::AwaitChange(op) => Box::pin(self.await_change(shard, op, reach)).await,
+            Op::AwaitRecall(op) => Box::pin(self.readers.await_recall(&self.shell, shard, op, reach)).await,
             read => match eggs_shard_core::read_kind(&read) {
-                ReadKind::Present(present) => self.read(shard, read, present, reach).await,
+                ReadKind::Present(present) => return self.read(shard, read, present, reach, share).await,
                 ReadKind::Past => self.look_back(shard, read, reach).await,
             },
-        }
+        };
+        Ok((answer?, None))
     }
 
     async fn write(
@@ -104,39 +129,64 @@ impl Handler {
             Some(reach) => Some(self.with_purges(reach, &write).await?),
             None => None,
         };
+        let writer = Arc::new(Writer { caller, authorized, reach, locks });
+        let give_up_at = self.readers.now() + WRITE_WAIT_MAX;
+        loop {
+            let released = self.readers.released(shard);
+            let until = match self.attempt(shard, header, Arc::clone(&writer), write.clone()).await? {
+                Attempt::Answered(reply) => return Ok(Answer::Write(reply)),
+                Attempt::Waits(until) => until,
+            };
+            let now = self.readers.now();
+            if now >= give_up_at {
+                return Err(ShardError::Busy
+                    .with(format_args!("shard {shard} waits for a mount that reads the directory")));
+            }
+            let _ = tokio::time::timeout(until.min(give_up_at).saturating_sub(now), released).await;
+        }
+    }
+
+    /// Prepares a write, and proposes it unless readers are in its way (HO-9).
+    async fn attempt(
+        &self,
+        shard: ShardId,
+        header: &pb::RequestHeader,
+        writer: Arc<Writer>,
+        write: pb::Write,
+    ) -> Result<Attempt, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
-        let room = check_room(shard, &write, authorized, &cluster, self.shell.consensus.is_almost_full());
+        let is_full = self.shell.consensus.is_almost_full();
+        let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
+        let admission = Arc::new(OnceLock::new());
         let prepare = {
-            let cluster = Arc::clone(&cluster);
+            let (cluster, admission) = (Arc::clone(&cluster), Arc::clone(&admission));
+            let readers = Arc::clone(&self.readers);
             move |view: &dyn Table, now: Time| {
-                // The command will get an instant that is later than all before it, whatever the clock here says.
-                let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
-                let command =
-                    room.and_then(|()| prepare(shard, view, write, authorized, now, &mut entropy, &cluster));
-                let command = command.and_then(|mut command| {
-                    settings::guard(view, &mut command, &caller).map_err(|error| internal(shard, &error))?;
-                    if let Some(checked) = &locks {
-                        locked::guard(&mut command, checked);
-                    }
-                    Ok(command)
-                });
-                match command {
-                    Ok(command) => {
-                        let by = caller.name().to_string();
-                        let reach = reach.map(Arc::unwrap_or_clone);
-                        Ok(pb::ShardCommand { by, reach, ..command }.encode_to_vec().into())
-                    }
-                    Err(error) => Err(Bytes::from(error.encode_to_vec())),
+                let refusal = |error: pb::Error| Bytes::from(error.encode_to_vec());
+                let reader = write.reader;
+                let command = room.and_then(|()| writer.command(shard, view, write, now, &cluster));
+                let mut command = command.map_err(refusal)?;
+                let admitted = readers.admit(shard, view, &mut command, reader);
+                let admitted = admitted.map_err(|error| refusal(internal(shard, &error)))?;
+                match admission.get_or_init(|| admitted) {
+                    Admission::Propose(_) => Ok(Bytes::from(command.encode_to_vec())),
+                    Admission::Wait(_) => Err(Bytes::new()),
                 }
             }
         };
         let session = SessionId(header.session);
         let written = self.shell.consensus.write(shard.into(), session, header.sequence, prepare);
-        match self.shell.agreed(shard.into(), written).await? {
+        let applied = self.shell.agreed(shard.into(), written).await?;
+        match admission.get() {
+            Some(&Admission::Wait(until)) => return Ok(Attempt::Waits(until)),
+            Some(&Admission::Propose(flight)) => self.readers.landed(flight),
+            None => {}
+        }
+        match applied {
             Applied::Reply(reply) => {
                 let mut reply = pb::WriteReply::decode(reply).map_err(|error| internal(shard, &error))?;
                 eggs_shard_core::sign(&mut reply, &cluster)?;
-                Ok(Answer::Write(reply))
+                Ok(Attempt::Answered(reply))
             }
             Applied::Refused(error) => {
                 Err(pb::Error::decode(error).unwrap_or_else(|error| internal(shard, &error)))
@@ -195,29 +245,32 @@ impl Handler {
         op: Op,
         present: Present,
         reach: Reach,
-    ) -> Result<Answer, pb::Error> {
+        share: Option<pb::Share>,
+    ) -> Result<Granting, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
         let signer = Arc::clone(&cluster);
-        let look = move |views: &Views<'_>, now| {
-            let led = |shard: ShardId| views.get(shard.into());
-            let Op::ListUntold(untold) = &op else {
-                return eggs_shard_core::look(led, shard, (&op, reach.as_deref()), &cluster, now);
-            };
-            let is_idle = |shard: ShardId| views.is_idle(shard.into());
-            let list = || totals::read::list_unpropagated(led, is_idle, untold, now).map(Answer::ListUntold);
-            read_access::within(reach.as_deref(), led, shard, &op, list)
+        let readers = Arc::clone(&self.readers);
+        // Only a confirmed leader grants.
+        let share = share.filter(|_| present != Present::Old);
+        let look = move |views: &Views<'_>, now: Time| -> Result<Option<Granting>, TableError> {
+            let reach = reach.as_deref();
+            let shared =
+                share.as_ref().map_or(Ok(None), |share| readers.grant(views, shard, share, reach))?;
+            let found = look_at_present(views, shard, (&op, reach), &cluster, now);
+            let Some(mut answer) = found.transpose()? else { return Ok(None) };
+            readers.add_homes(views, &mut answer)?;
+            Ok(Some((answer, shared)))
         };
         let (shell, group) = (&self.shell, GroupId::from(shard));
-        let answer: Option<Result<Answer, TableError>> = match present {
+        let answer = match present {
             Present::Old => shell.agreed(group, shell.consensus.local(look)).await?,
             Present::Brief => shell.agreed(group, shell.consensus.read_briefly(vec![group], look)).await?,
             Present::Long => shell.agreed(group, shell.consensus.read(vec![group], look)).await?,
         };
+        let answer = answer.map_err(|error| internal(shard, &error))?;
         match answer {
             None => Err(self.shell.not_leader(shard.into()).await),
-            Some(answer) => {
-                answer.map(|answer| signed(answer, &signer)).map_err(|error| internal(shard, &error))
-            }
+            Some((answer, shared)) => Ok((signed(answer, &signer), shared)),
         }
     }
 
@@ -229,10 +282,12 @@ impl Handler {
         reach: Reach,
     ) -> Result<Answer, pb::Error> {
         let waiter = self.leases.listen(shard, leases::subject(&op));
-        let answer = self.read(shard, Op::AwaitChange(op.clone()), Present::Long, reach.clone()).await?;
+        let (answer, _) =
+            self.read(shard, Op::AwaitChange(op.clone()), Present::Long, reach.clone(), None).await?;
         let Some((waiter, longest)) = waiter.zip(leases::keeps(&op, &answer)) else { return Ok(answer) };
         waiter.wait(longest).await;
-        self.read(shard, Op::AwaitChange(op), Present::Long, reach).await
+        let (answer, _) = self.read(shard, Op::AwaitChange(op), Present::Long, reach, None).await?;
+        Ok(answer)
     }
 
     /// A read of the past. Each look says what must happen before the next one.
@@ -287,6 +342,44 @@ impl Handler {
     }
 }
 
+impl Writer {
+    fn command(
+        &self,
+        shard: ShardId,
+        view: &dyn Table,
+        write: pb::Write,
+        now: Time,
+        cluster: &Cluster,
+    ) -> Result<pb::ShardCommand, pb::Error> {
+        // The command will get an instant that is later than all before it, whatever the clock here says.
+        let now = now.max(eggs_machine::group::clock(view).unwrap_or(now));
+        let mut command = prepare(shard, view, write, self.authorized, now, &mut entropy, cluster)?;
+        settings::guard(view, &mut command, &self.caller).map_err(|error| internal(shard, &error))?;
+        if let Some(checked) = &self.locks {
+            locked::guard(&mut command, checked);
+        }
+        let by = self.caller.name().to_string();
+        Ok(pb::ShardCommand { by, reach: self.reach.as_deref().cloned(), ..command })
+    }
+}
+
+/// `None`: the shard is not led here.
+fn look_at_present(
+    views: &Views<'_>,
+    shard: ShardId,
+    (op, reach): (&Op, Option<&pb::Reach>),
+    cluster: &Cluster,
+    now: Time,
+) -> Option<Result<Answer, TableError>> {
+    let led = |shard: ShardId| views.get(shard.into());
+    let Op::ListUntold(untold) = op else {
+        return eggs_shard_core::look(led, shard, (op, reach), cluster, now);
+    };
+    let is_idle = |shard: ShardId| views.is_idle(shard.into());
+    let list = || totals::read::list_unpropagated(led, is_idle, untold, now).map(Answer::ListUntold);
+    read_access::within(reach, led, shard, op, list)
+}
+
 /// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one (BK-2).
 fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
     match &mut answer {
@@ -297,7 +390,7 @@ fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
     answer
 }
 
-fn entropy() -> u64 {
+pub(crate) fn entropy() -> u64 {
     // The system's source of entropy worked at the start, and does not fail afterwards. A cookie made from the clock
     // could be guessed, so the only safe reaction is to stop.
     getrandom::u64().unwrap_or_else(|error| {
@@ -322,7 +415,7 @@ fn unanswered(group: GroupId, why: Unanswered) -> pb::Error {
     }
 }
 
-fn internal(shard: impl Into<GroupId>, error: &dyn std::fmt::Display) -> pb::Error {
+pub(crate) fn internal(shard: impl Into<GroupId>, error: &dyn std::fmt::Display) -> pb::Error {
     let shard: GroupId = shard.into();
     tracing::error!(shard = shard.0, %error, "request failed");
     ShardError::Internal.with(format_args!("{shard}: {error}"))

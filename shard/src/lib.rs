@@ -10,6 +10,7 @@ mod changes;
 mod grpc;
 mod handler;
 mod leases;
+mod readers;
 mod service;
 
 pub use eggs_replica::{Config, StartError, StoreService};

@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use crate::grpc;
 use crate::handler::{Handler, SHELL};
 use crate::leases::Leases;
+use crate::readers::Readers;
 
 /// How often the deadlines of files in writing are checked. They are an hour long.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -43,8 +44,14 @@ impl StoreService for Service {
         let secret = config.secret.clone();
         let machine = |group: GroupId| group.shard().map(|shard| ShardMachine { shard });
         let leases = Arc::new(Leases::new());
-        let told = Arc::clone(&leases);
-        let on_event = move |event| told.on_event(event);
+        let readers = Arc::new(Readers::new());
+        let on_event = {
+            let (leases, readers) = (Arc::clone(&leases), Arc::clone(&readers));
+            move |event| {
+                readers.on_event(&event);
+                leases.on_event(event);
+            }
+        };
         let store = Store::open(config.with_kind(pb::StoreKind::StoreShard), machine, on_event)?;
         let (cluster, receiver) =
             watch::channel(Arc::new(Cluster::from_map(&pb::ClusterMapReply::default())));
@@ -54,6 +61,7 @@ impl StoreService for Service {
             cluster_id: Arc::clone(store.cluster()),
             cluster: receiver,
             leases,
+            readers,
             registry: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
@@ -80,6 +88,7 @@ impl StoreService for Service {
             tokio::select! {
                 result = self.store.serve(&joined, advertised, &reported, stop) => result,
                 () = self.handler.leases.expire(&self.handler.shell) => Ok(()),
+                () = self.handler.readers.expire(&self.handler.shell) => Ok(()),
                 () = self.follow(joined.map.clone()) => Ok(()),
                 () = self.expire() => Ok(()),
                 () = self.raise_levels() => Ok(()),

@@ -64,6 +64,8 @@
 //! - **SH-25** A leader reports counts only if they include all files and go by the failure domains of its map.
 //! - **SH-26** From level 3 on, a shard alone collects a directory together with the dead edge that owns it, if the directory is removed,
 //!   has no dead entries, and neither it nor the edge is locked.
+//! - **SH-27** A reserved place is listed as garbage of its eden file until LinkEden makes it a block of a span. That needs a proof of the
+//!   block's size and CRC, and a disk that the leader would still choose. No bucket has reserved places.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!
@@ -87,6 +89,13 @@
 //! - **LE-4** Every lock, and every key with a lifetime, has a lease that lists it. The directory of a key exists. M counts them all.
 //! - **HO-1** Only its holder reads or changes the present names of a held directory.
 //! - **HO-2** An operation from a queue is applied only while its lease lasts, and only if all before it in its command were.
+//! - **HO-9** A write of another client is proposed only after each shared hold on its directories was recalled, and that was acknowledged or
+//!   the reader's lease, as it was at the recall, has run out. These directories are not granted until the write is applied.
+//! - **HO-10** Those directories include all in which the write changes a living name, and the homes of all attributes that it changes.
+//! - **HO-11** A new leader proposes no such write until each reader has dropped all holds, or a reader's lifetime has passed. A lease whose
+//!   end was proposed is never renewed.
+//! - **HO-12** Shared holds delay a write by one lifetime of a reader's lease at most, and by another one if the leader is new. After a delay,
+//!   the directory is not granted for 60 times as long.
 //! - **LN-4** All names of a file with hard links lead to the same version. Its anchor counts its links, and stays until the last of them
 //!   is purged.
 //!
@@ -131,10 +140,12 @@ pub mod read;
 pub mod read_access;
 pub mod read_mode;
 mod removal;
+mod reserved;
 mod rights;
 pub mod schema;
 pub mod settings;
 pub mod shapes;
+pub mod shared_holds;
 mod sign;
 mod span;
 mod stored;

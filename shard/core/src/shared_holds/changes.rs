@@ -1,0 +1,255 @@
+//! Which directories a command may change, as far as a shared hold covers them (HO-10).
+//!
+//! A hold covers the living names of a directory, and the attributes whose [home](super::home) it is. It does not cover dead entries,
+//! totals, spans, keys and locks, nor that an inode without a living name is purged. So the janitor's daily work recalls nothing.
+
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::MKDIR_NAMES_MAX;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use super::homes;
+use crate::context::{check_name, local, local_directory};
+use crate::rights::Rights;
+use crate::schema;
+
+/// What a command may change, by the state on which it is prepared.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// All are of the command's shard.
+    pub directories: BTreeSet<InodeId>,
+    /// Those of them that a look-up depends on: the homes of files, and `searched`.
+    pub(super) looked_at: BTreeSet<InodeId>,
+    /// Those in which a name was looked up.
+    pub(super) searched: BTreeSet<InodeId>,
+    /// It changes a file that has no home yet, and may get one from an earlier command.
+    pub(super) has_homeless: bool,
+}
+
+/// One thing that an operation changes. Those of other shards do not count.
+#[derive(Debug, Clone, Copy)]
+enum Subject<'a> {
+    /// The names or the attributes of a directory.
+    Directory(u64),
+    /// The attributes of an inode, or its home.
+    Inode(u64),
+    /// A directory, and the inode that a name in it leads to.
+    Name(u64, &'a [u8]),
+    /// The same of a name that has died at an instant.
+    Death(u64, &'a [u8], u64),
+}
+
+/// Finds what a command may change. An operation that names an inode outside the caller's areas is refused here already, so that it
+/// recalls nothing.
+///
+/// # Errors
+/// The state cannot be read.
+pub fn of<T: Table + ?Sized>(
+    shard: ShardId,
+    view: &T,
+    command: &mut pb::ShardCommand,
+) -> Result<Changes, TableError> {
+    let mut search = Search { shard, view, changes: Changes::default(), made: BTreeSet::new() };
+    let mut found = Vec::new();
+    let mut refusals = Vec::new();
+    for (index, chosen) in command.ops.iter().enumerate().filter(|(_, chosen)| chosen.refused.is_none()) {
+        let Some(op) = chosen.op.as_ref().and_then(|op| op.op.as_ref()) else { continue };
+        found.clear();
+        subjects(op, &mut found);
+        let rights = command.reach.as_ref().map(|reach| Rights { reach, role: op.needs().role });
+        if let Some(rights) = rights
+            && names_foreign(view, rights, &found)?
+        {
+            refusals.push((index, rights.refusal()));
+            continue;
+        }
+        found.iter().try_for_each(|&subject| search.add(subject))?;
+        search.made.extend(chosen.queued.map(|queued| queued.inode));
+    }
+    for (index, refusal) in refusals {
+        command.ops[index].refused = Some(refusal);
+    }
+    Ok(search.changes)
+}
+
+fn names_foreign<T: Table + ?Sized>(
+    view: &T,
+    rights: Rights<'_>,
+    subjects: &[Subject<'_>],
+) -> Result<bool, TableError> {
+    for &subject in subjects {
+        let (Subject::Directory(id) | Subject::Inode(id) | Subject::Name(id, _) | Subject::Death(id, ..)) =
+            subject;
+        if rights.is_foreign(view, id)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The match has no wildcard, so a new operation does not compile until it has a line here.
+fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
+    use Subject::{Death, Directory, Inode, Name};
+    match op {
+        Op::LinkEden(op) => found.extend((!op.parks).then_some(Directory(op.directory))),
+        Op::PutSmall(pb::PutSmall { directory, .. })
+        | Op::Unlink(pb::Unlink { directory, .. })
+        | Op::LocalMkdir(pb::LocalMkdir { parent: directory, .. })
+        | Op::SetPolicy(pb::SetPolicy { directory, .. })
+        | Op::SetRetention(pb::SetRetention { directory, .. })
+        | Op::SetSharing(pb::SetSharing { directory, .. })
+        | Op::SetTiers(pb::SetTiers { directory, .. })
+        | Op::SetSuccessor(pb::SetSuccessor { directory, .. })
+        // Its holder answers changes before the shard has them.
+        | Op::TakeHold(pb::TakeHold { directory, .. })
+        // It gives old files a home.
+        | Op::CountEntries(pb::CountEntries { directory })
+        | Op::DiscardDirectory(pb::DiscardDirectory { directory, .. })
+        | Op::RemoveDirectory(pb::RemoveDirectory { directory, .. })
+        | Op::ReviveDirectory(pb::ReviveDirectory { directory, .. })
+        | Op::SetOwner(pb::SetOwner { directory, .. })
+        | Op::LockEdge(pb::LockEdge { directory, .. }) => found.push(Directory(*directory)),
+        Op::SetQuota(op) => found.push(Directory(op.quota.unwrap_or_default().directory)),
+        Op::SetOwners(op) => found.extend(op.owners.iter().map(|owned| Directory(owned.directory))),
+        Op::DiscardDirectories(op) => {
+            let made = op.names.len().min(MKDIR_NAMES_MAX) as u64;
+            found.extend((0..=made).map(|n| Directory(op.directory.wrapping_add(n))));
+        }
+        Op::SetAttributes(pb::SetAttributes { inode, .. })
+        | Op::MarkArea(pb::MarkArea { inode, .. })
+        // It changes `hole_bytes`.
+        | Op::SwapContents(pb::SwapContents { file: inode, .. }) => found.push(Inode(*inode)),
+        Op::CountIn(op) if InodeId(op.inode).is_directory() || InodeId(op.inode).is_link() => {}
+        Op::CountIn(op) => found.extend([Inode(op.inode), Directory(op.directory)]),
+        Op::Rename(pb::Rename { directory, old_name: name, .. })
+        | Op::LocalRmdir(pb::LocalRmdir { parent: directory, name, .. })
+        | Op::UnlockEdge(pb::UnlockEdge { directory, name, .. })
+        | Op::UnlinkEdge(pb::UnlinkEdge { directory, name, .. }) => found.push(Name(*directory, name)),
+        Op::Exchange(op) => found.extend([Name(op.directory, &op.name), Name(op.directory, &op.other_name)]),
+        Op::LocalMove(op) => found.extend([Name(op.old_directory, &op.old_name), Directory(op.new_directory)]),
+        Op::LocalExchange(op) => {
+            found.extend([Name(op.directory, &op.name), Name(op.other_directory, &op.other_name)]);
+        }
+        Op::HardLink(op) => found.extend([Inode(op.file), Directory(op.directory), Directory(op.new_directory)]),
+        Op::LinkEdge(pb::LinkEdge { directory, name, target, .. })
+        | Op::ExchangeEdge(pb::ExchangeEdge { directory, name, new_target: target, .. })
+        | Op::SettleEdge(pb::SettleEdge { directory, name, new_target: target, .. }) => {
+            found.extend([Name(*directory, name), Inode(*target)]);
+        }
+        Op::Undelete(pb::Undelete { directory, name, died_at, .. })
+        | Op::UndeleteEdge(pb::UndeleteEdge { directory, name, died_at, .. }) => {
+            found.push(Death(*directory, name, *died_at));
+        }
+        Op::StartEden(_)
+        | Op::ExtendEden(_)
+        | Op::CertifyEarly(_)
+        | Op::ReplaceBlocks(_)
+        | Op::AbandonEden(_)
+        | Op::ExpireEden(_)
+        | Op::MarkLink(_)
+        | Op::Purge(_)
+        | Op::Lend(_)
+        | Op::ReturnLoans(_)
+        | Op::TrustLoans(_)
+        | Op::TakeNumbers(_)
+        | Op::HoldFiles(_)
+        | Op::ReleaseHolds(_)
+        | Op::RecallHold(_)
+        | Op::ReserveInodes(_)
+        | Op::TakeLease(_)
+        | Op::RenewLease(_)
+        | Op::EndLease(_)
+        | Op::ExpireLease(_)
+        | Op::TakeReaderLease(_)
+        | Op::EndReaderLease(_)
+        | Op::ExpireReaderLease(_)
+        | Op::SetLock(_)
+        | Op::PutKey(_)
+        | Op::RemoveKey(_)
+        | Op::PlaceReplacements(_)
+        | Op::SwapBlocks(_)
+        | Op::SwapSpan(_)
+        | Op::RecordScrub(_)
+        | Op::ForgetGarbage(_)
+        | Op::Unmark(_)
+        | Op::Collect(_)
+        | Op::Visited(_)
+        | Op::CollectAttributes(_)
+        | Op::TellTotals(_)
+        | Op::Told(_)
+        | Op::ForgetTransactions(_)
+        | Op::SetLevel(_)
+        | Op::CountSpans(_)
+        | Op::SkipNumbers(_)
+        | Op::CreateDirectory(_)
+        | Op::CreateDirectories(_)
+        | Op::LockDirectory(_)
+        | Op::UnlockDirectory(_)
+        | Op::LockDeadEdge(_)
+        | Op::FreeDeadEdge(_)
+        | Op::PurgeDeadEdge(_)
+        | Op::PurgeFile(_)
+        | Op::PurgeDirectory(_) => {}
+    }
+}
+
+struct Search<'a, T: ?Sized> {
+    shard: ShardId,
+    view: &'a T,
+    changes: Changes,
+    /// The reserved inodes that the operations so far make. Their homes are among the directories already.
+    made: BTreeSet<u64>,
+}
+
+impl<T: Table + ?Sized> Search<'_, T> {
+    fn add(&mut self, subject: Subject<'_>) -> Result<(), TableError> {
+        let target = match subject {
+            Subject::Directory(id) => {
+                self.changes.directories.extend(local_directory(self.shard, id).ok());
+                None
+            }
+            Subject::Inode(id) => Some(id),
+            Subject::Name(id, name) => {
+                let Some(directory) = self.search(id, name) else { return Ok(()) };
+                let edge: Option<pb::EdgeRow> = schema::get(self.view, &schema::living_key(directory, name))?;
+                edge.map(|edge| edge.target)
+            }
+            Subject::Death(id, name, died_at) => {
+                let Some(directory) = self.search(id, name) else { return Ok(()) };
+                let key = schema::dead_key(directory, name, Time(died_at));
+                let edge: Option<pb::DeadEdgeRow> = schema::get(self.view, &key)?;
+                edge.map(|edge| edge.target)
+            }
+        };
+        target.map_or(Ok(()), |target| self.add_home(target))
+    }
+
+    /// Adds a directory in which a name is looked up. `None`: the operation will be refused.
+    fn search(&mut self, id: u64, name: &[u8]) -> Option<InodeId> {
+        check_name(name).ok()?;
+        let directory = local_directory(self.shard, id).ok()?;
+        self.changes.directories.insert(directory);
+        self.changes.looked_at.insert(directory);
+        self.changes.searched.insert(directory);
+        Some(directory)
+    }
+
+    fn add_home(&mut self, id: u64) -> Result<(), TableError> {
+        let Ok(inode) = local(self.shard, id) else { return Ok(()) };
+        if inode.is_directory() {
+            self.changes.directories.insert(inode);
+            return Ok(());
+        }
+        let row: Option<pb::FileRow> = schema::get(self.view, &schema::file_key(inode))?;
+        match row.as_ref().and_then(|row| homes::of_file(inode, row)) {
+            Some(home) => {
+                self.changes.directories.insert(home);
+                self.changes.looked_at.insert(home);
+            }
+            None => self.changes.has_homeless |= row.map_or(!self.made.contains(&id), |row| row.anchor == 0),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,258 @@
+//! The shell of [`SharedHolds`]: its clock and timer, and the requests that wait for it (ADR 0063).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_consensus::{Event, GroupId, Role, Views};
+use eggs_machine::{Table, TableError};
+use eggs_proto::pb::shard_reply::Result as Answer;
+use eggs_proto::{Message, ServiceError, SessionId, ShardError, ShardId, pb};
+use eggs_replica::Shell;
+use eggs_shard_core::leases::Effect;
+use eggs_shard_core::shared_holds::{Admission, Flight, SharedHolds, Wake};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, oneshot};
+
+use crate::handler::{entropy, internal};
+
+/// The pause before the leases of a shard are read again, if that has failed.
+const READ_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub(crate) struct Readers {
+    began: Instant,
+    state: Mutex<State>,
+    /// One for each shard.
+    writers: Vec<Notify>,
+    /// Wakes [`Readers::expire`].
+    work: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    holds: SharedHolds,
+    /// Shards that are led here, and whose leases may not be read yet.
+    unread: BTreeSet<ShardId>,
+    /// The latest `AwaitRecall` of each lease, so `READER_LEASES_MAX` bounds them. To drop a sender wakes its request.
+    kept: BTreeMap<(ShardId, u64), oneshot::Sender<()>>,
+    is_stopping: bool,
+}
+
+/// An `AwaitRecall` that has nothing to report yet.
+struct Kept {
+    woken: oneshot::Receiver<()>,
+    longest: Duration,
+}
+
+/// Ends all waits of readers when it is dropped, since they would delay the end of the daemon.
+struct Serving<'a>(&'a Readers);
+
+impl Drop for Serving<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.is_stopping = true;
+        state.kept.clear();
+    }
+}
+
+impl Readers {
+    pub fn new() -> Readers {
+        let writers = ShardId::all().map(|_| Notify::new()).collect();
+        Readers { began: Instant::now(), state: Mutex::default(), writers, work: Notify::new() }
+    }
+
+    /// The time that the core goes by.
+    pub fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// Calls the core, and wakes what it says.
+    fn with<R>(&self, call: impl FnOnce(&mut State, Duration) -> R) -> R {
+        let mut state = self.state.lock();
+        let next = state.holds.next();
+        let result = call(&mut state, self.now());
+        for wake in state.holds.take_wakes() {
+            match wake {
+                Wake::Reader(shard, lease) => drop(state.kept.remove(&(shard, lease))),
+                Wake::Writers(shard) => self.writers[usize::from(shard.0)].notify_waiters(),
+            }
+        }
+        if next.is_none() && state.holds.next().is_some() {
+            self.work.notify_one();
+        }
+        result
+    }
+
+    /// Runs on the consensus thread.
+    pub fn on_event(&self, event: &Event<Effect>) {
+        let (Event::Role(group, _) | Event::Effects(group, _)) = event;
+        let Some(shard) = group.shard() else { return };
+        self.with(|state, now| match event {
+            Event::Role(_, role) => {
+                state.holds.forget(shard);
+                state.unread.remove(&shard);
+                if matches!(role, Role::Leader { .. }) {
+                    state.unread.insert(shard);
+                    self.work.notify_one();
+                }
+            }
+            Event::Effects(_, effects) => {
+                effects.iter().for_each(|effect| state.holds.apply(shard, effect, now))
+            }
+        });
+    }
+
+    /// Call this in a confirmed read, before it looks.
+    pub fn grant(
+        &self,
+        views: &Views<'_>,
+        shard: ShardId,
+        share: &pb::Share,
+        reach: Option<&pb::Reach>,
+    ) -> Result<Option<pb::Shared>, TableError> {
+        let Some(view) = views.get(shard.into()) else { return Ok(None) };
+        self.with(|state, now| {
+            state.catch_up(views, shard, now)?;
+            state.holds.grant(shard, view, share, reach, now)
+        })
+    }
+
+    pub fn add_homes(&self, views: &Views<'_>, answer: &mut Answer) -> Result<(), TableError> {
+        self.state.lock().holds.add_homes(|shard: ShardId| views.get(shard.into()), answer)
+    }
+
+    /// Call this while the command is prepared.
+    pub fn admit(
+        &self,
+        shard: ShardId,
+        view: &dyn Table,
+        command: &mut pb::ShardCommand,
+        writer: Option<pb::Reader>,
+    ) -> Result<Admission, TableError> {
+        self.with(|state, now| {
+            state.holds.lead(shard, view, entropy, now)?;
+            state.holds.admit(shard, view, command, writer, now)
+        })
+    }
+
+    pub fn landed(&self, flight: Flight) {
+        self.state.lock().holds.landed(flight);
+    }
+
+    /// Ends when the writes of a shard should be prepared again. It hears that from this call on.
+    pub fn released(&self, shard: ShardId) -> Notified<'_> {
+        self.writers[usize::from(shard.0)].notified()
+    }
+
+    /// It takes one confirmed read. While it waits, it has no place in the queues of consensus.
+    pub async fn await_recall(
+        self: &Arc<Self>,
+        shell: &Shell,
+        shard: ShardId,
+        op: pb::AwaitRecall,
+        reach: Option<Arc<pb::Reach>>,
+    ) -> Result<Answer, pb::Error> {
+        let (group, op) = (GroupId::from(shard), Arc::new(op));
+        let renew = {
+            let (readers, op) = (Arc::clone(self), Arc::clone(&op));
+            move |views: &Views<'_>, _| readers.renew(views, shard, &op, reach.as_deref())
+        };
+        let kept = shell.agreed(group, shell.consensus.read_briefly(vec![group], renew)).await??;
+        if let Some(Kept { woken, longest }) = kept {
+            let _ = tokio::time::timeout(longest, woken).await;
+        }
+        let recalls = self.state.lock().holds.recalls(shard, &op);
+        match recalls {
+            Ok(reply) => Ok(Answer::AwaitRecall(reply)),
+            Err(ShardError::NotLeader) => Err(shell.not_leader(group).await),
+            Err(error) => Err(error.bare()),
+        }
+    }
+
+    fn renew(
+        &self,
+        views: &Views<'_>,
+        shard: ShardId,
+        op: &pb::AwaitRecall,
+        reach: Option<&pb::Reach>,
+    ) -> Result<Option<Kept>, pb::Error> {
+        self.with(|state, now| {
+            state.catch_up(views, shard, now).map_err(|error| internal(shard, &error))?;
+            let longest = state.holds.renew(shard, op, reach, now).map_err(ShardError::bare)?;
+            if longest.is_zero() {
+                return Ok(None);
+            }
+            // An answer would come back as the next request at once.
+            if state.is_stopping {
+                return Err(ShardError::Busy.with(format_args!("shard {shard}: the daemon is stopping")));
+            }
+            let (wake, woken) = oneshot::channel();
+            state.kept.insert((shard, op.reader.unwrap_or_default().lease), wake);
+            Ok(Some(Kept { woken, longest }))
+        })
+    }
+
+    /// Ends the leases that are not renewed. Does not end; once it is dropped, no reader waits any more.
+    pub async fn expire(self: &Arc<Self>, shell: &Shell) {
+        let _serving = Serving(self);
+        let mut proposed = FuturesUnordered::new();
+        loop {
+            let has_unread = !self.state.lock().unread.is_empty();
+            if has_unread {
+                let readers = Arc::clone(self);
+                // After a failure the shards are still unread.
+                let _ = shell.consensus.local(move |views, _| readers.read_leases(views)).await;
+            }
+            let (due, pause) = self.with(|state, now| {
+                let due = state.holds.due(now);
+                let next = state.holds.next().map(|at| at.saturating_sub(now));
+                (due, if state.unread.is_empty() { next } else { Some(READ_PAUSE) })
+            });
+            proposed.extend(due.into_iter().map(|shard| self.propose_expiry(shell, shard)));
+            tokio::select! {
+                () = self.work.notified() => {}
+                () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+                Some(()) = proposed.next() => {}
+            }
+        }
+    }
+
+    /// Runs on the consensus thread, so no effect comes between the rows and the memory.
+    fn read_leases(&self, views: &Views<'_>) {
+        self.with(|state, now| {
+            for shard in std::mem::take(&mut state.unread) {
+                if let Err(error) = state.catch_up(views, shard, now) {
+                    tracing::error!(%shard, %error, "the leases of readers could not be read");
+                }
+            }
+        });
+    }
+
+    /// The result does not matter: a lease is due again and again until it has ended.
+    async fn propose_expiry(self: &Arc<Self>, shell: &Shell, shard: ShardId) {
+        let readers = Arc::clone(self);
+        let command = move |_: &dyn Table, _| {
+            let command = readers.with(|state, now| state.holds.expiry(shard, now));
+            command.map(|command| Bytes::from(command.encode_to_vec())).ok_or(Bytes::new())
+        };
+        let written = shell.consensus.write(shard.into(), SessionId(0), 0, command);
+        let _ = shell.agreed(shard.into(), written).await;
+    }
+}
+
+impl State {
+    /// Tells the core what consensus knows of a shard, if that is led here.
+    fn catch_up(&mut self, views: &Views<'_>, shard: ShardId, now: Duration) -> Result<(), TableError> {
+        let Some(view) = views.get(shard.into()) else { return Ok(()) };
+        self.holds.lead(shard, view, entropy, now)?;
+        if views.is_idle(shard.into()) {
+            self.holds.applied_all(shard);
+        }
+        Ok(())
+    }
+}
