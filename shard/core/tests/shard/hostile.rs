@@ -76,6 +76,20 @@ fn new_spans() -> impl Strategy<Value = Option<pb::NewSpan>> {
     ]
 }
 
+fn reserving_ops() -> impl Strategy<Value = Op> {
+    let reserve = (ids(), prop::array::uniform3(numbers())).prop_map(|(directory, numbers)| {
+        let [storage_class, data, parity] = numbers;
+        let reserve = Some(pb::ReservedLayout { storage_class, data, parity });
+        Op::StartEden(pb::StartEden { directory, reserve, ..Default::default() })
+    });
+    let link = (ids(), times(), certifications(), new_spans(), more());
+    let link = link.prop_map(|(file, cookie, certify, span, more)| {
+        let contents = Some(pb::ReservedContents { attributes: None, more, span });
+        Op::LinkEden(pb::LinkEden { file, cookie, certify, directory: ROOT, contents, ..Default::default() })
+    });
+    prop_oneof![reserve, link].boxed()
+}
+
 fn certifications() -> impl Strategy<Value = Option<pb::CertifySpan>> {
     let proofs = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from), 0..7);
     prop::option::of((times(), proofs).prop_map(|(offset, proofs)| pb::CertifySpan { offset, proofs }))
@@ -163,7 +177,7 @@ fn sharing_ops() -> impl Strategy<Value = Op> {
     })
 }
 
-fn client_ops() -> impl Strategy<Value = Op> {
+pub fn client_ops() -> impl Strategy<Value = Op> {
     let xattrs = prop::collection::vec(
         (names(), names()).prop_map(|(name, value)| pb::ExtendedAttribute { name, value }),
         0..3,
@@ -182,7 +196,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
     );
     prop_oneof![
         sharing_ops(),
-        link_ops(),
+        prop_oneof![4 => link_ops(), 1 => reserving_ops()],
         (ids(), attributes(), new_spans(), more()).prop_map(|(directory, attributes, span, more)| {
             Op::StartEden(pb::StartEden {
                 directory,
@@ -192,6 +206,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
                 more,
                 lenders: Vec::new(),
                 may_move: directory % 2 == 0,
+                reserve: None,
             })
         }),
         (ids(), times(), certifications(), new_spans()).prop_map(|(file, cookie, certify, span)| {
@@ -268,7 +283,7 @@ fn client_ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn local_ops() -> impl Strategy<Value = Op> {
+pub fn local_ops() -> impl Strategy<Value = Op> {
     prop_oneof![
         (ids(), prop::collection::vec(names(), 0..4), attributes(), more()).prop_map(
             |(parent, names, attributes, more)| {
@@ -305,7 +320,7 @@ fn local_ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn steps() -> impl Strategy<Value = Op> {
+pub fn steps() -> impl Strategy<Value = Op> {
     let transaction = || prop_oneof![0u64..4, Just(u64::MAX)];
     prop_oneof![
         (transaction(), ids(), attributes()).prop_map(|(transaction, owner, attributes)| {
@@ -459,7 +474,7 @@ fn steps() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn janitor_ops() -> impl Strategy<Value = Op> {
+pub fn janitor_ops() -> impl Strategy<Value = Op> {
     let proofs =
         || prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from), 0..7);
     prop_oneof![

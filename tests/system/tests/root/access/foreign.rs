@@ -523,7 +523,7 @@ fn every_operation_on_foreign_inodes_shows_nothing_and_changes_nothing() {
             assert!(is_denied, "{op:?}: {answer:?}");
         }
         // They name no inode, or need the cookie of a file or the token of a lease.
-        let harmless = ["TakeLease", "TakeNumbers", "CertifyEarly", "ReplaceBlocks", "ReleaseHolds", "ReserveInodes"];
+        let harmless = ["TakeLease", "TakeNumbers", "CertifyEarly", "ReplaceBlocks", "ReleaseHolds", "ReserveInodes", "TakeReaderLease", "EndReaderLease"];
         for number in 1..=NUMBER_MAX {
             let op = with_operation::<pb::ShardRequest>(number).op.filter(|op| !matches!(op, Read::Write(_)));
             if let Some(op) = op.filter(|op| !read.contains(op.name())) {

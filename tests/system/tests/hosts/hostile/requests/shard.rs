@@ -93,7 +93,7 @@ impl Requests {
     fn lease_op(&mut self) -> WriteOp {
         let (lease, lifetime_ms, action) = (self.u64(), self.u32(), self.rng.random_range(-1..6));
         let (directory, name, expected) = (self.inode(), self.name(), self.some(Self::u64));
-        match self.rng.random_range(0..7) {
+        match self.rng.random_range(0..10) {
             0 => WriteOp::TakeLease(pb::TakeLease {
                 lifetime_ms,
                 holder: "é".repeat(name.len()),
@@ -107,14 +107,35 @@ impl Requests {
                 WriteOp::SetLock(pb::SetLock { lease, sequence: self.u64(), action, lock: self.file_lock() })
             }
             5 => WriteOp::PutKey(pb::PutKey { directory, name, value: self.bytes(), expected, lifetime_ms }),
+            6 => WriteOp::TakeReaderLease(pb::TakeReaderLease {
+                token: self.u64(),
+                holder: "é".repeat(name.len()),
+            }),
+            7 => WriteOp::EndReaderLease(pb::EndReaderLease { reader: self.some(Self::reader) }),
+            8 => WriteOp::ExpireReaderLease(pb::ExpireReaderLease { lease }),
             _ => WriteOp::RemoveKey(pb::RemoveKey { directory, name, expected }),
         }
+    }
+
+    fn reader(&mut self) -> pb::Reader {
+        pb::Reader { lease: self.u64(), token: self.u64() }
+    }
+
+    fn share(&mut self) -> pb::Share {
+        pb::Share { reader: self.some(Self::reader), directories: self.many(Self::inode) }
     }
 
     fn lease_read(&mut self) -> shard_request::Op {
         use shard_request::Op;
         let (lease, directory, name) = (self.u64(), self.inode(), self.name());
-        match self.rng.random_range(0..3) {
+        match self.rng.random_range(0..4) {
+            3 => Op::AwaitRecall(pb::AwaitRecall {
+                reader: self.some(Self::reader),
+                session: self.u64(),
+                acknowledged: self.u64(),
+                wait_ms: 1,
+                unwanted: self.many(Self::inode),
+            }),
             0 => Op::TestLock(pb::TestLock { lease, lock: self.file_lock() }),
             1 => Op::ListKeys(pb::ListKeys { directory, name, after_name: self.name() }),
             _ => Op::AwaitChange(pb::AwaitChange { lease, directory, name, seen: self.u64(), wait_ms: 1 }),
@@ -127,6 +148,11 @@ impl Requests {
         let (transaction, owner) = (self.u64(), self.inode());
         let op = match self.rng.random_range(0..54) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
+            0 if self.rng.random_bool(0.3) => {
+                let (storage_class, data) = (self.rng.random_range(0..5), self.rng.random_range(0..6));
+                let reserve = Some(pb::ReservedLayout { storage_class, data, parity: self.u32() });
+                WriteOp::StartEden(pb::StartEden { directory, reserve, ..Default::default() })
+            }
             0 => WriteOp::StartEden(pb::StartEden {
                 directory,
                 attributes: self.attributes(),
@@ -135,6 +161,7 @@ impl Requests {
                 more: self.more(),
                 lenders: Vec::new(),
                 may_move: self.rng.random(),
+                reserve: None,
             }),
             1 => WriteOp::ExtendEden(pb::ExtendEden {
                 file,
@@ -159,6 +186,11 @@ impl Requests {
                 size: self.u64(),
                 crc: self.u32(),
                 expected: self.u64(),
+                contents: self.rng.random_bool(0.3).then(|| pb::ReservedContents {
+                    attributes: self.attributes(),
+                    more: self.more(),
+                    span: self.span(),
+                }),
                 ..Default::default()
             }),
             4 => WriteOp::AbandonEden(pb::AbandonEden { file, cookie }),
@@ -503,6 +535,11 @@ impl Requests {
             }),
             _ => Op::Write(pb::Write { ops: self.many(Self::write_op), ..Default::default() }),
         };
-        pb::ShardRequest { header, shard, op: self.rng.random_bool(0.98).then_some(op), share: None }
+        pb::ShardRequest {
+            header,
+            shard,
+            op: self.rng.random_bool(0.98).then_some(op),
+            share: self.some(Self::share),
+        }
     }
 }

@@ -1,0 +1,174 @@
+//! HO-10 by construction: a reader takes all holds that it can get before each command is applied, and none of them shows a change.
+
+use std::collections::BTreeMap;
+
+use eggs_proto::InodeId;
+use eggs_shard_core::schema::Key;
+use eggs_shard_core::shared_holds::home;
+use proptest::prelude::*;
+
+use super::*;
+use crate::hostile::{client_ops, janitor_ops, local_ops, steps};
+
+/// Longer than any pause.
+const LONG: Duration = Duration::from_secs(3600);
+const KINDS: usize = 21;
+
+/// An operation that is likely to succeed, or any at all.
+#[derive(Debug, Clone)]
+enum Wish {
+    Likely(usize, [usize; 4]),
+    Any(Box<Op>),
+}
+
+fn wishes() -> impl Strategy<Value = Wish> {
+    let likely =
+        (0..KINDS, prop::array::uniform4(0usize..1000)).prop_map(|(kind, picks)| Wish::Likely(kind, picks));
+    let any = prop_oneof![client_ops(), local_ops(), steps(), janitor_ops()];
+    prop_oneof![4 => likely, 1 => any.prop_map(|op| Wish::Any(Box::new(op)))]
+}
+
+fn inodes(shard: &Shard) -> Vec<InodeId> {
+    let inode = |key: &[u8]| match Key::parse(key) {
+        Some(Key::Directory(inode) | Key::File(inode)) => Some(inode),
+        _ => None,
+    };
+    shard.table.iter().filter_map(|(key, _)| inode(key)).collect()
+}
+
+fn directories(shard: &Shard) -> Vec<u64> {
+    let is_plain = |inode: &InodeId| inode.is_directory() && !inode.is_anchor();
+    inodes(shard).into_iter().filter(is_plain).map(|inode| inode.0).collect()
+}
+
+fn listing(shard: &Shard, directory: u64, dead: bool) -> Vec<pb::Entry> {
+    match shard.read(Read::List(pb::List { directory, dead, ..Default::default() })) {
+        Reply::List(list) => list.entries,
+        _ => Vec::new(),
+    }
+}
+
+/// A directory and one of its entries. If it has none, a name that another command may be about to make.
+fn pick(shard: &Shard, directory: usize, entry: usize, dead: bool) -> (u64, pb::Entry) {
+    let all = directories(shard);
+    let directory = all[directory % all.len()];
+    let entries = listing(shard, directory, dead);
+    let found = entries.get(entry % (entries.len() + 1)).cloned();
+    (directory, found.unwrap_or(pb::Entry { name: ["a", "b", "c"][entry % 3].into(), ..Default::default() }))
+}
+
+fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
+    let (directory, pb::Entry { name, target, died_at, locked_by, .. }) = pick(shard, a, b, kind == 0);
+    let (new_directory, pb::Entry { name: new_name, target: other_target, .. }) = pick(shard, c, d, false);
+    let replace = pb::Replace::File.into();
+    let transaction = if locked_by == 0 { shard.now + b as u64 } else { locked_by };
+    let came_from = Some(pb::OtherName { directory, name: name.clone(), died_at: 0 });
+    match kind {
+        0 => Op::Undelete(pb::Undelete { directory, name, died_at, target, new_name }),
+        1 => Op::PutSmall(pb::PutSmall { directory, name, replace, ..Default::default() }),
+        2 => Op::LocalMkdir(pb::LocalMkdir { parent: directory, names: vec![name], ..Default::default() }),
+        3 => Op::LocalRmdir(pb::LocalRmdir { parent: directory, name, target }),
+        4 => Op::Unlink(pb::Unlink { directory, name, ..Default::default() }),
+        5 | 6 => Op::Rename(pb::Rename { directory, old_name: name, new_name, replace }),
+        7 => Op::Exchange(pb::Exchange { directory, name, other_name: new_name, ..Default::default() }),
+        8 | 9 => {
+            let (old_directory, old_name) = (directory, name);
+            Op::LocalMove(pb::LocalMove { old_directory, old_name, target, new_directory, new_name, replace })
+        }
+        10 => {
+            let (other_directory, other_name) = (new_directory, new_name);
+            Op::LocalExchange(pb::LocalExchange {
+                directory,
+                name,
+                target,
+                other_directory,
+                other_name,
+                other_target,
+            })
+        }
+        11 => Op::HardLink(pb::HardLink { file: target, directory, name, new_directory, new_name, replace }),
+        12 | 13 => chmod(target),
+        14 => Op::LockEdge(pb::LockEdge { transaction, directory, name, target, areas: Vec::new() }),
+        15 => Op::UnlockEdge(pb::UnlockEdge { transaction, directory, name }),
+        16 => {
+            let (directory, name) = (new_directory, new_name);
+            Op::LinkEdge(pb::LinkEdge {
+                transaction,
+                directory,
+                name,
+                target,
+                replace,
+                came_from,
+                ..Default::default()
+            })
+        }
+        17 => Op::UnlinkEdge(pb::UnlinkEdge { transaction, directory, name, target, ..Default::default() }),
+        18 => Op::SetOwner(pb::SetOwner { transaction, directory: target, owner: new_directory }),
+        19 => Op::CountIn(pb::CountIn { inode: target, directory: new_directory, since: shard.now }),
+        _ => Op::SetSharing(pb::SetSharing { directory, share: Some(b % 2 == 0) }),
+    }
+}
+
+/// The home of an inode, and the attributes that it covers. `None`: it was purged.
+fn covered(shard: &Shard, inode: InodeId) -> Option<pb::Attributes> {
+    let found = shard.stat(inode.0).filter(|found| !found.nameless)?;
+    let home = home(&shard.table, inode).unwrap().map_or(0, |home| home.0);
+    Some(pb::Attributes { home, held_until: 0, in_use_until: 0, own_size: None, areas: Vec::new(), ..found })
+}
+
+/// Applies a command while the reader holds all that it can get.
+fn land_unseen(leader: &mut Leader, reader: pb::Reader, proposed: Proposed) {
+    leader.now += LONG;
+    leader.obey(reader);
+    let held = leader.share(reader, &directories(&leader.shard));
+    let shard = &leader.shard;
+    let names: BTreeMap<u64, _> = held.iter().map(|&id| (id, listing(shard, id, false))).collect();
+    let is_held =
+        |inode: &InodeId| home(&shard.table, *inode).unwrap().is_some_and(|home| held.contains(&home.0));
+    let attributes: Vec<_> =
+        inodes(shard).into_iter().filter(is_held).filter_map(|id| covered(shard, id)).collect();
+
+    let what = format!("{:?}", proposed.0);
+    let _ = leader.land(proposed);
+    for (directory, before) in names {
+        assert_eq!(listing(&leader.shard, directory, false), before, "{what}");
+    }
+    for before in attributes {
+        let inode = InodeId(before.inode);
+        match covered(&leader.shard, inode) {
+            None => assert!(!inode.is_directory(), "{what}"),
+            Some(after) => assert_eq!(after, before, "{what}"),
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
+
+    /// The commands of a round are all prepared before the first is applied.
+    #[test]
+    fn nothing_changes_under_a_hold(rounds in prop::collection::vec(prop::collection::vec(wishes(), 1..4), 1..12)) {
+        let (mut leader, one, other) = Leader::new();
+        for (directory, name) in [(ROOT, "c"), (one, "a"), (one, "b"), (one, "b"), (other, "a")] {
+            leader.shard.put(directory, name, b"");
+        }
+        let reader = leader.reader();
+        for round in rounds {
+            let mut flying = Vec::new();
+            for wish in round {
+                let op = match wish {
+                    Wish::Likely(kind, picks) => likely(&leader.shard, kind, picks),
+                    Wish::Any(op) => *op,
+                };
+                let command = leader.command(op);
+                flying.push(leader.admit(command.clone(), None).unwrap_or_else(|_| {
+                    leader.obey(reader);
+                    leader.admit(command, None).unwrap()
+                }));
+            }
+            for proposed in flying {
+                land_unseen(&mut leader, reader, proposed);
+            }
+        }
+    }
+}
