@@ -176,6 +176,19 @@ impl BlockCalls for Rpc {
             async move { if is_short { Some(fetch_many(&service, &tickets, request).await) } else { None } }
         })
     }
+
+    type OpenWritesStream = Replies;
+
+    async fn open_writes(
+        &self,
+        request: Request<Streaming<pb::Envelope>>,
+    ) -> Result<Response<Replies>, Status> {
+        let service = self.0.clone();
+        calls(request, move |request: pb::WriteBlocksRequest| {
+            let service = service.clone();
+            async move { Some(service.write_many(request).await) }
+        })
+    }
 }
 
 #[tonic::async_trait]

@@ -72,6 +72,8 @@ pub use contents::home::Home;
 pub use contents::new_entry::NewEntry;
 pub use contents::put_many::SMALL_FILE_BYTES_MAX;
 pub use contents::read_many::{ManyReader, ReadFile};
+#[doc(hidden)]
+pub use contents::reader::known::{ClosedFile, WrittenVersion};
 pub use contents::reader::stream::FileStream;
 pub use contents::reader::{Beginning, FileReader, Piece};
 pub use contents::span_reader::{FetchEnd, FetchTold};
@@ -177,10 +179,11 @@ impl Client {
         self.shared.counters.snapshot(cache.unwrap_or_default())
     }
 
-    /// Waits for background work: giving up the files of dropped writers, reporting damaged blocks, and filling the cache.
+    /// Waits for background work: giving up the files of dropped writers and reserved places, reporting damaged blocks, and filling the cache.
     pub async fn close(&self) {
         self.shared.tasks.close();
         self.shared.tasks.wait().await;
+        self.shared.give_back_all_places().await;
         self.shared.tasks.reopen();
         if let Some(partition) = self.shared.partition.get() {
             partition.flush().await;

@@ -147,6 +147,8 @@ pub const CLASS_CLOUD: u8 = 255;
 /// The part of a disk that is kept free, as long as others have room, is one of so many: room for what is on other disks when
 /// one is lost, and for compaction.
 pub const DISK_RESERVE_SHARE: u64 = 20;
+/// The longest block that a reserved place takes.
+pub const RESERVED_BLOCK_BYTES_MAX: u32 = 1 << 20;
 /// Every change of an eden file pushes its deadline this far out.
 pub const EDEN_DEADLINE: Duration = Duration::from_secs(3600);
 /// What died stays for this long, whatever policies say; clusters can be founded with another time.

@@ -4,6 +4,7 @@
 //! Each kind of statement starts with its own domain byte, so one can never stand for another.
 
 use crate::ids::{BlockId, BlockServiceId};
+use crate::limits::RESERVED_BLOCK_BYTES_MAX;
 
 /// Secret of one block service.
 pub type Key = [u8; 32];
@@ -14,10 +15,16 @@ const WRITE: u8 = 1;
 const PROOF: u8 = 2;
 const ERASE: u8 = 3;
 const ERASED: u8 = 4;
+const RESERVED: u8 = 5;
 
 /// Allows a block of exactly this size and CRC to be written.
 pub fn write_certificate(key: &Key, service: BlockServiceId, block: BlockId, size: u32, crc: u32) -> Mac {
     statement(key, WRITE, service, block, size, crc)
+}
+
+/// Allows a block with any contents of up to [`RESERVED_BLOCK_BYTES_MAX`] to be written.
+pub fn reserved_certificate(key: &Key, service: BlockServiceId, block: BlockId) -> Mac {
+    statement(key, RESERVED, service, block, RESERVED_BLOCK_BYTES_MAX, 0)
 }
 
 /// Says that exactly this block is durable there.
@@ -85,6 +92,8 @@ mod tests {
             write_proof(&key, service, block, 3, 4),
             erase_certificate(&key, service, block),
             erase_proof(&key, service, block),
+            reserved_certificate(&key, service, block),
+            write_certificate(&key, service, block, RESERVED_BLOCK_BYTES_MAX, 0),
         ];
         for (i, a) in all.iter().enumerate() {
             assert!(matches(a, a));

@@ -37,6 +37,17 @@ fn a_request_to_a_shard() {
 }
 
 #[test]
+fn reserved_places() {
+    let layout = Some(pb::ReservedLayout { storage_class: 3, data: 1, parity: 2 });
+    assert_eq!(hex(&pb::StartEden { reserve: layout, ..Default::default() }), "f21506080310011802");
+    assert_eq!(hex(&pb::EdenRow { reserved: layout, ..Default::default() }), "f21506080310011802");
+    let (attributes, more, span) =
+        (Some(Default::default()), Some(Default::default()), Some(Default::default()));
+    let contents = Some(pb::ReservedContents { attributes, more, span });
+    assert_eq!(hex(&pb::LinkEden { contents, ..Default::default() }), "f215060a0012001a00");
+}
+
+#[test]
 fn a_log_entry() {
     let entry = pb::LogEntry { time: 1, session: 2, sequence: 3, command: vec![0xff].into() };
     assert_eq!(hex(&entry), LOG_ENTRY);

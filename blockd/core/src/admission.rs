@@ -3,7 +3,7 @@
 //!
 //! Every refusal is a [`BlockError`]. The caller adds the request that it is about.
 
-use eggs_proto::limits::{BLOCK_BYTES_MAX, DATA_MESSAGE_BYTES, PROTOCOL_VERSION};
+use eggs_proto::limits::{BLOCK_BYTES_MAX, DATA_MESSAGE_BYTES, PROTOCOL_VERSION, RESERVED_BLOCK_BYTES_MAX};
 use eggs_proto::{BlockError, BlockId, BlockServiceId, ClusterId, mac, pb};
 
 use crate::identity::Identity;
@@ -61,7 +61,11 @@ impl WriteAdmission {
         }
         let (key, service, block) = (&identity.key, identity.service, BlockId(start.block));
         let expected = mac::write_certificate(key, service, block, start.size, start.crc);
-        if !mac::matches(&expected, &start.certificate) {
+        let fits_reserved_place = || {
+            start.size <= RESERVED_BLOCK_BYTES_MAX
+                && mac::matches(&mac::reserved_certificate(key, service, block), &start.certificate)
+        };
+        if !mac::matches(&expected, &start.certificate) && !fits_reserved_place() {
             return Err(BlockError::BadCertificate);
         }
         let proof = mac::write_proof(key, service, block, start.size, start.crc);
@@ -254,6 +258,21 @@ mod tests {
         assert_eq!(refused(|s| s.certificate = vec![].into()), BlockError::BadCertificate);
         assert_eq!(refused(|s| s.certificate = vec![0; 1000].into()), BlockError::BadCertificate);
         assert_eq!(refused(|s| s.block_service = 8), BlockError::UnknownBlockService);
+    }
+
+    #[test]
+    fn a_reserved_place_takes_any_short_block_and_proves_what_came() {
+        let (key, service) = ([9; 32], BlockServiceId(7));
+        let certificate = mac::reserved_certificate(&key, service, BlockId(5)).to_vec();
+        let decide = |block, size| {
+            let start = pb::WriteStart { block, certificate: certificate.clone().into(), ..start(size) };
+            WriteAdmission::decide(&identity(), &start).map(|admitted| admitted.proof)
+        };
+        for size in [1, RESERVED_BLOCK_BYTES_MAX] {
+            assert_eq!(decide(5, size), Ok(mac::write_proof(&key, service, BlockId(5), size, 77)));
+        }
+        assert_eq!(decide(5, RESERVED_BLOCK_BYTES_MAX + 1), Err(BlockError::BadCertificate));
+        assert_eq!(decide(6, 1), Err(BlockError::BadCertificate));
     }
 
     #[test]

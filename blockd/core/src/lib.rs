@@ -8,8 +8,8 @@
 //! # Invariants
 //! - **BL-1** A proof of a write leaves only after the block's bytes, the headers that lead to it and the name of its
 //!   segment are durable. If the same certificate is presented again, the same proof is returned after the same checks.
-//! - **BL-2** A block exists only if it is complete: its size and CRC are those of its certificate. An incomplete
-//!   record is erased when its write ends, or when the disk is next opened.
+//! - **BL-2** A block exists only if it is complete: its size and CRC are those of its certificate, or in a reserved place
+//!   those that its writer has announced. An incomplete record is erased when its write ends, or when the disk is next opened.
 //! - **BL-3** Nothing is written or erased without a certificate under the disk's own key.
 //! - **BL-4** A block never changes: a write with the id of a stored block and another size or CRC is refused.
 //! - **BL-5** A proof of erasure leaves only after the erasure is durable.

@@ -28,7 +28,7 @@
 //!   writer asks for the name together with the last certification, and never before.
 //! - **CL-13** A fetch is late if it takes longer than usual for its service, or more than twice as long as
 //!   usual for the others. Then other blocks are fetched too. Such hedges cost at most a fixed share of the
-//!   fetches, and a service that was late twice in a row is asked last for a while.
+//!   fetches, and a service that has lost to its hedge twice in a row is asked last for a while.
 //! - **CL-14** If a file of a batch is refused or not delivered, only that file is affected, and it is
 //!   handled like a single file.
 //! - **CL-15** A file does not expire while its writer lives, however slow or silent the writer is. The file
@@ -41,13 +41,19 @@
 //!   the lease back while a publication under it may still happen.
 //! - **CL-20** A block whose host is silent goes elsewhere, if there is another place, and new spans avoid that host until it
 //!   answers. A host is silent only if another one has answered a later probe, so busy disks and slow networks move no block.
+//! - **CL-21** Reserved places are written once. If that fails, the file is written as if nothing was reserved, but only after a request
+//!   that may have linked them is known to have had no effect. Unused ones are given back after a pause.
 //! - **CL-30** Pieces from the wire are used only if together they have the size and CRC of their file. Offsets in the own spans of a
 //!   file with pieces are never applied to the spans that it has after a restripe.
 //! - **CL-31** The CRC of a piece follows from CRCs of the metadata and from checked cells. What a writer copies has that CRC, too.
 //! - **CL-32** The pieces of a file, its lenders and the length of its chain are bounded, however many versions came before it.
 //! - **CL-33** A writer lists a lender of another shard before it asks for the loan, and has the loan before a piece names the lender.
-//! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata.
+//! - **CL-34** Part of a cell is returned only if its CRC, with those that came for the rest of the cell, gives the CRC of the metadata. A part
+//!   is rebuilt only from D + 1 such parts that agree with each other.
 //! - **CL-40** While all shards answer, a quota refuses only what grows, and only by a count that began after it was asked for.
+//! - **CL-50** A client answers from a shared hold only while it trusts the lease, and only what the shard would answer.
+//! - **CL-51** A reply is kept only if its directory was held from before the read, and no recall and no write of the client itself has
+//!   come in between. After a write without an answer, the client gives up the lease that the write has named.
 //! - **CA-1** Bytes of the host's cache or of a peer are used only if they pass the same CRCs as those of a disk.
 //! - **CA-2** A slow, full or broken cache or peer costs a read one hedge, never an error.
 //! - **CA-3** The cache exceeds its size by at most 4 MiB for each program that fills it.
@@ -78,7 +84,9 @@ pub mod peers;
 pub mod pieces;
 pub mod quota;
 pub mod read;
+pub mod reservations;
 pub mod retention;
+pub mod shared_holds;
 pub mod silence;
 pub mod single_shard;
 pub mod snapshot_paths;

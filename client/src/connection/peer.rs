@@ -34,6 +34,7 @@ pub(crate) struct Peer {
     /// Streams of short calls, over `meta`.
     pub shard_calls: Calls,
     pub block_calls: Calls,
+    pub block_writes: Calls,
 }
 
 /// Where the tasks of the two connections run.
@@ -58,5 +59,14 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     let meta = channel(&CALLS, trust)?;
     let shard_calls = Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open");
     let block_calls = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/Open");
-    Ok(Peer { address: address.into(), dialed: address.into(), meta, bulk, shard_calls, block_calls })
+    let block_writes = Calls::new(meta.clone(), "/eggs.v1.BlockCalls/OpenWrites");
+    Ok(Peer {
+        address: address.into(),
+        dialed: address.into(),
+        meta,
+        bulk,
+        shard_calls,
+        block_calls,
+        block_writes,
+    })
 }

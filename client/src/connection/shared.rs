@@ -9,6 +9,7 @@ use bytes::Bytes;
 use eggs_client_core::keepalive::Keeper;
 use eggs_client_core::latency::Latencies;
 use eggs_client_core::quota::Budgets;
+use eggs_client_core::reservations::Reservations;
 use eggs_client_core::silence::Silences;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::time::ClientClock;
@@ -29,6 +30,7 @@ use crate::connection::offline::Offline;
 use crate::connection::passes::{Passes, Source};
 use crate::connection::peer::{Peer, Runtimes, connect};
 use crate::connection::placement_cache::PlacementCache;
+use crate::connection::shared_holds::Sharing;
 use crate::connection::tickets::TicketCache;
 use crate::error::Result;
 use crate::metrics::Counters;
@@ -84,6 +86,7 @@ pub(crate) struct Shared {
     /// Files that are being written, and the task that keeps them from expiring.
     pub keeper: Mutex<Keeper>,
     pub keeping: Mutex<Option<AbortOnDropHandle<()>>>,
+    pub reservations: Mutex<Reservations>,
     pub uses: super::in_use::Uses,
     pub tasks: TaskTracker,
     pub counters: Counters,
@@ -94,6 +97,8 @@ pub(crate) struct Shared {
     pub runtimes: OnceLock<Runtimes>,
     /// Set if this client holds directories, with the task that keeps them.
     pub holding: OnceLock<(Arc<Holding>, AbortOnDropHandle<()>)>,
+    /// The same for shared holds.
+    pub sharing: OnceLock<(Arc<Sharing>, AbortOnDropHandle<()>)>,
     pub partition: OnceLock<Partition>,
     pub caches: Caches,
     pub offline: OnceLock<Offline>,
@@ -132,6 +137,7 @@ impl Shared {
             silences: Mutex::default(),
             keeper: Mutex::default(),
             keeping: Mutex::default(),
+            reservations: Mutex::default(),
             uses: super::in_use::Uses::default(),
             tasks: TaskTracker::new(),
             counters: Counters::default(),
@@ -140,6 +146,7 @@ impl Shared {
             counting: tokio::sync::Mutex::default(),
             runtimes: OnceLock::new(),
             holding: OnceLock::new(),
+            sharing: OnceLock::new(),
             partition: OnceLock::new(),
             caches: Caches::default(),
             offline: OnceLock::new(),

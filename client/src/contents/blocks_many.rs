@@ -115,7 +115,7 @@ impl Shared {
     }
 
     /// If the host has too much to do, that is the answer for each block.
-    async fn write_to_once(
+    pub(super) async fn write_to_once(
         &self,
         peer: &Peer,
         blocks: Vec<pb::WholeBlock>,
@@ -126,15 +126,22 @@ impl Shared {
         let all_busy =
             |busy| vec![pb::ProvenBlock { result: Some(proven_block::Result::Error(busy)) }; asked];
         let request = pb::WriteBlocksRequest { header: Some(self.header()), blocks };
-        let mut client = client(peer.bulk.clone());
-        let reply = match tokio::time::timeout(patience, client.write_many(request)).await {
+        let writing = async {
+            match peer.block_writes.call(&request).await? {
+                Some(reply) => Ok(reply),
+                None => {
+                    Box::pin(client(peer.bulk.clone()).write_many(request)).await.map(Response::into_inner)
+                }
+            }
+        };
+        let reply: pb::WriteBlocksReply = match tokio::time::timeout(patience, writing).await {
             Err(_) => return Err(silent(patience)),
             Ok(Err(status)) if status.code() == Code::ResourceExhausted => {
                 let (code, message) = (BlockError::Busy.code(), reason(&status));
                 return Ok(all_busy(pb::Error { code, message, ..pb::Error::default() }));
             }
             Ok(Err(status)) => return Err(reason(&status)),
-            Ok(Ok(reply)) => reply.into_inner(),
+            Ok(Ok(reply)) => reply,
         };
         match reply.error {
             Some(error) if is_busy(&error) => Ok(all_busy(error)),

@@ -3,6 +3,7 @@
 
 pub(crate) mod parked;
 mod pieces;
+mod reserved;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::connection::lease::Fence;
 use crate::connection::shared::Shared;
+use crate::contents::buffers;
 use crate::contents::span_writer::{SpanWriter, Written, eden_reply};
 use crate::contents::unpublished::Unpublished;
 use crate::error::{ClientError, Refusal, Result, if_found};
@@ -54,6 +56,12 @@ pub(crate) struct Spare {
     parity: Vec<BytesMut>,
 }
 
+impl Drop for Spare {
+    fn drop(&mut self) {
+        self.data.drain(..).chain(self.parity.drain(..)).for_each(buffers::give_back);
+    }
+}
+
 impl Prepared {
     /// Cuts and codes a span as the policies say. This takes computing time, so a long span must not be coded
     /// on an async thread.
@@ -86,6 +94,10 @@ impl Prepared {
         let Storage::Blocks { layout, storage_class } = storage else {
             return Ok(Prepared::inline(span.freeze()));
         };
+        if !layout.is_mirrored() {
+            let missing = spare.parity.len()..layout.parity();
+            spare.parity.extend(missing.filter_map(|_| buffers::take(layout.block_size() as usize)));
+        }
         let encoded = encode(span, layout, &mut spare.parity).map_err(ClientError::protocol)?;
         Ok(Prepared { size: encoded.size, crc: encoded.crc, body: Form::Blocks { encoded, storage_class } })
     }
@@ -151,6 +163,8 @@ pub(crate) struct EdenFile {
     certify: Option<pb::CertifySpan>,
     /// The file may have its name: a request for it was not answered.
     may_be_linked: bool,
+    /// Reserved places whose LinkEden has not brought a name. It may still have been accepted.
+    attempt: Option<reserved::Attempt>,
     pub fence: Option<Fence>,
     /// The file and its cookie, once it exists on the cluster.
     begun: Option<(InodeId, u64, Unpublished)>,
@@ -188,6 +202,7 @@ impl EdenFile {
             in_flight: None,
             certify: None,
             may_be_linked: false,
+            attempt: None,
             fence: None,
             begun: None,
         }
@@ -266,6 +281,7 @@ impl EdenFile {
             more: self.more.with_name.clone(),
             lenders,
             may_move: self.may_move,
+            reserve: None,
         });
         let shard = self.directory.shard();
         let (results, begun) = Unpublished::begin(&self.client.shared, shard, vec![start]).await?;
@@ -372,10 +388,13 @@ impl EdenFile {
         self.begin_if_empty().await?;
         self.settle_last().await?;
         let &(file, cookie, _) = self.begun.as_ref().ok_or_else(without_spans)?;
-        Ok(pb::LinkEden {
-            file: file.0,
-            cookie,
-            certify: self.certify.clone(),
+        let certify = self.certify.clone();
+        Ok(pb::LinkEden { file: file.0, cookie, certify, ..self.naming(name, replace, expected) })
+    }
+
+    /// What LinkEden says of the name and of the whole file.
+    fn naming(&self, name: &Bytes, replace: Replace, expected: u64) -> pb::LinkEden {
+        pb::LinkEden {
             directory: self.directory.0,
             name: name.clone(),
             replace: replace.to_wire(),
@@ -386,7 +405,7 @@ impl EdenFile {
             appends: self.appends && expected != 0,
             xattrs: self.late_xattrs.clone(),
             ..Default::default()
-        })
+        }
     }
 
     /// Certifies the last span and gives the file its name, in one request. `expected`: what the name must lead to; 0: whatever.
@@ -498,6 +517,9 @@ impl EdenFile {
     /// Gives the file up. Dropping it does so too, in the background.
     pub async fn abandon(self) {
         drop(self.in_flight);
+        if let Some(attempt) = self.attempt {
+            attempt.begun.give_up().await;
+        }
         if let Some((.., begun)) = self.begun {
             begun.give_up().await;
         }

@@ -2,6 +2,8 @@
 
 pub(crate) mod blocks;
 pub(crate) mod blocks_many;
+pub(crate) mod blocks_together;
+pub(crate) mod buffers;
 pub(crate) mod cached;
 pub(crate) mod eden;
 pub(crate) mod explain;
@@ -14,6 +16,7 @@ pub(crate) mod probes;
 pub(crate) mod put_many;
 pub(crate) mod read_many;
 pub(crate) mod reader;
+pub(crate) mod reserving;
 pub(crate) mod resolver;
 pub(crate) mod span_reader;
 pub(crate) mod span_writer;

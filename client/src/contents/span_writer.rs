@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client_core::cache::SpanFile;
 use eggs_client_core::encode::{Encoded, encode};
 use eggs_client_core::layout::Storage;
 use eggs_client_core::silence::LOOK_EVERY;
@@ -15,6 +16,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::sleep;
 
 use crate::connection::shared::Shared;
+use crate::contents::blocks_together::Ended;
 use crate::error::{ClientError, Refusal, Result};
 
 /// How often to ask for places again if those that the leader chose do not fit any more.
@@ -115,12 +117,15 @@ impl SpanWriter {
                 }
                 None => {
                     let awaited = unsent.drain(..).filter(|block| machine.awaits(block));
-                    writing.extend(awaited.map(|block| self.write(block, encoded)));
+                    let parcels = self.shared.parcels(awaited, encoded).into_iter();
+                    writing.extend(parcels.map(|parcel| self.shared.write_parcel(parcel, encoded)));
                     tokio::select! {
                         biased;
                         next = writing.next() => {
                             let nothing = || ClientError::protocol("a write did not finish");
-                            self.ended(machine, next.ok_or_else(nothing)?);
+                            for ended in next.ok_or_else(nothing)? {
+                                self.ended(machine, ended);
+                            }
                         }
                         () = &mut look => {
                             self.shared.probe(machine.awaited());
@@ -135,7 +140,8 @@ impl SpanWriter {
         if let Some(partition) =
             self.shared.partition.get().filter(|partition| partition.may_have(machine.storage_class()))
         {
-            partition.offer(machine.first_block(), machine.storage_class(), 0, encoded.bytes());
+            let file = SpanFile { block: machine.first_block(), span_bytes: encoded.size };
+            partition.offer(file, machine.storage_class(), 0, encoded.bytes());
         }
         Ok(proofs)
     }
@@ -154,12 +160,7 @@ impl SpanWriter {
         }
     }
 
-    async fn write(&self, block: WriteBlock, span: &Encoded) -> (WriteBlock, Result<Bytes, String>) {
-        let result = self.shared.write_block(&block, &span.slices(block.index)).await;
-        (block, result)
-    }
-
-    fn ended(&self, machine: &mut WriteSpan, (block, result): (WriteBlock, Result<Bytes, String>)) {
+    fn ended(&self, machine: &mut WriteSpan, (block, result): Ended) {
         match result {
             Ok(proof) => machine.written(block.index, block.attempt, proof),
             Err(why) if machine.awaits(&block) => {

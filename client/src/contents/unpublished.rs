@@ -69,12 +69,17 @@ impl Unpublished {
 
     /// A file that another writer has left. The caller pushes its deadline out with a request at `asked`.
     pub fn again(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
+        let mut begun = Unpublished::of(shared, file, cookie, asked)?;
+        begun.leave();
+        Ok(begun)
+    }
+
+    /// A file that has begun before it got this writer.
+    pub fn of(shared: &Arc<Shared>, file: InodeId, cookie: u64, asked: Duration) -> Result<Unpublished> {
         let (shared, runtime) = (shared.clone(), Handle::current());
         let files = BTreeMap::from([(file, cookie)]);
         shared.keep(&files, asked)?;
-        let mut begun = Unpublished { shared, shard: file.shard(), files, left: false, runtime };
-        begun.leave();
-        Ok(begun)
+        Ok(Unpublished { shared, shard: file.shard(), files, left: false, runtime })
     }
 
     /// From now on, dropping this leaves the files to their deadlines, so that another process can continue them.
@@ -122,6 +127,7 @@ impl Client {
     pub async fn give_up(&self) {
         let batches = self.shared.keeper.lock().end();
         stream::iter(batches).for_each_concurrent(SHARDS_IN_FLIGHT, |batch| self.shared.abandon(batch)).await;
+        self.shared.give_back_all_places().await;
     }
 }
 

@@ -1,11 +1,13 @@
 //! The library against a whole cluster in this process.
 
+mod large;
 mod leaders;
 mod metrics;
 mod new_entry;
 mod past;
 mod pieces;
 mod promised;
+mod reserved;
 mod resume;
 
 use std::fs;

@@ -21,11 +21,14 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         Ok((file, of_writer(&*self.tx, file, cookie, self.time)?))
     }
 
-    /// As [`Context::eden`], and it is to become a file: it does not hold copies of blocks.
+    /// As [`Context::eden`], and it is to become a file: it holds neither copies of blocks nor reserved places.
     pub fn writing(&self, file: u64, cookie: u64) -> Result<(InodeId, pb::EdenRow), Stop> {
         let (file, row) = self.eden(file, cookie)?;
         if row.replacement.is_some() {
             return Err(ShardError::BadSpan.with(format_args!("{file} holds copies of blocks")).into());
+        }
+        if row.reserved.is_some() {
+            return Err(ShardError::BadSpan.with(format_args!("{file} has only reserved places")).into());
         }
         Ok((file, row))
     }
@@ -40,8 +43,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<pb::write_result::Result, TableError> {
         row.deadline = self.time.saturating_add(EDEN_DEADLINE).0;
         self.put(schema::eden_key(file), row)?;
-        let reply =
-            pb::EdenReply { file: file.0, cookie: row.cookie, deadline: row.deadline, blocks, under_spread };
+        let (cookie, deadline, is_reserved) = (row.cookie, row.deadline, row.reserved.is_some());
+        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread, is_reserved };
         Ok(pb::write_result::Result::Eden(reply))
     }
 

@@ -67,7 +67,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 14] = [
+    const STEPS: [(u32, Take); 15] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -82,6 +82,7 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_locked),
         (LEVEL_NEEDS, take_inheritance),
         (LEVEL_NEEDS, take_return_to_disks),
+        (LEVEL_NEEDS, take_reserved_places),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -92,6 +93,16 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 4 that is about reserved places.
+fn take_reserved_places(op: &mut Op) -> Addition {
+    let is_about_them = match op {
+        Op::StartEden(op) => op.reserve.take().is_some(),
+        Op::LinkEden(op) => op.contents.take().is_some(),
+        _ => false,
+    };
+    Addition::Parts(is_about_them.then_some("reserving places"))
 }
 
 /// The part of level 4 that is about locked snapshots.

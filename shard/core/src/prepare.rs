@@ -18,7 +18,7 @@ use crate::leases::LOCK_OPS_MAX;
 use crate::ops::place_replacements::{Meant, meant};
 use crate::ops::replace_blocks::{check_indexes, pending_blocks};
 use crate::placement::{self, Wanted};
-use crate::{holds, level, shapes, span};
+use crate::{holds, level, reserved, shapes, span};
 
 /// Makes the choices for a write on the leader's current state.
 ///
@@ -155,7 +155,7 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
             Some(Op::ExtendEden(op)) => self.extend_eden(op, &mut chosen),
             Some(Op::ReplaceBlocks(op)) => self.replace_blocks(op, &mut chosen),
             Some(Op::CertifyEarly(op)) => self.verify(op.file, op.cookie, op.certify.as_mut(), &mut chosen),
-            Some(Op::LinkEden(op)) => self.verify(op.file, op.cookie, op.certify.as_mut(), &mut chosen),
+            Some(Op::LinkEden(op)) => self.link_eden(op, &mut chosen),
             Some(Op::PlaceReplacements(op)) => self.place_replacements(op, &mut chosen),
             Some(Op::SwapBlocks(op)) => self.swap_blocks(op, &mut chosen),
             Some(Op::SwapContents(op)) => self.verify(op.eden, op.cookie, op.certify.as_mut(), &mut chosen),
@@ -186,7 +186,21 @@ impl<T: Table + ?Sized> Preparation<'_, T> {
     fn start_eden(&mut self, op: &mut pb::StartEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
         op.note = cut_note(std::mem::take(&mut op.note));
         chosen.cookie = (self.entropy)().max(1);
-        self.place(&mut op.span, chosen)
+        let Some(layout) = op.reserve else { return self.place(&mut op.span, chosen) };
+        let wanted = reserved::wanted(op, layout)?;
+        Ok(self.services(&wanted, &layout_name(layout.data, layout.parity), chosen)?)
+    }
+
+    fn link_eden(&mut self, op: &mut pb::LinkEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {
+        let Some(contents) = &op.contents else {
+            return self.verify(op.file, op.cookie, op.certify.as_mut(), chosen);
+        };
+        let proofs = op.certify.as_mut().map(|certify| std::mem::take(&mut certify.proofs));
+        let file = (local(self.shard, op.file)?, self.eden(op.file, op.cookie)?);
+        let span = reserved::filled(file, contents, self.now)?.pending.unwrap_or_default();
+        let blocks = span.blocks.unwrap_or_default();
+        reserved::check_disks(self.cluster, span.storage_class, &blocks.blocks)?;
+        Ok(self.prove(&blocks, &proofs.unwrap_or_default(), &[], chosen)?)
     }
 
     fn extend_eden(&mut self, op: &mut pb::ExtendEden, chosen: &mut pb::ChosenOp) -> Result<(), Stop> {

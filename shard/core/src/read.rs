@@ -358,6 +358,10 @@ fn list_eden<T: Table + ?Sized>(view: &T, op: &pb::ListEden) -> Result<pb::ListE
             return Err(TableError("a key of the eden table is invalid".to_owned()));
         };
         let row: pb::EdenRow = schema::decode(value.clone())?;
+        // To people, reserved places are no unfinished file.
+        if row.reserved.is_some() {
+            return Ok(true);
+        }
         let entry = pb::EdenFile {
             file: file.0,
             deadline: row.deadline,

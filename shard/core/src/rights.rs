@@ -103,6 +103,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             Op::ExtendEden(op) => self.check_lenders(rights, op.pieces.as_ref()),
             Op::LinkEden(op) => {
                 self.check_destination(rights, op.directory, op.expected)?;
+                let more = op.contents.as_mut().and_then(|contents| contents.more.as_mut());
+                self.check_identity(rights, more, op.expected)?;
                 self.check_lenders(rights, op.pieces.as_ref())
             }
             Op::PutSmall(op) => {

@@ -16,7 +16,10 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
     for result in &mut reply.results {
         match &mut result.result {
             Some(pb::write_result::Result::Eden(eden)) => {
-                sign_blocks(&mut eden.blocks, cluster);
+                match eden.is_reserved {
+                    true => sign_reserved(&mut eden.blocks, cluster),
+                    false => sign_blocks(&mut eden.blocks, cluster),
+                }
                 if eden.blocks.iter().any(|block| block.certificate.is_empty()) {
                     return Err(ShardError::Busy.with("the keys of the block services are not known yet"));
                 }
@@ -38,6 +41,16 @@ pub fn sign_blocks(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
         if let Some(key) = cluster.key(service) {
             let block = BlockId(placed.block);
             let certificate = mac::write_certificate(key, service, block, placed.size, placed.crc);
+            placed.certificate = Bytes::copy_from_slice(&certificate);
+        }
+    }
+}
+
+fn sign_reserved(blocks: &mut [pb::PlacedBlock], cluster: &Cluster) {
+    for placed in blocks {
+        let service = BlockServiceId(placed.block_service);
+        if let Some(key) = cluster.key(service) {
+            let certificate = mac::reserved_certificate(key, service, BlockId(placed.block));
             placed.certificate = Bytes::copy_from_slice(&certificate);
         }
     }

@@ -240,6 +240,20 @@ bugs! {
     HoldsForEver = "holds-for-ever", caught by Holds, seed 2 of Holds;
     /// A holder answers a sync before its queue is durable.
     SyncSkipsQueue = "sync-skips-queue", caught by Holds, seed 2 of Holds;
+    /// A leader recalls shared holds, and proposes the write at once.
+    WriteSkipsRecall = "write-skips-recall", caught by Readers, seed 1 of Readers;
+    /// A new leader does not wait for the readers of the one before.
+    NewLeaderForgetsReaders = "new-leader-forgets-readers", caught by Readers, seed 1 of Readers;
+    /// A leader grants a directory whose change is proposed and not applied.
+    GrantInFlight = "grant-in-flight", caught by Readers, seed 1 of Readers;
+    /// A change of attributes recalls nothing.
+    AttributesWithoutRecall = "attributes-without-recall", caught by Readers, seed 1 of Readers;
+    /// A reader counts its trust from when the reply to a renewal has come.
+    TrustFromReply = "trust-from-reply", caught by Readers, seed 1 of Readers;
+    /// A reader keeps a reply although a recall has overtaken it.
+    OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 1 of Readers;
+    /// A new leader counts the leases of readers from a lifetime after its election.
+    LateInheritance = "late-inheritance", caught by Writers, seed 1 of Readers;
     /// An anchor goes with its last living name.
     AnchorGoesEarly = "anchor-goes-early", caught by Links, seed 1 of Links;
     /// A mount gives a lock back before it publishes.
@@ -262,6 +276,8 @@ bugs! {
     KeyNumberRestarts = "key-number-restarts", caught by Leases, seed 1 of Leases;
     /// A key is put whatever number it has.
     KeyIgnoresCondition = "key-ignores-condition", caught by Leases, seed 1 of Leases;
+    /// Reserved places that are given back are taken for empty, and are not listed to be erased.
+    ReservedIsEmpty = "reserved-is-empty", caught by Blocks, seed 1 of Leases;
     /// A host proves an object before the bucket has it.
     ProofBeforePut = "proof-before-put", caught by Tiers, seed 1 of Tiers;
     /// The eden file of a repair also lists the copy of its span, which is erased if the repair is given up.
@@ -603,6 +619,12 @@ fn spoil_after<T: Table + ?Sized>(
         (Bug::ForgetMoved, Op::SwapBlocks(_)) => {
             for (key, _) in rows(tx, &[EDEN])? {
                 edit(tx, &key, |row: &mut pb::EdenRow| row.moved.clear())?;
+            }
+        }
+        (Bug::ReservedIsEmpty, Op::AbandonEden(op)) => {
+            let key = eden_key(InodeId(op.file));
+            if row::<pb::EdenRow, _>(tx, &key)?.is_some_and(|row| row.expired && row.reserved.is_some()) {
+                tx.delete(key)?;
             }
         }
         (Bug::PurgeForgetsBlocks, Op::Purge(pb::Purge { target: file, .. }))

@@ -87,6 +87,17 @@ impl Redundancy {
             self.add_span(blocks, is_right);
         }
         for row in edens.values().filter(|row| !row.expired) {
+            if let Some(pb::ReservedLayout { data, parity, .. }) = row.reserved {
+                // Their CRCs are not known yet.
+                let is_well = |block: &pb::Block| {
+                    let disk = disks.get(&block.block_service);
+                    disk.is_some_and(|disk| !disk.lost && !disk.damaged.contains(&BlockId(block.block)))
+                };
+                self.add_span(
+                    &pb::Blocks { data, parity, blocks: row.garbage.clone(), ..Default::default() },
+                    is_well,
+                );
+            }
             let Some(blocks) = row.pending.as_ref().and_then(|span| span.blocks.as_ref()) else { continue };
             let Some(replacement) = &row.replacement else {
                 self.add_span(blocks, may_come);

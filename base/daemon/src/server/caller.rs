@@ -52,8 +52,8 @@ use crate::secret::Secret;
 const PUBLIC_PAGES: [&str; 2] = ["/healthz", "/metrics"];
 /// With this, the paths of all gRPC services begin.
 const PACKAGE: &str = "eggs.";
-/// With this, the paths of streams of calls end.
-const OPENS_CALLS: &str = "Calls/Open";
+/// The paths of streams of calls end with one of these.
+const OPENS_CALLS: [&str; 2] = ["Calls/Open", "Calls/OpenWrites"];
 /// Requests of a stranger that one connection can have under way.
 const STRANGER_REQUESTS_MAX: usize = 8;
 /// The answer of a closed cluster to another host that asks in plain text.
@@ -158,7 +158,7 @@ where
         if let Some(refusal) = self.refuse(&mut request) {
             return Box::pin(ready(Ok(refusal.map(|body| Answer { body, guest: None }))));
         }
-        if request.uri().path().ends_with(OPENS_CALLS) {
+        if OPENS_CALLS.iter().any(|end| request.uri().path().ends_with(end)) {
             let terms = self.terms(&request);
             request.extensions_mut().insert(terms);
         }

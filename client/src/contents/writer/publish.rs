@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use eggs_client_core::crc::Crc;
+use eggs_client_core::encode::is_zero;
+use eggs_client_core::layout::Storage;
 use eggs_client_core::quota::Amount;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
@@ -112,10 +114,14 @@ impl FileWriter {
         self.admit(self.written()).await?;
         loop {
             self.send_pieces(&mut || ()).await?;
-            let linked = if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
+            let linked = if let Some(published) = self.find_attempt().await? {
+                Ok(published)
+            } else if !self.eden.has_begun() && self.buffer.len() <= self.inline_bytes_max() {
                 self.put(replace, expected).await
             } else if let Some(queued) = self.queue(replace, expected).await? {
                 Ok(queued)
+            } else if let Some(linked) = self.link_reserved(replace, expected).await.transpose() {
+                linked
             } else {
                 self.send_all().await?;
                 self.eden.link(&self.name, replace, expected.0).await
@@ -210,6 +216,37 @@ impl FileWriter {
         let queued =
             shared.queue(self.directory.inode.shard(), &op, Urgency::WithBlocks(policies), shared.deadline());
         queued.await?.map(|result| published(result, sum, &self.what)).transpose()
+    }
+
+    /// Publishes a short file with one write to its shard. `None`: there are no reserved places for it.
+    fn link_reserved(
+        &mut self,
+        replace: Replace,
+        expected: InodeId,
+    ) -> BoxFuture<'_, Result<Option<Published>>> {
+        Box::pin(async move {
+            if self.buffer.len() as u64 > SMALL_FILE_BYTES_MAX || is_zero(&self.buffer) {
+                return Ok(None);
+            }
+            let storage = self.directory.rules.never_inline(self.buffer.len() as u32);
+            let storage = storage.map_err(ClientError::protocol)?;
+            let Storage::Blocks { layout, .. } = storage else { return Ok(None) };
+            let Some(places) = self.eden.places(storage)? else { return Ok(None) };
+            let mut copy = BytesMut::with_capacity(layout.capacity());
+            copy.extend_from_slice(&self.buffer);
+            let span = self.prepare(copy).await?;
+            self.eden.link_in(places, span, (&self.name, replace, expected.0)).await
+        })
+    }
+
+    /// The file, if an earlier try with reserved places has published it.
+    async fn find_attempt(&mut self) -> Result<Option<Published>> {
+        let found = self.eden.end_attempt().await?;
+        if found.as_ref().is_some_and(|published| published.size != self.written()) {
+            self.failed = true;
+            return Err(ClientError::Invalid(format!("{}: it was published before its end", self.what)));
+        }
+        Ok(found)
     }
 
     async fn send_all(&mut self) -> Result<()> {

@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, TransactionId, pb
 use crate::context::{Answer, Context, Stop, local_directory};
 use crate::eden::sums;
 use crate::publish::expect;
-use crate::{areas, schema, xattrs};
+use crate::{areas, reserved, schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
@@ -18,7 +18,13 @@ pub(crate) fn apply<T: Table + ?Sized>(
     choices: &pb::ChosenOp,
 ) -> Answer {
     context.check_fence(op.not_after)?;
-    let (file, row) = context.writing(op.file, op.cookie)?;
+    let (file, row) = match &op.contents {
+        None => context.writing(op.file, op.cookie)?,
+        Some(contents) => {
+            let (file, row) = context.eden(op.file, op.cookie)?;
+            (file, reserved::filled((file, row), contents, context.time)?)
+        }
+    };
     if op.parks {
         return park(context, (file, row), op, choices);
     }

@@ -9,22 +9,25 @@ use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, pb};
 
 use crate::context::{Answer, Context, Stop};
 use crate::eden::{check_place, cut_note};
-use crate::{areas, schema, xattrs};
+use crate::{areas, reserved, schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     op: pb::StartEden,
     choices: &pb::ChosenOp,
 ) -> Answer {
+    if choices.cookie == 0 {
+        return Err(ShardError::Internal.with("no cookie was chosen").into());
+    }
+    if let Some(layout) = op.reserve {
+        return reserved::reserve(context, &op, layout, choices);
+    }
     // A removed directory keeps its row until it is purged.
     let may_be_removed =
         op.may_move && context.tx.get(&schema::directory_key(InodeId(op.directory)))?.is_some();
     // A holder stores contents ahead of its queue, which may still have to make the directory.
     if context.queued.is_none() && !may_be_removed {
         beside(context, op.directory)?;
-    }
-    if choices.cookie == 0 {
-        return Err(ShardError::Internal.with("no cookie was chosen").into());
     }
     if let Some(span) = &op.span {
         check_place(span, 0, &choices.block_services)?;

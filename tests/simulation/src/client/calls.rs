@@ -15,6 +15,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client_core::reservations::Reservations;
 use eggs_janitor_core::Disks;
 use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS};
 use eggs_proto::pb::crossdir_reply::Result as CrossdirAnswer;
@@ -38,6 +39,7 @@ use rand::RngCore;
 use super::Task;
 use super::port::Port;
 use super::probing::Probes;
+use super::shared_holds::Reader;
 use crate::bug::Bug;
 use crate::kernel::{MILLISECOND, NodeId, Rpc, SECOND};
 use crate::nodes::{decode, encode, node_at, request_header, whole_map};
@@ -57,15 +59,15 @@ const RENEW_TIMEOUT: u64 = 3 * SECOND;
 const ROOM_PAUSE: u64 = 200 * MILLISECOND;
 
 /// The session and the sequence number of a write.
-type Ids = (SessionId, u64);
-const NO_IDS: Ids = (SessionId(0), 0);
+pub(super) type Ids = (SessionId, u64);
+pub(super) const NO_IDS: Ids = (SessionId(0), 0);
 
 /// The client gave up: nothing is known of what it asked for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GaveUp;
 
 /// What a service has answered, or why it has refused.
-type Answered<T, E> = Result<Result<T, E>, GaveUp>;
+pub(super) type Answered<T, E> = Result<Result<T, E>, GaveUp>;
 
 /// What a locked name is.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -120,12 +122,15 @@ pub(crate) struct Calls {
     /// Answers that are not the first ones, and requests that went the wrong way.
     pub complaints: Rc<RefCell<Vec<Violation>>>,
     pub(super) probes: Rc<RefCell<Probes>>,
+    pub(super) reservations: Rc<RefCell<Reservations>>,
     /// Of each span that was written: how long its blocks took, and whether some were moved from a silent host.
     pub waits: Rc<RefCell<Vec<(u64, bool)>>>,
     /// It has the cluster's secret, as the janitor does.
     pub secret: bool,
     /// Its files have the policy `spill`, and some have `block=CLOUD`.
     pub writes_to_bucket: bool,
+    /// Its shared holds, through which its requests to shards pass.
+    pub(super) reader: Option<Rc<Reader>>,
     /// The pass that it shows, if it has a login.
     pass: Option<Bytes>,
     /// The registry's answer about its purges, which follows the pass (`stealing`).
@@ -141,9 +146,11 @@ impl Calls {
             map: Rc::default(),
             complaints: Rc::default(),
             probes: Rc::default(),
+            reservations: Rc::new(RefCell::new(Reservations::after(0))),
             waits: Rc::default(),
             secret: false,
             writes_to_bucket: false,
+            reader: None,
             pass: None,
             checked: None,
             renewing: Rc::default(),
@@ -153,6 +160,11 @@ impl Calls {
     /// The same, with the cluster's secret.
     pub fn with_secret(&self) -> Calls {
         Calls { secret: true, ..self.clone() }
+    }
+
+    /// The same, as another client that has no shared holds.
+    pub fn without_reader(&self) -> Calls {
+        Calls { reader: None, ..self.clone() }
     }
 
     /// The same, as the user of a pass.
@@ -407,7 +419,7 @@ impl Calls {
         }
     }
 
-    /// Asks a shard until it answers. Errors that say "later" are not answers.
+    /// Asks the shared holds of this client, if it has any, or the shard.
     async fn shard(
         &self,
         shard: ShardId,
@@ -415,14 +427,38 @@ impl Calls {
         ids: Ids,
         until: u64,
     ) -> Answered<ShardAnswer, ShardError> {
+        if let Some(reader) = &self.reader {
+            return Box::pin(reader.send(self, (shard, op), ids, until)).await;
+        }
+        let answer = self.shard_as_is(shard, (op, None), ids, until).await?;
+        Ok(answer.map(|(answer, _)| answer))
+    }
+
+    /// Asks a shard until it answers. Errors that say "later" are not answers.
+    pub(super) async fn shard_as_is(
+        &self,
+        shard: ShardId,
+        (op, share): (ShardOp, Option<pb::Share>),
+        ids: Ids,
+        until: u64,
+    ) -> Answered<(ShardAnswer, Option<pb::Shared>), ShardError> {
+        let judge = |mut reply: pb::ShardReply, clock: &mut ClientClock, at| {
+            let shared = reply.shared.take();
+            let outcome = replies::of_shard(reply, clock, at)?;
+            Some(outcome.map(|answer| answer.map(|answer| (answer, shared))))
+        };
         let kept = op.kept_for();
         let timeout = CALL_TIMEOUT + kept.as_nanos() as u64;
         loop {
             let attempt = async |node, pass_on| {
                 let header = self.header(ids, pass_on, self.secret);
-                let request =
-                    pb::ShardRequest { header, shard: u32::from(shard.0), op: Some(op.clone()), share: None };
-                self.attempt(node, Rpc::Shard, self.parts(&request), timeout, replies::of_shard).await
+                let request = pb::ShardRequest {
+                    header,
+                    shard: u32::from(shard.0),
+                    op: Some(op.clone()),
+                    share: share.clone(),
+                };
+                self.attempt(node, Rpc::Shard, self.parts(&request), timeout, judge).await
             };
             let answer = self.ask(Target::of(shard, &op), kept, until, attempt).await?;
             match answer.map_err(|error| ShardError::from_code(error.code).unwrap_or(ShardError::Internal)) {
@@ -538,8 +574,8 @@ impl Calls {
         }
         let write = ShardOp::Write(pb::Write { ops: ops.to_vec(), ..Default::default() });
         let until = self.port.now() + 20 * SECOND;
-        match self.shard(shard, write, ids, until).await {
-            Ok(Ok(ShardAnswer::Write(reply))) if logged(&reply.results) == logged(first) => {}
+        match self.shard_as_is(shard, (write, None), ids, until).await {
+            Ok(Ok((ShardAnswer::Write(reply), _))) if logged(&reply.results) == logged(first) => {}
             Err(GaveUp) => {}
             other => {
                 let what = format!("{ops:?} of shard {shard} was answered {first:?}, and again {other:?}");

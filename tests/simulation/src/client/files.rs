@@ -170,6 +170,9 @@ impl Calls {
         file: &NewFile<'_>,
         until: u64,
     ) -> Result<Option<(pb::LinkReply, u64)>, FileError> {
+        if let Some(linked) = Box::pin(self.write_reserved(file, until)).await? {
+            return Ok(Some(linked));
+        }
         let (start, last) = (file.directory, file.abandon_after);
         let written =
             self.write_spans(start, file.attributes, file.contents, &policies(), last, until).await?;

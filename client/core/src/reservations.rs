@@ -1,0 +1,280 @@
+//! When a writer of many short files reserves places ahead, and which of them it uses (CL-21, ADR 0064).
+//!
+//! Nothing is reserved for the first few files. Then the batches grow with the number of files written, so little is left over at the end.
+//! What this returns as unused must be abandoned. Times are those of a monotonic clock.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use eggs_proto::limits::{CLASS_CLOUD, RESERVED_BLOCK_BYTES_MAX};
+use eggs_proto::{BlockServiceId, InodeId, ServiceError, ShardError, ShardId, pb};
+
+use crate::layout::Storage;
+use crate::write::WriteBlock;
+
+/// Places are given back after a pause of this length, and the count of files begins again.
+pub const IDLE: Duration = Duration::from_secs(2);
+/// Files of one kind that are written before places are reserved.
+const FILES_BEFORE: usize = 8;
+/// Reservations in one request. At most one and a half times as many are in stock.
+const BATCH_MAX: usize = 32;
+const BATCH_MIN: usize = 4;
+/// Kinds that are counted at the same time.
+const KINDS_MAX: usize = 256;
+
+/// The files that can use the same reservations, in any directory of the shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Kind {
+    pub shard: ShardId,
+    pub storage_class: u8,
+    data: u32,
+    parity: u32,
+}
+
+impl Kind {
+    /// `None`: no reserved place takes such a span.
+    pub fn of(shard: ShardId, storage: Storage) -> Option<Kind> {
+        let Storage::Blocks { layout, storage_class } = storage else { return None };
+        let fits = storage_class != CLASS_CLOUD && layout.block_size() <= RESERVED_BLOCK_BYTES_MAX;
+        fits.then(|| Kind {
+            shard,
+            storage_class,
+            data: layout.data() as u32,
+            parity: layout.parity() as u32,
+        })
+    }
+
+    /// The operation that makes one reservation. The writer needs its rights in `directory`.
+    pub fn request(self, directory: InodeId) -> pb::write_op::Op {
+        let Kind { storage_class, data, parity, .. } = self;
+        let reserve = Some(pb::ReservedLayout { storage_class: storage_class.into(), data, parity });
+        pb::write_op::Op::StartEden(pb::StartEden { directory: directory.0, reserve, ..Default::default() })
+    }
+}
+
+/// An eden file with places for the blocks of one span.
+#[derive(Debug)]
+pub struct Reservation {
+    pub file: InodeId,
+    pub cookie: u64,
+    places: Vec<pb::PlacedBlock>,
+}
+
+impl Reservation {
+    /// What must be written. This ends the reservation, because a place that may have one block takes no other.
+    pub fn into_writes(self, span: &pb::NewBlocks) -> Vec<WriteBlock> {
+        let size = span.stripes * span.cell_size;
+        let write = |(index, (place, block)): (usize, (&pb::PlacedBlock, &pb::NewBlock))| WriteBlock {
+            index,
+            size,
+            crc: block.crc,
+            ..WriteBlock::placed(place, 1)
+        };
+        self.places.iter().zip(&span.blocks).enumerate().map(write).collect()
+    }
+}
+
+/// Whether LinkEden was refused because of the reservation. Then the file must be written to other places.
+pub fn is_outdated(error: &pb::Error) -> bool {
+    use ShardError::{BadProof, Expired, NotWriter};
+    matches!(ShardError::from_code(error.code), Some(Expired | NotWriter | BadProof))
+}
+
+/// What a writer does for one file.
+#[derive(Debug, Default)]
+pub struct Taken {
+    /// `None`: it asks the shard for places now.
+    pub reservation: Option<Reservation>,
+    /// If not 0, it sends [`Kind::request`] this often in one write, and calls [`Reservations::stock`] whatever the outcome is.
+    pub to_reserve: usize,
+    pub unused: Vec<Reservation>,
+}
+
+/// The reservations of a client.
+#[derive(Debug)]
+pub struct Reservations {
+    files_before: usize,
+    pools: BTreeMap<Kind, Pool>,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    /// The oldest first.
+    stock: VecDeque<Reservation>,
+    /// Files since the last pause or failure.
+    files: usize,
+    used_at: Duration,
+    is_reserving: bool,
+}
+
+impl Pool {
+    fn is_idle(&self, now: Duration) -> bool {
+        now >= self.used_at + IDLE
+    }
+
+    fn reset(&mut self) -> Vec<Reservation> {
+        self.files = 0;
+        self.stock.drain(..).collect()
+    }
+}
+
+impl Default for Reservations {
+    fn default() -> Reservations {
+        Reservations::after(FILES_BEFORE)
+    }
+}
+
+impl Reservations {
+    /// They begin after `files_before` files of a kind.
+    pub fn after(files_before: usize) -> Reservations {
+        Reservations { files_before, pools: BTreeMap::new() }
+    }
+
+    /// A file of this kind is about to be written. `is_usable` says whether a disk should get a block now.
+    pub fn take(&mut self, kind: Kind, now: Duration, is_usable: impl Fn(BlockServiceId) -> bool) -> Taken {
+        let mut taken = Taken::default();
+        if self.pools.len() >= KINDS_MAX && !self.pools.contains_key(&kind) {
+            taken.unused = self.idle(now);
+            if self.pools.len() >= KINDS_MAX {
+                return taken;
+            }
+        }
+        let pool = self.pools.entry(kind).or_default();
+        if pool.is_idle(now) {
+            taken.unused.extend(pool.reset());
+        }
+        pool.files += 1;
+        pool.used_at = now;
+        let fits = |next: &Reservation| {
+            next.places.len() == (kind.data + kind.parity) as usize
+                && next.places.iter().all(|place| is_usable(BlockServiceId(place.block_service)))
+        };
+        match pool.stock.pop_front() {
+            Some(next) if fits(&next) => taken.reservation = Some(next),
+            // The shard may not know what is wrong with that disk, and would choose it again.
+            Some(next) => taken.unused.extend(pool.reset().into_iter().chain([next])),
+            None => {}
+        }
+        let batch = (pool.files / 2).clamp(BATCH_MIN, BATCH_MAX);
+        if pool.files > self.files_before && !pool.is_reserving && pool.stock.len() <= batch / 2 {
+            pool.is_reserving = true;
+            taken.to_reserve = batch;
+        }
+        taken
+    }
+
+    /// Takes the shard's answers to [`Taken::to_reserve`]. Returns the last new reservation.
+    pub fn stock(&mut self, kind: Kind, results: Vec<pb::WriteResult>) -> Option<InodeId> {
+        let pool = self.pools.get_mut(&kind)?;
+        pool.is_reserving = false;
+        let mut last = None;
+        for result in results {
+            if let Some(pb::write_result::Result::Eden(reply)) = result.result {
+                let file = InodeId(reply.file);
+                pool.stock.push_back(Reservation { file, cookie: reply.cookie, places: reply.blocks });
+                last = Some(file);
+            }
+        }
+        if last.is_none() {
+            pool.files = 0;
+        }
+        last
+    }
+
+    /// Whether this reservation is still in stock.
+    pub fn has(&self, kind: Kind, file: InodeId) -> bool {
+        self.pools.get(&kind).is_some_and(|pool| pool.stock.iter().any(|stocked| stocked.file == file))
+    }
+
+    /// A reservation has not worked. Returns the others of its kind, which may have the same disks.
+    pub fn failed(&mut self, kind: Kind) -> Vec<Reservation> {
+        self.pools.get_mut(&kind).map(Pool::reset).unwrap_or_default()
+    }
+
+    /// Returns the reservations of the kinds that were not written for [`IDLE`].
+    pub fn idle(&mut self, now: Duration) -> Vec<Reservation> {
+        let idle = self.pools.values_mut().filter(|pool| pool.is_idle(now));
+        let unused = idle.flat_map(Pool::reset).collect();
+        self.pools.retain(|_, pool| pool.is_reserving || !pool.is_idle(now));
+        unused
+    }
+
+    /// Returns all reservations.
+    pub fn all(&mut self) -> Vec<Reservation> {
+        self.pools.values_mut().flat_map(Pool::reset).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::Rules;
+
+    fn kind(shard: u8, size: u32) -> Option<Kind> {
+        let rules = Rules::new(&pb::Policies::default()).unwrap();
+        Kind::of(ShardId(shard), rules.storage(size).unwrap())
+    }
+
+    /// Reservations on the disks 1 to 3, with the ids from `first` on.
+    fn granted(first: u64, count: usize) -> Vec<pb::WriteResult> {
+        let place = |block_service| pb::PlacedBlock { block_service, ..Default::default() };
+        let result = |file| {
+            let reply = pb::EdenReply { file, blocks: (1..=3).map(place).collect(), ..Default::default() };
+            pb::WriteResult { result: Some(pb::write_result::Result::Eden(reply)), time: 0 }
+        };
+        (first..).take(count).map(result).collect()
+    }
+
+    /// Writes files with a shard that answers at once. Returns the reservations that were used, and the number of requests.
+    fn write(reservations: &mut Reservations, files: u64, now: Duration) -> (Vec<InodeId>, usize) {
+        let (kind, mut used, mut requests) = (kind(1, 5000).unwrap(), Vec::new(), 0);
+        for file in 1..=files {
+            let taken = reservations.take(kind, now, |_| true);
+            used.extend(taken.reservation.map(|reservation| reservation.file));
+            if taken.to_reserve > 0 {
+                requests += 1;
+                reservations.stock(kind, granted(100 * file, taken.to_reserve));
+            }
+        }
+        (used, requests)
+    }
+
+    #[test]
+    fn spans_with_the_same_numbers_of_blocks_are_of_one_kind() {
+        assert_eq!(kind(1, 5000), kind(1, 60_000));
+        assert_ne!(kind(1, 5000), kind(1, 100_000));
+        assert_ne!(kind(1, 5000), kind(2, 5000));
+        assert_eq!((kind(1, 100), kind(1, 5 << 20)), (None, None));
+        assert_eq!(Kind::of(ShardId(1), Storage::object(5000).unwrap()), None);
+    }
+
+    #[test]
+    fn few_files_reserve_nothing_and_many_use_each_reservation_once() {
+        let mut reservations = Reservations::default();
+        for pauses in 1..4 {
+            assert_eq!(write(&mut reservations, FILES_BEFORE as u64, pauses * IDLE), (vec![], 0));
+        }
+        let (used, requests) = write(&mut reservations, 1000, 4 * IDLE);
+        assert_eq!(used.len(), 1000 - FILES_BEFORE - 1);
+        assert!(used.is_sorted_by(|a, b| a < b), "{used:?}");
+        assert!(requests < 45, "{requests}");
+        assert!(reservations.idle(4 * IDLE + IDLE / 2).is_empty());
+        let unused = reservations.idle(5 * IDLE);
+        assert!((1..=BATCH_MAX * 3 / 2).contains(&unused.len()), "{unused:?}");
+        assert!(reservations.pools.is_empty());
+    }
+
+    #[test]
+    fn a_bad_disk_or_a_refusal_ends_reserving_for_some_files() {
+        let (mut reservations, kind) = (Reservations::default(), kind(1, 5000).unwrap());
+        write(&mut reservations, 100, IDLE);
+        let taken = reservations.take(kind, IDLE, |disk| disk.0 != 2);
+        assert!(taken.reservation.is_none() && taken.to_reserve == 0 && !taken.unused.is_empty());
+        assert_eq!(write(&mut reservations, FILES_BEFORE as u64, IDLE), (vec![], 0));
+
+        assert_eq!(reservations.take(kind, IDLE, |_| true).to_reserve, BATCH_MIN);
+        assert_eq!(reservations.take(kind, IDLE, |_| true).to_reserve, 0, "one request at a time");
+        assert_eq!(reservations.stock(kind, Vec::new()), None);
+        assert_eq!(write(&mut reservations, FILES_BEFORE as u64, IDLE), (vec![], 0));
+    }
+}

@@ -1,0 +1,148 @@
+//! Writes the blocks of a short span with one call for each host, since a call costs more than their bytes.
+//!
+//! The call is only a shortcut. A block for which it brings no clear answer is written alone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::encode::Encoded;
+use eggs_client_core::write::WriteBlock;
+use eggs_proto::pb::proven_block::Result as Proven;
+use eggs_proto::{BlockError, ServiceError, pb};
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::timeout;
+use tracing::debug_span;
+
+use crate::SMALL_FILE_BYTES_MAX;
+use crate::connection::shared::Shared;
+use crate::contents::blocks::silent;
+use crate::contents::blocks_many::REQUEST_BYTES_MAX;
+use crate::contents::reader::join;
+use crate::error::block_error_message;
+use crate::metrics::Kind;
+
+/// Blocks that are sent at the same time, to one host.
+pub(crate) enum Parcel {
+    Alone(WriteBlock),
+    Together(Vec<WriteBlock>),
+}
+
+/// A block with its proof, or why it has none.
+pub(crate) type Ended = (WriteBlock, Result<Bytes, String>);
+
+impl Shared {
+    /// Blocks that were placed again go alone, because something is wrong with disks then.
+    pub fn parcels(&self, blocks: impl IntoIterator<Item = WriteBlock>, span: &Encoded) -> Vec<Parcel> {
+        let (map, is_short) = (self.map_at_hand(), u64::from(span.size) <= SMALL_FILE_BYTES_MAX);
+        let mut parcels = Vec::new();
+        let mut hosts = BTreeMap::<&str, Vec<WriteBlock>>::new();
+        for block in blocks {
+            let may_share = is_short && block.attempt == 1 && !map.is_bucket(block.service);
+            let host = map.service(block.service).filter(|_| may_share);
+            let together = host.map(|peer| hosts.entry(&peer.address).or_default());
+            match together.filter(|together| (together.len() + 1) * block.size as usize <= REQUEST_BYTES_MAX)
+            {
+                Some(together) => together.push(block),
+                None => parcels.push(Parcel::Alone(block)),
+            }
+        }
+        parcels.extend(hosts.into_values().filter(|blocks| !blocks.is_empty()).map(Parcel::Together));
+        parcels
+    }
+
+    /// Writes each block as patiently as [`Shared::write_block`] does.
+    pub async fn write_parcel(self: &Arc<Self>, parcel: Parcel, span: &Encoded) -> Vec<Ended> {
+        let blocks = match parcel {
+            Parcel::Alone(block) => {
+                let written = self.write_block(&block, &span.slices(block.index)).await;
+                return vec![(block, written)];
+            }
+            Parcel::Together(blocks) => blocks,
+        };
+        let patience = self.options.block_timeout;
+        let answered = timeout(patience / 2, self.write_together(&blocks, span)).await;
+        let is_late = answered.is_err();
+        let mut answers = answered.ok().and_then(Result::ok).unwrap_or_default().into_iter();
+        let ends = blocks.into_iter().map(|block| {
+            let answer = answers.next().and_then(|answer| answer.result);
+            async move {
+                let written = match answer {
+                    Some(Proven::Proof(proof)) => Ok(proof),
+                    Some(Proven::Error(error)) if !is_passing(&error) => Err(block_error_message(&error)),
+                    // The disk that hangs in the late call says that it is busy with this block, and would be waited for much longer.
+                    _ if is_late => {
+                        let pieces = span.slices(block.index);
+                        let written = timeout(patience, self.write_block(&block, &pieces)).await;
+                        written.unwrap_or_else(|_| Err(silent(patience)))
+                    }
+                    _ => self.write_block(&block, &span.slices(block.index)).await,
+                };
+                (block, written)
+            }
+        });
+        join_all(Vec::from_iter(ends)).await
+    }
+
+    /// Tries once to write all blocks of a span, and gives up at the first failure. Returns the proofs in order.
+    pub async fn write_without_retry(
+        self: &Arc<Self>,
+        blocks: Vec<WriteBlock>,
+        span: &Encoded,
+        patience: Duration,
+    ) -> Result<Vec<Bytes>, String> {
+        let mut proofs = vec![Bytes::new(); blocks.len()];
+        let calls = self.parcels(blocks, span).into_iter().map(|parcel| async move {
+            let blocks = match parcel {
+                Parcel::Alone(block) => vec![block],
+                Parcel::Together(blocks) => blocks,
+            };
+            let answers = self.unless_silent(blocks[0].service, self.write_together(&blocks, span)).await?;
+            Ok::<_, String>((blocks, answers))
+        });
+        let calls = try_join_all(Vec::from_iter(calls));
+        for (blocks, answers) in timeout(patience, calls).await.map_err(|_| silent(patience))?? {
+            for (block, answer) in blocks.iter().zip(answers) {
+                proofs[block.index] = match answer.result {
+                    Some(Proven::Proof(proof)) => proof,
+                    Some(Proven::Error(error)) => return Err(block_error_message(&error)),
+                    None => return Err("empty reply".to_owned()),
+                };
+            }
+        }
+        Ok(proofs)
+    }
+
+    /// One call, with blocks of one host. There is an answer for each.
+    async fn write_together(
+        self: &Arc<Self>,
+        blocks: &[WriteBlock],
+        span: &Encoded,
+    ) -> Result<Vec<pb::ProvenBlock>, String> {
+        let map = self.map();
+        let peer = blocks.first().and_then(|block| map.service(block.service));
+        let peer = peer.ok_or_else(|| "not in the cluster map".to_owned())?;
+        let whole = |block: &WriteBlock| pb::WholeBlock {
+            block_service: block.service.0,
+            block: block.block.0,
+            crc: block.crc,
+            certificate: block.certificate.clone(),
+            data: join(span.slices(block.index)),
+        };
+        let writing = self.write_to_once(peer, blocks.iter().map(whole).collect());
+        let traced = debug_span!("block_batch", address = %peer.address, blocks = blocks.len());
+        let answers = self.counters.measure(Kind::BlockWrite, traced, writing).await?;
+        for (block, answer) in blocks.iter().zip(&answers) {
+            if matches!(answer.result, Some(Proven::Proof(_))) {
+                self.counters.block_bytes_written.add(block.size.into());
+            }
+        }
+        Ok(answers)
+    }
+}
+
+/// Whether the disk may take the block a little later, or on another host.
+fn is_passing(error: &pb::Error) -> bool {
+    matches!(BlockError::from_code(error.code), Some(BlockError::Busy | BlockError::UnknownBlockService))
+}

@@ -1,0 +1,142 @@
+//! Writes a file of one short span to reserved places, and links it: one round to the disks, and one write to the shard (CL-21).
+//!
+//! The file has not begun, and its writer keeps the bytes. So after any failure the writer can go on as if nothing had happened.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client_core::crc::Crc;
+use eggs_client_core::layout::Storage;
+use eggs_client_core::reservations::{Kind, Reservation, is_outdated};
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, pb};
+
+use super::{EdenFile, Prepared};
+use crate::contents::unpublished::Unpublished;
+use crate::contents::writer::published;
+use crate::error::{ClientError, Result, if_found};
+use crate::names::by_path::optional;
+use crate::types::{Published, Replace};
+
+/// Blocks that take longer are written again in the usual way, which can replace slow disks.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A reservation that a writer has taken. It is given up when this is dropped.
+pub(crate) struct Places {
+    kind: Kind,
+    reservation: Reservation,
+    begun: Unpublished,
+}
+
+/// A file in reserved places for which LinkEden was sent.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    file: InodeId,
+    cookie: u64,
+    sum: Crc,
+    expected: u64,
+    pub begun: Unpublished,
+}
+
+impl EdenFile {
+    /// Reserved places for the only span of the file, if the client has some.
+    pub fn places(&self, storage: Storage) -> Result<Option<Places>> {
+        let shared = &self.client.shared;
+        // Only the shard knows whether a span should spill.
+        let may_spill = self.spills && shared.map_at_hand().has_bucket;
+        let is_plain = !self.has_begun() && !may_spill && self.more.afterwards.is_none();
+        let Some(kind) = Kind::of(self.directory.shard(), storage).filter(|_| is_plain) else {
+            return Ok(None);
+        };
+        let Some(reservation) = shared.take_places(kind, self.directory) else { return Ok(None) };
+        let begun = Unpublished::of(shared, reservation.file, reservation.cookie, shared.elapsed())?;
+        Ok(Some(Places { kind, reservation, begun }))
+    }
+
+    /// As [`EdenFile::push`] and [`EdenFile::link`]. `None`: the places were no good, and nothing has happened. After an error, call
+    /// [`EdenFile::end_attempt`] before the file is linked in any way.
+    pub async fn link_in(
+        &mut self,
+        Places { kind, reservation, begun }: Places,
+        span: Prepared,
+        (name, replace, expected): (&Bytes, Replace, u64),
+    ) -> Result<Option<Published>> {
+        let (shared, file, cookie) = (self.client.shared.clone(), reservation.file, reservation.cookie);
+        let sum = self.last_pieces.as_ref().map_or(span.sum(), |(sum, _)| *sum);
+        let (mut new, blocks) = span.describe(0, &shared, &BTreeSet::new(), false);
+        if let Some(pb::new_span::Body::Blocks(blocks)) = &mut new.body {
+            blocks.avoid.clear();
+        }
+        let Some((blocks, encoded)) = blocks.zip(span.into_encoded()) else { return Ok(None) };
+        let writes = reservation.into_writes(&blocks);
+        let first_block = writes.first().map(|write| write.block);
+        let proofs = match shared.write_without_retry(writes, &encoded, PATIENCE).await {
+            Ok(proofs) => proofs,
+            Err(why) => {
+                tracing::debug!(%file, %why, "blocks not written to their reserved places");
+                shared.places_failed(kind);
+                return Ok(None);
+            }
+        };
+        let (attributes, more) = (Some(self.attributes), self.more.with_name.clone());
+        let op = write_op::Op::LinkEden(pb::LinkEden {
+            file: file.0,
+            cookie,
+            certify: Some(pb::CertifySpan { offset: 0, proofs }),
+            size: sum.length,
+            crc: sum.value,
+            contents: Some(pb::ReservedContents { attributes, more, span: Some(new) }),
+            ..self.naming(name, replace, expected)
+        });
+        self.attempt = Some(Attempt { file, cookie, sum, expected, begun });
+        let result = shared.write_fenced(self.directory, op, self.fence.as_ref()).await?;
+        if matches!(&result.result, Some(write_result::Result::Error(error)) if is_outdated(error)) {
+            shared.places_failed(kind);
+            return self.end_attempt().await;
+        }
+        let published = published(result, sum, &self.what)?;
+        if published.inode != file {
+            return Err(ClientError::other_reply("link"));
+        }
+        self.forget_attempt();
+        let cache = shared.partition.get().filter(|partition| partition.may_have(kind.storage_class));
+        if let Some((cache, first_block)) = cache.zip(first_block) {
+            cache.offer(first_block, kind.storage_class, 0, encoded.bytes());
+        }
+        Ok(Some(published))
+    }
+
+    /// Makes sure that the last attempt has no effect from now on. Returns the file if it has had one, and its answer was lost.
+    pub async fn end_attempt(&mut self) -> Result<Option<Published>> {
+        let Some(&Attempt { file, cookie, sum, expected, .. }) = self.attempt.as_ref() else {
+            return Ok(None);
+        };
+        let abandon = write_op::Op::AbandonEden(pb::AbandonEden { file: file.0, cookie });
+        let is_linked = match self.client.shared.write_one(file, abandon).await?.result {
+            Some(write_result::Result::Done(_)) => false,
+            Some(write_result::Result::Error(error)) if is_outdated(&error) => {
+                if_found(self.client.stat_inode(file).await)?.is_some()
+            }
+            Some(write_result::Result::Error(error)) => {
+                return Err(ClientError::from_shard(&error, &self.what));
+            }
+            _ => return Err(ClientError::other_reply("write")),
+        };
+        self.forget_attempt();
+        let (created_at, replaced) = (self.client.now(), optional(expected));
+        Ok(is_linked.then_some(Published {
+            inode: file,
+            size: sum.length,
+            crc: sum.value,
+            created_at,
+            replaced,
+        }))
+    }
+
+    fn forget_attempt(&mut self) {
+        if let Some(mut attempt) = self.attempt.take() {
+            attempt.begun.published(attempt.file);
+        }
+    }
+}

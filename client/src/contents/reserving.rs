@@ -1,0 +1,89 @@
+//! The shell of [`Reservations`](eggs_client_core::reservations::Reservations): it reserves places and gives them back, in the background.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use eggs_client_core::reservations::{IDLE, Kind, Reservation};
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ShardId, pb};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use crate::connection::ask::Deadline;
+use crate::connection::shared::Shared;
+
+/// For a shard to answer. A client that closes waits for this, and places that it does not know of only expire later.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+impl Shared {
+    /// Places for a file that is about to be written in `directory`, if some are in stock.
+    pub fn take_places(self: &Arc<Self>, kind: Kind, directory: InodeId) -> Option<Reservation> {
+        let map = self.map();
+        if !map.has_level_needs {
+            return None;
+        }
+        let is_usable = |disk| map.takes(disk, kind.storage_class) && !self.is_silent(disk);
+        let taken = self.reservations.lock().take(kind, self.elapsed(), is_usable);
+        self.give_back_soon(taken.unused);
+        if taken.to_reserve > 0 {
+            self.tasks.spawn(Arc::clone(self).reserve_places(kind, directory, taken.to_reserve));
+        }
+        taken.reservation
+    }
+
+    /// Places of this kind could not be used.
+    pub fn places_failed(self: &Arc<Self>, kind: Kind) {
+        let unused = self.reservations.lock().failed(kind);
+        self.give_back_soon(unused);
+    }
+
+    pub async fn give_back_all_places(self: &Arc<Self>) {
+        let unused = self.reservations.lock().all();
+        self.give_back(unused).await;
+    }
+
+    /// A failure is not reported, because writers do without reservations, and then meet its cause themselves.
+    async fn reserve_places(self: Arc<Self>, kind: Kind, directory: InodeId, count: usize) {
+        let ops = vec![kind.request(directory); count];
+        let results =
+            self.shard_write_once(kind.shard, ops, Deadline::new(PATIENCE)).await.unwrap_or_default();
+        let last = self.reservations.lock().stock(kind, results);
+        if let Some(last) = last {
+            tokio::spawn(give_back_when_idle(Arc::downgrade(&self), kind, last));
+        }
+    }
+
+    fn give_back_soon(self: &Arc<Self>, unused: Vec<Reservation>) {
+        if !unused.is_empty() {
+            let shared = Arc::clone(self);
+            self.tasks.spawn(async move { shared.give_back(unused).await });
+        }
+    }
+
+    async fn give_back(self: &Arc<Self>, unused: Vec<Reservation>) {
+        let mut writes = BTreeMap::<ShardId, Vec<Op>>::new();
+        for Reservation { file, cookie, .. } in unused {
+            let abandon = Op::AbandonEden(pb::AbandonEden { file: file.0, cookie });
+            writes.entry(file.shard()).or_default().push(abandon);
+        }
+        let deadline = Deadline::new(PATIENCE);
+        let writes = writes.into_iter().map(|(shard, ops)| self.shard_write_once(shard, ops, deadline));
+        if let Some(error) = join_all(Vec::from_iter(writes)).await.into_iter().find_map(Result::err) {
+            tracing::debug!(%error, "reserved places not given back; they will expire");
+        }
+    }
+}
+
+/// Ends once `last` is used or given back, or with the client.
+async fn give_back_when_idle(client: Weak<Shared>, kind: Kind, last: InodeId) {
+    loop {
+        sleep(IDLE / 2).await;
+        let Some(shared) = client.upgrade() else { return };
+        let unused = shared.reservations.lock().idle(shared.elapsed());
+        shared.give_back_soon(unused);
+        if !shared.reservations.lock().has(kind, last) {
+            return;
+        }
+    }
+}

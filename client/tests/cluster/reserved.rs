@@ -1,0 +1,84 @@
+//! Short files in reserved places (CL-21).
+
+use std::time::Instant;
+
+use eggs_client::{Client, CreateOptions, Refusal, Replace};
+use eggs_proto::flags;
+
+use crate::{PATIENCE, World, bytes, kind};
+
+const SIZES: [usize; 3] = [5000, 50_000, 300_000];
+
+fn count(client: &Client, kind: &str) -> u64 {
+    client.metrics().requests.iter().find(|requests| requests.kind == kind).unwrap().count
+}
+
+/// Writes files until one has cost a single write to the shard.
+async fn warm_up(client: &Client, size: usize) {
+    let options = CreateOptions { replace: Replace::File, ..CreateOptions::default() };
+    let began = Instant::now();
+    loop {
+        let before = count(client, "shard_write");
+        client.put_bytes("/warm", bytes(size, 0), &options).await.unwrap();
+        if count(client, "shard_write") == before + 1 {
+            return;
+        }
+        assert!(began.elapsed() < PATIENCE, "no places are reserved");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_short_file_costs_one_call_for_its_blocks_and_soon_one_write() {
+    const FILES: u32 = 30;
+    let world = World::start().await;
+    let (client, plain) = (&world.client, CreateOptions::default());
+    client.put_bytes("/first", bytes(5000, 0), &plain).await.unwrap();
+    assert_eq!(count(client, "block_write"), 1);
+    for size in SIZES {
+        warm_up(client, size).await;
+        let (writes, calls) = (count(client, "shard_write"), count(client, "block_write"));
+        for n in 0..FILES {
+            client.put_bytes(format!("/{size}-{n}"), bytes(size, n), &plain).await.unwrap();
+        }
+        // Some requests reserve, and a stall of the machine sends a few files the usual way.
+        let (writes, calls) = (count(client, "shard_write") - writes, count(client, "block_write") - calls);
+        assert!(writes < u64::from(2 * FILES - 5), "{writes} writes for files of {size} bytes");
+        assert!(calls < u64::from(FILES + 5), "{calls} calls for files of {size} bytes");
+        for n in 0..FILES {
+            let file = client.open(format!("/{size}-{n}")).await.unwrap();
+            assert_eq!(file.read_all(u64::MAX).await.unwrap(), bytes(size, n));
+        }
+    }
+    assert_eq!(client.eden_files(1).await.unwrap(), []);
+    let report = client.fsck(|_| {}).await.unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places() {
+    let world = World::start().await;
+    let (client, plain) = (&world.client, CreateOptions::default());
+    warm_up(client, 5000).await;
+    let mut writer = client.create("/taken", &plain).await.unwrap();
+    let first = client.put_bytes("/taken", bytes(5000, 1), &plain).await.unwrap();
+    writer.write(&bytes(5000, 2)).await.unwrap();
+    assert_eq!(kind(writer.publish_as(Replace::Refuse, eggs_proto::InodeId::NULL).await), Refusal::Exists);
+    writer.publish(first.inode).await.unwrap();
+    assert_eq!(client.open("/taken").await.unwrap().read_all(u64::MAX).await.unwrap(), bytes(5000, 2));
+
+    // The writer's map is older than the shard's for some seconds.
+    let admin = world.cluster.client().connect().await.unwrap();
+    let disk = admin.cluster_map().await.unwrap().block_services[0].id;
+    admin.set_flags(&[disk], flags::NO_WRITE, 0).await.unwrap();
+    for n in 0..40 {
+        client.put_bytes(format!("/{n}"), bytes(5000, n), &plain).await.unwrap();
+        assert_eq!(
+            client.open(format!("/{n}")).await.unwrap().read_all(u64::MAX).await.unwrap(),
+            bytes(5000, n)
+        );
+    }
+    let report = client.fsck(|_| {}).await.unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+    world.stop().await;
+}

@@ -1,0 +1,107 @@
+//! Reserved places: eden files whose blocks have ids and disks before their contents are known (SH-27, ADR 0064).
+//!
+//! The places are in the row's `garbage` until LinkEden makes a span of them. So they are erased if the file expires, whatever was written
+//! there, and repairs and drains, which look at spans, do not see them. Instead the leader checks the disks again when the file is linked.
+
+use eggs_machine::Table;
+use eggs_proto::limits::{CLASS_CLOUD, DATA_BLOCKS_MAX, PARITY_BLOCKS_MAX, RESERVED_BLOCK_BYTES_MAX};
+use eggs_proto::{InodeId, InodeType, ServiceError, ShardError, Time, pb};
+
+use crate::cluster::Cluster;
+use crate::context::{Answer, Context, local_directory};
+use crate::eden::check_services;
+use crate::placement::Wanted;
+use crate::{schema, span, xattrs};
+
+/// What the leader must place. A bucket has no reserved places, because other bytes under the id of an object stop it (BL-13).
+pub(crate) fn wanted(op: &pb::StartEden, layout: pb::ReservedLayout) -> Result<Wanted<'static>, pb::Error> {
+    let pb::ReservedLayout { storage_class, data, parity } = layout;
+    if *op != (pb::StartEden { directory: op.directory, reserve: Some(layout), ..Default::default() }) {
+        return Err(ShardError::Malformed.with("reserved places with contents or attributes"));
+    }
+    let is_on_disks = (2..=255).contains(&storage_class) && storage_class != u32::from(CLASS_CLOUD);
+    if !is_on_disks || !(1..=DATA_BLOCKS_MAX).contains(&data) || parity > PARITY_BLOCKS_MAX {
+        let what = format_args!("places for ({data}, {parity}) in storage class {storage_class}");
+        return Err(ShardError::BadSpan.with(what));
+    }
+    Ok(Wanted {
+        storage_class,
+        blocks: (data + parity) as usize,
+        block_size: RESERVED_BLOCK_BYTES_MAX.into(),
+        holding: &[],
+        avoid: &[],
+        only: &[],
+        per_domain: usize::MAX,
+    })
+}
+
+/// StartEden with `reserve`. The directory only shows the caller's rights, so another client may hold it.
+pub(crate) fn reserve<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    op: &pb::StartEden,
+    layout: pb::ReservedLayout,
+    choices: &pb::ChosenOp,
+) -> Answer {
+    check_services(wanted(op, layout)?.blocks, &choices.block_services)?;
+    let directory = local_directory(context.shard, op.directory)?;
+    if context.tx.get(&schema::directory_key(directory))?.is_none() {
+        return Err(ShardError::NotFound.with(format_args!("directory {directory}")).into());
+    }
+    let file = context.new_inode(InodeType::File)?;
+    let mut row = pb::EdenRow {
+        cookie: choices.cookie,
+        created_at: context.time.0,
+        reserved: Some(layout),
+        ..Default::default()
+    };
+    let mut placed = Vec::with_capacity(choices.block_services.len());
+    for (index, &block_service) in (0..).zip(&choices.block_services) {
+        let (block, size) = (context.new_block()?.0, RESERVED_BLOCK_BYTES_MAX);
+        row.garbage.push(pb::Block { block_service, block, ..Default::default() });
+        placed.push(pb::PlacedBlock { index, block_service, block, size, ..Default::default() });
+    }
+    Ok(context.keep_eden(file, &mut row, placed, choices.under_spread)?)
+}
+
+/// The row that a StartEden at `now` would have made, if it had placed the span there.
+pub(crate) fn filled(
+    (file, row): (InodeId, pb::EdenRow),
+    contents: &pb::ReservedContents,
+    now: Time,
+) -> Result<pb::EdenRow, pb::Error> {
+    let misfit = || ShardError::BadSpan.with(format_args!("{file} has no places for this span"));
+    let new = contents.span.as_ref().filter(|new| new.offset == 0).ok_or_else(misfit)?;
+    span::validate(new)?;
+    let mut span = span::stored(new.clone());
+    let storage_class = span.storage_class;
+    let blocks = span.blocks.as_mut().ok_or_else(misfit)?;
+    let needed = pb::ReservedLayout { storage_class, data: blocks.data, parity: blocks.parity };
+    if row.reserved != Some(needed) || row.garbage.len() != blocks.blocks.len() {
+        return Err(misfit());
+    }
+    for (block, place) in blocks.blocks.iter_mut().zip(&row.garbage) {
+        (block.block_service, block.block) = (place.block_service, place.block);
+    }
+    Ok(pb::EdenRow {
+        cookie: row.cookie,
+        attributes: Some(contents.attributes.unwrap_or_default()),
+        created_at: now.0,
+        more: contents.more.clone().map(xattrs::of_new).transpose()?,
+        pending: Some(span),
+        ..Default::default()
+    })
+}
+
+/// Refuses blocks on a disk that the leader would not choose any more: a drain may have found it empty since.
+pub(crate) fn check_disks(
+    cluster: &Cluster,
+    storage_class: u32,
+    blocks: &[pb::Block],
+) -> Result<(), pb::Error> {
+    let writable = cluster.writable.get(&storage_class).map_or(&[][..], Vec::as_slice);
+    let is_writable = |block: &pb::Block| writable.iter().any(|disk| disk.id.0 == block.block_service);
+    match blocks.iter().all(is_writable) {
+        true => Ok(()),
+        false => Err(ShardError::Expired.with("a disk of the reserved places takes no blocks any more")),
+    }
+}
