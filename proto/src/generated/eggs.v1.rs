@@ -142,6 +142,11 @@ pub struct Attributes {
     /// Not 0: the directory that has taken the place of this one, and has its settings.
     #[prost(fixed64, tag = "235")]
     pub successor: u64,
+    /// In answers to reads of the present, while the inode's shard has readers: the directory of that shard whose shared hold covers these
+    /// attributes. A directory is its own. 0: none does, as for files with hard links. Not covered: `held_until`, `in_use_until`, `own_size`,
+    /// `areas`, and that an inode without a living name is purged.
+    #[prost(fixed64, tag = "320")]
+    pub home: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Linked {
@@ -1096,9 +1101,12 @@ pub struct ShardRequest {
     /// 0 to 255. A walk may go on into other shards the host leads.
     #[prost(uint32, tag = "2")]
     pub shard: u32,
+    /// Asks for shared holds. It counts only with a read of the present.
+    #[prost(message, optional, tag = "321")]
+    pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "shard_request::Op",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182, 280"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 90, 91, 92, 12, 13, 14, 83, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub op: ::core::option::Option<shard_request::Op>,
 }
@@ -1167,18 +1175,23 @@ pub mod shard_request {
         ListUntold(super::ListUntold),
         #[prost(message, tag = "280")]
         ReadLog(super::ReadLog),
+        #[prost(message, tag = "320")]
+        AwaitRecall(super::AwaitRecall),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardReply {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ReplyHeader>,
+    /// Set if some of `ShardRequest.share` was granted.
+    #[prost(message, optional, tag = "321")]
+    pub shared: ::core::option::Option<Shared>,
     /// For a user with grants: for what the answer names.
     #[prost(message, repeated, tag = "200")]
     pub tickets: ::prost::alloc::vec::Vec<Ticket>,
     #[prost(
         oneof = "shard_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 80, 81, 82, 83, 90, 91, 92, 12, 13, 14, 15, 16, 17, 18, 25, 180, 181, 182, 280, 320"
     )]
     pub result: ::core::option::Option<shard_reply::Result>,
 }
@@ -1245,6 +1258,8 @@ pub mod shard_reply {
         ListUntold(super::ListUntoldReply),
         #[prost(message, tag = "280")]
         ReadLog(super::ReadLogReply),
+        #[prost(message, tag = "320")]
+        AwaitRecall(super::AwaitRecallReply),
     }
 }
 /// Resolves components from `start`. A symlink is not followed; it ends the walk.
@@ -2339,6 +2354,9 @@ pub struct Write {
     /// A condition for the first operation. It is ignored below level 4.
     #[prost(message, optional, tag = "152")]
     pub unchanged: ::core::option::Option<Unchanged>,
+    /// The writer's own shared holds, which this write does not recall. The writer forgets what it may change.
+    #[prost(message, optional, tag = "320")]
+    pub reader: ::core::option::Option<Reader>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WriteReply {
@@ -2349,7 +2367,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235, 320, 321, 322"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -2537,6 +2555,13 @@ pub mod write_op {
         MarkArea(super::MarkArea),
         #[prost(message, tag = "235")]
         SetSuccessor(super::SetSuccessor),
+        /// Shared holds.
+        #[prost(message, tag = "320")]
+        TakeReaderLease(super::TakeReaderLease),
+        #[prost(message, tag = "321")]
+        EndReaderLease(super::EndReaderLease),
+        #[prost(message, tag = "322")]
+        ExpireReaderLease(super::ExpireReaderLease),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2609,6 +2634,31 @@ pub struct StartEden {
     /// It begins even if `directory` has been removed, because its writer would then link it in another one of this shard.
     #[prost(bool, tag = "81")]
     pub may_move: bool,
+    /// From level 4 on: it only reserves places for the blocks of one short span, and nothing else may be set but `directory`. The file can be
+    /// abandoned, or linked with `LinkEden.contents` in any directory of this shard.
+    #[prost(message, optional, tag = "350")]
+    pub reserve: ::core::option::Option<ReservedLayout>,
+}
+/// What reserved places are good for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReservedLayout {
+    #[prost(uint32, tag = "1")]
+    pub storage_class: u32,
+    #[prost(uint32, tag = "2")]
+    pub data: u32,
+    #[prost(uint32, tag = "3")]
+    pub parity: u32,
+}
+/// What StartEden would have said of a file whose blocks were written to reserved places.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReservedContents {
+    #[prost(message, optional, tag = "1")]
+    pub attributes: ::core::option::Option<NewAttributes>,
+    #[prost(message, optional, tag = "2")]
+    pub more: ::core::option::Option<MoreAttributes>,
+    /// The only span.
+    #[prost(message, optional, tag = "3")]
+    pub span: ::core::option::Option<NewSpan>,
 }
 /// Every change of an eden file pushes its deadline out.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2732,6 +2782,9 @@ pub struct EdenReply {
     /// Blocks of the span share a failure domain, because there was no choice.
     #[prost(bool, tag = "5")]
     pub under_spread: bool,
+    /// Of `StartEden.reserve`: the certificates allow any contents of up to `PlacedBlock.size` bytes.
+    #[prost(bool, tag = "350")]
+    pub is_reserved: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacedBlock {
@@ -2790,6 +2843,10 @@ pub struct LinkEden {
     /// this one, which stays for as long as it is lent. From level 4 on.
     #[prost(bool, tag = "210")]
     pub parks: bool,
+    /// From level 4 on, of a file of `StartEden.reserve`. No StartEden has had its attributes: they are here. `certify` has the proofs of its
+    /// span. The answer is Expired if one of its disks takes no new blocks any more.
+    #[prost(message, optional, tag = "350")]
+    pub contents: ::core::option::Option<ReservedContents>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
@@ -3725,6 +3782,92 @@ pub struct Queued {
     /// The reserved id of the inode that the operation makes.
     #[prost(fixed64, tag = "3")]
     pub inode: u64,
+}
+/// A lease for shared holds, of `READER_LEASE`. AwaitRecall renews it. Answers lease, without `ends_at`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeReaderLease {
+    /// A secret random number, not 0. Every use of the lease shows it.
+    #[prost(fixed64, tag = "1")]
+    pub token: u64,
+    /// As in TakeLease.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+}
+/// A reader's lease on the shard that is asked. With a wrong token it counts as ended.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reader {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+    #[prost(fixed64, tag = "2")]
+    pub token: u64,
+}
+/// The reader has stopped answering from its holds, and gives them all back.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndReaderLease {
+    #[prost(message, optional, tag = "1")]
+    pub reader: ::core::option::Option<Reader>,
+}
+/// Of the shard's own leader, which has not renewed the lease for a lifetime and never will.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpireReaderLease {
+    #[prost(fixed64, tag = "1")]
+    pub lease: u64,
+}
+/// The leader grants these before it reads, so a grant covers what the same read brings. It refuses silently: directories that are
+/// of another shard, removed, outside the caller's areas, held by TakeHold, being changed or recently recalled, and all of them while the
+/// reader has not acknowledged the leader's session. A refusal does not end a hold that the reader has.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Share {
+    #[prost(message, optional, tag = "1")]
+    pub reader: ::core::option::Option<Reader>,
+    /// Only the first `SHARE_MAX` count.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub directories: ::prost::alloc::vec::Vec<u64>,
+    /// As in TakeLease: directories that the reader itself holds by TakeHold are granted, because it knows what it has queued.
+    #[prost(fixed64, tag = "3")]
+    pub token: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shared {
+    /// As in AwaitRecallReply. The reader ignores a grant unless this is the session of its last AwaitRecallReply.
+    #[prost(fixed64, tag = "1")]
+    pub session: u64,
+    /// Until its recall is acknowledged, no other client changes the living names of each, its attributes and policies, or the attributes
+    /// whose `home` it is. Those that the reader held already are included.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub directories: ::prost::alloc::vec::Vec<u64>,
+}
+/// Renews a reader's lease. The leader keeps the request while it has nothing to report, and may answer earlier. A reader sends one at a
+/// time, and trusts its holds for `READER_TRUST` from when it sent the last one that was answered. Refused with LeaseEnded.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitRecall {
+    #[prost(message, optional, tag = "1")]
+    pub reader: ::core::option::Option<Reader>,
+    /// Of the last reply, or 0. They acknowledge it: the reader has dropped what that reply has recalled.
+    #[prost(fixed64, tag = "2")]
+    pub session: u64,
+    #[prost(uint64, tag = "3")]
+    pub acknowledged: u64,
+    /// At most `AWAIT_RECALL_MAX` counts.
+    #[prost(uint32, tag = "4")]
+    pub wait_ms: u32,
+    /// Directories that the reader does not want any more. The leader recalls them like others, so this may come late or twice. Only the
+    /// first `READER_HOLDS_MAX` count.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub unwanted: ::prost::alloc::vec::Vec<u64>,
+}
+/// The reader drops what this recalls before it uses the renewal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitRecallReply {
+    /// A random number, not 0, for one leader's memory. If it is not that of the request, all holds are recalled.
+    #[prost(fixed64, tag = "1")]
+    pub session: u64,
+    /// The number of the reader's latest recall in this session, for `AwaitRecall.acknowledged`.
+    #[prost(uint64, tag = "2")]
+    pub latest: u64,
+    /// All recalls that the request has not acknowledged.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub recalled: ::prost::alloc::vec::Vec<u64>,
 }
 /// The totals of a directory with all below it, or of a file, and where they belong.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9446,7 +9589,7 @@ pub mod block_calls_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Short requests of BlockService.FetchMany, over one stream.
+    /// Short requests over one stream.
     #[derive(Debug, Clone)]
     pub struct BlockCallsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9527,6 +9670,7 @@ pub mod block_calls_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Those of BlockService.FetchMany.
         pub async fn open(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Envelope>,
@@ -9546,6 +9690,31 @@ pub mod block_calls_client {
             let path = http::uri::PathAndQuery::from_static("/eggs.v1.BlockCalls/Open");
             let mut req = request.into_streaming_request();
             req.extensions_mut().insert(GrpcMethod::new("eggs.v1.BlockCalls", "Open"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Those of BlockService.WriteMany. Hosts of 0.3.0 do not have it.
+        pub async fn open_writes(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Envelope>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Envelope>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::MessageCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/eggs.v1.BlockCalls/OpenWrites",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("eggs.v1.BlockCalls", "OpenWrites"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -9570,12 +9739,24 @@ pub mod block_calls_server {
             >
             + std::marker::Send
             + 'static;
+        /// Those of BlockService.FetchMany.
         async fn open(
             &self,
             request: tonic::Request<tonic::Streaming<super::Envelope>>,
         ) -> std::result::Result<tonic::Response<Self::OpenStream>, tonic::Status>;
+        /// Server streaming response type for the OpenWrites method.
+        type OpenWritesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Envelope, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Those of BlockService.WriteMany. Hosts of 0.3.0 do not have it.
+        async fn open_writes(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+        ) -> std::result::Result<tonic::Response<Self::OpenWritesStream>, tonic::Status>;
     }
-    /// Short requests of BlockService.FetchMany, over one stream.
+    /// Short requests over one stream.
     #[derive(Debug)]
     pub struct BlockCallsServer<T> {
         inner: Arc<T>,
@@ -9681,6 +9862,50 @@ pub mod block_calls_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = OpenSvc(inner);
+                        let codec = crate::codec::MessageCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/eggs.v1.BlockCalls/OpenWrites" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenWritesSvc<T: BlockCalls>(pub Arc<T>);
+                    impl<T: BlockCalls> tonic::server::StreamingService<super::Envelope>
+                    for OpenWritesSvc<T> {
+                        type Response = super::Envelope;
+                        type ResponseStream = T::OpenWritesStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Envelope>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BlockCalls>::open_writes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenWritesSvc(inner);
                         let codec = crate::codec::MessageCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10412,6 +10637,9 @@ pub struct EdenRow {
     /// From level 4 on: when its blocks became garbage.
     #[prost(fixed64, tag = "280")]
     pub expired_at: u64,
+    /// From level 4 on: the file has only reserved places. They are in `garbage`, in order, until LinkEden makes a span of them.
+    #[prost(message, optional, tag = "350")]
+    pub reserved: ::core::option::Option<ReservedLayout>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -10525,6 +10753,9 @@ pub struct ShardMetaRow {
     /// When the group got level 4. Garbage without `expired_at` is older.
     #[prost(fixed64, tag = "280")]
     pub expiries_since: u64,
+    /// The I rows of readers, which `leases` does not count.
+    #[prost(uint32, tag = "320")]
+    pub reader_leases: u32,
 }
 /// Leases, locks and keys
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10565,6 +10796,9 @@ pub struct LeaseRow {
     /// Set if a user has taken it by a grant: its number. So a revoke ends it.
     #[prost(uint64, tag = "200")]
     pub user: u64,
+    /// Not 0: it is a reader's lease, with this token. It has only `holder` and `user` besides.
+    #[prost(fixed64, tag = "320")]
+    pub reader_token: u64,
 }
 /// The locks of one kind on one file.
 #[derive(Clone, PartialEq, ::prost::Message)]
