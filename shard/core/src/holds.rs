@@ -1,5 +1,5 @@
-//! Holds: while one lasts, only its holder reads or changes the present names of a directory (HO-1, ADR
-//! 0047).
+//! Holds: while one lasts, only its holder reads or changes the present names of a directory, or
+//! changes the attributes of its files (HO-1, ADR 0047).
 //!
 //! A hold is the id of a lease in the directory's row, and is void once that lease has ended. A request of
 //! another client is refused as busy. The leader then logs a recall, which the holder hears by `AwaitChange`,
@@ -39,6 +39,19 @@ pub(crate) fn check<T: Table + ?Sized>(
     }
     let error = ShardError::Busy.with(format_args!("directory {directory} is held by a mount"));
     Err(pb::Error { held: directory.0, ..error }.into())
+}
+
+/// The same for the attributes of a file, which are set by inode. The hold of its directory covers them.
+pub(crate) fn check_file<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    file: &pb::FileRow,
+) -> Result<(), Stop> {
+    let directory = InodeId(file.counted_in);
+    if !directory.is_directory() || directory.shard() != context.shard {
+        return Ok(());
+    }
+    let row: Option<pb::DirectoryRow> = schema::get(&*context.tx, &schema::directory_key(directory))?;
+    row.map_or(Ok(()), |row| check(&*context.tx, (directory, &row), context.token))
 }
 
 fn holder<T: Table + ?Sized>(view: &T, row: &pb::DirectoryRow) -> Result<Option<pb::LeaseRow>, TableError> {

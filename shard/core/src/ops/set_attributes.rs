@@ -7,7 +7,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb, xattr_alias};
 
 use crate::context::{Answer, Context, done, permissions};
 use crate::inherit::{pairs, stored};
-use crate::{schema, xattrs};
+use crate::{holds, schema, xattrs};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::SetAttributes) -> Answer {
     let inode = context.behind_link(context.local(op.inode)?)?;
@@ -37,6 +37,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
         let mut row = row.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {inode}")))?;
         if context.meta().level >= LEVEL_NEEDS {
+            holds::check_file(context, &row)?;
             settle_record(&mut row, &op);
         }
         let fields = Fields {
