@@ -102,7 +102,7 @@ impl Readers {
                 }
             }
             Event::Effects(_, effects) => {
-                effects.iter().for_each(|effect| state.holds.apply(shard, effect, now))
+                effects.iter().for_each(|effect| state.holds.apply(shard, effect, now));
             }
         });
     }
