@@ -26,6 +26,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring as with_ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::{TlsAcceptor, TlsStream};
 
+use crate::buffered::Buffered;
 use crate::web_certificate::{BrowserCertificate, ByProtocol};
 
 /// The ciphers of TLS.
@@ -130,9 +131,9 @@ impl Identity {
     ///
     /// # Errors
     /// If the client does not speak TLS 1.3, or is gone.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<Box<TlsStream<Buffered>>> {
         // As in `Trust::encrypt`.
-        let stream = Box::pin(TlsAcceptor::from(Arc::clone(&self.tls)).accept(stream)).await?;
+        let stream = Box::pin(TlsAcceptor::from(Arc::clone(&self.tls)).accept(Buffered::new(stream))).await?;
         Ok(Box::new(TlsStream::Server(stream)))
     }
 }

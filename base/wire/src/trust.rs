@@ -30,6 +30,7 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
+use crate::buffered::Buffered;
 use crate::identity::{Authority, key_hash, provider};
 use crate::port_owner;
 
@@ -40,7 +41,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const NO_PASS: &str = "none";
 
 /// A connection in plain text, or an encrypted one.
-pub type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub type Socket = Either<TcpStream, Box<TlsStream<Buffered>>>;
 
 /// The certificate of a host is not signed for this cluster.
 #[derive(Debug, thiserror::Error)]
@@ -175,11 +176,11 @@ impl Trust {
     ///
     /// # Errors
     /// If the other end does not speak TLS, or its certificate is not of this cluster.
-    pub async fn encrypt(&self, stream: TcpStream, protocol: &[u8]) -> io::Result<Box<TlsStream<TcpStream>>> {
+    pub async fn encrypt(&self, stream: TcpStream, protocol: &[u8]) -> io::Result<Box<TlsStream<Buffered>>> {
         let name = ServerName::from(stream.peer_addr()?.ip());
         let config = self.config(protocol).map_err(io::Error::other)?;
         // Its state has kilobytes, which would be part of every future that connects.
-        let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, stream));
+        let handshake = Box::pin(TlsConnector::from(Arc::new(config)).connect(name, Buffered::new(stream)));
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(stream) => Ok(Box::new(TlsStream::Client(stream?))),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no answer to the greeting in TLS")),
