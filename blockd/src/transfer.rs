@@ -96,22 +96,21 @@ pub fn send(
     length: u32,
     mut give: impl FnMut(Bytes) -> bool,
 ) -> Result<u32, StoreError> {
-    let block = store.read(block)?;
+    let mut block = store.read(block)?;
     check_range(block.size(), offset, length)?;
     if length > READ_PIECE_BYTES {
         block.will_read(offset, length);
     }
-    let mut hasher = crc32fast::Hasher::new();
+    let mut crc = 0;
     let (mut at, end) = (offset, offset + length);
     while at < end {
-        let piece = block.read_at(at, READ_PIECE_BYTES.min(end - at))?;
-        hasher.update(&piece);
+        let piece;
+        (piece, crc) = block.read_summed(at, READ_PIECE_BYTES.min(end - at), crc)?;
         at += piece.len() as u32;
         if !give(piece) {
             return Err(BlockError::Busy.into());
         }
     }
-    let crc = hasher.finalize();
     if (offset, length) == (0, block.size()) {
         block.check_crc(crc)?;
     }

@@ -262,14 +262,36 @@ fn page_seed(block: BlockId, page: u32) -> u32 {
 pub fn crc_of_pages(crc: u32, block: BlockId, first: u32, sums: &[u8]) -> u32 {
     (first..).zip(sums.as_chunks::<4>().0).fold(crc, |crc, (page, stored)| {
         // A CRC is linear in the value that it begins with, so the page's seed cancels out.
-        let mut hasher = crc32fast::Hasher::new_with_initial(crc ^ page_seed(block, page));
-        hasher.combine(&crc32fast::Hasher::new_with_initial_len(
-            u32::from_le_bytes(*stored),
-            PAGE_BYTES.into(),
-        ));
-        hasher.finalize()
+        let shifted = (crc ^ page_seed(block, page)).to_le_bytes().into_iter().zip(&PAGE_SHIFT);
+        shifted.fold(u32::from_le_bytes(*stored), |sum, (byte, table)| sum ^ table[usize::from(byte)])
     })
 }
+
+/// What each byte of a CRC becomes when a page is appended. To compute that for each page would take as long as to hash the page.
+static PAGE_SHIFT: [[u32; 256]; 4] = {
+    const POLYNOMIAL: u32 = 0xedb8_8320;
+    let mut tables = [[0; 256]; 4];
+    // The highest bit is x^0. Each lower one is the same, shifted once more.
+    let (mut shifted, mut step) = (1_u32 << 31, 0);
+    let mut of_bits = [0; 32];
+    while step < 8 * PAGE_BYTES as usize + 32 {
+        if let Some(power) = step.checked_sub(8 * PAGE_BYTES as usize) {
+            of_bits[31 - power] = shifted;
+        }
+        shifted = (shifted >> 1) ^ ((shifted & 1) * POLYNOMIAL);
+        step += 1;
+    }
+    let mut entry = 0_usize;
+    while entry < 4 * 256 {
+        let (table, byte) = (entry / 256, entry % 256);
+        if byte > 0 {
+            let lowest = of_bits[8 * table + byte.trailing_zeros() as usize];
+            tables[table][byte] = tables[table][byte & (byte - 1)] ^ lowest;
+        }
+        entry += 1;
+    }
+    tables
+};
 
 /// Computes the checksums of a block's pages while its bytes arrive, in pieces of any length.
 #[derive(Debug, Clone)]

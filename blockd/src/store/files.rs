@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -106,6 +106,12 @@ pub struct DiskFile {
     faults: Option<Arc<Faults>>,
 }
 
+impl AsFd for DiskFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
+    }
+}
+
 impl DiskFile {
     /// A file of the disk whose writes and syncs `underway` counts.
     pub fn new(fd: OwnedFd, name: String, underway: Arc<Underway>, faults: Option<Arc<Faults>>) -> DiskFile {
@@ -155,6 +161,13 @@ impl DiskFile {
             self.meet(Doing::Write)?;
             self.file.write_all_at(bytes, at)
         })
+    }
+
+    /// Has the kernel begin to write a range to the disk. This promises nothing, and leaves its errors to [`DiskFile::sync`].
+    pub fn start_writeback(&self, at: u32, length: u32) {
+        let (file, flags) = (self.file.as_raw_fd(), libc::SYNC_FILE_RANGE_WRITE);
+        // SAFETY: the call takes no pointers. rustix lacks it.
+        self.underway.during(|| unsafe { libc::sync_file_range(file, at.into(), length.into(), flags) });
     }
 
     /// Makes what was written durable, and the length that goes with it.

@@ -10,6 +10,10 @@ use eggs_proto::{BlockError, BlockId, mac};
 use super::segment::{Hold, Segment, WHOLE_BYTES_MAX, Whole};
 use super::{Claim, Promise, Store, StoreError, io_error};
 
+/// The disk begins to write a block in steps of this size while the rest arrives. Otherwise it would idle until the sync, and the writer
+/// during it. The steps are aligned in the file, so that no page or large folio is written twice.
+const WRITEBACK_BYTES: u32 = 2 << 20;
+
 /// How an accepted write continues.
 #[derive(Debug)]
 pub enum Begun {
@@ -274,8 +278,15 @@ impl Streamed {
 
     /// Writes bytes of the block at `offset`.
     pub fn write(&mut self, offset: u32, bytes: &[u8]) -> Result<(), StoreError> {
-        let at = u64::from(self.place.extent().data_at) + u64::from(offset);
-        self.hold.segment.file.write_all(bytes, at).map_err(io_error("write a block"))
+        let (file, data_at) = (&self.hold.segment.file, self.place.extent().data_at);
+        let at = data_at + offset;
+        file.write_all(bytes, at.into()).map_err(io_error("write a block"))?;
+        let step_at = |at: u32| data_at.max(at - at % WRITEBACK_BYTES);
+        let complete = step_at(at)..step_at(at + bytes.len() as u32);
+        if !complete.is_empty() {
+            file.start_writeback(complete.start, complete.end - complete.start);
+        }
+        Ok(())
     }
 
     /// Writes the checksums after all bytes, and makes the record durable. Then it is complete.

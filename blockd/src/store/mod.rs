@@ -17,6 +17,7 @@
 mod backups;
 mod books;
 mod compact;
+mod direct;
 mod files;
 mod format;
 mod incoming;

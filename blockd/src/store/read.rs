@@ -11,6 +11,7 @@ use eggs_blockd_core::recovery::VERIFY_BYTES;
 use eggs_proto::{BlockError, BlockId, pb};
 use rustix::fs::Advice;
 
+use super::direct::Direct;
 use super::segment::Segment;
 use super::{Store, StoreError, io_error};
 
@@ -21,6 +22,7 @@ pub struct StoredBlock<'a> {
     segment: Arc<Segment>,
     block: BlockId,
     place: Location,
+    direct: Option<Direct>,
 }
 
 impl Store {
@@ -34,7 +36,7 @@ impl Store {
             return Err(BlockError::UnknownBlock.into());
         };
         match self.segment_if_there(place.segment)? {
-            Some(segment) => Ok(StoredBlock { store: self, segment, block, place }),
+            Some(segment) => Ok(StoredBlock { store: self, segment, block, place, direct: None }),
             // The block may have been moved at this moment, and its segment removed.
             None if self.books.lock().index.get(block) != Some(place) => self.read(block),
             None => {
@@ -59,14 +61,17 @@ impl StoredBlock<'_> {
         self.place
     }
 
-    /// Tells the kernel that this range will be read in order.
-    pub fn will_read(&self, offset: u32, length: u32) {
+    /// Prepares for reading this long range in order.
+    pub fn will_read(&mut self, offset: u32, length: u32) {
         let at = u64::from(self.place.extent().data_at) + u64::from(offset);
-        self.segment.file.advise(at, u64::from(length), Advice::WillNeed);
+        self.direct = Direct::open(self.store, &self.segment, at + u64::from(length.saturating_sub(1)));
+        if self.direct.is_none() {
+            self.segment.file.advise(at, u64::from(length), Advice::WillNeed);
+        }
     }
 
     /// Makes the next reads come from the disk, not from memory.
-    fn forget_cached(&self) {
+    pub(super) fn forget_cached(&self) {
         let extent = self.place.extent();
         self.segment.file.advise(u64::from(extent.offset), extent.bytes(), Advice::DontNeed);
     }
@@ -81,19 +86,45 @@ impl StoredBlock<'_> {
             return Ok(Bytes::new());
         }
         let (first, last) = pages_of(offset, length);
-        let begin = first * PAGE_BYTES;
-        let end = (u64::from(last) * u64::from(PAGE_BYTES)).min(u64::from(self.place.size)) as u32;
-        let extent = self.place.extent();
-        let read = |at: u32, length: u32| {
-            self.segment.file.read(u64::from(at), length as usize).map_err(|error| self.unread(error))
-        };
-        let sums = read(extent.sums_at() + 4 * first, 4 * (last - first))?;
-        let bytes = read(extent.data_at + begin, end - begin)?;
-        if !pages_match(self.block, first, &bytes, &sums) {
-            return Err(self.wrong());
+        let pages = self.read_pages(first, &self.read_sums(first, last)?)?;
+        let from = (offset % PAGE_BYTES) as usize;
+        Ok(pages.slice(from..from + length as usize))
+    }
+
+    /// Reads a range, and continues `crc` over it. Whole pages are hashed only once, to compare them with their checksums.
+    ///
+    /// # Errors
+    /// As [`StoredBlock::read_at`].
+    pub fn read_summed(&self, offset: u32, length: u32, crc: u32) -> Result<(Bytes, u32), StoreError> {
+        if length == 0 || !offset.is_multiple_of(PAGE_BYTES) || !length.is_multiple_of(PAGE_BYTES) {
+            let bytes = self.read_at(offset, length)?;
+            let mut hasher = crc32fast::Hasher::new_with_initial(crc);
+            hasher.update(&bytes);
+            return Ok((bytes, hasher.finalize()));
         }
-        let from = (offset - begin) as usize;
-        Ok(Bytes::from(bytes).slice(from..from + length as usize))
+        let (first, last) = pages_of(offset, length);
+        let sums = self.read_sums(first, last)?;
+        Ok((self.read_pages(first, &sums)?, crc_of_pages(crc, self.block, first, &sums)))
+    }
+
+    /// The checksums of the pages from `first` up to `last`.
+    fn read_sums(&self, first: u32, last: u32) -> Result<Vec<u8>, StoreError> {
+        let at = u64::from(self.place.extent().sums_at() + 4 * first);
+        self.segment.file.read(at, 4 * (last - first) as usize).map_err(|error| self.unread(error))
+    }
+
+    /// Reads the pages from `first` on that have these checksums.
+    fn read_pages(&self, first: u32, sums: &[u8]) -> Result<Bytes, StoreError> {
+        let begin = first * PAGE_BYTES;
+        let length = (sums.len() / 4 * PAGE_BYTES as usize).min((self.place.size - begin) as usize);
+        let at = u64::from(self.place.extent().data_at + begin);
+        let is_right = |bytes: &Bytes| pages_match(self.block, first, bytes, sums);
+        if let Some(bytes) = self.direct.as_ref().and_then(|direct| direct.read(at, length)).filter(is_right)
+        {
+            return Ok(bytes);
+        }
+        let bytes = self.segment.file.read(at, length).map_err(|error| self.unread(error))?;
+        Some(bytes.into()).filter(is_right).ok_or_else(|| self.wrong())
     }
 
     /// Reads a range of a cell, and computes the CRCs of the cell's other bytes from the checksums of their pages. `None`: the range is not
@@ -115,11 +146,9 @@ impl StoredBlock<'_> {
             return Ok(None);
         }
         let ((cell_first, cell_last), (first, last)) = (pages_of(cell, cell_size), pages_of(offset, length));
-        let at = u64::from(self.place.extent().sums_at() + 4 * cell_first);
-        let sums = self.segment.file.read(at, 4 * (cell_last - cell_first) as usize);
-        let sums = sums.map_err(|error| self.unread(error))?;
+        let sums = self.read_sums(cell_first, cell_last)?;
         let sums_at = |page: u32| 4 * (page - cell_first) as usize;
-        let pages = self.read_at(first * PAGE_BYTES, (last - first) * PAGE_BYTES)?;
+        let pages = self.read_pages(first, &sums[sums_at(first)..sums_at(last)])?;
         let wanted = (offset % PAGE_BYTES) as usize..(offset % PAGE_BYTES + length) as usize;
         let mut before = crc32fast::Hasher::new_with_initial(crc_of_pages(
             0,
