@@ -141,7 +141,8 @@ impl Latencies {
         }
     }
 
-    /// Records that a fetch was late, so that others were asked too.
+    /// Records that a fetch was late, and that the read has ended without it. One that still came first says nothing about its service:
+    /// the reader or the network was busy.
     pub fn late(&mut self, service: BlockServiceId, now: Duration) {
         let Some(service) = self.service(service) else { return };
         service.strikes += 1;

@@ -20,7 +20,7 @@ mod assemble;
 mod part;
 
 pub use assemble::take_bytes;
-pub use part::CellPart;
+pub use part::{CellPart, Substitutes};
 
 /// A range of a block that should be fetched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

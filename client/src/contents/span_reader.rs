@@ -1,6 +1,8 @@
 //! Reads what one span has: makes the fetches of the plan, hedges late ones, and tries again after failures
 //! (CL-1, CL-2, CL-13).
 
+mod parts;
+
 use futures_util::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client_core::read::{BadBlock, CellPart, Damage, Fetch, FetchFailure, ReadSpan, ReadStep, Standing};
+use eggs_client_core::read::{BadBlock, Damage, Fetch, FetchFailure, ReadSpan, ReadStep, Standing};
 use eggs_client_core::span::{Body, StoredSpan};
 use eggs_proto::limits::CLASS_CLOUD;
 use eggs_proto::{BlockId, BlockServiceId, InodeId, pb};
@@ -151,7 +153,7 @@ impl SpanReader {
             let shared = &self.client.shared;
             let mut late = match self.read_parts(span, &wanted).await {
                 Ok(bytes) => return Ok(Some(bytes)),
-                Err(late) => late,
+                Err(needs_cells) => needs_cells.late,
             };
             let (started, mut backoff) = (Instant::now(), Backoff::default());
             loop {
@@ -238,32 +240,6 @@ impl SpanReader {
         }
     }
 
-    /// Reads a few bytes without the rest of their cells. If that fails because a block service is late, the error names it.
-    async fn read_parts(
-        &self,
-        span: &StoredSpan,
-        wanted: &Wanted,
-    ) -> Result<Vec<Bytes>, Option<BlockServiceId>> {
-        let shared = &self.client.shared;
-        let (Wanted::Bytes(range), None) = (wanted, &self.listener) else { return Err(None) };
-        let mut read = Vec::new();
-        for part in CellPart::plan(span, range.clone(), shared.standing(), shared.turn()).ok_or(None)? {
-            let (Fetch { service, length, .. }, started) = (part.fetch, Instant::now());
-            tokio::select! {
-                biased;
-                bytes = shared.fetch_part(&part) => read.push(bytes.ok_or(None)?),
-                _ = self.hedge(part.fetch), if shared.options.hedge => {
-                    shared.latencies.lock().late(service, shared.elapsed());
-                    shared.counters.hedges.add(1);
-                    return Err(Some(service));
-                }
-                () = sleep(shared.options.block_timeout) => return Err(Some(service)),
-            }
-            shared.fetch_answered(service, length, started.elapsed());
-        }
-        Ok(read)
-    }
-
     /// `late`: a block service that has just kept this read waiting.
     async fn read_once(
         &self,
@@ -297,12 +273,16 @@ impl SpanReader {
                     self.report(&bad);
                 }
                 Some(ReadStep::Done(bytes)) => {
+                    self.note_late(told.still_late());
                     shared.counters.reconstructions.add(machine.has_reconstructed().into());
                     return Ok(Attempt { read: Ok(bytes), away, missing });
                 }
                 Some(ReadStep::Lost(words)) => return Ok(Attempt { read: Err(words), away, missing }),
                 None => match events.next().await {
                     Some(Event::Fetched(Fetch { id, service, .. }, fetched)) => {
+                        if fetched.is_err() {
+                            self.note_late(told.still_late().filter(|fetch| fetch.id == id));
+                        }
                         told.ended(id, &fetched);
                         match fetched {
                             Ok(pieces) => machine.fetched(id, pieces),
@@ -315,9 +295,7 @@ impl SpanReader {
                         }
                     }
                     Some(Event::Late(id)) if machine.waits_for(id) => {
-                        if let Some(service) = told.late(id) {
-                            shared.latencies.lock().late(service, shared.elapsed());
-                        }
+                        told.late(id);
                         shared.counters.hedges.add(1);
                         machine.late(id);
                     }
@@ -325,6 +303,14 @@ impl SpanReader {
                     None => return Err(self.corrupt("a read did not finish".to_owned())),
                 },
             }
+        }
+    }
+
+    /// Counts late fetches against their services, once it is clear that the read has had to do without them.
+    fn note_late(&self, fetches: impl Iterator<Item = Fetch>) {
+        let shared = &self.client.shared;
+        for fetch in fetches {
+            shared.latencies.lock().late(fetch.service, shared.elapsed());
         }
     }
 
@@ -358,10 +344,14 @@ impl Told<'_> {
         self.fetches.push((fetch, Instant::now(), false));
     }
 
-    fn late(&mut self, id: u32) -> Option<BlockServiceId> {
-        let (fetch, _, late) = self.fetches.iter_mut().find(|(fetch, ..)| fetch.id == id)?;
-        *late = true;
-        Some(fetch.service)
+    fn late(&mut self, id: u32) {
+        if let Some((_, _, late)) = self.fetches.iter_mut().find(|(fetch, ..)| fetch.id == id) {
+            *late = true;
+        }
+    }
+
+    fn still_late(&self) -> impl Iterator<Item = Fetch> {
+        self.fetches.iter().filter(|(_, _, late)| *late).map(|(fetch, ..)| *fetch)
     }
 
     fn ended(&mut self, id: u32, fetched: &Result<Vec<Bytes>, FetchFailure>) {

@@ -1,16 +1,20 @@
 //! Reads a few bytes of a span without the rest of their cells (CL-34).
 //!
 //! The block service sends the bytes with the CRCs of what the cell has before and after them. CRCs combine, so the three must give the
-//! cell's CRC in the metadata. If anything is wrong or late, the driver reads whole cells with [`super::ReadSpan`], which finds out why.
+//! cell's CRC in the metadata. If the service is slow, the same range of other cells stands in ([`Substitutes`]). If anything is wrong,
+//! the driver reads whole cells with [`super::ReadSpan`], which finds out why.
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use eggs_proto::limits::{CELL_PART_BYTES_MAX, CLASS_CLOUD};
 use eggs_proto::{BlockServiceId, pb};
 
 use super::{Fetch, Standing};
+use crate::code::Code;
 use crate::crc::Crc;
-use crate::span::{Body, StoredSpan};
+use crate::layout::Layout;
+use crate::span::{Body, StoredBlock, StoredSpan};
 
 /// A range of one cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,8 +24,18 @@ pub struct CellPart {
     cell_crc: u32,
 }
 
+/// Parts of other cells of a stripe, from which a part follows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Substitutes {
+    /// One copy of a mirror, or one cell more than the code needs.
+    pub parts: Vec<CellPart>,
+    layout: Layout,
+    /// The block that they stand in for.
+    index: usize,
+}
+
 impl CellPart {
-    /// The parts of a range inside the span, in order. `None`: whole cells are about as cheap, or a block service is in doubt.
+    /// The parts of a range inside the span, in order. Of mirrors it takes a good one if there is one. `None`: whole cells are about as cheap.
     pub fn plan(
         span: &StoredSpan,
         range: Range<u32>,
@@ -42,14 +56,36 @@ impl CellPart {
             let (stripe, column) = (cell as usize / layout.data(), cell as usize % layout.data());
             let copies = if layout.is_mirrored() { blocks.len() } else { 1 };
             let mut indexes = (0..copies).map(|copy| column + (copy + turn) % copies);
-            let index = indexes.find(|&index| standing(blocks[index].service) == Standing::Good)?;
+            let good = indexes.find(|&index| standing(blocks[index].service) == Standing::Good);
+            let index = good.unwrap_or(column);
             let (first, block) = (cell * cell_size, &blocks[index]);
             let within = range.start.max(first) - first..(range.end - first).min(cell_size);
             let (offset, length) = (stripe as u32 * cell_size + within.start, within.end - within.start);
             let fetch = Fetch { id: cell, index, service: block.service, block: block.block, offset, length };
-            Some(CellPart { fetch, cell_size, cell_crc: block.cell_crcs[stripe] })
+            CellPart { fetch, cell_size, cell_crc: block.cell_crcs[stripe] }
         };
-        (range.start / cell_size..range.end.div_ceil(cell_size)).map(part).collect()
+        Some((range.start / cell_size..range.end.div_ceil(cell_size)).map(part).collect())
+    }
+
+    /// What can be fetched in place of this part of `span`. `None`: too few other block services are good.
+    pub fn substitutes(
+        &self,
+        span: &StoredSpan,
+        standing: impl Fn(BlockServiceId) -> Standing,
+    ) -> Option<Substitutes> {
+        let Body::Blocks { layout, blocks } = &span.body else { return None };
+        let needed = if layout.is_mirrored() { 1 } else { layout.data() + 1 };
+        let others = blocks.iter().enumerate().filter(|&(index, _)| index != self.fetch.index);
+        let good = others.filter(|(_, block)| standing(block.service) == Standing::Good);
+        let parts = Vec::from_iter(good.take(needed).map(|(index, block)| self.in_block(index, block)));
+        (parts.len() == needed).then_some(Substitutes { parts, layout: *layout, index: self.fetch.index })
+    }
+
+    /// The same range of another block.
+    fn in_block(&self, index: usize, block: &StoredBlock) -> CellPart {
+        let stripe = (self.fetch.offset / self.cell_size) as usize;
+        let fetch = Fetch { index, service: block.service, block: block.block, ..self.fetch };
+        CellPart { fetch, cell_size: self.cell_size, cell_crc: block.cell_crcs[stripe] }
     }
 
     /// Whether these are the bytes that were written.
@@ -58,5 +94,29 @@ impl CellPart {
         let after = Crc::new(rest.after, (self.cell_size - before - self.fetch.length).into());
         let cell = Crc::new(rest.before, before.into()).then(Crc::of(bytes)).then(after);
         bytes.len() == self.fetch.length as usize && cell.value == self.cell_crc
+    }
+}
+
+impl Substitutes {
+    /// Whether the result is computed, and not another copy.
+    pub fn rebuilds(&self) -> bool {
+        !self.layout.is_mirrored()
+    }
+
+    /// Computes the part from the checked bytes of [`Substitutes::parts`], in their order.
+    ///
+    /// The metadata has no CRC of a part. So the spare cell is computed, too, and must be what was fetched. That fails if any one cell of
+    /// the stripe does not fit the others (CL-34).
+    pub fn combine(&self, fetched: &[Bytes]) -> Option<Bytes> {
+        let (spare, needed) = fetched.split_last().filter(|_| fetched.len() == self.parts.len())?;
+        if !self.rebuilds() {
+            return Some(spare.clone());
+        }
+        let indexes = self.parts.iter().map(|part| part.fetch.index);
+        let there = Vec::from_iter(indexes.zip(needed.iter().map(|bytes| &bytes[..])));
+        let code = Code::new(self.layout.data(), self.layout.parity()).ok()?;
+        let rebuilt = code.rebuild(&there, &[self.index, self.parts.last()?.fetch.index]).ok()?;
+        let [wanted, check] = <[Vec<u8>; 2]>::try_from(rebuilt).ok()?;
+        (*spare == check).then(|| wanted.into())
     }
 }

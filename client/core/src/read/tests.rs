@@ -320,6 +320,30 @@ fn parts_of_cells_are_the_range_and_are_checked() {
             }
             assert_eq!(read, disk.plain[range.start as usize..range.end as usize]);
         }
-        assert_eq!([plan(0..cell, Standing::Good), plan(0..1, Standing::Slow)], [None, None]);
+        assert_eq!(plan(0..cell, Standing::Good), None);
+    }
+}
+
+/// CL-34.
+#[test]
+fn a_part_follows_from_parts_of_other_cells_that_agree() {
+    for (data, parity, count) in [(4, 2, 5), (3, 4, 4), (1, 2, 1)] {
+        let disk = disk(100_000, data, parity, 8192);
+        for at in [0, 9000, 50_000, 99_900] {
+            for part in CellPart::plan(&disk.span, at..at + 100, |_| Standing::Good, 1).unwrap() {
+                let substitutes = part.substitutes(&disk.span, |_| Standing::Good).unwrap();
+                assert!(substitutes.parts.iter().all(|other| other.fetch.index != part.fetch.index));
+                let fetched = Vec::from_iter(substitutes.parts.iter().map(|other| disk.fetch(&other.fetch)));
+                assert_eq!(fetched.concat().len(), count * part.fetch.length as usize);
+                assert_eq!(substitutes.combine(&fetched), Some(disk.fetch(&part.fetch)));
+                assert_eq!(substitutes.combine(&fetched[1..]), None);
+                for wrong in (0..count).filter(|_| substitutes.rebuilds()) {
+                    let mut fetched = fetched.clone();
+                    fetched[wrong] = fetched[wrong].iter().map(|byte| byte ^ 1).collect();
+                    assert_eq!(substitutes.combine(&fetched), None, "{wrong}");
+                }
+                assert_eq!(part.substitutes(&disk.span, |_| Standing::Slow), None);
+            }
+        }
     }
 }

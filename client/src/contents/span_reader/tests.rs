@@ -71,9 +71,18 @@ impl BlockService for FakeBlockServices {
 
     async fn fetch_many(
         &self,
-        _: Request<pb::FetchBlocksRequest>,
+        request: Request<pb::FetchBlocksRequest>,
     ) -> Result<Response<pb::FetchBlocksReply>, Status> {
-        Err(Status::unimplemented("fetch_many"))
+        let range = request.into_inner().ranges.remove(0);
+        let (delay, block) = self.0.get(&range.block_service).ok_or_else(|| Status::not_found("block"))?;
+        sleep(*delay).await;
+        let [start, length, cell_size] = [range.offset, range.length, range.cell_size].map(|n| n as usize);
+        let (cell, end) = (start / cell_size * cell_size, start + length);
+        let before = crc32fast::hash(&block[cell..start]);
+        let rest = Some(pb::RestOfCell { before, after: crc32fast::hash(&block[end..cell + cell_size]) });
+        let result = Some(pb::fetched_range::Result::Data(block.slice(start..end)));
+        let results = vec![pb::FetchedRange { result, rest, crc: 0 }];
+        Ok(Response::new(pb::FetchBlocksReply { results, ..Default::default() }))
     }
 
     async fn check(
@@ -169,6 +178,42 @@ impl World {
         assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
         listener.fetches.lock().iter().map(|fetch| fetch.service.0).collect()
     }
+
+    /// Reads the same without a listener, so in parts of cells. Returns the bytes that were fetched.
+    async fn read_part(&self, reading: &SpanReader, stripe: usize) -> u64 {
+        let Body::Blocks { layout, .. } = &self.span.body else { panic!() };
+        let at = stripe * layout.stripe_size() + layout.cell_size();
+        let before = reading.client.metrics().block_bytes_read;
+        let read = reading.read(&self.span, Wanted::Bytes(at as u32..at as u32 + 4096)).await;
+        assert_eq!(read.unwrap().unwrap().concat(), self.plain[at..at + 4096]);
+        reading.client.metrics().block_bytes_read - before
+    }
+}
+
+/// CL-34.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk() {
+    let world = World::start(|_| Some(Duration::ZERO)).await;
+    assert_eq!(world.read_part(&world.reading(false), 0).await, 4096);
+
+    let world = World::start(|n| Some(if n == 2 { NEVER } else { Duration::ZERO })).await;
+    let (reading, mut fetched) = (world.reading(true), Vec::new());
+    for stripe in 0..10 {
+        fetched.push(world.read_part(&reading, stripe).await);
+    }
+    // On a busy machine, some reads give up on the parts.
+    assert!(fetched.contains(&(5 * 4096)), "{fetched:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_disk_that_still_answers_first_is_not_avoided() {
+    let world = World::start(|n| Some(if n == 2 { SLOW } else { NEVER })).await;
+    let reading = world.reading(true);
+    for stripe in 0..3 {
+        world.read(&reading, stripe).await;
+        assert_eq!(reading.client.shared.standing()(BlockServiceId(2)), Standing::Good);
+    }
+    assert!(reading.client.metrics().hedges > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,89 @@
+//! Small reads fetch parts of cells, also when they go around a slow block service (CL-34).
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_client_core::read::{CellPart, Fetch, Standing};
+use eggs_client_core::span::StoredSpan;
+use eggs_proto::BlockServiceId;
+use futures_util::future::try_join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{SpanReader, Wanted};
+
+/// Substitutes may take this many times as long as one fetch, and at least [`SUBSTITUTES_WAIT_MIN`]. All of them must come, and the
+/// whole cells that are read otherwise cost many times as much.
+const SUBSTITUTES_WAIT_FACTOR: u32 = 4;
+const SUBSTITUTES_WAIT_MIN: Duration = Duration::from_millis(20);
+
+/// Whole cells must be read.
+#[derive(Debug, Default)]
+pub(super) struct NeedsCells {
+    /// A block service that has just kept the read waiting.
+    pub late: Option<BlockServiceId>,
+}
+
+impl SpanReader {
+    /// Reads a few bytes without the rest of their cells.
+    pub(super) async fn read_parts(
+        &self,
+        span: &StoredSpan,
+        wanted: &Wanted,
+    ) -> Result<Vec<Bytes>, NeedsCells> {
+        let shared = &self.client.shared;
+        let (Wanted::Bytes(range), None) = (wanted, &self.listener) else {
+            return Err(NeedsCells::default());
+        };
+        let parts = CellPart::plan(span, range.clone(), shared.standing(), shared.turn());
+        let mut read = Vec::new();
+        for part in parts.ok_or_else(NeedsCells::default)? {
+            read.push(self.read_part(span, &part).await?);
+        }
+        Ok(read)
+    }
+
+    async fn read_part(&self, span: &StoredSpan, part: &CellPart) -> Result<Bytes, NeedsCells> {
+        let (shared, service) = (&self.client.shared, part.fetch.service);
+        let standing = shared.standing()(service);
+        if standing != Standing::Good {
+            return Box::pin(self.substitute(span, part)).await.ok_or_else(NeedsCells::default);
+        }
+        let hedged = async {
+            self.hedge(part.fetch).await;
+            shared.counters.hedges.add(1);
+            Box::pin(self.substitute(span, part)).await
+        };
+        tokio::select! {
+            biased;
+            bytes = self.fetch_part(part) => bytes.ok_or_else(NeedsCells::default),
+            bytes = hedged, if shared.options.hedge => {
+                shared.latencies.lock().late(service, shared.elapsed());
+                bytes.ok_or(NeedsCells { late: Some(service) })
+            }
+            () = sleep(shared.options.block_timeout) => Err(NeedsCells { late: Some(service) }),
+        }
+    }
+
+    /// Gets a part from the other blocks of its span.
+    async fn substitute(&self, span: &StoredSpan, part: &CellPart) -> Option<Bytes> {
+        let (shared, Fetch { service, length, .. }) = (&self.client.shared, part.fetch);
+        let substitutes = part.substitutes(span, shared.standing())?;
+        let usual = shared.latencies.lock().hedge_after(service, length, shared.options.hedge_after_max);
+        let wait = usual.saturating_mul(SUBSTITUTES_WAIT_FACTOR).max(SUBSTITUTES_WAIT_MIN);
+        let mut fetches = Vec::new();
+        for other in &substitutes.parts {
+            fetches.push(async move { self.fetch_part(other).await.ok_or(()) });
+        }
+        let fetched = timeout(wait, try_join_all(fetches)).await.ok()?.ok()?;
+        let bytes = substitutes.combine(&fetched)?;
+        shared.counters.reconstructions.add(substitutes.rebuilds().into());
+        Some(bytes)
+    }
+
+    async fn fetch_part(&self, part: &CellPart) -> Option<Bytes> {
+        let (shared, started) = (&self.client.shared, Instant::now());
+        let bytes = shared.fetch_part(part).await?;
+        shared.fetch_answered(part.fetch.service, part.fetch.length, started.elapsed());
+        Some(bytes)
+    }
+}
