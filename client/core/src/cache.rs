@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use eggs_proto::BlockId;
 
-use crate::crc::Crc;
+use crate::crc::{Crc, join};
 use crate::span::{Body, StoredSpan};
 
 /// A full cache of which all was used within this time is being scanned: plain LRU would never hit.
@@ -15,11 +15,54 @@ const ADMITTED_OF: u32 = 8;
 /// Ages are told apart if they differ by about a tenth.
 const STEPS_PER_DOUBLING: u32 = 8;
 
+/// The bytes under one of the sums that follow a span in its file.
+const PAGE_BYTES: u32 = 4096;
+const SUM_BYTES: u32 = 4;
+/// Shorter spans have no sums: their cells are short, and the sums could take a page more.
+const SUMMED_SPAN_BYTES_MIN: u32 = 256 << 10;
+
+/// The file of a span in the cache: the span's bytes, and then a CRC-32 for each page of them, little-endian.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SpanFile {
+    /// The span's first block, which names the file.
+    pub block: BlockId,
+    pub span_bytes: u32,
+}
+
+impl SpanFile {
+    /// The sums of whole cells that begin at `offset`, and their place in the file. `None`: they get none.
+    pub fn sums(self, offset: u32, bytes: &[u8]) -> Option<(u32, Vec<u8>)> {
+        let end = offset + bytes.len() as u32;
+        if !self.has_sums() || !offset.is_multiple_of(PAGE_BYTES) || end > self.span_bytes {
+            return None;
+        }
+        let sums = bytes.chunks(PAGE_BYTES as usize).flat_map(|page| crc32fast::hash(page).to_le_bytes());
+        Some((self.sums_of(offset..end).start, sums.collect()))
+    }
+
+    fn has_sums(self) -> bool {
+        self.span_bytes >= SUMMED_SPAN_BYTES_MIN
+    }
+
+    /// Where the file has the sums of the pages that a range touches.
+    fn sums_of(self, range: Range<u32>) -> Range<u32> {
+        let at = |page: u32| self.span_bytes + page * SUM_BYTES;
+        at(range.start / PAGE_BYTES)..at(range.end.div_ceil(PAGE_BYTES))
+    }
+}
+
+/// The places in a [`SpanFile`] that a small read needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pages {
+    pub bytes: Range<u32>,
+    /// Those of all pages of their cells.
+    pub sums: Range<u32>,
+}
+
 /// Whole data cells of a span, without their padding. They are what the cache stores and checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cells {
-    /// The span's first block, which names its file.
-    pub block: BlockId,
+    pub file: SpanFile,
     /// Counted from the beginning of the span.
     pub range: Range<u32>,
     cell_size: u32,
@@ -34,7 +77,7 @@ impl Cells {
         let cells = range.start / cell_size..end.div_ceil(cell_size);
         let crc = |cell: u32| blocks[cell as usize % layout.data()].cell_crcs[cell as usize / layout.data()];
         (range.start < end).then(|| Cells {
-            block: blocks[0].block,
+            file: SpanFile { block: blocks[0].block, span_bytes: span.size },
             range: cells.start * cell_size..(cells.end * cell_size).min(span.size),
             cell_size,
             crcs: cells.map(crc).collect(),
@@ -54,6 +97,36 @@ impl Cells {
         };
         bytes.len() == self.range.len()
             && bytes.chunks(self.cell_size as usize).map(padded).eq(self.crcs.iter().copied())
+    }
+
+    /// What to read for a range inside these cells. `None`: all of them.
+    pub fn pages(&self, range: &Range<u32>) -> Option<Pages> {
+        let end = range.end.min(self.range.end).next_multiple_of(PAGE_BYTES).min(self.range.end);
+        let bytes = range.start / PAGE_BYTES * PAGE_BYTES..end;
+        let has_sums = self.file.has_sums() && self.cell_size.is_multiple_of(PAGE_BYTES);
+        let is_small = bytes.len() <= self.range.len() / 2;
+        (has_sums && is_small).then(|| Pages { bytes, sums: self.file.sums_of(self.range.clone()) })
+    }
+
+    /// Whether these are the pages that were written (CA-1). The sums are not believed either: they only stand for the other pages, and
+    /// all together must give the CRCs of the metadata.
+    pub fn have_pages(&self, pages: &Pages, bytes: &[u8], sums: &[u8]) -> bool {
+        if bytes.len() != pages.bytes.len() || sums.len() != pages.sums.len() {
+            return false;
+        }
+        let starts = self.range.clone().step_by(PAGE_BYTES as usize);
+        let crcs = Vec::from_iter(starts.zip(sums.as_chunks::<4>().0).map(|(at, sum)| {
+            let length = PAGE_BYTES.min(self.range.end - at);
+            match pages.bytes.contains(&at) {
+                true => Crc::of(&bytes[(at - pages.bytes.start) as usize..][..length as usize]),
+                false => Crc::new(u32::from_le_bytes(*sum), length.into()),
+            }
+        }));
+        let padded = |pages: &[Crc]| {
+            let cell = join(pages.iter().copied());
+            cell.then(Crc::of_zeros(u64::from(self.cell_size) - cell.length)).value
+        };
+        crcs.chunks((self.cell_size / PAGE_BYTES) as usize).map(padded).eq(self.crcs.iter().copied())
     }
 }
 
@@ -127,14 +200,14 @@ mod tests {
     use crate::encode::encode;
     use crate::layout::Layout;
 
-    fn stored(bytes: &[u8], data: u32) -> StoredSpan {
+    fn stored(bytes: &[u8], data: u32, cell_size: u32) -> StoredSpan {
         let size = bytes.len() as u32;
-        let layout = Layout::new(data, 2, size.div_ceil(data * 4096), 4096, size).unwrap();
+        let layout = Layout::new(data, 2, size.div_ceil(data * cell_size), cell_size, size).unwrap();
         let new = encode(BytesMut::from(bytes), layout, &mut Vec::new()).unwrap().new_blocks(2, Vec::new());
         let block = |new: pb::NewBlock| pb::Block { cell_crcs: new.cell_crcs, ..pb::Block::default() };
         let blocks = new.blocks.into_iter().map(block).collect();
         let blocks =
-            Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size: 4096, blocks, copy: None });
+            Some(pb::Blocks { data, parity: 2, stripes: new.stripes, cell_size, blocks, copy: None });
         StoredSpan::from_wire(pb::Span { size, storage_class: 2, blocks, ..pb::Span::default() }).unwrap()
     }
 
@@ -146,7 +219,7 @@ mod tests {
         ) {
             let all: Vec<u8> = (0..size).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8 | 1).collect();
             let start = start % size;
-            let cells = Cells::of(&stored(&all, data), start..start + length).unwrap();
+            let cells = Cells::of(&stored(&all, data, 4096), start..start + length).unwrap();
             prop_assert!(cells.range.start <= start && cells.range.end >= size.min(start + length));
             let mut bytes = all[cells.range.start as usize..cells.range.end as usize].to_vec();
             prop_assert!(cells.are(&bytes));
@@ -172,6 +245,33 @@ mod tests {
             let youngest_gone = gone.iter().map(|(age, _)| *age).min().unwrap();
             prop_assert!(kept.iter().all(|&(age, _)| age <= youngest_gone + youngest_gone / 8 + 1));
         }
+    }
+
+    /// CA-1
+    #[test]
+    fn a_small_read_needs_only_its_pages_and_believes_no_sum() {
+        const SIZE: u32 = 600_001;
+        const CELL: u32 = 64 << 10;
+        let mut file: Vec<u8> = (0..SIZE).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+        let span = stored(&file, 4, CELL);
+        let (at, sums) = Cells::of(&span, 0..1).unwrap().file.sums(0, &file).unwrap();
+        assert_eq!(at, SIZE);
+        file.extend(sums);
+        let read = |range: &Range<u32>| file[range.start as usize..range.end as usize].to_vec();
+        for (range, length) in
+            [(0..1, 4096), (8192..12_288, 4096), (CELL - 1..CELL + 1, 8192), (SIZE - 1..SIZE + 9, 1985)]
+        {
+            let cells = Cells::of(&span, range.clone()).unwrap();
+            let pages = cells.pages(&range).unwrap();
+            let (mut bytes, sums) = (read(&pages.bytes), read(&pages.sums));
+            assert!(bytes.len() == length && sums.len() <= 128, "{range:?}");
+            assert!(cells.have_pages(&pages, &bytes, &sums));
+            assert!(!cells.have_pages(&pages, &bytes, &vec![0; sums.len()]));
+            assert!(!cells.have_pages(&pages, &bytes[1..], &sums));
+            bytes[7] ^= 1;
+            assert!(!cells.have_pages(&pages, &bytes, &sums));
+        }
+        assert_eq!(Cells::of(&span, 0..CELL).unwrap().pages(&(0..CELL)), None);
     }
 
     #[test]

@@ -1,15 +1,16 @@
-//! The directory of a cache: `spans/CLUSTER/USER/xx/BLOCK` is a sparse file with the bytes of one span, and `spans/ledger` counts them.
+//! The directory of a cache: `spans/CLUSTER/USER/xx/BLOCK` is a sparse file with the bytes of one span ([`SpanFile`]), and `spans/ledger` counts them.
 //!
 //! Nothing is synced, and the files of spans need no locks, because every read is checked (CA-1). A file's mtime is its last use.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind, Read as _};
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use eggs_client_core::cache::Cells;
+use eggs_client_core::cache::{Cells, SpanFile};
 use eggs_proto::BlockId;
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -95,8 +96,8 @@ impl Files {
         Ok(CacheUsage { size, ttl, flash, used, capacity: if size == 0 { room } else { room.min(size) } })
     }
 
-    /// Writes part of a span, and counts the room that it takes.
-    pub fn write(&self, path: &Path, offset: u32, bytes: &[u8]) -> io::Result<()> {
+    /// Writes part of a span with its sums, and counts the room that it takes.
+    pub fn write(&self, path: &Path, span: SpanFile, offset: u32, bytes: &[u8]) -> io::Result<()> {
         let file = match for_writing().open(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 path.parent().map_or(Ok(()), make_folders)?;
@@ -105,7 +106,10 @@ impl Files {
             opened => opened?,
         };
         let before = room(&file.metadata()?);
-        let written = file.write_all_at(bytes, offset.into());
+        let written = file.write_all_at(bytes, offset.into()).and_then(|()| match span.sums(offset, bytes) {
+            Some((at, sums)) => file.write_all_at(&sums, at.into()),
+            None => Ok(()),
+        });
         let added = room(&file.metadata()?).saturating_sub(before);
         self.change_ledger(|ledger| ledger.used = ledger.used.saturating_add(added))?;
         written
@@ -148,26 +152,53 @@ pub(super) fn path(folder: &Path, block: BlockId) -> PathBuf {
     folder.join(format!("{:02x}/{:016x}", crc32fast::hash(&block.0.to_le_bytes()) >> 24, block.0))
 }
 
-/// `None`: the file does not have these cells. A hit is recorded as a use at `now`.
-pub(super) fn read(path: &Path, cells: &Cells, now: SystemTime) -> io::Result<Option<Bytes>> {
+/// Reads a range inside these cells. `None`: the file does not have it. A hit is recorded as a use at `now`.
+pub(super) fn read(
+    path: &Path,
+    cells: &Cells,
+    range: &Range<u32>,
+    now: SystemTime,
+) -> io::Result<Option<Bytes>> {
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NOATIME).open(path)?;
-    let mut bytes = Vec::with_capacity(cells.range.len());
-    while bytes.len() < cells.range.len() {
-        let at = u64::from(cells.range.start) + bytes.len() as u64;
-        if retry_on_intr(|| rustix::io::pread(&file, spare_capacity(&mut bytes), at))? == 0 {
-            return Ok(None);
+    let bytes = match read_pages(&file, cells, range)? {
+        Some(bytes) => bytes,
+        // Programs of 0.3.0 write no sums.
+        None => {
+            let bytes = read_at(&file, &cells.range)?;
+            if !cells.are(&bytes) {
+                return Ok(None);
+            }
+            bytes.slice(cells.within(range))
         }
-    }
-    // An allocator may have given more room than was asked for.
-    bytes.truncate(cells.range.len());
-    if !cells.are(&bytes) {
-        return Ok(None);
-    }
+    };
     if now.duration_since(file.metadata()?.modified()?).is_ok_and(|age| age > TOUCH_EVERY) {
         // On a disk that is read-only by now, it is still a hit.
         let _ = file.set_modified(now);
     }
-    Ok(Some(bytes.into()))
+    Ok(Some(bytes))
+}
+
+/// Reads a short range without the rest of its cells.
+fn read_pages(file: &File, cells: &Cells, range: &Range<u32>) -> io::Result<Option<Bytes>> {
+    let Some(pages) = cells.pages(range) else { return Ok(None) };
+    let sums = read_at(file, &pages.sums)?;
+    let bytes = read_at(file, &pages.bytes)?;
+    let within = |at: u32| (at.min(pages.bytes.end) - pages.bytes.start) as usize;
+    Ok(cells.have_pages(&pages, &bytes, &sums).then(|| bytes.slice(within(range.start)..within(range.end))))
+}
+
+/// Returns fewer bytes if the file ends before.
+fn read_at(file: &File, range: &Range<u32>) -> io::Result<Bytes> {
+    let mut bytes = Vec::with_capacity(range.len());
+    while bytes.len() < range.len() {
+        let at = u64::from(range.start) + bytes.len() as u64;
+        if retry_on_intr(|| rustix::io::pread(file, spare_capacity(&mut bytes), at))? == 0 {
+            break;
+        }
+    }
+    // An allocator may have given more room than was asked for.
+    bytes.truncate(range.len());
+    Ok(bytes.into())
 }
 
 /// The bytes that a file takes on its disk.

@@ -9,13 +9,14 @@ mod prune;
 mod threads;
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use eggs_client_core::cache::{Cells, gets_in_during_scan};
+use eggs_client_core::cache::{Cells, SpanFile, gets_in_during_scan};
 use eggs_proto::BlockId;
 use eggs_proto::limits::CLASS_FLASH;
 use parking_lot::Mutex;
@@ -252,7 +253,7 @@ impl Inner {
     }
 
     /// Writes bytes of a span, and makes room as needed (CA-3).
-    fn store(&self, path: &Path, offset: u32, bytes: &[u8]) -> io::Result<()> {
+    fn store(&self, path: &Path, span: SpanFile, offset: u32, bytes: &[u8]) -> io::Result<()> {
         for (step, at) in bytes.chunks(files::STEP_BYTES).zip((offset..).step_by(files::STEP_BYTES)) {
             let ledger = self.files.ledger()?;
             let (usage, wanted) = (self.files.usage(&ledger)?, step.len() as u64);
@@ -266,7 +267,7 @@ impl Inner {
             if !ledger.is_counted() || usage.used + wanted > usage.capacity {
                 self.prune(prune::Goal::RoomFor(wanted))?;
             }
-            self.files.write(path, at, step)?;
+            self.files.write(path, span, at, step)?;
             self.written.add(wanted);
         }
         self.see();
@@ -290,14 +291,14 @@ impl Partition {
         self.cache.0.seen_lately().is_none_or(|(usage, _)| usage.is_some_and(|usage| usage.takes(class)))
     }
 
-    /// Reads cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
-    pub async fn look(&self, cells: Cells, class: u8, is_late: impl FnOnce()) -> Lookup {
-        let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.block), Arc::new(()));
+    /// Reads a range inside these cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
+    pub async fn look(&self, cells: Cells, range: Range<u32>, class: u8, is_late: impl FnOnce()) -> Lookup {
+        let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.file.block), Arc::new(()));
         let (this, takes_all) = (Arc::downgrade(&running), self.takes_all.load(Ordering::Relaxed));
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
-            let Some(is_admitted) = inner.admits(cells.block, class) else { return Lookup::Unwanted };
-            match inner.tolerate(files::read(&path, &cells, SystemTime::now())) {
+            let Some(is_admitted) = inner.admits(cells.file.block, class) else { return Lookup::Unwanted };
+            match inner.tolerate(files::read(&path, &cells, &range, SystemTime::now())) {
                 Some(Some(bytes)) => Lookup::Hit(bytes),
                 Some(None) => Lookup::Miss,
                 None if is_admitted || takes_all => Lookup::Miss,
@@ -316,8 +317,8 @@ impl Partition {
     }
 
     /// Adds whole cells of a span in the background, unless too many are waiting.
-    pub fn offer(&self, block: BlockId, class: u8, offset: u32, bytes: Bytes) {
-        let (inner, path) = (Arc::clone(&self.cache.0), self.path(block));
+    pub fn offer(&self, span: SpanFile, class: u8, offset: u32, bytes: Bytes) {
+        let (inner, path) = (Arc::clone(&self.cache.0), self.path(span.block));
         let (length, takes_all) = (bytes.len() as u32, self.takes_all.load(Ordering::Relaxed));
         let Ok(room) = Arc::clone(&inner.waiting).try_acquire_many_owned(length.max(files::PAGE_BYTES))
         else {
@@ -325,23 +326,26 @@ impl Partition {
         };
         drop(self.cache.0.writer.run(move || {
             let _room = room;
-            if inner.admits(block, class).is_some_and(|is_admitted| is_admitted || takes_all || path.exists())
+            if inner
+                .admits(span.block, class)
+                .is_some_and(|is_admitted| is_admitted || takes_all || path.exists())
             {
-                inner.tolerate(inner.store(&path, offset, &bytes));
+                inner.tolerate(inner.store(&path, span, offset, &bytes));
             }
         }));
     }
 
     /// Adds whole cells, also during a scan, and waits until they are written.
-    pub async fn store(&self, block: BlockId, offset: u32, bytes: Bytes) -> io::Result<()> {
-        let (inner, path) = (Arc::clone(&self.cache.0), self.path(block));
-        self.cache.0.writer.finish(move || inner.store(&path, offset, &bytes)).await
+    pub async fn store(&self, span: SpanFile, offset: u32, bytes: Bytes) -> io::Result<()> {
+        let (inner, path) = (Arc::clone(&self.cache.0), self.path(span.block));
+        self.cache.0.writer.finish(move || inner.store(&path, span, offset, &bytes)).await
     }
 
     /// Whether the cache has these cells, intact. That does not count as a use of them.
     pub async fn has(&self, cells: Cells) -> io::Result<bool> {
-        let path = self.path(cells.block);
-        match self.cache.0.readers.finish(move || files::read(&path, &cells, SystemTime::UNIX_EPOCH)).await {
+        let path = self.path(cells.file.block);
+        let read = move || files::read(&path, &cells, &cells.range, SystemTime::UNIX_EPOCH);
+        match self.cache.0.readers.finish(read).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             read => read.map(|bytes| bytes.is_some()),
         }

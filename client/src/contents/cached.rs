@@ -64,12 +64,11 @@ impl Client {
         let mut pieces = Vec::new();
         for SpanRange { span, range, .. } in file.known_spans()? {
             let cells = Cells::of(&span, range.clone()).filter(|_| partition.may_have(span.storage_class))?;
-            let within = cells.within(&range);
             tokio::select! {
                 biased;
-                looked = partition.look(cells, span.storage_class, || is_late.notify_one()) => {
+                looked = partition.look(cells, range, span.storage_class, || is_late.notify_one()) => {
                     let Lookup::Hit(bytes) = looked else { return None };
-                    pieces.push(bytes.slice(within));
+                    pieces.push(bytes);
                 }
                 () = is_late.notified() => return None,
             }
@@ -87,7 +86,7 @@ impl Client {
         {
             self.shared.counters.cache_misses.add(1);
             // A copy, since a piece may keep a whole reply alive.
-            partition.offer(cells.block, span.storage_class, range.start, pieces.concat().into());
+            partition.offer(cells.file, span.storage_class, range.start, pieces.concat().into());
         }
     }
 
@@ -116,8 +115,8 @@ impl SpanReader {
             return self.read_through_peers(span, range).await;
         };
         let (whole, is_late) = (cells.range.clone(), Notify::new());
-        let (block, within) = (cells.block, cells.within(&range));
-        let mut looking = pin!(partition.look(cells, class, || is_late.notify_one()));
+        let (file, within) = (cells.file, cells.within(&range));
+        let mut looking = pin!(partition.look(cells, range.clone(), class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
             self.read_through_peers(span, range.clone()).await
@@ -146,12 +145,12 @@ impl SpanReader {
                     return Ok(None);
                 };
                 let bytes = join(pieces);
-                partition.offer(block, class, whole.start, bytes.clone());
-                bytes
+                partition.offer(file, class, whole.start, bytes.clone());
+                bytes.slice(within)
             }
             Lookup::Unwanted => return self.read_through_peers(span, range.clone()).await,
         };
-        Ok(Some(vec![bytes.slice(within)]))
+        Ok(Some(vec![bytes]))
     }
 }
 
@@ -174,7 +173,7 @@ impl FileReader {
             let mut freed = 0;
             for (_, span) in self.resolver().spans(0..self.size()).await? {
                 if let Some(cells) = Cells::of(&span, 0..1) {
-                    freed += partition.remove(cells.block).await.map_err(of_cache)?;
+                    freed += partition.remove(cells.file.block).await.map_err(of_cache)?;
                 }
             }
             Ok(freed)
@@ -200,7 +199,7 @@ impl FileReader {
                     else {
                         return Ok((part.range.len() as u64, false));
                     };
-                    partition.store(cells.block, cells.range.start, join(bytes)).await.map_err(of_cache)?;
+                    partition.store(cells.file, cells.range.start, join(bytes)).await.map_err(of_cache)?;
                 }
                 Ok::<_, ClientError>((part.range.len() as u64, fills || is_there))
             });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_client_core::cache::Cells;
+use eggs_client_core::cache::{Cells, SpanFile};
 use eggs_client_core::peers::piece_at;
 use eggs_client_core::span::StoredSpan;
 use eggs_proto::limits::{DATA_MESSAGE_BYTES, HEARTBEAT_INTERVAL};
@@ -114,7 +114,7 @@ impl Home {
             request.span.and_then(|span| StoredSpan::from_wire(span).ok()).ok_or(BlockError::Malformed)?;
         let piece = piece_at(&span, range.start).filter(|piece| range.end <= piece.end);
         let (piece, cells) = piece.zip(Cells::of(&span, range)).ok_or(BlockError::OutOfRange)?;
-        let key = (cells.block, piece.start);
+        let key = (cells.file.block, piece.start);
         let mut fetching = self.0.fetching.lock().get(&key).cloned();
         if fetching.is_none() {
             if let Some(bytes) = self.look(&cells, span.storage_class).await {
@@ -137,7 +137,7 @@ impl Home {
             let is_late = Notify::new();
             tokio::select! {
                 biased;
-                looked = partition.look(cells.clone(), class, || is_late.notify_one()) => if let Lookup::Hit(bytes) = looked {
+                looked = partition.look(cells.clone(), cells.range.clone(), class, || is_late.notify_one()) => if let Lookup::Hit(bytes) = looked {
                     return Some(bytes);
                 },
                 // A busy disk is still cheaper than the origin.
@@ -152,11 +152,12 @@ impl Home {
             let ((sender, receiver), home) = (watch::channel(None), Arc::clone(&self.0));
             tokio::spawn(async move {
                 let _place = home.fetches.acquire().await;
+                let cached = SpanFile { block: key.0, span_bytes: span.size };
                 let reading = SpanReader::new(&home.client, file, &format!("inode {file}"));
                 if let Ok(Some(bytes)) = reading.read(&Arc::new(span), Wanted::Bytes(piece)).await {
                     let bytes = join(bytes);
                     sender.send_replace(Some(bytes.clone()));
-                    let _ = timeout(HOLD_MAX, home.partition.store(key.0, key.1, bytes)).await;
+                    let _ = timeout(HOLD_MAX, home.partition.store(cached, key.1, bytes)).await;
                 }
                 home.fetching.lock().remove(&key);
             });
