@@ -104,7 +104,7 @@ pub(super) struct UploadOutcome {
     pub published_at: Option<Time>,
     /// The stream, if it can be used again.
     pub stream: Option<Stream>,
-    /// The new version, if it has borrowed. It knows from where, which saves the next one requests.
+    /// The new version, if it has borrowed and is not kept. It knows from where, which saves the next one requests.
     pub reader: Option<FileReader>,
     /// The attributes of the new version, if it has inherited them.
     pub inherited: Option<VersionAttributes>,
@@ -145,7 +145,9 @@ impl Upload {
             None => self.shared.room(stored, &self.moved).await?,
         };
         let replace = if self.sources.base.inode == UNPUBLISHED { Replace::Refuse } else { Replace::File };
-        let new = directory.make(name).replace(replace).size_hint(stored);
+        // A stream goes on, so it takes the buffer of a whole span at once.
+        let expected = if is_while_written { u64::MAX } else { stored };
+        let new = directory.make(name).replace(replace).size_hint(expected);
         let writer =
             new.attributes(Some(self.given.new)).more_attributes(self.given.more.clone()).writer().await?;
         let mut stream = Stream {
@@ -288,18 +290,20 @@ impl Upload {
             let moved = moved.take();
             let published = async {
                 written.writer.send_pieces(&mut || moved.map_or((), Activity::note)).await?;
-                written.writer.publish(expected).await
+                let own = written.writer.own_bytes();
+                written.writer.publish(expected).await.map(|published| (published, own))
             };
             let error = match published.await {
-                Ok(published) => {
+                Ok((published, own)) => {
                     let version = Version { inode: published.inode, size: published.size };
+                    let is_kept = self.shared.kept.published(&written.writer, &published, own, expected);
                     let inherited = self.inherited(expected).await;
                     let changes = written.given.changes(inherited.as_ref().unwrap_or(&self.given));
                     let at = match self.complete(published.inode, changes).await {
                         true => self.shared.changed_at(published.inode).await,
                         false => published.created_at,
                     };
-                    let reader = match written.lenders.is_empty() {
+                    let reader = match is_kept || written.lenders.is_empty() {
                         true => None,
                         false => written.writer.reader(&published).await.ok(),
                     };
