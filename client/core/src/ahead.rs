@@ -7,8 +7,6 @@ use std::ops::Range;
 
 /// A read belongs to the sequence if it is at most this many reads away from its end.
 const NEAR: u64 = 8;
-/// What the kernel asks for at a time, unless it is told to ask for more.
-const REQUEST: u64 = 128 << 10;
 /// Read-ahead begins with this read of a sequence.
 const READS_MIN: u32 = 3;
 /// What is fetched ahead is as long as what was read of the sequence, within these limits.
@@ -17,6 +15,20 @@ const AHEAD_MAX: u64 = 32 << 20;
 /// A new stream fetches at least this many reads ahead.
 const FIRST_WINDOW_READS: u64 = 4;
 
+/// A mount fetches ahead in pieces that are a multiple of this.
+pub const PIECE_MIN: u64 = 1 << 20;
+/// A piece costs a call to each of its blocks, however long it is.
+const PIECE_MAX: u64 = 8 << 20;
+/// What is fetched ahead has at least this many pieces, so that some arrive while others are read.
+const PIECES_AHEAD_MIN: u64 = 4;
+
+/// The length of the piece at `start`, for a sequence that is fetched `ahead` bytes ahead. A piece begins at a multiple of its length, so
+/// that it does not straddle the usual spans and stripes.
+pub fn piece_bytes(start: u64, ahead: u64) -> u64 {
+    let wanted = (ahead / PIECES_AHEAD_MIN).clamp(PIECE_MIN, PIECE_MAX);
+    1 << wanted.ilog2().min(start.trailing_zeros()).max(PIECE_MIN.ilog2())
+}
+
 /// The reads of one open file.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Ahead {
@@ -24,13 +36,16 @@ pub struct Ahead {
     /// Where the sequence began, and where it has come to.
     began: u64,
     end: u64,
+    /// Of the last read.
+    length: u64,
 }
 
 impl Ahead {
     /// Takes in a read, and returns what should be in memory or on its way: from a little behind the sequence, for late reads, to
     /// where it may get soon. `None`: nothing but what is read, since it is no sequence yet.
     pub fn read(&mut self, range: Range<u64>, file_size: u64) -> Option<Range<u64>> {
-        let near = NEAR * range.end.saturating_sub(range.start).max(REQUEST);
+        // With a distance of its own for short reads, random ones in a small file would often look like a sequence.
+        let near = NEAR * range.end.saturating_sub(range.start).max(self.length);
         let is_near =
             range.start <= self.end.saturating_add(near) && range.end.saturating_add(near) >= self.end;
         self.follow(range, is_near)?;
@@ -48,8 +63,9 @@ impl Ahead {
     /// Adds a read to the sequence, or begins a new one with it. `None`: the sequence is too short to read ahead.
     fn follow(&mut self, range: Range<u64>, continues: bool) -> Option<()> {
         if self.reads == 0 || !continues {
-            *self = Ahead { reads: 0, began: range.start, end: range.end };
+            *self = Ahead { reads: 0, began: range.start, end: range.end, length: 0 };
         }
+        self.length = range.end.saturating_sub(range.start);
         self.reads = self.reads.saturating_add(1);
         self.end = self.end.max(range.end);
         (self.reads >= READS_MIN).then_some(())
@@ -61,6 +77,8 @@ mod tests {
     use super::*;
 
     const SIZE: u64 = 1 << 40;
+    /// What the kernel asks for at a time, unless it is told to ask for more.
+    const REQUEST: u64 = 128 << 10;
 
     fn read(ahead: &mut Ahead, n: u64) -> Option<Range<u64>> {
         ahead.read(n * REQUEST..(n + 1) * REQUEST, SIZE)
@@ -93,11 +111,28 @@ mod tests {
     }
 
     #[test]
+    fn pages_here_and_there_in_a_small_file_are_no_sequence() {
+        let mut ahead = Ahead::default();
+        for page in (0..1000).map(|n| n * 37 % 256) {
+            assert_eq!(ahead.read(page * 4096..(page + 1) * 4096, 1 << 20), None);
+        }
+    }
+
+    #[test]
     fn a_stream_serves_only_reads_that_follow_each_other_exactly() {
         let mut ahead = Ahead::default();
         let windows = [0..10, 10..20, 20..30, 30..30 + AHEAD_MIN].map(|range| ahead.read_in_order(range));
         assert_eq!(windows, [None, None, Some(AHEAD_MIN), Some(4 * AHEAD_MIN)]);
         assert_eq!(ahead.read_in_order(31 + AHEAD_MIN..40 + AHEAD_MIN), None, "one byte was skipped");
+    }
+
+    #[test]
+    fn pieces_grow_with_the_sequence_and_stay_aligned() {
+        for (start, ahead, expected) in
+            [(0, 0, 1), (8, 7, 1), (8, 12, 2), (8, 32, 8), (12, 32, 4), (0, 999, 8)]
+        {
+            assert_eq!(piece_bytes(start << 20, ahead << 20), expected << 20, "{start} {ahead}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reading files: ranges, streams, whole files (CL-1, CL-2, CL-3).
 
 mod ahead;
+pub(crate) mod known;
 mod pieces;
 mod resume;
 pub(crate) mod stream;
@@ -35,6 +36,9 @@ use crate::{Client, Directory};
 
 pub use pieces::Piece;
 pub use resume::Beginning;
+
+/// Chunks that are shorter on average are copied together, since each may keep a whole cell in memory.
+const CHUNK_BYTES_MIN: usize = 128 << 10;
 
 /// An open file. Files never change, so it always reads the same version, whatever happens to the name. That version is
 /// [in use](Client::use_file) until the reader, its clones and its streams are dropped.
@@ -193,6 +197,8 @@ impl FileReader {
         let inline =
             opened.spans.iter().filter(|span| span.blocks.is_none()).map(|span| u64::from(span.size));
         let has_contents = attributes.own_size.is_none() && inline.sum::<u64>() == attributes.size;
+        // An answer from memory has neither spans nor pieces. The first read asks for them.
+        let lacks_pieces = attributes.own_size.is_some() && opened.composed.is_none();
         let metadata = Metadata::from_wire(inode, attributes)?;
         if metadata.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, what));
@@ -202,7 +208,9 @@ impl FileReader {
             return Err(ClientError::refused(Refusal::Invalid, reason, what));
         }
         let reading = SpanReader::new(client, inode, what);
-        catalog.lock().add_file(inode, opened).map_err(|error| reading.corrupt(error.to_string()))?;
+        if !lacks_pieces {
+            catalog.lock().add_file(inode, opened).map_err(|error| reading.corrupt(error.to_string()))?;
+        }
         // What is there now is kept for an hour after it is deleted.
         let held = Mutex::new(Some(Instant::now()));
         let open = Open {
@@ -280,11 +288,25 @@ impl FileReader {
         Box::pin(self.read_exactly(offset, length))
     }
 
+    /// As [`FileReader::read_part`], but the bytes are not copied into one buffer.
+    #[doc(hidden)]
+    pub fn read_chunks<'a>(&'a self, offset: u64, length: usize) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        Box::pin(async move {
+            let chunks = self.chunks(offset, length).await?;
+            let bytes: usize = chunks.iter().map(Bytes::len).sum();
+            Ok(if bytes < chunks.len() * CHUNK_BYTES_MIN { vec![join(chunks)] } else { chunks })
+        })
+    }
+
     /// Nothing but the cells needed.
     pub(crate) async fn read_exactly(&self, offset: u64, length: usize) -> Result<Bytes> {
+        self.chunks(offset, length).await.map(join)
+    }
+
+    async fn chunks(&self, offset: u64, length: usize) -> Result<Vec<Bytes>> {
         let end = offset.saturating_add(length as u64).min(self.size());
         let chunks = self.resolver().read(offset.min(end)..end).await?;
-        Ok(join(chunks.into_iter().map(Chunk::into_bytes).collect()))
+        Ok(chunks.into_iter().map(Chunk::into_bytes).collect())
     }
 
     /// The whole file; `Invalid` if it is longer than `limit`.

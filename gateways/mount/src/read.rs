@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use eggs_client::{ClientError, FileReader, Result};
 use eggs_mount_core::HandleId;
-use eggs_mount_core::ahead::Ahead;
+use eggs_mount_core::ahead::{Ahead, PIECE_MIN, piece_bytes};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use metrics::counter;
@@ -21,9 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument as _;
 
-/// The longest read that the kernel sends; a read needs two pieces at most.
-const PIECE: u64 = 1 << 20;
-/// Pieces of all files together.
+/// The pieces of all files together, counted in the shortest ones.
 const PIECES_MAX: usize = 256;
 /// What was fetched for a program that has stopped reading is dropped after this time.
 const UNREAD_FOR: Duration = Duration::from_secs(5);
@@ -45,13 +43,17 @@ pub(crate) struct OpenFile {
 #[derive(Debug)]
 struct Pieces {
     ahead: Ahead,
-    /// By number: the first one is at the beginning of the file.
+    /// By their offsets. They do not overlap.
     fetched: BTreeMap<u64, Piece>,
     read_at: Instant,
 }
 
 /// A piece that is there or on its way. It is given up when nobody has it any more.
-type Piece = Shared<BoxFuture<'static, Result<Bytes>>>;
+#[derive(Debug, Clone)]
+struct Piece {
+    range: Range<u64>,
+    fetched: Shared<BoxFuture<'static, Result<Arc<Budgeted>>>>,
+}
 
 impl Default for ReadFiles {
     fn default() -> ReadFiles {
@@ -131,94 +133,113 @@ impl OpenFile {
         })
     }
 
-    /// Up to `length` bytes at `offset`; fewer only at the end of the file.
-    pub async fn read(&self, budget: &Arc<Semaphore>, offset: u64, length: usize) -> Result<Bytes> {
+    /// Up to `length` bytes at `offset`, in the chunks in which they came; fewer only at the end of the file.
+    pub async fn read(&self, budget: &Arc<Semaphore>, offset: u64, length: usize) -> Result<Vec<Bytes>> {
         let end = offset.saturating_add(length as u64).min(self.reader.size());
         if offset >= end {
-            return Ok(Bytes::new());
+            return Ok(Vec::new());
         }
         if let Some(pieces) = self.pieces(budget, offset..end) {
-            match join(pieces, offset..end).await {
+            match chunks_of(pieces, offset..end).await {
                 Ok(read) => {
-                    counter!("eggs_mount_read_ahead_hit_bytes_total").increment(read.len() as u64);
+                    counter!("eggs_mount_read_ahead_hit_bytes_total").increment(end - offset);
                     return Ok(read);
                 }
                 // What went wrong ahead may be over, and may not concern this part of the piece.
                 Err(error) => tracing::debug!(%error, "read-ahead failed; reading again"),
             }
         }
-        self.reader.read_part(offset, (end - offset) as usize).await
+        self.reader.read_chunks(offset, (end - offset) as usize).await
     }
 
     /// Fetches what will be asked for soon, and returns the pieces that the range is in, if all are there or on their way.
-    fn pieces(&self, budget: &Arc<Semaphore>, range: Range<u64>) -> Option<Vec<(u64, Piece)>> {
-        let mut pieces = self.pieces.lock();
+    fn pieces(&self, budget: &Arc<Semaphore>, range: Range<u64>) -> Option<Vec<Piece>> {
+        let (mut pieces, size) = (self.pieces.lock(), self.reader.size());
         pieces.read_at = Instant::now();
-        let Some(ahead) = pieces.ahead.read(range.clone(), self.reader.size()) else {
+        let Some(ahead) = pieces.ahead.read(range.clone(), size) else {
             let unread = std::mem::take(&mut pieces.fetched);
             drop(pieces);
             drop(unread);
             return None;
         };
-        let wanted = ahead.start / PIECE..ahead.end.div_ceil(PIECE);
-        pieces.fetched.retain(|number, _| wanted.contains(number));
-        for number in wanted {
-            if pieces.fetched.contains_key(&number) {
+        let end = ahead.end.next_multiple_of(PIECE_MIN).min(size);
+        pieces.fetched.retain(|_, piece| piece.range.end > ahead.start && piece.range.start < end);
+        // What lies behind the read is kept for late requests, but not fetched for them.
+        let mut at = range.start - range.start % PIECE_MIN;
+        while at < end {
+            if let Some(piece) = pieces.at(at) {
+                at = piece.range.end;
                 continue;
             }
-            let Ok(permit) = Arc::clone(budget).try_acquire_owned() else {
+            let next = pieces.fetched.range(at..).next().map_or(size, |(&start, _)| start);
+            let wanted = at..next.min(at + piece_bytes(at, ahead.end.saturating_sub(range.end)));
+            if wanted.end > end {
+                break;
+            }
+            let units = (wanted.end - at).div_ceil(PIECE_MIN) as u32;
+            let Ok(permit) = Arc::clone(budget).try_acquire_many_owned(units) else {
                 counter!("eggs_mount_read_ahead_denied_total").increment(1);
                 break;
             };
-            pieces.fetched.insert(number, fetch(self.reader.clone(), number, permit));
+            pieces.fetched.insert(at, fetch(self.reader.clone(), wanted, permit));
         }
-        let numbers = range.start / PIECE..range.end.div_ceil(PIECE);
-        numbers.map(|number| Some((number, pieces.fetched.get(&number)?.clone()))).collect()
+        pieces.covering(range)
     }
 }
 
-fn fetch(reader: FileReader, number: u64, permit: OwnedSemaphorePermit) -> Piece {
+impl Pieces {
+    fn at(&self, offset: u64) -> Option<&Piece> {
+        let (_, piece) = self.fetched.range(..=offset).next_back()?;
+        piece.range.contains(&offset).then_some(piece)
+    }
+
+    fn covering(&self, mut range: Range<u64>) -> Option<Vec<Piece>> {
+        let mut found = Vec::new();
+        while !range.is_empty() {
+            let piece = self.at(range.start)?;
+            range.start = piece.range.end;
+            found.push(piece.clone());
+        }
+        Some(found)
+    }
+}
+
+fn fetch(reader: FileReader, range: Range<u64>, permit: OwnedSemaphorePermit) -> Piece {
+    let (offset, length) = (range.start, range.end - range.start);
     let fetching = async move {
-        let read = reader.read_part(number * PIECE, PIECE as usize).await;
-        read.inspect(|bytes| counter!("eggs_mount_read_ahead_bytes_total").increment(bytes.len() as u64))
+        let read = reader.read_chunks(offset, length as usize).await;
+        read.inspect(|_| counter!("eggs_mount_read_ahead_bytes_total").increment(length))
     };
     let fetching = AbortOnDropHandle::new(tokio::spawn(fetching.in_current_span()));
-    let piece = async move {
+    let fetched = async move {
         let ended = |error| ClientError::Local { what: "reading ahead".to_owned(), error: Arc::new(error) };
         let read = fetching.await.map_err(|error| ended(std::io::Error::other(error)))?;
         // The budget has room again when the piece is dropped, not when it is there.
-        read.map(|bytes| Bytes::from_owner(Budgeted { bytes, _permit: permit }))
+        read.map(|chunks| Arc::new(Budgeted { chunks, _permit: permit }))
     };
-    piece.boxed().shared()
+    Piece { range, fetched: fetched.boxed().shared() }
 }
 
 /// Bytes with their part of the budget.
+#[derive(Debug)]
 struct Budgeted {
-    bytes: Bytes,
+    chunks: Vec<Bytes>,
     _permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Budgeted {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// The bytes of a range that lies in these pieces.
-async fn join(pieces: Vec<(u64, Piece)>, range: Range<u64>) -> Result<Bytes> {
-    let mut parts = Vec::with_capacity(pieces.len());
-    for (number, piece) in pieces {
-        let (bytes, first) = (piece.await?, number * PIECE);
-        let within =
-            |at: u64| usize::try_from(at.saturating_sub(first)).unwrap_or(usize::MAX).min(bytes.len());
-        parts.push(bytes.slice(within(range.start)..within(range.end)));
-    }
-    match &parts[..] {
-        [part] => Ok(part.clone()),
-        parts => {
-            let mut whole = BytesMut::with_capacity((range.end - range.start) as usize);
-            parts.iter().for_each(|part| whole.extend_from_slice(part));
-            Ok(whole.freeze())
+async fn chunks_of(pieces: Vec<Piece>, range: Range<u64>) -> Result<Vec<Bytes>> {
+    let mut chunks = Vec::new();
+    for piece in pieces {
+        let (fetched, mut start) = (piece.fetched.await?, piece.range.start);
+        for chunk in &fetched.chunks {
+            let within = |at: u64| at.saturating_sub(start).min(chunk.len() as u64) as usize;
+            let wanted = within(range.start)..within(range.end);
+            if !wanted.is_empty() {
+                chunks.push(chunk.slice(wanted));
+            }
+            start += chunk.len() as u64;
         }
     }
+    Ok(chunks)
 }

@@ -1,9 +1,11 @@
 //! Replies to the kernel, and the metrics of requests. A reply that is dropped is answered EIO, and logged, by `fuser` (MT-9).
 
 use std::ffi::OsStr;
+use std::io::IoSlice;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use eggs_client::system_time;
 use eggs_mount_core::locks::{Blocker, Mode};
 use eggs_mount_core::request::{Entry, Named, Opened, Shown};
@@ -42,19 +44,36 @@ pub(crate) struct Responder {
 }
 
 impl Responder {
-    /// Answers the request. It is counted first, so a program that has its answer finds it in the metrics.
+    /// Answers the request.
     pub fn send(self, reply: Result<Reply, Errno>) {
-        let (op, took) = (self.op, self.received_at.elapsed());
         let errno = if let Ok(Reply::Missing(_)) = reply {
             Some(Errno::NOENT)
         } else {
             reply.as_ref().err().copied()
         };
+        self.end(errno).send(reply);
+    }
+
+    /// Answers a read with chunks that follow each other, without copying them together.
+    pub fn send_chunks(self, chunks: &[Bytes]) {
+        match self.end(None) {
+            Slot::Data(to) => {
+                let bytes: usize = chunks.iter().map(Bytes::len).sum();
+                counter!("eggs_mount_read_bytes_total").increment(bytes as u64);
+                to.data_vectored(&Vec::from_iter(chunks.iter().map(|chunk| IoSlice::new(chunk))));
+            }
+            slot => slot.send(Ok(Reply::Data(chunks.concat().into()))),
+        }
+    }
+
+    /// Counts the request before it is answered, so a program that has its answer finds it in the metrics.
+    fn end(self, errno: Option<Errno>) -> Slot {
+        let (op, took) = (self.op, self.received_at.elapsed());
         count(op, errno);
         histogram!("eggs_mount_request_seconds", "op" => op).record(took);
         tracing::trace!(parent: &self.span, errno = errno.map(Errno::name), ?took, "answered");
         drop(self.closing);
-        self.slot.send(reply);
+        self.slot
     }
 }
 
