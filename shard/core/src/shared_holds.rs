@@ -165,7 +165,9 @@ impl SharedHolds {
                 directories.push(id);
                 continue;
             }
-            if !led.readers.may_hold(reader.lease, directory, now) || !led.is_quiet(view, directory, share.token, reach)? {
+            if !led.readers.may_hold(reader.lease, directory, now)
+                || !led.is_quiet(view, directory, share.token, reach)?
+            {
                 continue;
             }
             let room = room.get_or_insert_with(|| HOLDS_MAX.saturating_sub(self.holds()));

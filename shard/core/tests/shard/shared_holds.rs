@@ -97,7 +97,7 @@ impl Leader {
     }
 
     fn share_with(&mut self, reader: pb::Reader, directories: &[u64], reach: Option<&pb::Reach>) -> Vec<u64> {
-        let share = pb::Share { reader: Some(reader), directories: directories.to_vec() };
+        let share = pb::Share { reader: Some(reader), directories: directories.to_vec(), token: 0 };
         let shared = self.holds.grant(self.shard.shard, &self.shard.table, &share, reach, self.now).unwrap();
         shared.map_or_else(Vec::new, |shared| shared.directories)
     }
