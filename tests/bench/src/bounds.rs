@@ -1,7 +1,9 @@
-//! Upper bounds on what a build counts: fsyncs, memory and what a bucket sends.
+//! Upper bounds on what a build counts: fsyncs, requests, memory and what a bucket sends.
 //!
 //! Times, rates and CPU have no bounds, and neither have their ratios. They depend on the machine, so healthy code would miss a bound
 //! on a slow or busy one.
+
+use super::jobs::{COUNTS, FSYNC};
 
 /// Suite, row, clients, and the bound.
 const BOUNDS: &[(&str, &str, u32, f64)] = &[
@@ -12,7 +14,47 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
     ("tiers", "four_hosts_sent", 4, 1.2),
 ];
 
+/// A job, what its rows end with, and the bounds of its [`COUNTS`]: shard reads, shard writes, block calls and FUSE requests. They suit
+/// the standard library of Python 3.11, and leave room for requests that a slow machine repeats.
+const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
+    ("untar", "", [0.3, 2.4, 1.2, 16.0]),
+    ("untar", FSYNC, [0.3, 0.3, 0.3, 16.0]),
+    ("list", "", [0.2, 0.1, 0.1, 2.0]),
+    ("list", FSYNC, [0.2, 0.1, 0.1, 2.0]),
+    ("grep", "", [0.5, 0.1, 0.5, 13.0]),
+    ("grep", FSYNC, [0.5, 0.1, 0.5, 13.0]),
+    ("imports", "", [0.3, 0.1, 0.2, 7.0]),
+    ("imports", FSYNC, [0.3, 0.1, 0.2, 7.0]),
+    ("copy", "", [0.5, 2.4, 1.2, 19.0]),
+    ("copy", FSYNC, [0.5, 0.6, 0.6, 19.0]),
+    ("rsync", "", [0.5, 5.5, 1.2, 23.0]),
+    ("rsync", FSYNC, [0.5, 0.6, 0.6, 23.0]),
+    ("git_add", "", [1.0, 5.0, 1.2, 26.0]),
+    ("git_add", FSYNC, [1.0, 1.0, 0.6, 26.0]),
+    ("git_status", "", [0.3, 0.1, 0.1, 4.0]),
+    ("git_status", FSYNC, [0.3, 0.1, 0.1, 4.0]),
+    ("git_clone", "", [1.0, 6.0, 2.0, 45.0]),
+    ("git_clone", FSYNC, [1.0, 1.0, 0.8, 45.0]),
+    ("sqlite", "", [2.0, 6.5, 3.0, 50.0]),
+    ("sqlite", FSYNC, [2.0, 6.0, 3.0, 50.0]),
+    ("appends", "", [1.0, 1.2, 0.2, 5.5]),
+    ("appends", FSYNC, [1.0, 1.2, 0.2, 5.5]),
+    ("remove", "", [2.0, 7.5, 0.1, 22.0]),
+    ("remove", FSYNC, [2.0, 2.0, 0.1, 22.0]),
+    ("random_reads", "", [1.5, 0.1, 2.5, 7.0]),
+];
+
 /// What the median of a row must stay below, if the row has a bound.
 pub fn of(suite: &str, row: &str, clients: u32) -> Option<f64> {
+    if suite == "jobs" {
+        return of_job(row);
+    }
     BOUNDS.iter().find(|bound| (bound.0, bound.1, bound.2) == (suite, row, clients)).map(|bound| bound.3)
+}
+
+fn of_job(row: &str) -> Option<f64> {
+    JOB_BOUNDS.iter().find_map(|(job, suffix, bounds)| {
+        let count = row.strip_prefix(*job)?.strip_prefix('_')?.strip_suffix(*suffix)?;
+        Some(bounds[COUNTS.iter().position(|known| *known == count)?])
+    })
 }

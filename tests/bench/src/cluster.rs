@@ -1,6 +1,6 @@
 //! The cluster that is measured: how each suite starts it, its clients, and its costs.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -17,6 +17,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(600);
 /// From the start of a cluster until it is measured. A new one uses all that its version can do by then, and the work that a start
 /// leaves for later is done. Clusters of earlier versions wait as long, so that none is measured earlier than another.
 const SETTLE: Duration = Duration::from_secs(20);
+
+/// The port of a cluster that has a network to itself.
+const PORT: u16 = 5000;
 
 /// A directory for everything a suite writes; it goes with the suite.
 pub struct Scratch {
@@ -125,6 +128,14 @@ impl Cluster {
         Cluster::start_up(eggsctl, data, replicas, |_| {})
     }
 
+    /// Starts a cluster at an address of this thread's network namespace, in which nothing else listens.
+    pub fn start_at(eggsctl: &Path, data: &Path, address: Ipv4Addr) -> Result<Cluster> {
+        ensure!(eggsctl.is_file(), "there is no {}", eggsctl.display());
+        let mut command = measured_program(eggsctl);
+        command.arg("up").arg("--data").arg(data).arg(format!("--listen={address}:{PORT}"));
+        Ok(Cluster::spawn(&mut command, data, 1))
+    }
+
     fn start_up(
         eggsctl: &Path,
         data: &Path,
@@ -137,18 +148,16 @@ impl Cluster {
             command.args(["--replicas", &replicas.to_string()]);
         }
         change(&mut command);
+        Ok(Cluster::spawn(&mut command, data, replicas))
+    }
+
+    fn spawn(command: &mut Command, data: &Path, replicas: u16) -> Cluster {
         let began = Instant::now();
-        let up = Up::ready_within(Process::spawn("up", &mut command), data, READY_TIMEOUT);
+        let up = Up::ready_within(Process::spawn("up", command), data, READY_TIMEOUT);
         let took = began.elapsed();
         let first = up.address();
         let addrs = (0..replicas).map(|host| format!("{}:{}", first.ip(), first.port() + host)).collect();
-        Ok(Cluster {
-            addrs,
-            began: Some(began),
-            own: Some(Own { up, took }),
-            daemons: Vec::new(),
-            secret: None,
-        })
+        Cluster { addrs, began: Some(began), own: Some(Own { up, took }), daemons: Vec::new(), secret: None }
     }
 
     /// From running the program to the line that says ready.

@@ -7,7 +7,7 @@
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount`, `tiers` and `s3`.
+//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount`, `jobs`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -16,6 +16,7 @@ mod counted;
 mod crossdir;
 mod data;
 mod hosts;
+mod jobs;
 mod load;
 mod measure;
 mod meta;
@@ -66,16 +67,16 @@ struct Bench {
     /// Load a cluster that runs already (meta, crossdir, data and mount): its CPU is not seen
     #[arg(long, value_name = "HOST:PORT")]
     addr: Option<String>,
-    /// Measure another filesystem, too, which is mounted at DIR (mount); repeatable
+    /// Measure another filesystem, too, which is mounted at DIR (mount and jobs); repeatable
     #[arg(long, value_name = "NAME=DIR", value_parser = mount::Beside::parse)]
     beside: Vec<mount::Beside>,
-    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, tiers and s3)
+    /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
     /// and are loaded in turn. Only in replicated and time, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, tiers and s3); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, jobs, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -83,6 +84,8 @@ struct Bench {
     eggsctl: Option<PathBuf>,
     #[command(flatten)]
     sizes: tiers::Sizes,
+    #[command(flatten)]
+    jobs: jobs::JobOptions,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -103,6 +106,8 @@ enum Suite {
     Time,
     /// A mount, beside the disk, the client library, and others that are mounted (needs root)
     Mount,
+    /// Everyday programs on a real tree in a mount, beside the disk and others that are mounted (needs root)
+    Jobs,
     /// Buckets, the cache and peers, beside JuiceFS and rclone (needs root; minio, rclone and juicefs are taken from PATH)
     Tiers,
     /// The S3 gateway, beside MinIO, Garage, SeaweedFS and JuiceFS (s5cmd, curl, the peers and redis-server are taken from PATH)
@@ -129,6 +134,7 @@ impl Suite {
             Suite::Hosts => hosts::run(setup, report).await,
             Suite::Time => time::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
+            Suite::Jobs => jobs::run(setup, report).await,
             Suite::Tiers => tiers::run(setup, report).await,
             Suite::S3 => s3::run(setup, report).await,
         }
@@ -152,6 +158,7 @@ struct Setup {
     beside: Vec<mount::Beside>,
     rows: Vec<String>,
     sizes: tiers::Sizes,
+    jobs: jobs::JobOptions,
 }
 
 impl Setup {
@@ -200,19 +207,26 @@ impl Setup {
 }
 
 impl Bench {
-    fn run(&self) -> Result<()> {
+    /// Refuses options that the suite does not have.
+    fn check(&self) -> Result<()> {
         let has_own = matches!(
             self.suite,
-            Suite::Start | Suite::Replicated | Suite::Hosts | Suite::Time | Suite::Tiers | Suite::S3
+            Suite::Start
+                | Suite::Replicated
+                | Suite::Hosts
+                | Suite::Time
+                | Suite::Jobs
+                | Suite::Tiers
+                | Suite::S3
         );
         if has_own && self.addr.is_some() {
             bail!("the suite {} measures clusters of its own: leave --addr out", self.suite.name());
         }
-        if self.suite != Suite::Mount && !self.beside.is_empty() {
-            bail!("--beside is for the suite mount");
+        if !matches!(self.suite, Suite::Mount | Suite::Jobs) && !self.beside.is_empty() {
+            bail!("--beside is for the suites mount and jobs");
         }
         let takes_turns = !self.programs.is_empty();
-        if matches!(self.suite, Suite::Mount | Suite::Tiers | Suite::S3) && takes_turns {
+        if matches!(self.suite, Suite::Mount | Suite::Jobs | Suite::Tiers | Suite::S3) && takes_turns {
             bail!("--programs is not for the suite {}", self.suite.name());
         }
         let has_choice = matches!(
@@ -222,15 +236,22 @@ impl Bench {
                 | Suite::Crossdir
                 | Suite::Data
                 | Suite::Time
+                | Suite::Jobs
                 | Suite::Tiers
                 | Suite::S3
         );
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir, data, time, tiers and s3");
+            bail!("--row is for the suites start, meta, crossdir, data, time, jobs, tiers and s3");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");
         }
+        Ok(())
+    }
+
+    fn run(&self) -> Result<()> {
+        self.check()?;
+        let takes_turns = !self.programs.is_empty();
         let builds = match (&self.programs[..], &self.eggsctl) {
             ([], Some(eggsctl)) => vec![Build::alone(eggsctl.clone())],
             ([], None) => vec![Build::alone(std::env::current_exe()?.with_file_name("eggsctl"))],
@@ -238,6 +259,9 @@ impl Bench {
         };
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let mut report = Report::begin(self.suite.name(), &builds)?;
+        if self.suite == Suite::Jobs && self.jobs.tree.is_some() {
+            report.drop_bounds();
+        }
         // The builds that run at the same time, and how many runs they take.
         let rounds = match !takes_turns || self.suite.passes_turns() {
             true => vec![((0..builds.len()).collect(), self.runs)],
@@ -272,6 +296,7 @@ impl Bench {
             beside: self.beside.clone(),
             rows: self.row.clone(),
             sizes: self.sizes,
+            jobs: self.jobs.clone(),
         };
         setup.turn.pass().await;
         self.suite.measure(&Arc::new(setup), &mut report).await?;

@@ -73,7 +73,8 @@ pub fn counter(addr: &str, name: &str) -> Result<f64> {
     sum(&page, name).with_context(|| format!("{addr} has no counter {name}"))
 }
 
-fn sum(page: &str, name: &str) -> Option<f64> {
+/// A counter or one series of it in a page of metrics, all its label sets together.
+pub fn sum(page: &str, name: &str) -> Option<f64> {
     let values = page.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
         let value = if rest.starts_with('{') { rest.rsplit_once('}')?.1 } else { rest.strip_prefix(' ')? };

@@ -22,6 +22,7 @@ pub struct Report {
     /// The number of the build that [`Report::row`] adds to.
     build: usize,
     figures: Vec<Figure>,
+    has_bounds: bool,
 }
 
 /// A row before its median is taken.
@@ -65,7 +66,7 @@ struct Row {
     min: f64,
     max: f64,
     unit: &'static str,
-    /// CPU seconds of server and clients per operation, entry or GiB; null where it says nothing.
+    /// CPU seconds of server and clients per operation, entry, job or GiB; null where it says nothing.
     cpu_per_unit: Option<f64>,
     /// The median must stay below this.
     #[serde(skip)]
@@ -75,7 +76,12 @@ struct Row {
 impl Report {
     pub fn begin(suite: String, builds: &[Build]) -> Result<Report> {
         let builds = builds.iter().map(|build| build.suffix.clone()).collect();
-        Ok(Report { suite, load1: load1()?, builds, build: 0, figures: Vec::new() })
+        Ok(Report { suite, load1: load1()?, builds, build: 0, figures: Vec::new(), has_bounds: true })
+    }
+
+    /// Judges no row, because the bounds are for another input.
+    pub fn drop_bounds(&mut self) {
+        self.has_bounds = false;
     }
 
     /// An empty report for the rows of one build.
@@ -124,7 +130,8 @@ impl Report {
         let mut rows = Vec::new();
         for (build, own) in self.builds.iter().zip(samples).filter(|(_, own)| !own.is_empty()) {
             // Builds that take turns have no bounds: an earlier release need not keep them.
-            let bound = bounds::of(&self.suite, name, clients).filter(|_| build.is_empty());
+            let bound =
+                bounds::of(&self.suite, name, clients).filter(|_| self.has_bounds && build.is_empty());
             rows.push(Row { bound, ..Row::new(format!("{name}{build}"), clients, unit, own) });
         }
         if unit.starts_with("of ") {
@@ -176,6 +183,7 @@ impl Row {
         match self.cpu_per_unit {
             None => String::new(),
             Some(cpu) if self.unit == "MB/s" => format!("{cpu:.2} s/GiB"),
+            Some(cpu) if self.unit == "s/job" => format!("{cpu:.2} s"),
             Some(cpu) => format!("{:.1} µs", cpu * 1e6),
         }
     }
@@ -242,7 +250,14 @@ mod tests {
 
     fn report(suite: &str, builds: &[&str]) -> Report {
         let builds = builds.iter().map(|&build| build.to_owned()).collect();
-        Report { suite: suite.to_owned(), load1: 0.5, builds, build: 0, figures: Vec::new() }
+        Report {
+            suite: suite.to_owned(),
+            load1: 0.5,
+            builds,
+            build: 0,
+            figures: Vec::new(),
+            has_bounds: true,
+        }
     }
 
     fn verdicts(report: &Report) -> Vec<&'static str> {

@@ -28,9 +28,9 @@ use super::load::{Load, Worker, Workspace};
 use super::measure::median;
 use super::replicated::one_tree;
 use super::report::{Report, Sample};
-use slow::SlowCable;
+pub use slow::SlowCable;
 
-const HOSTS: usize = 3;
+pub const HOSTS: usize = 3;
 /// One way, and as the names of rows have it.
 const DELAYS: [(Duration, &str); 3] =
     [(Duration::ZERO, "0ms"), (Duration::from_micros(100), "0.1ms"), (Duration::from_micros(500), "0.5ms")];

@@ -14,6 +14,7 @@ mod phases;
 mod posix;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use eggs_tests::{Readiness, measured_program};
@@ -36,7 +37,6 @@ const TAKEN: [&str; 6] = ["ext4", "fsync", "library", "shared", "across", "ratio
 /// Another filesystem that is mounted on this host.
 #[derive(Debug, Clone)]
 pub struct Beside {
-    /// What the names of its rows end with.
     name: String,
     directory: PathBuf,
 }
@@ -54,12 +54,21 @@ impl Beside {
         Ok(Beside { name: name.to_owned(), directory: directory.into() })
     }
 
+    /// What the names of its rows end with.
+    pub fn suffix(&self) -> String {
+        format!("_{}", self.name)
+    }
+
     /// Refuses a directory in which nothing is mounted: its figures would be those of the disk.
-    fn place(&self, scratch: &Path, contents: &Contents) -> Result<Contestant> {
+    pub fn mounted_directory(&self, scratch: &Path) -> Result<&Path> {
         let own = device(&self.directory)?;
         let is_mounted = own != device(scratch)? && own != device(Path::new("/"))?;
         ensure!(is_mounted, "nothing is mounted at {}", self.directory.display());
-        let mut place = local(&format!("_{}", self.name), &self.directory, contents)?;
+        Ok(&self.directory)
+    }
+
+    fn place(&self, scratch: &Path, contents: &Contents) -> Result<Contestant> {
+        let mut place = local(&self.suffix(), self.mounted_directory(scratch)?, contents)?;
         place.rival = Some(Rival::Beside);
         Ok(place)
     }
@@ -115,12 +124,17 @@ fn text(path: &Path) -> Result<String> {
 }
 
 /// Mounts one directory of the cluster. The others may be somebody's.
-fn mount_cluster(
+fn mount_cluster(setup: &Setup, cluster: &Cluster, what: (&str, &str), mountpoint: &Path) -> Result<Mounted> {
+    Mounted::start(mount_command(setup, cluster, what, mountpoint)?, mountpoint, Readiness::Printed)
+}
+
+/// What mounts a directory of the cluster with a value of `--durable`.
+pub fn mount_command(
     setup: &Setup,
     cluster: &Cluster,
     (directory, durable): (&str, &str),
     mountpoint: &Path,
-) -> Result<Mounted> {
+) -> Result<Command> {
     let mut command = measured_program(&setup.eggsctl);
     command.args([
         "mount",
@@ -132,7 +146,7 @@ fn mount_cluster(
         "--cache-dir",
     ]);
     command.arg(mountpoint.with_extension("cache")).arg(mountpoint).arg(directory);
-    Mounted::start(command, mountpoint, Readiness::Printed)
+    Ok(command)
 }
 
 fn take_turns(setup: &Setup, places: &mut [Contestant]) -> Result<()> {

@@ -1,0 +1,213 @@
+//! Suite `jobs`: everyday programs on a real tree, in a mount and beside it.
+//!
+//! The places are those of the suite `mount`, without the library. They take turns within each round, each with all jobs in a row, and
+//! ratios are those of one round. Caches stay as the job before has left them, as they do for a person.
+//!
+//! `list` has the jobs, `input` their tree, `place` runs and counts them, and `reads` has the row `random_reads`.
+
+mod input;
+mod list;
+mod place;
+mod reads;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::{Args, value_parser};
+use eggs_tests::Network;
+
+use super::Setup;
+use super::cluster::Cluster;
+use super::hosts::{HOSTS, SlowCable};
+use super::measure::median;
+use super::mount::drop_caches;
+use super::report::{Report, Sample};
+use input::Input;
+use list::JOBS;
+pub use place::COUNTS;
+use place::{Kind, Place};
+
+/// The row of the geometric mean.
+const MEAN: &str = "jobs";
+const RATIO: &str = "of best beside";
+/// What the rows of the mount with `--durable fsync` end with.
+pub const FSYNC: &str = "_fsync";
+/// One way.
+const DELAY: Duration = Duration::from_micros(500);
+
+#[derive(Debug, Clone, Args)]
+pub struct JobOptions {
+    /// The tree that the jobs work on; with it, no row has a bound (jobs) [default: the standard library of python3]
+    #[arg(long, value_name = "DIR")]
+    pub tree: Option<PathBuf>,
+    /// How many files of 100 KiB are read in random order (jobs)
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u64).range(8..=1_000_000))]
+    read_files: u64,
+    /// Put a round trip of 1 ms between the mounts and the cluster (jobs). Others would not have it, so none can be beside them
+    #[arg(long, conflicts_with = "beside")]
+    round_trip: bool,
+}
+
+pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
+    // First, because only root can do it, and otherwise it would fail after minutes.
+    drop_caches()?;
+    let input =
+        Input::prepare(setup.jobs.tree.as_deref(), std::path::absolute(setup.scratch.fresh("input")?)?)?;
+    if !setup.jobs.round_trip {
+        let cluster = setup.cluster()?;
+        cluster.settle().await;
+        measure(setup, report, &cluster, &input)?;
+        cluster.stop();
+        return Ok(());
+    }
+    let network = Network::without_filters(HOSTS).map_err(anyhow::Error::msg);
+    let network = network.context("no network namespaces: they need root and iproute2")?;
+    let _cable = SlowCable::connect(&network, DELAY)?;
+    let data = setup.scratch.fresh("cluster")?;
+    let cluster = network.on_host(0, || Cluster::start_at(&setup.eggsctl, &data, network.address(0)))?;
+    cluster.settle().await;
+    network.on_client(|| measure(setup, report, &cluster, &input))?;
+    cluster.stop();
+    Ok(())
+}
+
+fn measure(setup: &Setup, report: &mut Report, cluster: &Cluster, input: &Input) -> Result<()> {
+    let mut places = places(setup, cluster)?;
+    if setup.wants(MEAN) || setup.wants_any(&JOBS.map(|job| job.row)) {
+        take_turns(&mut places, input, setup.runs)?;
+        for job in JOBS {
+            rows(report, &places, job.row, 1);
+        }
+        mean_rows(report, &places);
+    }
+    if setup.wants(reads::ROW) {
+        // Both mounts read alike.
+        let mut readers = Vec::from_iter(places.iter_mut().filter(|place| place.suffix != FSYNC));
+        reads::measure(&mut readers, input, setup.jobs.read_files, setup.runs)?;
+        rows(report, &places, reads::ROW, reads::PROCESSES);
+    }
+    for place in places {
+        if let Kind::Own(mounted, _) = place.kind {
+            mounted.end();
+        }
+    }
+    Ok(())
+}
+
+fn places(setup: &Setup, cluster: &Cluster) -> Result<Vec<Place>> {
+    let ext4 = setup.scratch.fresh("ext4")?;
+    std::fs::create_dir(&ext4)?;
+    let mut places = vec![
+        Place::mount(setup, cluster, "", "close")?,
+        Place::mount(setup, cluster, FSYNC, "fsync")?,
+        Place::new("_ext4", Kind::Disk, &ext4),
+    ];
+    for beside in &setup.beside {
+        let directory = beside.mounted_directory(setup.scratch.path())?;
+        places.push(Place::new(&beside.suffix(), Kind::Peer, directory));
+    }
+    Ok(places)
+}
+
+/// Each round begins with another place, because what one leaves to be done in the background slows down the next.
+fn take_turns(places: &mut [Place], input: &Input, rounds: u32) -> Result<()> {
+    for round in 0..rounds as usize {
+        for turn in 0..places.len() {
+            let number = (round + turn) % places.len();
+            let place = &mut places[number];
+            eprintln!("round {} of {rounds}: {MEAN}{}", round + 1, place.suffix);
+            let directory = format!("eggsfs-bench-{}-{round}-{turn}", std::process::id());
+            place.within(&directory, |path| Ok(std::fs::create_dir(path)?))?;
+            for job in JOBS {
+                place.run(job, &directory, input).context(job.row)?;
+            }
+            place.within(&directory, |path| Ok(std::fs::remove_dir(path)?))?;
+        }
+    }
+    Ok(())
+}
+
+/// The times of a job in all places, and the ratios and counts of the mounts.
+fn rows(report: &mut Report, places: &[Place], row: &str, clients: u32) {
+    for place in places.iter().filter(|place| !place.runs(row).is_empty()) {
+        let (runs, suffix) = (place.runs(row), &place.suffix);
+        let times = Vec::from_iter(runs.iter().map(|run| run.time));
+        report.row(format!("{row}{suffix}"), clients, "s/job", &times);
+        if let Some(ratios) = ratios(place, places, row) {
+            report.row(format!("{row}{suffix}_ratio"), clients, RATIO, &samples(ratios));
+        }
+        for (n, count) in COUNTS.into_iter().enumerate() {
+            let counts = samples(runs.iter().filter_map(|run| Some(run.counts?[n])));
+            if !counts.is_empty() {
+                report.row(format!("{row}_{count}{suffix}"), clients, "/unit", &counts);
+            }
+        }
+    }
+}
+
+fn mean_rows(report: &mut Report, places: &[Place]) {
+    for place in places {
+        let of_jobs: Option<Vec<_>> = JOBS.iter().map(|job| ratios(place, places, job.row)).collect();
+        if let Some(of_jobs) = of_jobs {
+            report.row(
+                format!("{MEAN}{}_ratio", place.suffix),
+                1,
+                RATIO,
+                &samples(geometric_means(&of_jobs)),
+            );
+        }
+    }
+}
+
+/// How many times as fast as the better peer a mount was, in each round. `None`: it is no mount of the cluster, or there is no peer.
+fn ratios(own: &Place, places: &[Place], row: &str) -> Option<Vec<f64>> {
+    if !matches!(own.kind, Kind::Own(..)) {
+        return None;
+    }
+    let against = |peer: &Place| {
+        let rounds = peer.runs(row).iter().zip(own.runs(row));
+        Vec::from_iter(rounds.map(|(peer, own)| peer.time.value / own.time.value))
+    };
+    let peers = places.iter().filter(|place| matches!(place.kind, Kind::Peer));
+    peers.map(against).min_by(|one, other| median(one).total_cmp(&median(other)))
+}
+
+/// For each round, the geometric mean of the jobs' ratios in it.
+fn geometric_means(of_jobs: &[Vec<f64>]) -> Vec<f64> {
+    let rounds = of_jobs.iter().map(Vec::len).min().unwrap_or(0);
+    let mean = |round: usize| {
+        let logarithms: f64 = of_jobs.iter().map(|ratios| ratios[round].ln()).sum();
+        (logarithms / of_jobs.len() as f64).exp()
+    };
+    (0..rounds).map(mean).collect()
+}
+
+fn samples(values: impl IntoIterator<Item = f64>) -> Vec<Sample> {
+    values.into_iter().map(Sample::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bounds;
+
+    #[test]
+    fn the_mean_is_of_one_round() {
+        let means = geometric_means(&[vec![1.0, 0.5], vec![4.0, 2.0]]);
+        assert_eq!(Vec::from_iter(means.iter().map(|mean| (mean * 1e6).round())), [2e6, 1e6]);
+    }
+
+    #[test]
+    fn every_count_has_a_bound() {
+        for count in COUNTS {
+            for row in
+                JOBS.iter().flat_map(|job| ["", FSYNC].map(|suffix| format!("{}_{count}{suffix}", job.row)))
+            {
+                assert!(bounds::of("jobs", &row, 1).is_some(), "{row}");
+            }
+            assert!(bounds::of("jobs", &format!("{}_{count}", reads::ROW), reads::PROCESSES).is_some());
+        }
+        assert_eq!(bounds::of("jobs", "untar_fsync", 1), None);
+    }
+}

@@ -1,0 +1,141 @@
+//! A directory in which jobs run, and what they have cost there.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+use eggs_tests::{Readiness, get, reserve_port};
+
+use super::input::{Input, output};
+use super::list::Job;
+use crate::Setup;
+use crate::cluster::Cluster;
+use crate::measure::{machine_cpu_seconds, sum};
+use crate::mount::mount_command;
+use crate::mount::mounted::{Mounted, guarded};
+use crate::report::Sample;
+
+/// A mount is cut off when one step takes longer. The longest step writes 100,000 files.
+const STEP_MAX: Duration = Duration::from_secs(3600);
+/// The requests of a mount that are counted, as the names of rows have them.
+pub const COUNTS: [&str; 4] = ["shard_reads", "shard_writes", "block_calls", "fuse_requests"];
+
+/// Whose files a place has.
+#[derive(Debug)]
+pub enum Kind {
+    /// A mount of the cluster, and where it serves its metrics.
+    Own(Box<Mounted>, SocketAddr),
+    Disk,
+    Peer,
+}
+
+#[derive(Debug)]
+pub struct Place {
+    /// What the names of its rows end with.
+    pub suffix: String,
+    pub kind: Kind,
+    root: PathBuf,
+    /// By the row of the job, one for each round.
+    runs: BTreeMap<&'static str, Vec<Run>>,
+}
+
+/// What a job has cost once.
+#[derive(Debug, Clone, Copy)]
+pub struct Run {
+    /// Seconds, and CPU seconds of the whole machine.
+    pub time: Sample,
+    /// The [`COUNTS`] for each unit of the job. Only mounts of the cluster count.
+    pub counts: Option<[f64; 4]>,
+}
+
+impl Place {
+    pub fn new(suffix: &str, kind: Kind, root: &Path) -> Place {
+        Place { suffix: suffix.to_owned(), kind, root: root.to_owned(), runs: BTreeMap::new() }
+    }
+
+    /// Mounts the cluster with this value of `--durable`.
+    pub fn mount(setup: &Setup, cluster: &Cluster, suffix: &str, durable: &str) -> Result<Place> {
+        let mountpoint = setup.scratch.path().join(durable);
+        let metrics = reserve_port();
+        let mut command = mount_command(setup, cluster, ("/", durable), &mountpoint)?;
+        command.arg(format!("--metrics={metrics}"));
+        let mounted = Mounted::start(command, &mountpoint, Readiness::Printed)?;
+        Ok(Place::new(suffix, Kind::Own(Box::new(mounted), metrics), &mountpoint))
+    }
+
+    pub fn runs(&self, row: &str) -> &[Run] {
+        self.runs.get(row).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Does something with the path of `directory`, under a watchdog.
+    pub fn within<T>(&self, directory: &str, work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let path = self.root.join(directory);
+        guarded(&self.root, STEP_MAX, || work(&path)).with_context(|| path.display().to_string())
+    }
+
+    /// Runs a job in `directory`, and records its costs. It ends with an fsync of the directory, so what was put off counts.
+    pub fn run(&mut self, job: Job, directory: &str, input: &Input) -> Result<()> {
+        let mut shell = Command::new("bash");
+        shell.arg("-ec").arg(format!("({}); sync .", job.script)).stdout(Stdio::null());
+        shell
+            .env("IN", &input.directory)
+            .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .env("GIT_CONFIG_NOSYSTEM", "1");
+
+        // A new mount shows its counter of FUSE requests only after the first one.
+        self.within(directory, |path| Ok(std::fs::metadata(path)?))?;
+        let before = self.counts()?;
+        let cpu = machine_cpu_seconds()?;
+        let began = Instant::now();
+        self.within(directory, |path| output(shell.current_dir(path)))?;
+        let seconds = began.elapsed().as_secs_f64();
+        let time = Sample { value: seconds, cpu_per_unit: Some(machine_cpu_seconds()? - cpu) };
+
+        let units = input.count(job.unit);
+        let counts = self.counts()?.zip(before);
+        let counts = counts.map(|(now, before)| std::array::from_fn(|n| (now[n] - before[n]) / units));
+        self.runs.entry(job.row).or_default().push(Run { time, counts });
+        Ok(())
+    }
+
+    fn counts(&self) -> Result<Option<[f64; 4]>> {
+        let Kind::Own(_, metrics) = self.kind else { return Ok(None) };
+        counts_of(&get(metrics, "/metrics").body).map(Some)
+    }
+}
+
+/// The [`COUNTS`] in a page of metrics.
+fn counts_of(page: &str) -> Result<[f64; 4]> {
+    // A counter that is missing is an error, since 0 would keep every bound.
+    let counter = |name: &str| sum(page, name).with_context(|| format!("the mount has no counter {name}"));
+    let requests = |kind: &str| counter(&format!("eggs_client_requests_total{{kind=\"{kind}\"}}"));
+    Ok([
+        requests("shard_read")?,
+        requests("shard_write")? + requests("coordinator")?,
+        requests("block_fetch")? + requests("block_write")?,
+        counter("eggs_mount_requests_total")?,
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_kind() {
+        let page = r#"eggs_client_requests_total{kind="shard_read"} 1
+eggs_client_requests_total{kind="shard_write"} 2
+eggs_client_requests_total{kind="coordinator"} 4
+eggs_client_requests_total{kind="registry"} 8
+eggs_client_requests_total{kind="block_fetch"} 16
+eggs_client_requests_total{kind="block_write"} 32
+eggs_mount_requests_total{op="open"} 64
+eggs_mount_requests_total{op="read"} 128
+"#;
+        assert_eq!(counts_of(page).unwrap(), [1.0, 6.0, 48.0, 192.0]);
+        assert!(counts_of(&page.replace("shard_read", "read")).is_err());
+    }
+}
