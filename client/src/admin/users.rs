@@ -205,6 +205,7 @@ impl Client {
         if !self.is_closed() || !shared.reads_more_than_it_writes() {
             return false;
         }
+        shared.forget_attributes(inode);
         let Ok(stat) = shared.ask_about(inode, pb::Stat { inode: inode.0, at: 0 }).await else {
             return false;
         };

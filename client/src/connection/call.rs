@@ -41,8 +41,11 @@ pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Session and sequence of a write; zeros in reads.
-type Ids = (SessionId, u64);
+pub(super) type Ids = (SessionId, u64);
 pub(super) const READ: Ids = (SessionId(0), 0);
+
+/// A shard's answer, and the shared holds that it has granted with it.
+pub(super) type WithGrant = (shard_reply::Result, Option<pb::Shared>);
 
 /// Whether an operation that was refused may succeed later. `deadline` counts from the first answer: a cluster that has just come back
 /// needs a moment for its disks, however long it was away.
@@ -225,12 +228,13 @@ impl Shared {
     pub fn send_as_is(
         self: &Arc<Self>,
         shard: ShardId,
-        write: pb::Write,
+        mut write: pb::Write,
         deadline: Option<Deadline>,
     ) -> BoxFuture<'_, Result<Vec<pb::WriteResult>>> {
-        let (count, op) = (write.ops.len(), shard_request::Op::Write(write));
         Box::pin(async move {
-            let op = &op;
+            let writing = self.begin_own_write(shard, &mut write);
+            let count = write.ops.len();
+            let op = &shard_request::Op::Write(write);
             let send = move |ids| async move {
                 loop {
                     match self
@@ -250,7 +254,10 @@ impl Shared {
                 answer = Box::pin(self.in_lane(send)).await?;
             }
             match answer {
-                Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => Ok(reply.results),
+                Ok(shard_reply::Result::Write(reply)) if reply.results.len() == count => {
+                    writing.end(&reply.results);
+                    Ok(reply.results)
+                }
                 Ok(_) => Err(ClientError::protocol("wrong number of results from a shard")),
                 // The whole request was refused: so was each of its operations.
                 Err(error) => {
@@ -269,19 +276,35 @@ impl Shared {
         ids: Ids,
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Result<shard_reply::Result, pb::Error>>> {
+        let calling = self.shard_call_sharing(shard, op, None, ids, deadline);
+        Box::pin(async move { Ok(calling.await?.map(|(reply, _)| reply)) })
+    }
+
+    /// As [`Shared::shard_call`], and asks for shared holds with the request.
+    pub(super) fn shard_call_sharing<'a>(
+        self: &'a Arc<Self>,
+        shard: ShardId,
+        op: shard_request::Op,
+        share: Option<pb::Share>,
+        ids: Ids,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<Result<WithGrant, pb::Error>>> {
         Box::pin(async move {
             let attempt = |peer: Peer, pass_on| {
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
                 let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
-                self.shard_try(peer, pb::ShardRequest { header, shard: shard.0.into(), op, share: None })
+                self.shard_try(
+                    peer,
+                    pb::ShardRequest { header, shard: shard.0.into(), op, share: share.clone() },
+                )
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
             let deadline = deadline.kept_for(op.kept_for());
             let asking = self
                 .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
-            if let shard_request::Op::AwaitChange(_) = &op {
+            if let shard_request::Op::AwaitChange(_) | shard_request::Op::AwaitRecall(_) = &op {
                 // Its duration is no latency, so it is not measured.
                 return asking.await;
             }
@@ -293,7 +316,7 @@ impl Shared {
         &self,
         peer: Peer,
         request: pb::ShardRequest,
-    ) -> Outcome<Result<Result<shard_reply::Result, pb::Error>>> {
+    ) -> Outcome<Result<Result<WithGrant, pb::Error>>> {
         let call = async move {
             if request.op.as_ref().is_some_and(shard_request::Op::is_short)
                 && let Some(reply) = peer.shard_calls.call(&request).await?
@@ -309,9 +332,10 @@ impl Shared {
             Err(outcome) => return outcome,
         };
         self.tickets.add(std::mem::take(&mut reply.tickets));
+        let granted = reply.shared.take();
         let outcome = replies::of_shard(reply, &mut self.clock.lock(), self.elapsed());
         let nothing = || hopeless(ClientError::protocol("empty reply from a shard"));
-        outcome.map_or_else(nothing, |outcome| outcome.map(Ok))
+        outcome.map_or_else(nothing, |outcome| outcome.map(|answer| Ok(answer.map(|reply| (reply, granted)))))
     }
 
     /// Runs a transaction about `what`. It is asked for again with the same session and sequence until there is an answer.

@@ -19,6 +19,8 @@ use crate::Client;
 
 /// How long one try of a report may take.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a report may delay a writer that has recalled a shared hold.
+const EARLY_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Uses {
@@ -147,6 +149,28 @@ impl Shared {
         let sent: Vec<_> = shards.values().map(|shard| self.report_uses(shard)).collect();
         join_all(sent).await;
         withdrawn
+    }
+
+    /// Reports the open files of a shard before their time. This goes past the queues of holds and past earlier reports, because those
+    /// may wait for a recall themselves. If it fails, the usual report still follows.
+    pub(super) async fn report_uses_early(self: &Arc<Self>, shard: ShardId) {
+        let Some(of_shard) = self.uses.shards.lock().get(&shard).cloned() else { return };
+        let files = of_shard.state.lock().files.unreported();
+        // No release can overtake the report while these last.
+        let client = Client::new(self.clone());
+        let _uses: Vec<InUse> = files.iter().map(|&file| client.use_file(file)).collect();
+        let op = |file: &InodeId| {
+            let hold = pb::HoldFiles { files: vec![file.0], holder: self.uses.holder, release: false };
+            pb::WriteOp { op: Some(Op::HoldFiles(hold)) }
+        };
+        let deadline = Deadline::new(EARLY_REPORT_TIMEOUT);
+        for batch in files.chunks(BATCH_OPS_MAX) {
+            batch.iter().for_each(|&file| of_shard.state.lock().files.note_reported(file));
+            let write = pb::Write { ops: batch.iter().map(op).collect(), ..Default::default() };
+            if let Err(error) = self.send_as_is(shard, write, Some(deadline)).await {
+                return tracing::debug!(%error, "cannot report open files");
+            }
+        }
     }
 
     /// Sends the reports that are due. The next tick repeats those that fail, except for releases: a use expires.

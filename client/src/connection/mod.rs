@@ -18,5 +18,6 @@ pub(crate) mod peer;
 pub(crate) mod placement_cache;
 pub(crate) mod requests;
 pub(crate) mod shared;
+pub(crate) mod shared_holds;
 pub(crate) mod tickets;
 pub(crate) mod token;

@@ -34,6 +34,7 @@ impl Client {
         if !self.shared.map().is_closed {
             return Ok(Vec::new());
         }
+        self.shared.forget_attributes(directory);
         let stat = self.shared.ask_about(directory, pb::Stat { inode: directory.0, at: 0 }).await?;
         Ok(stat.attributes.unwrap_or_default().areas)
     }

@@ -75,6 +75,17 @@ impl OpenFiles {
         self.schedule.insert((open.report_at, file));
     }
 
+    /// The files that are open, and that the shard has not heard of.
+    pub fn unreported(&self) -> Vec<InodeId> {
+        let unreported = self.files.iter().filter(|(_, open)| !open.is_reported && !open.is_withdrawn);
+        unreported.map(|(&file, _)| file).collect()
+    }
+
+    /// A file was reported ahead of its time, so its close must be reported, too.
+    pub fn note_reported(&mut self, file: InodeId) {
+        self.files.entry(file).and_modify(|open| open.is_reported = true);
+    }
+
     /// While a file is withdrawn, it is reported as closed.
     pub fn set_withdrawn(&mut self, file: InodeId, is_withdrawn: bool) {
         self.files.entry(file).and_modify(|open| open.is_withdrawn = is_withdrawn);

@@ -1,0 +1,388 @@
+//! The reader's side of shared holds: a cache of the shards that is never out of date (ADR 0063).
+//!
+//! [`SharedHolds`] speaks the messages of the shards, and lies below the exclusive [holds](crate::holds). The shell calls it:
+//!
+//! - for a read: [`SharedHolds::answer`]. If that has no answer, [`SharedHolds::ask`], then the request, then [`SharedHolds::learn`].
+//! - for a write: [`SharedHolds::begin_write`], then the request, then [`SharedHolds::end_write`].
+//! - for the requests of its own: [`SharedHolds::jobs`] and [`SharedHolds::done`].
+//!
+//! Transactions of the coordinator need no call, because their steps recall the holds of this client like those of any other.
+//!
+//! Each shard has one lease (`reader`), and what is known under it (`known`). `answer` makes replies of that, `learn` fills it,
+//! and `changes` keeps a reply out that a write or a recall has overtaken. Times are those of a clock that goes on while the host sleeps.
+
+mod answer;
+mod changes;
+mod known;
+mod learn;
+mod reader;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::lease::{HOLD_PAUSE, READER_HOLDS_MAX};
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::pb::{write_op, write_result};
+use eggs_proto::{InodeId, ShardId, pb};
+
+use self::changes::Sequence;
+use self::reader::Reader;
+use self::writes::Touch;
+
+/// A lease is taken after this many reads of a shard within [`BURST`]. It costs as much as some ten of them.
+pub const READS_BEFORE: u32 = 32;
+const BURST: Duration = Duration::from_secs(5);
+/// A lease ends after this time with fewer than [`READS_BEFORE`] reads.
+pub const IDLE: Duration = Duration::from_secs(60);
+/// Shards with a lease at a time. Each costs a request every 1.5 s.
+const READERS_MAX: usize = 64;
+/// The memory of all that is known: some 400,000 names with their attributes.
+const BYTES_MAX: usize = 128 << 20;
+/// The directories of one shard. The rest of the leader's limit is for those that it has not yet heard to be unwanted.
+const DIRECTORIES_MAX: usize = READER_HOLDS_MAX / 4 * 3;
+
+/// The shared holds of one client.
+#[derive(Debug)]
+pub struct SharedHolds {
+    /// The name of the client, for people.
+    name: String,
+    last_token: u64,
+    readers: BTreeMap<ShardId, Reader>,
+    /// Of shards without a lease.
+    demands: BTreeMap<ShardId, Demand>,
+    /// Leases that are no longer used, and must be given back.
+    given_up: Vec<(ShardId, pb::Reader)>,
+    /// Jobs under way that take or end a lease.
+    lease_jobs: usize,
+    reads_before: u32,
+    bytes_max: usize,
+    has_new_jobs: bool,
+    has_ended: bool,
+}
+
+#[derive(Debug, Default)]
+struct Demand {
+    reads: u32,
+    since: Duration,
+    /// The shard has refused a lease.
+    paused_until: Duration,
+}
+
+/// A read on its way.
+#[derive(Debug, Clone)]
+pub struct Asked {
+    /// For `ShardRequest.share`. A client with exclusive holds adds their token.
+    pub share: Option<pb::Share>,
+    shard: ShardId,
+    token: u64,
+    sequence: Sequence,
+}
+
+/// A write of this client on its way. It must be given to [`SharedHolds::end_write`], however it ends.
+#[derive(Debug)]
+#[must_use]
+pub struct Writing {
+    shard: ShardId,
+    token: u64,
+    began: Sequence,
+    /// Those of each operation.
+    touches: Vec<Vec<Touch>>,
+}
+
+/// A request of the shared holds themselves. It goes past all holds and queues of this client, so that it waits for no write.
+#[derive(Debug, Clone)]
+pub struct Job {
+    pub shard: ShardId,
+    pub op: Op,
+    /// The request gives up holds. Files that were opened from them have no spans yet, so report the open files of the shard first (GC-12).
+    pub gives_up_holds: bool,
+    purpose: Purpose,
+}
+
+#[derive(Debug, Clone)]
+enum Purpose {
+    Take { token: u64 },
+    Renew { token: u64, sent: Duration },
+    Read(Asked),
+    End,
+}
+
+impl Job {
+    /// For `ShardRequest.share`.
+    pub fn share(&self) -> Option<pb::Share> {
+        match &self.purpose {
+            Purpose::Read(asked) => asked.share.clone(),
+            _ => None,
+        }
+    }
+
+    fn write(shard: ShardId, op: write_op::Op, purpose: Purpose) -> Job {
+        let write = pb::Write { ops: vec![pb::WriteOp { op: Some(op) }], ..Default::default() };
+        Job { shard, op: Op::Write(write), gives_up_holds: matches!(purpose, Purpose::End), purpose }
+    }
+}
+
+/// Whether shared holds can answer such a read.
+pub fn covers(op: &Op) -> bool {
+    match op {
+        Op::Walk(walk) => walk.at == 0,
+        Op::Stat(stat) => stat.at == 0,
+        Op::List(list) => list.at == 0 && !list.dead,
+        _ => false,
+    }
+}
+
+impl SharedHolds {
+    /// `token`: a secret random number.
+    pub fn new(name: String, token: u64) -> SharedHolds {
+        SharedHolds {
+            name,
+            last_token: token,
+            readers: BTreeMap::new(),
+            demands: BTreeMap::new(),
+            given_up: Vec::new(),
+            lease_jobs: 0,
+            reads_before: READS_BEFORE,
+            bytes_max: BYTES_MAX,
+            has_new_jobs: false,
+            has_ended: false,
+        }
+    }
+
+    /// Takes a lease after another number of reads, and evicts at another size. For tests.
+    #[must_use]
+    pub fn with_limits(self, reads_before: u32, bytes_max: usize) -> SharedHolds {
+        SharedHolds { reads_before, bytes_max, ..self }
+    }
+
+    /// Answers a read as the shard would now (CL-50). A walk may end early, as it does at another shard, and it brings no spans.
+    pub fn answer(&mut self, shard: ShardId, op: &Op, now: Duration) -> Option<Reply> {
+        if !covers(op) {
+            return None;
+        }
+        let Some(reader) = self.readers.get_mut(&shard) else {
+            self.count_read(shard, now);
+            return None;
+        };
+        let answer = reader.answer(op, now);
+        self.has_new_jobs |= reader.wants_to_read();
+        answer
+    }
+
+    /// Whether reads of this directory are kept now.
+    pub fn holds(&self, directory: InodeId, now: Duration) -> bool {
+        let reader = self.readers.get(&directory.shard());
+        reader.is_some_and(|it| it.is_trusted(now) && it.known.directories.contains_key(&directory))
+    }
+
+    /// Makes the next read of these attributes ask the shard, for those fields that no hold covers.
+    pub fn forget_attributes(&mut self, inode: InodeId) {
+        if let Some(reader) = self.readers.get_mut(&inode.shard()) {
+            reader.known.forget_attributes(inode);
+        }
+    }
+
+    fn count_read(&mut self, shard: ShardId, now: Duration) {
+        let demand = self.demands.entry(shard).or_default();
+        if now > demand.since + BURST {
+            demand.reads = 0;
+            demand.since = now;
+        }
+        demand.reads = demand.reads.saturating_add(1);
+        let pays = demand.reads >= self.reads_before && now >= demand.paused_until;
+        if !pays || self.has_ended || self.readers.len() >= READERS_MAX {
+            return;
+        }
+        demand.reads = 0;
+        self.last_token = self.last_token.wrapping_add(1).max(1);
+        self.readers.insert(shard, Reader::new(shard, self.last_token, now));
+        self.has_new_jobs = true;
+    }
+
+    /// Call this just before a read is sent. `None`: nothing of its reply can be kept.
+    pub fn ask(&mut self, shard: ShardId, op: &Op) -> Option<Asked> {
+        self.readers.get_mut(&shard).filter(|_| covers(op))?.ask(op)
+    }
+
+    /// Takes in the reply to a read, with the `ShardReply.shared` that came with it.
+    pub fn learn(
+        &mut self,
+        asked: &Asked,
+        op: &Op,
+        reply: &Reply,
+        shared: Option<&pb::Shared>,
+        now: Duration,
+    ) {
+        let Some(reader) = self.reader(asked.shard, asked.token) else { return };
+        reader.learn(asked, op, reply, shared, now);
+        let wants_to_read = reader.wants_to_read();
+        let is_crowded = reader.known.directories.len() > DIRECTORIES_MAX;
+        self.has_new_jobs |= wants_to_read;
+        if is_crowded {
+            self.evict(Some(asked.shard));
+        }
+        if self.bytes() > self.bytes_max {
+            self.evict(None);
+        }
+    }
+
+    fn reader(&mut self, shard: ShardId, token: u64) -> Option<&mut Reader> {
+        self.readers.get_mut(&shard).filter(|reader| reader.token == token)
+    }
+
+    /// About the memory of all that is known.
+    pub fn bytes(&self) -> usize {
+        self.readers.values().map(|reader| reader.known.bytes()).sum()
+    }
+
+    /// Drops the directories that were used least recently: an eighth of those of one shard, or of the memory.
+    fn evict(&mut self, of_shard: Option<ShardId>) {
+        let readers = self.readers.iter().filter(|(shard, _)| of_shard.is_none_or(|meant| meant == **shard));
+        let directories = readers.flat_map(|(_, reader)| &reader.known.directories);
+        let mut oldest: Vec<_> = directories.map(|(&inode, it)| (it.used_at, inode, it.bytes)).collect();
+        oldest.sort_unstable();
+        let mut excess = match of_shard {
+            Some(_) => oldest.len() / 8,
+            None => self.bytes().saturating_sub(self.bytes_max / 8 * 7),
+        };
+        for (_, directory, bytes) in oldest {
+            if excess == 0 {
+                return;
+            }
+            excess = excess.saturating_sub(if of_shard.is_some() { 1 } else { bytes });
+            if let Some(reader) = self.readers.get_mut(&directory.shard()) {
+                reader.known.release(directory);
+            }
+        }
+    }
+
+    /// Call this just before a write is sent. If it is known what the write may change, that is forgotten, and the write names the
+    /// lease, so that it recalls nothing of it. Any other write recalls the holds of this client like those of others.
+    pub fn begin_write(&mut self, shard: ShardId, write: &mut pb::Write) -> Option<Writing> {
+        let reader = self.readers.get_mut(&shard)?;
+        let lease = reader.lease()?;
+        let touches: Option<Vec<_>> = write.ops.iter().map(|op| writes::touches(op.op.as_ref()?)).collect();
+        let touches = touches?;
+        write.reader = Some(lease);
+        if touches.iter().all(Vec::is_empty) {
+            return None;
+        }
+        let began = reader.known.begin_write(&touches);
+        Some(Writing { shard, token: reader.token, began, touches })
+    }
+
+    /// `results`: one for each operation, or `None` without an answer. A write that may still happen would recall nothing, so its
+    /// lease is given up (CL-51).
+    pub fn end_write(&mut self, writing: Writing, results: Option<&[pb::WriteResult]>) {
+        let Writing { shard, token, began, touches } = writing;
+        let Some(reader) = self.reader(shard, token) else { return };
+        // A refusal without a time is not in the log, and says nothing of an earlier try.
+        let is_logged =
+            |all: &&[pb::WriteResult]| all.len() == touches.len() && all.iter().all(|it| it.time != 0);
+        match results.filter(is_logged) {
+            Some(results) => reader.known.end_write(began, &touches, results),
+            None => self.give_up(shard),
+        }
+    }
+
+    fn give_up(&mut self, shard: ShardId) {
+        let lease = self.readers.remove(&shard).and_then(|reader| reader.lease());
+        self.given_up.extend(lease.map(|lease| (shard, lease)));
+        self.has_new_jobs = true;
+    }
+
+    /// Gives all leases back, and takes no others.
+    pub fn end(&mut self) {
+        self.has_ended = true;
+        while let Some(shard) = self.readers.keys().next().copied() {
+            self.give_up(shard);
+        }
+    }
+
+    /// Whether no lease is left.
+    pub fn is_idle(&self) -> bool {
+        self.readers.is_empty() && self.given_up.is_empty() && self.lease_jobs == 0
+    }
+
+    /// Whether a read, a write or [`SharedHolds::end`] has made a job due since the last [`SharedHolds::jobs`].
+    pub fn has_new_jobs(&self) -> bool {
+        self.has_new_jobs
+    }
+
+    /// The jobs to begin now. Call this if [`SharedHolds::has_new_jobs`], after [`SharedHolds::done`], and at [`SharedHolds::due_at`].
+    pub fn jobs(&mut self, now: Duration) -> Vec<Job> {
+        let mut unused = Vec::new();
+        for (&shard, reader) in &mut self.readers {
+            unused.extend(reader.is_unused(self.reads_before, now).then_some(shard));
+        }
+        for shard in unused {
+            self.give_up(shard);
+        }
+        let end = |(shard, reader)| {
+            let op = write_op::Op::EndReaderLease(pb::EndReaderLease { reader: Some(reader) });
+            Job::write(shard, op, Purpose::End)
+        };
+        let mut jobs: Vec<Job> = self.given_up.drain(..).map(end).collect();
+        for reader in self.readers.values_mut() {
+            jobs.extend(reader.lease_job(&self.name, now));
+            jobs.extend(reader.read_job(now));
+        }
+        self.lease_jobs += jobs.iter().filter(|job| matches!(job.op, Op::Write(_))).count();
+        self.has_new_jobs = false;
+        jobs
+    }
+
+    pub fn due_at(&self) -> Option<Duration> {
+        self.readers.values().filter_map(Reader::due_at).min()
+    }
+
+    /// A job has ended. `reply` is `None` without an answer, and a `Reply::Error` if the request was refused.
+    pub fn done(&mut self, job: &Job, reply: Option<&Reply>, shared: Option<&pb::Shared>, now: Duration) {
+        if matches!(job.op, Op::Write(_)) {
+            self.lease_jobs = self.lease_jobs.saturating_sub(1);
+        }
+        match &job.purpose {
+            &Purpose::Take { token } => self.taken(job.shard, token, reply, now),
+            &Purpose::Renew { token, sent } => {
+                let Some(reader) = self.reader(job.shard, token) else { return };
+                if !reader.renewed(sent, reply, now) {
+                    self.give_up(job.shard);
+                }
+            }
+            Purpose::Read(asked) => {
+                if let Some(reader) = self.reader(job.shard, asked.token) {
+                    reader.is_reading = false;
+                }
+                if let Some(reply) = reply {
+                    self.learn(asked, &job.op, reply, shared, now);
+                }
+            }
+            // If it has failed, the lease expires.
+            Purpose::End => {}
+        }
+    }
+
+    fn taken(&mut self, shard: ShardId, token: u64, reply: Option<&Reply>, now: Duration) {
+        let result = match reply {
+            Some(Reply::Write(reply)) => reply.results.first().and_then(|first| first.result.as_ref()),
+            _ => None,
+        };
+        let lease = match result {
+            Some(write_result::Result::Lease(reply)) => Some(reply.lease),
+            _ => None,
+        };
+        match (self.reader(shard, token), lease) {
+            (Some(reader), Some(lease)) => reader.taken(lease, now),
+            (Some(_), None) => {
+                self.readers.remove(&shard);
+                self.demands.entry(shard).or_default().paused_until = now + HOLD_PAUSE;
+            }
+            (None, Some(lease)) => self.given_up.push((shard, pb::Reader { lease, token })),
+            (None, None) => {}
+        }
+    }
+}

@@ -1,0 +1,374 @@
+//! What a reader knows of the directories that it holds on one shard, and which reads of its own would help it.
+//!
+//! The attributes of a file are kept with its name, so a write that takes the name takes them, too. Those of files with hard links are
+//! not kept, because no hold covers them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_proto::lease::{READER_HOLDS_MAX, SHARE_MAX};
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::{InodeId, Message, ShardId, pb};
+
+use super::changes::{Changes, Place, Sequence};
+
+/// About the memory of a directory and of a name, without the bytes of names and attributes.
+const DIRECTORY_BYTES: usize = 1024;
+const NAME_BYTES: usize = 224;
+/// Look-ups that a directory cannot answer before its first page is asked for, and before each further one.
+const MISSES_FOR_FIRST_PAGE: u32 = 2;
+const MISSES_FOR_A_PAGE: u32 = 4;
+/// The entries of a first page, which costs as much as a few look-ups, and those of the others.
+const SHORT_PAGE: u32 = 256;
+const PAGE: u32 = 1024;
+/// Of a larger directory, the other names are looked up one by one.
+const LISTED_MAX: usize = 1 << 18;
+/// Names that this client has changed are listed again if [`MISSES_FOR_A_PAGE`] of this many in a row are unknown.
+const NEIGHBOURS: usize = 32;
+/// Directories that wait for a page or a hold, and those whose refusal is remembered.
+const WISHES_MAX: usize = 1024;
+/// For this long after a refusal, a directory gets no request of its own.
+const REFUSED_FOR: Duration = Duration::from_secs(2);
+
+/// Attributes as an encoded entry, a quarter of their size as a struct. They keep no buffer of the network alive.
+#[derive(Debug, Clone)]
+pub(super) struct Packed(Box<[u8]>);
+
+impl Packed {
+    pub fn new(attributes: &pb::Attributes) -> Packed {
+        let entry = pb::Entry { attributes: Some(attributes.clone()), ..Default::default() };
+        Packed(entry.encode_to_vec().into())
+    }
+
+    pub fn unpack(&self) -> Option<pb::Attributes> {
+        pb::Entry::decode_slice(&self.0).ok()?.attributes
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Name {
+    Unknown,
+    Absent,
+    Present(Edge),
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Edge {
+    pub target: InodeId,
+    pub created_at: u64,
+    /// It came in a listing. Only then are the next two known.
+    pub is_listed: bool,
+    pub placeholder: bool,
+    pub came_from: Option<Box<pb::OtherName>>,
+    /// The attributes that came with it cannot be kept, so another page would not help.
+    pub is_homeless: bool,
+    /// Of a file without hard links.
+    pub attributes: Option<Packed>,
+}
+
+impl Name {
+    fn bytes(&self, name: &Bytes) -> usize {
+        let Name::Present(edge) = self else { return NAME_BYTES + name.len() };
+        let came_from =
+            edge.came_from.as_ref().map_or(0, |other| size_of::<pb::OtherName>() + other.name.len());
+        NAME_BYTES + name.len() + came_from + edge.attributes.as_ref().map_or(0, Packed::bytes)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Directory {
+    /// When its grant came.
+    pub since: Sequence,
+    pub used_at: Duration,
+    pub names: BTreeMap<Bytes, Name>,
+    /// Up to this name, or everywhere, a name without an entry is absent.
+    pub listed_until: Bytes,
+    pub is_whole: bool,
+    pub attributes: Option<Packed>,
+    /// Its own. Writes that change them recall the directory, so they outlast the attributes.
+    pub policies: Option<pb::Policies>,
+    pub bytes: usize,
+    misses: u32,
+}
+
+impl Directory {
+    pub fn is_listed(&self, name: &Bytes) -> bool {
+        self.is_whole || *name <= self.listed_until
+    }
+
+    pub fn name(&self, name: &Bytes) -> &Name {
+        match self.names.get(name) {
+            Some(known) => known,
+            None if self.is_listed(name) => &Name::Absent,
+            None => &Name::Unknown,
+        }
+    }
+
+    pub fn after(&self, name: &Bytes) -> impl Iterator<Item = (&Bytes, &Name)> + use<'_> {
+        self.names.range::<Bytes, _>((Bound::Excluded(name), Bound::Unbounded))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Known {
+    pub shard: ShardId,
+    pub directories: BTreeMap<InodeId, Directory>,
+    /// The names of files whose edges are known.
+    pub files: BTreeMap<InodeId, Place>,
+    pub changes: Changes,
+    /// The sum of those of the directories.
+    bytes: usize,
+    /// Directories that the leader should recall.
+    unwanted: BTreeSet<InodeId>,
+    /// Directories that should be listed, behind this name or behind what is listed.
+    wanted_pages: BTreeMap<InodeId, Option<Bytes>>,
+    /// Directories that should be held with their attributes.
+    wanted_holds: BTreeSet<InodeId>,
+    refused_until: BTreeMap<InodeId, Duration>,
+}
+
+impl Known {
+    pub fn new(shard: ShardId) -> Known {
+        Known {
+            shard,
+            directories: BTreeMap::new(),
+            files: BTreeMap::new(),
+            changes: Changes::default(),
+            bytes: 0,
+            unwanted: BTreeSet::new(),
+            wanted_pages: BTreeMap::new(),
+            wanted_holds: BTreeSet::new(),
+            refused_until: BTreeMap::new(),
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn grant(&mut self, inode: InodeId, now: Duration) {
+        if self.directories.contains_key(&inode) {
+            return;
+        }
+        let since = self.changes.advance();
+        let directory = Directory { since, used_at: now, bytes: DIRECTORY_BYTES, ..Directory::default() };
+        self.directories.insert(inode, directory);
+        self.bytes += DIRECTORY_BYTES;
+        self.unwanted.remove(&inode);
+        self.wanted_holds.remove(&inode);
+    }
+
+    pub fn refuse(&mut self, inode: InodeId, now: Duration) {
+        if self.refused_until.len() >= WISHES_MAX {
+            self.refused_until.clear();
+        }
+        self.refused_until.insert(inode, now + REFUSED_FOR);
+    }
+
+    /// Others may change the directory from now on.
+    pub fn recall(&mut self, inode: InodeId) {
+        let at = self.changes.add(1);
+        self.changes.recalls.note(inode, at);
+        self.wanted_pages.remove(&inode);
+        self.unwanted.remove(&inode);
+        let Some(directory) = self.directories.remove(&inode) else { return };
+        self.bytes -= directory.bytes;
+        for (name, known) in &directory.names {
+            self.unindex(inode, name, known);
+        }
+    }
+
+    /// Drops a directory that the leader has not recalled.
+    pub fn release(&mut self, inode: InodeId) {
+        let is_held = self.directories.contains_key(&inode);
+        self.recall(inode);
+        if is_held && self.unwanted.len() < READER_HOLDS_MAX {
+            self.unwanted.insert(inode);
+        }
+    }
+
+    /// If the request with these is lost, they only cost a writer a recall.
+    pub fn take_unwanted(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.unwanted).into_iter().map(|directory| directory.0).collect()
+    }
+
+    pub fn drop_all(&mut self) {
+        let mut changes = std::mem::take(&mut self.changes);
+        changes.forget_ended();
+        *self = Known { changes, ..Known::new(self.shard) };
+    }
+
+    fn unindex(&mut self, directory: InodeId, name: &Bytes, known: &Name) {
+        if let Name::Present(edge) = known
+            && self.files.get(&edge.target).is_some_and(|place| place.0 == directory && place.1 == *name)
+        {
+            self.files.remove(&edge.target);
+        }
+    }
+
+    /// Sets what is known of a name, if its directory is held.
+    pub fn set(&mut self, inode: InodeId, name: &Bytes, new: Name) {
+        let Some(directory) = self.directories.get_mut(&inode) else { return };
+        let old = directory.names.remove_entry(name);
+        let freed = old.as_ref().map_or(0, |(name, old)| old.bytes(name));
+        let (needs_entry, file) = match &new {
+            Name::Unknown => (directory.is_listed(name), None),
+            Name::Absent => (!directory.is_listed(name), None),
+            Name::Present(edge) => (true, Some(edge.target)),
+        };
+        let added = if needs_entry { new.bytes(name) } else { 0 };
+        directory.bytes = directory.bytes + added - freed;
+        self.bytes = self.bytes + added - freed;
+        // A copy, because the name may share the buffer of its whole page.
+        let key = old.as_ref().map_or_else(|| Bytes::copy_from_slice(name), |(key, _)| key.clone());
+        if needs_entry {
+            directory.names.insert(key.clone(), new);
+        }
+        if let Some((_, old)) = &old {
+            self.unindex(inode, name, old);
+        }
+        if let Some(file) = file.filter(|it| it.shard() == self.shard && !it.is_directory() && !it.is_link())
+        {
+            self.files.insert(file, (inode, key));
+        }
+    }
+
+    pub fn edge(&self, inode: InodeId, name: &Bytes) -> Option<&Edge> {
+        match self.directories.get(&inode)?.names.get(name)? {
+            Name::Present(edge) => Some(edge),
+            Name::Absent | Name::Unknown => None,
+        }
+    }
+
+    /// Sets the attributes of a held directory, or those of a file whose name is known.
+    pub fn set_attributes(&mut self, inode: InodeId, new: Option<Packed>) {
+        let (home, name) = match self.files.get(&inode) {
+            Some((directory, name)) => (*directory, Some(name)),
+            None => (inode, None),
+        };
+        let Some(directory) = self.directories.get_mut(&home) else { return };
+        let kept = match name.map(|name| directory.names.get_mut(name)) {
+            Some(Some(Name::Present(edge))) => &mut edge.attributes,
+            Some(_) => return,
+            None => &mut directory.attributes,
+        };
+        let added = new.as_ref().map_or(0, Packed::bytes);
+        let freed = std::mem::replace(kept, new).as_ref().map_or(0, Packed::bytes);
+        directory.bytes = directory.bytes + added - freed;
+        self.bytes = self.bytes + added - freed;
+    }
+
+    /// The directories that a read should ask to hold.
+    pub fn to_hold(&self, op: &Op) -> Vec<u64> {
+        let mut wanted = Vec::new();
+        match op {
+            Op::Walk(walk) => {
+                for walk in std::iter::once(walk).chain(walk.second.as_deref()) {
+                    let first = walk.components.first().and_then(|name| self.edge(InodeId(walk.start), name));
+                    wanted.push(walk.start);
+                    wanted.extend(first.map(|edge| edge.target.0));
+                }
+            }
+            Op::Stat(stat) => wanted.push(stat.inode),
+            Op::List(list) => {
+                wanted.push(list.directory);
+                wanted.extend(list.ahead.iter().flat_map(|ahead| &ahead.next));
+            }
+            Op::OpenMany(many) => wanted.extend(&many.inodes),
+            _ => {}
+        }
+        wanted.retain(|&inode| self.lacks_hold(InodeId(inode)));
+        wanted.dedup();
+        wanted.truncate(SHARE_MAX);
+        wanted
+    }
+
+    fn lacks_hold(&self, inode: InodeId) -> bool {
+        inode.is_directory() && inode.shard() == self.shard && !self.directories.contains_key(&inode)
+    }
+
+    pub fn want_hold(&mut self, inode: InodeId) {
+        if self.lacks_hold(inode) && self.wanted_holds.len() < WISHES_MAX {
+            self.wanted_holds.insert(inode);
+        }
+    }
+
+    /// A look-up was not answered. After some of these, a page is wanted.
+    pub fn miss(&mut self, inode: InodeId, name: &Bytes) {
+        let Some(directory) = self.directories.get_mut(&inode) else { return };
+        let is_unlisted = !directory.is_whole && directory.listed_until.is_empty();
+        directory.misses += 1;
+        if directory.misses < if is_unlisted { MISSES_FOR_FIRST_PAGE } else { MISSES_FOR_A_PAGE } {
+            return;
+        }
+        directory.misses = 0;
+        // A walk that passes through a directory does not tell its own policies.
+        if directory.policies.is_none() && self.wanted_holds.len() < WISHES_MAX {
+            self.wanted_holds.insert(inode);
+        }
+        let Some(directory) = self.directories.get(&inode) else { return };
+        let (is_worth_it, after) = if directory.is_listed(name) {
+            let unknown =
+                directory.after(name).take(NEIGHBOURS).filter(|(_, known)| self.page_would_tell(known));
+            let before = directory.names.range::<Bytes, _>(..name).next_back();
+            let after = before.map(|(before, _)| before.clone()).unwrap_or_default();
+            (unknown.count() >= MISSES_FOR_A_PAGE as usize, Some(after))
+        } else {
+            (directory.names.len() < LISTED_MAX, None)
+        };
+        if is_worth_it && self.wanted_pages.len() < WISHES_MAX {
+            self.wanted_pages.insert(inode, after);
+        }
+    }
+
+    fn page_would_tell(&self, known: &Name) -> bool {
+        match known {
+            Name::Unknown => true,
+            Name::Absent => false,
+            Name::Present(Edge { target, is_homeless, attributes, .. }) => {
+                attributes.is_none() && !is_homeless && target.shard() == self.shard && !target.is_directory()
+            }
+        }
+    }
+
+    pub fn has_wishes(&self) -> bool {
+        !self.wanted_pages.is_empty() || !self.wanted_holds.is_empty()
+    }
+
+    /// The next read that would help. Pages come first, because programs are asking for their names.
+    pub fn next_wish(&mut self, now: Duration) -> Option<Op> {
+        while let Some((inode, after)) = self.wanted_pages.pop_first() {
+            let Some(directory) = self.directories.get(&inode) else { continue };
+            let (after_name, limit) = match after {
+                Some(after) => (after, SHORT_PAGE),
+                None if directory.is_whole => continue,
+                None if directory.listed_until.is_empty() => (Bytes::new(), SHORT_PAGE),
+                None => (directory.listed_until.clone(), PAGE),
+            };
+            let list = pb::List {
+                directory: inode.0,
+                after_name,
+                limit,
+                want_attributes: true,
+                ..Default::default()
+            };
+            return Some(Op::List(list));
+        }
+        let mut inodes = Vec::new();
+        while inodes.len() < SHARE_MAX
+            && let Some(inode) = self.wanted_holds.pop_first()
+        {
+            if self.refused_until.get(&inode).is_none_or(|&until| until <= now) {
+                inodes.push(inode.0);
+            }
+        }
+        // It brings the attributes of many directories at once.
+        (!inodes.is_empty()).then_some(Op::OpenMany(pb::OpenMany { inodes }))
+    }
+}

@@ -1,0 +1,231 @@
+//! The shell of [`SharedHolds`]: reads that the exclusive holds let through pass it, and so do all writes. One task runs its jobs.
+
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use eggs_client_core::shared_holds::{Job, SharedHolds, Writing, covers};
+use eggs_proto::lease::{HOLDER_BYTES_MAX, READER_TRUST};
+use eggs_proto::pb::{shard_reply, shard_request};
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+use eggs_wire::entropy;
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::Client;
+use crate::connection::ask::Deadline;
+use crate::connection::call::{READ, WithGrant};
+use crate::connection::lease::boot_time;
+use crate::connection::shared::Shared;
+use crate::error::Result;
+
+/// How long a program that ends waits until its leases are given back. They end by themselves, too.
+const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Sharing {
+    holds: Mutex<SharedHolds>,
+    /// Wakes the task.
+    work: Notify,
+    /// A job has ended.
+    progress: Notify,
+}
+
+/// # Holding directories
+impl Client {
+    /// From now on, this client keeps the names and attributes of directories in which it reads much, and answers look-ups, `stat` and
+    /// listings there from memory. The answers are never out of date: a client that changes such a directory first waits until this one
+    /// has dropped it. That takes milliseconds, or up to 5 s if this process dies or is stuck. It uses up to 128 MiB.
+    ///
+    /// `holder` names the client, for people. Call [`Client::end_shared_holds`] before the program ends. Later calls have no effect,
+    /// and neither has this one while a host runs 0.3.0 or older.
+    pub fn share_directories(&self, holder: &str) {
+        self.shared.sharing.get_or_init(|| {
+            let holder = holder[..holder.floor_char_boundary(HOLDER_BYTES_MAX)].to_owned();
+            let holds = Mutex::new(SharedHolds::new(holder, entropy()));
+            let sharing = Arc::new(Sharing { holds, work: Notify::new(), progress: Notify::new() });
+            let running = run(Arc::clone(&sharing), Arc::downgrade(&self.shared));
+            let runtime =
+                self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
+            (sharing, AbortOnDropHandle::new(runtime.spawn(running)))
+        });
+    }
+
+    /// Ends [`Client::share_directories`] for good, so that no writer waits for this client. It returns within a second.
+    pub async fn end_shared_holds(&self) {
+        let Some(sharing) = self.shared.sharing() else { return };
+        sharing.with(SharedHolds::end);
+        let ended = async {
+            loop {
+                let progress = sharing.progress.notified();
+                if sharing.holds.lock().is_idle() {
+                    return;
+                }
+                progress.await;
+            }
+        };
+        let _ = timeout(END_TIMEOUT, ended).await;
+    }
+
+    /// Whether this client keeps what it reads in a directory now.
+    #[doc(hidden)]
+    pub fn has_shared_hold(&self, directory: InodeId) -> bool {
+        self.shared.sharing().is_some_and(|sharing| sharing.holds.lock().holds(directory, boot_time()))
+    }
+}
+
+impl Sharing {
+    /// Calls the core, and wakes the task if that has made a job.
+    fn with<T>(&self, call: impl FnOnce(&mut SharedHolds) -> T) -> T {
+        let mut holds = self.holds.lock();
+        let result = call(&mut holds);
+        if holds.has_new_jobs() {
+            drop(holds);
+            self.work.notify_one();
+        }
+        result
+    }
+}
+
+/// Tells the core how a write has ended, also if its caller is dropped.
+pub(super) struct OwnWrite<'a>(Option<(&'a Sharing, Writing)>);
+
+impl OwnWrite<'_> {
+    pub fn end(mut self, results: &[pb::WriteResult]) {
+        if let Some((sharing, writing)) = self.0.take() {
+            sharing.with(|holds| holds.end_write(writing, Some(results)));
+        }
+    }
+}
+
+impl Drop for OwnWrite<'_> {
+    fn drop(&mut self) {
+        if let Some((sharing, writing)) = self.0.take() {
+            sharing.with(|holds| holds.end_write(writing, None));
+        }
+    }
+}
+
+/// Whether a walk has ended at a file, and says nothing of its contents.
+fn lacks_spans(reply: &shard_reply::Result) -> bool {
+    matches!(reply, shard_reply::Result::Walk(walk) if !InodeId(walk.inode).is_directory() && !walk.all_spans)
+}
+
+impl Shared {
+    fn sharing(&self) -> Option<&Sharing> {
+        self.sharing.get().map(|(sharing, _)| &**sharing)
+    }
+
+    /// Reads from memory, or from the shard.
+    pub(super) fn read_shared(
+        self: &Arc<Self>,
+        shard: ShardId,
+        op: shard_request::Op,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
+        let Some(sharing) = self.sharing().filter(|_| covers(&op) && self.map_at_hand().has_level_needs)
+        else {
+            return self.shard_call(shard, op, READ, deadline);
+        };
+        Box::pin(async move {
+            let answer = sharing.with(|holds| holds.answer(shard, &op, boot_time()));
+            // An answer that is kept for an outage must be enough to read its file.
+            if let Some(answer) = answer.filter(|answer| self.offline.get().is_none() || !lacks_spans(answer))
+            {
+                return Ok(Ok(answer));
+            }
+            let Some(asked) = sharing.with(|holds| holds.ask(shard, &op)) else {
+                return self.shard_call(shard, op, READ, deadline).await;
+            };
+            let answer = self.read_and_hold(shard, op.clone(), asked.share.clone(), deadline).await?;
+            if let Ok((reply, granted)) = &answer {
+                sharing.with(|holds| holds.learn(&asked, &op, reply, granted.as_ref(), boot_time()));
+            }
+            Ok(answer.map(|(reply, _)| reply))
+        })
+    }
+
+    fn read_and_hold(
+        self: &Arc<Self>,
+        shard: ShardId,
+        op: shard_request::Op,
+        share: Option<pb::Share>,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Result<WithGrant, pb::Error>>> {
+        let share = share.map(|share| pb::Share { token: self.token_of_holds(), ..share });
+        self.shard_call_sharing(shard, op, share, READ, deadline)
+    }
+
+    /// Call this just before a write is sent. It may add the client's lease to the write.
+    pub(super) fn begin_own_write(&self, shard: ShardId, write: &mut pb::Write) -> OwnWrite<'_> {
+        let sharing = self.sharing();
+        OwnWrite(
+            sharing
+                .and_then(|sharing| Some((sharing, sharing.with(|holds| holds.begin_write(shard, write))?))),
+        )
+    }
+
+    /// Makes the next `stat` of an inode ask its shard. No shared hold covers its areas.
+    pub fn forget_attributes(&self, inode: InodeId) {
+        if let Some(sharing) = self.sharing() {
+            sharing.with(|holds| holds.forget_attributes(inode));
+        }
+    }
+}
+
+async fn run(sharing: Arc<Sharing>, shared: Weak<Shared>) {
+    let mut running = FuturesUnordered::new();
+    let mut timer = pin!(sleep(Duration::ZERO));
+    loop {
+        let (jobs, pause) = {
+            let mut holds = sharing.holds.lock();
+            let now = boot_time();
+            let jobs = holds.jobs(now);
+            (jobs, holds.due_at().map(|due_at| due_at.saturating_sub(now)))
+        };
+        sharing.progress.notify_waiters();
+        for job in jobs {
+            let Some(shared) = shared.upgrade() else { return };
+            running.push(perform(shared, job));
+        }
+        timer.as_mut().reset(tokio::time::Instant::now() + pause.unwrap_or_default());
+        tokio::select! {
+            biased;
+            Some((job, answer)) = running.next() => {
+                let (reply, granted) = answer.unzip();
+                sharing.holds.lock().done(&job, reply.as_ref(), granted.flatten().as_ref(), boot_time());
+            }
+            () = sharing.work.notified() => {}
+            () = &mut timer, if pause.is_some() => {}
+        }
+    }
+}
+
+/// Returns the job with its answer, or with `None` if the shard has not answered.
+async fn perform(shared: Arc<Shared>, job: Job) -> (Job, Option<WithGrant>) {
+    if job.gives_up_holds {
+        shared.report_uses_early(job.shard).await;
+    }
+    let deadline = Deadline::new(READER_TRUST);
+    let answer = match &job.op {
+        shard_request::Op::Write(write) => {
+            let written = shared.send_as_is(job.shard, write.clone(), Some(deadline)).await;
+            written.map(|results| Ok((shard_reply::Result::Write(pb::WriteReply { results }), None)))
+        }
+        op => shared.read_and_hold(job.shard, op.clone(), job.share(), deadline).await,
+    };
+    let refusal = match answer {
+        Ok(Ok(answer)) => return (job, Some(answer)),
+        Ok(Err(refusal)) => refusal,
+        Err(error) if error.is_unreachable() => return (job, None),
+        Err(error) => pb::Error { message: error.to_string(), ..ShardError::Internal.bare() },
+    };
+    tracing::debug!(shard = %job.shard, op = job.op.name(), why = refusal.message, "a request for shared holds is refused");
+    (job, Some((shard_reply::Result::Error(refusal), None)))
+}

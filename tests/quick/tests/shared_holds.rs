@@ -1,0 +1,99 @@
+//! A client with shared holds asks nothing about a quiet tree, and sees every change at once (CL-50).
+
+use std::time::Instant;
+
+use eggs_client::{AttributeChanges, Client, ListOptions, Replace};
+use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_upgraded};
+
+const FILES: usize = 20;
+
+fn reads(client: &Client) -> u64 {
+    client.metrics().requests.iter().find(|requests| requests.kind == "shard_read").unwrap().count
+}
+
+/// Makes `top` with its files, a subdirectory and a symlink.
+async fn fill(client: &Client, top: &str) {
+    let directory = client.make(top).directory().await.unwrap();
+    directory.make("sub").directory().await.unwrap();
+    directory.make("link").symlink("0").await.unwrap();
+    for n in 0..FILES {
+        directory.make(n.to_string()).file("text").await.unwrap();
+    }
+}
+
+/// All that a listing, `stat` and `open` say of a directory, and of some names that it may lack.
+async fn look(client: &Client, top: &str) -> Vec<String> {
+    let options = ListOptions { attributes: true, ..ListOptions::default() };
+    let entries = client.list(top, options).await.unwrap().all().await.unwrap();
+    let mut seen = vec![format!("{:?}", client.stat(top).await.unwrap().mtime)];
+    for entry in entries {
+        let it = entry.metadata.unwrap();
+        seen.push(format!("{:?} {:?} {:o} {:?}", entry.name, it.inode, it.mode, it.changed_at));
+    }
+    for name in (0..FILES).map(|n| n.to_string()).chain(["new", "sub", "sub/new"].map(String::from)) {
+        let path = format!("{top}/{name}");
+        let found = client.stat(&path).await.ok().map(|it| (it.inode, it.size, it.mode, it.changed_at));
+        seen.push(format!("{name} {found:?} {}", client.open(&path).await.is_ok()));
+    }
+    seen
+}
+
+async fn until_nothing_is_asked(reader: &Client, top: &str) {
+    let began = Instant::now();
+    loop {
+        let before = reads(reader);
+        look(reader, top).await;
+        if reads(reader) == before {
+            return;
+        }
+        assert!(began.elapsed() < TOO_LONG, "{top} still costs {} reads", reads(reader) - before);
+    }
+}
+
+const CHANGES: [&str; 8] = ["new", "replace", "chmod", "rename", "rename sub", "unlink", "rmdir", "below"];
+
+async fn change(client: &Client, top: &str, what: &str) {
+    let directory = client.directory(top).await.unwrap();
+    let mode = AttributeChanges { mode: Some(0o600), ..AttributeChanges::default() };
+    match what {
+        "new" => _ = directory.make("new").file("new").await.unwrap(),
+        "replace" => _ = directory.make("1").replace(Replace::File).file("longer").await.unwrap(),
+        "chmod" => client.set_attributes(format!("{top}/1"), mode).await.unwrap(),
+        "rename" => _ = directory.rename_to("1", &directory, "2", Replace::File).await.unwrap(),
+        "rename sub" => _ = directory.rename_to("sub", &directory, "other", Replace::Refuse).await.unwrap(),
+        "unlink" => directory.unlink("1").await.unwrap(),
+        "rmdir" => _ = directory.rmdir("sub").await.unwrap(),
+        _ => _ = client.make(format!("{top}/sub/new")).file("new").await.unwrap(),
+    }
+}
+
+#[test]
+fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    runtime().block_on(async {
+        let other = up.client().await;
+        until_upgraded(&other).await;
+        other.make("/d").directory().await.unwrap();
+        // A directory that was recalled is not held again for a while, so each change has its own.
+        let tops = |who| CHANGES.map(|what| (format!("/d/{who} {what}"), what));
+        for (top, _) in tops("own").into_iter().chain(tops("other")) {
+            fill(&other, &top).await;
+        }
+        let reader = up.client().await;
+        reader.share_directories("reader");
+        for (who, writer) in [("own", &reader), ("other", &other)] {
+            for (top, what) in tops(who) {
+                until_nothing_is_asked(&reader, &top).await;
+                change(writer, &top, what).await;
+                assert_eq!(look(&reader, &top).await, look(&other, &top).await, "{top}");
+            }
+        }
+        until_nothing_is_asked(&reader, "/d/own chmod").await;
+        let opened = reader.open("/d/own chmod/3").await.unwrap();
+        assert_eq!(opened.read_all(100).await.unwrap(), "text");
+        reader.end_shared_holds().await;
+    });
+    up.ctl().assert_clean();
+    up.stop();
+}
