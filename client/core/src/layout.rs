@@ -152,7 +152,7 @@ impl Storage {
 }
 
 /// Policies that are complete and valid, and so can say how files are stored.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
     span: Vec<SpanRule>,
     block: Vec<BlockRule>,

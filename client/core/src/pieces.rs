@@ -13,6 +13,7 @@ mod holes;
 mod lending;
 mod plan;
 mod sums;
+mod written;
 
 use std::ops::Range;
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use eggs_client_core::pieces::SpanRange;
 use eggs_client_core::read::{Damage, Fetch, ReadSpan, ReadStep};
 use eggs_proto::{InodeId, ShardId, Time, pb};
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -90,6 +91,28 @@ impl Client {
         in_order(stream::iter(asks.collect::<Vec<_>>()).buffer_unordered(SHARDS_IN_FLIGHT).concat().await)
     }
 
+    /// The contents of small files that a program is expected to read, fetched as one window. Those that cannot be read are left out.
+    /// A client that reads offline gets none, because it could not repeat the reads of single files later.
+    #[doc(hidden)]
+    pub fn read_ahead<'a>(&'a self, files: &'a [InodeId]) -> BoxFuture<'a, Vec<(InodeId, Bytes)>> {
+        Box::pin(async move {
+            if self.shared.offline.get().is_some() {
+                return Vec::new();
+            }
+            let opened = self.open_many(files).await;
+            let has_peers = self.shared.caches.settings.get().is_some()
+                && !self.shared.peer_group().await.channels.is_empty();
+            let read = if has_peers {
+                // A batch would go past them.
+                let unread = vec![None; opened.len()];
+                read_missing(opened, unread).await
+            } else {
+                self.read_window(opened).await
+            };
+            read.into_iter().flatten().filter_map(|read| Some((read.file.inode(), read.contents?))).collect()
+        })
+    }
+
     async fn open_of_shard(&self, shard: ShardId, inodes: Vec<u64>) -> Vec<Result<FileReader>> {
         let mut opened = Vec::with_capacity(inodes.len());
         while opened.len() < inodes.len() {
@@ -132,15 +155,7 @@ impl Client {
             files.iter().zip(&cached).map(|(file, hit)| file.as_ref().ok().filter(|_| hit.is_none()));
         let fetched = self.fetch_together(missing.collect()).await;
         let contents = cached.into_iter().zip(fetched).map(|(cached, fetched)| cached.or(fetched));
-        let reads = files.into_iter().zip(contents).map(|(file, contents)| async move {
-            let file = file?;
-            if contents.is_some() || file.size() > SMALL_FILE_BYTES_MAX {
-                return Ok(ReadFile { file, contents });
-            }
-            let contents = file.read_all(SMALL_FILE_BYTES_MAX).await?;
-            Ok(ReadFile { file, contents: Some(contents) })
-        });
-        stream::iter(reads.collect::<Vec<_>>()).buffered(SINGLE_IN_FLIGHT).collect().await
+        read_missing(files, contents.collect()).await
     }
 
     /// Makes one round of fetches for all small files. Returns the contents of those that are whole and right after it.
@@ -186,6 +201,19 @@ impl Client {
         });
         contents.collect()
     }
+}
+
+/// Reads those small files one by one whose contents are missing.
+async fn read_missing(files: Vec<Result<FileReader>>, contents: Vec<Option<Bytes>>) -> Vec<Result<ReadFile>> {
+    let reads = files.into_iter().zip(contents).map(|(file, contents)| async move {
+        let file = file?;
+        if contents.is_some() || file.size() > SMALL_FILE_BYTES_MAX {
+            return Ok(ReadFile { file, contents });
+        }
+        let contents = file.read_all(SMALL_FILE_BYTES_MAX).await?;
+        Ok(ReadFile { file, contents: Some(contents) })
+    });
+    stream::iter(reads.collect::<Vec<_>>()).buffered(SINGLE_IN_FLIGHT).collect().await
 }
 
 impl View {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use eggs_proto::limits::PIECES_MAX;
 use eggs_proto::{InodeId, pb};
 
+use super::written::Written;
 use super::{CutCell, HOPS_MAX, Piece, PieceError, Source, depth, lent_bytes, total};
 use crate::crc::Crc;
 use crate::layout::Rules;
@@ -20,7 +21,7 @@ pub(super) const SPANS_MAX: usize = 2048;
 /// … and its CRCs inside of cells. As many are kept for pages, which are those of 256 MiB.
 pub(super) const CUTS_MAX: usize = 1 << 16;
 /// About the memory of a file with one short span.
-const FILE_BYTES: usize = 1024;
+pub(super) const FILE_BYTES: usize = 1024;
 
 /// What must be fetched, and added to the catalog.
 #[derive(Debug, Clone)]
@@ -114,10 +115,16 @@ pub(super) struct KnownFile {
     pub cuts: BTreeMap<u64, u32>,
     /// … and up to the pages of those cells. No question waits for these, so they can go at any time.
     pub pages: BTreeMap<u64, u32>,
+    /// If this client has written it. Then its own bytes come from here.
+    pub written: Option<Written>,
     pub is_used: bool,
 }
 
 impl KnownFile {
+    pub fn written(sum: Crc, composition: Option<pb::Composition>, written: Written) -> KnownFile {
+        KnownFile { sum, composition, written: Some(written), is_used: true, ..KnownFile::default() }
+    }
+
     /// The size and CRC of its spans.
     pub fn own(&self) -> Crc {
         self.composition.map_or(self.sum, |sums| Crc::new(sums.own_crc, sums.own_size))
@@ -125,6 +132,14 @@ impl KnownFile {
 
     /// The span that has a byte of the spans.
     pub fn span(&self, file: InodeId, offset: u64) -> Result<Arc<StoredSpan>, Lack> {
+        match self.written.as_ref().and_then(|written| written.part(offset)) {
+            Some(part) => Ok(part.clone()),
+            None => self.stored_span(file, offset),
+        }
+    }
+
+    /// The same, as the cluster has it.
+    fn stored_span(&self, file: InodeId, offset: u64) -> Result<Arc<StoredSpan>, Lack> {
         match self.spans.range(..=offset).next_back() {
             Some((_, span)) if offset < span.end() => Ok(span.clone()),
             _ => Err(Need::Spans { file, offset }.into()),
@@ -138,7 +153,7 @@ impl KnownFile {
     }
 
     /// Returns the memory that they take.
-    fn add_pieces(&mut self, file: InodeId, page: &[pb::Piece]) -> Result<usize, PieceError> {
+    pub fn add_pieces(&mut self, file: InodeId, page: &[pb::Piece]) -> Result<usize, PieceError> {
         let own_size = self.own().length;
         let is_inside = |piece: &Piece| piece.source != Source::Own || piece.in_source().end <= own_size;
         let pieces = Arc::make_mut(&mut self.pieces);
@@ -213,6 +228,7 @@ impl Catalog {
     ) -> Result<(), PieceError> {
         let Some(known) = self.files.get_mut(&file) else { return Ok(()) };
         if page.own_size.is_some() != known.composition.is_some() {
+            self.files.remove(&file);
             return Err(PieceError::Restriped(file));
         }
         let size = known.own().length;
@@ -269,8 +285,9 @@ impl Catalog {
     pub fn is_stored_by(&mut self, mut file: InodeId, rules: &Rules) -> Result<bool, Lack> {
         for _ in 0..=HOPS_MAX {
             let known = self.file(file, 0)?;
-            if known.own().length > 0 {
-                known.span(file, 0)?;
+            let is_written_by_them = known.written.as_ref().is_some_and(|written| *written.rules == *rules);
+            if known.own().length > 0 && !is_written_by_them {
+                known.stored_span(file, 0)?;
             }
             match (known.spans.values().all(|span| span.follows(rules)), known.base) {
                 (true, Some(base)) => file = base,

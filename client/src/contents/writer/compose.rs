@@ -14,13 +14,14 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::FileWriter;
-use crate::Directory;
 use crate::contents::eden::Prepared;
 use crate::contents::reader::FileReader;
+use crate::contents::reader::known::WrittenVersion;
 use crate::contents::resolver::{BATCH_BYTES, Chunk, Ranges, Resolver};
 use crate::contents::span_reader::SpanReader;
 use crate::error::{ClientError, Result, if_found};
 use crate::types::Published;
+use crate::{Directory, SMALL_FILE_BYTES_MAX};
 
 /// A hole that is no piece ends the span before it, which costs requests. Fewer zeros than this are stored instead.
 const ZERO_SPAN_BYTES_MIN: usize = 64 << 10;
@@ -251,6 +252,36 @@ impl FileWriter {
         Box::pin(async move {
             let opened = client.open_page(file.shard(), &[file.0]).await?.swap_remove(0);
             FileReader::new(&client, file, opened, &what, catalog)
+        })
+    }
+
+    /// A copy of the bytes that the file does not borrow, if they are few and none was sent yet. Call this after
+    /// [`FileWriter::send_pieces`], for [`FileWriter::remember`].
+    #[doc(hidden)]
+    pub fn own_bytes(&self) -> Option<Bytes> {
+        let has_all = self.eden.sum().length == 0 && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
+        has_all.then(|| Bytes::copy_from_slice(&self.buffer))
+    }
+
+    /// What this writer knows of the file that it has published. `None` if that is not all of it.
+    #[doc(hidden)]
+    pub fn remember(&self, published: &Published, own: Bytes) -> Option<WrittenVersion> {
+        let pieces = match &self.composer.stage {
+            Stage::Lending(lending) => match lending.step() {
+                LendingStep::Link(pieces) => Some(pieces),
+                _ => return None,
+            },
+            _ => None,
+        };
+        let catalog = self.composer.catalog.clone().unwrap_or_default();
+        let file = (published.inode, Crc::new(published.crc, published.size));
+        let is_whole = catalog.lock().add_written(file, &own, pieces.as_ref(), self.directory.rules.clone());
+        is_whole.then(|| WrittenVersion {
+            published: *published,
+            directory: self.directory.inode,
+            own,
+            hole_bytes: pieces.map(|pieces| pieces.hole_bytes),
+            catalog,
         })
     }
 
