@@ -2,6 +2,7 @@
 
 mod dead;
 pub(crate) mod errors;
+mod kept_past;
 mod link;
 mod other_area;
 mod past;
@@ -30,6 +31,7 @@ use eggs_proto::{Device, InodeId, SpecialFile, Time};
 use tokio::sync::watch;
 
 use crate::backend::errors::Failure;
+use crate::backend::kept_past::{KeptPast, PageKey};
 use crate::dispatch::Mount;
 use crate::options::ReadTime;
 use crate::write::file::SetAttributes;
@@ -53,6 +55,7 @@ pub(crate) struct Cluster {
     /// The path of that directory if it has moved, and the user may find that out.
     pub moved_to: parking_lot::Mutex<Option<Vec<u8>>>,
     pub read_time: ReadTime,
+    pub past: KeptPast,
 }
 
 /// The instant of a view. What was deleted is looked at as it is now.
@@ -126,19 +129,25 @@ impl Cluster {
         place: Option<&NameInDir>,
         inode: InodeId,
     ) -> Result<FileReader, Failure> {
-        Ok(match place {
-            Some(place) => self.directory(place.directory)?.open(&place.name).await?,
-            None => self.client.at(instant(view)).open_inode(inode).await?,
+        Ok(match (place, view) {
+            (Some(place), _) => self.directory(place.directory)?.open(&place.name).await?,
+            (None, View::At(at)) => past::open(self, at, inode).await?,
+            (None, _) => self.client.open_inode(inode).await?,
         })
     }
 
     async fn list(&self, view: View, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, Failure> {
-        if view == View::Dead {
-            return dead::list(&self.client, directory, after, PAGE as usize).await;
+        match view {
+            View::Now => self.page(Time::ZERO, directory, after, plus).await,
+            View::At(at) => past::page(self, PageKey { at, directory, after: after.clone(), plus }).await,
+            View::Dead => dead::list(&self.client, directory, after, PAGE as usize).await,
         }
+    }
+
+    async fn page(&self, at: Time, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, Failure> {
         let page = if after.is_empty() { FIRST_PAGE } else { PAGE };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
-        let mut listing = self.client.at(instant(view)).list_inode(directory, options);
+        let mut listing = self.client.at(at).list_inode(directory, options);
         if !plus {
             listing = listing.without_asking_others();
         }
@@ -159,8 +168,9 @@ impl Cluster {
     }
 
     async fn nearby(&self, directory: InodeId, after: &Bytes) -> Result<Page, Failure> {
-        let (after, page) = (after.clone(), NEARBY);
-        let options = ListOptions { after, attributes: true, page, ..ListOptions::default() };
+        // A shared hold fetches pages by itself, and answers each name faster than a page is copied.
+        let page = if self.client.has_shared_hold(directory) { 1 } else { NEARBY };
+        let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
         let listing = self.directory(directory)?.list(options);
         let mut listing = listing.without_asking_others().without_asking_about_moves();
         let entries = listing.next_page().await?.unwrap_or_default();
@@ -354,7 +364,7 @@ impl Mount {
             return Ok(Answer::Found(grown));
         }
         let Some((handle, reader)) = open.zip(reader) else { return Ok(Answer::Found(there)) };
-        self.files.open(handle, reader);
+        self.files.open(handle, self.kept().complete(reader));
         Ok(Answer::Opened(there))
     }
 
@@ -419,7 +429,7 @@ impl Mount {
                     cluster.client.use_file(reader.inode()).report().await;
                 }
                 let found = found(reader.metadata().clone());
-                self.files.open(*handle, reader);
+                self.files.open(*handle, self.kept().complete(reader));
                 Answer::Found(found)
             }
             Call::IsRenaming { thread, .. } => Answer::IsRenaming(self.is_renaming(*thread).await),

@@ -23,7 +23,7 @@ use eggs_mount_core::locks::Action;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_core::request::{Creator, Groups, New, Opening, Owner, Renaming, Wanted, When};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
-use eggs_proto::acl::is_acl;
+use eggs_proto::acl::{SETGID, is_acl};
 use eggs_proto::{Device, SpecialFile, Time};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig,
@@ -520,7 +520,10 @@ impl Filesystem for Kernel {
         };
         let (node, name, value) = (node(ino), bytes(name), Bytes::copy_from_slice(value));
         let request = if is_acl(&name) {
-            let groups = self.mount.writable.shared.closers.groups(header.pid());
+            // `cp -a` sets an ACL for every file, and the groups decide only about this bit.
+            let has_setgid = self.mount.names().mode(node) & SETGID != 0;
+            let closers = &self.mount.writable.shared.closers;
+            let groups = if has_setgid { closers.groups(header.pid()) } else { Groups::Unknown };
             Request::SetAcl { node, name, value: Some(value), groups }
         } else {
             Request::SetXattr { node, name, value, when }

@@ -10,6 +10,7 @@
 //! - `dispatch`: takes each request to the part that answers it, and enforces its deadline.
 //! - `backend`: calls to the cluster, and the errors that programs get for them.
 //! - `read`: files that are open for reading, and their read-ahead.
+//! - `kept`: small files that were just written or are fetched ahead, in memory.
 //! - `write`: files that are open for writing, from staging to publication.
 //! - `follow`: open files move on to the versions of other hosts.
 //! - `locks`: flock(2) and fcntl(2) across hosts.
@@ -42,6 +43,7 @@ mod backend;
 mod dispatch;
 mod eager;
 mod follow;
+mod kept;
 mod kernel;
 mod locks;
 mod options;

@@ -238,6 +238,7 @@ async fn find(
         shown: Default::default(),
         moved_to: Default::default(),
         read_time: options.read_time,
+        past: Default::default(),
     };
     let inode = match tree.directory(&options.path).await {
         Err(error) if can_lack_root && leads_nowhere(&error) => {
@@ -264,6 +265,9 @@ async fn find(
         client
             .hold_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>(), more.durable);
         client.set_top_of_holds(inode.unwrap_or(InodeId::ROOT));
+    }
+    if view == View::Now && !more.no_holds {
+        client.share_directories(&options.host.chars().take(HOLDER_CHARS_MAX).collect::<String>());
     }
     let shared = Shared::new(client.clone(), cluster.shown.subscribe(), stage, options, more);
     let mut names = Names::new(settings, root, Duration::ZERO);

@@ -5,7 +5,7 @@
 //!
 //! Reading order: [`attributes`], [`request`] (all that goes in and out), [`numbers`] (what the kernel and programs call a file),
 //! [`names`], [`ahead`] (reads in order), [`file`] (files that are open for writing), [`policies`] (how these are stored),
-//! [`locks`].
+//! [`locks`], [`kept`] (values within a budget).
 //!
 //! Invariants, cited in tests:
 //!
@@ -32,6 +32,7 @@
 pub mod attributes;
 mod errno;
 pub mod file;
+pub mod kept;
 pub mod locks;
 pub mod names;
 pub mod numbers;

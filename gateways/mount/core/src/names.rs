@@ -34,6 +34,7 @@ mod open;
 mod past;
 mod reachable;
 mod recent;
+mod small_files;
 mod unnamed;
 mod walk;
 mod writing;
@@ -67,6 +68,7 @@ use past::Instants;
 use reachable::Reachable;
 pub use reachable::TRUSTED_FOR;
 use recent::RecentNames;
+use small_files::SmallFiles;
 use walk::Walk;
 
 /// The past does not change.
@@ -103,6 +105,7 @@ pub struct Names {
     nearby: Nearby,
     kept: Kept,
     walk: Walk,
+    small_files: SmallFiles,
     moved: Moved,
     /// The name whose change of attributes the kernel tries once more ([`newest`]).
     refused_change: Option<NameInDir>,
@@ -161,6 +164,7 @@ impl Names {
             nearby: Nearby::default(),
             kept: Kept::default(),
             walk: Walk::default(),
+            small_files: SmallFiles::default(),
             moved: Moved::default(),
             refused_change: None,
             reachable: Reachable::default(),

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{ClientError, Snapshot};
+use eggs_client::{ClientError, FileReader, Snapshot};
 use eggs_mount_core::Errno;
-use eggs_mount_core::request::Past;
+use eggs_mount_core::request::{Page, Past};
 use eggs_proto::{InodeId, Time, names, pb};
 
 use crate::backend::errors::Failure;
+use crate::backend::kept_past::PageKey;
 use crate::backend::{Cluster, found};
 
 /// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
@@ -21,9 +22,33 @@ pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> 
     let Some(at) = std::str::from_utf8(name).ok().and_then(read) else {
         return snapshot(cluster, name).await;
     };
-    let view = cluster.client.at(at);
+    if let Some(past) = cluster.past.root(at) {
+        return Ok(past);
+    }
     let root = cluster.mounted_at(at).await?;
-    Ok(Past { at, root: found(view.stat_inode(root).await?) })
+    let past = Past { at, root: found(cluster.client.at(at).stat_inode(root).await?) };
+    cluster.past.keep_root(&past);
+    Ok(past)
+}
+
+/// Opens a file that had a name at an instant.
+pub(super) async fn open(cluster: &Cluster, at: Time, file: InodeId) -> Result<FileReader, Failure> {
+    if let Some(reader) = cluster.past.file(at, file) {
+        return Ok(reader);
+    }
+    let reader = cluster.client.at(at).open_inode(file).await?;
+    cluster.past.keep_file(at, file, &reader);
+    Ok(reader)
+}
+
+/// A page of a directory as it was.
+pub(super) async fn page(cluster: &Cluster, key: PageKey) -> Result<Page, Failure> {
+    if let Some(page) = cluster.past.page(&key) {
+        return Ok(page);
+    }
+    let page = cluster.page(key.at, key.directory, &key.after, key.plus).await?;
+    cluster.past.keep_page(key, &page);
+    Ok(page)
 }
 
 /// What a name in `.eggs/snapshots` leads to.

@@ -6,6 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use eggs_client::{ClientError, Headroom};
 use eggs_mount_core::{Errno, Event, FileRequest, HandleId, NodeId, Reply, Request, RequestId};
 
@@ -115,6 +116,12 @@ impl Mount {
         }
     }
 
+    fn respond_with_chunks(&self, id: RequestId, chunks: &[Bytes]) {
+        if let Some(waiter) = self.waiting.take(id) {
+            waiter.responder.send_chunks(chunks);
+        }
+    }
+
     /// Notes an error if it does not say by itself what is wrong. The log has the reason.
     pub fn log_error(&self, what: &str, node: NodeId, errno: Errno) {
         if needs_logging(errno) {
@@ -135,8 +142,18 @@ impl Mount {
         self.spawn(async move {
             let read = match request {
                 FileRequest::Read { offset, length } => {
-                    let read = file.read(&mount.files.budget, offset, length as usize).await;
-                    read.map(|data| Ok(Reply::Data(data)))
+                    if offset == 0 {
+                        mount.read_small_files_ahead(node, u64::MAX);
+                    }
+                    let kept = mount.kept().awaited(file.reader.inode()).await;
+                    let read = match kept.and_then(|kept| kept.part(offset, length.into())) {
+                        Some(part) => Ok(vec![part]),
+                        None => file.read(&mount.files.budget, offset, length as usize).await,
+                    };
+                    match read {
+                        Ok(chunks) => return mount.respond_with_chunks(id, &chunks),
+                        Err(error) => Err(error),
+                    }
                 }
                 FileRequest::Seek { offset, to_data } => {
                     file.seek(offset, to_data).await.map(|found| found.map(Reply::Offset).ok_or(Errno::NXIO))

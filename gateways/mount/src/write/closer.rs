@@ -9,6 +9,7 @@
 //! them longer than a second. If nothing is found out, the answer is [`Closer::Unknown`]. If that is because /proc hides the process, the
 //! mount's warnings say so.
 
+use std::io::Read as _;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -29,6 +30,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const THREADS_MAX: usize = 16;
 /// Descriptors of a process that are looked at, each in some 10 µs. A process with more is not a shell, so each of its closes publishes.
 const DESCRIPTORS_MAX: usize = 1024;
+/// `statm` has seven numbers.
+const STATM_BYTES_MAX: usize = 256;
 
 /// What must be found out.
 #[derive(Debug, Clone, Copy)]
@@ -198,7 +201,10 @@ enum ProcessState {
 }
 
 fn process_state(process: &Path) -> io::Result<ProcessState> {
-    let statm = fs::read_to_string(process.join("statm"))?;
+    // Every close of a changed file comes here, and one read takes half the system calls of `read_to_string`.
+    let mut statm = [0; STATM_BYTES_MAX];
+    let length = fs::File::open(process.join("statm"))?.read(&mut statm)?;
+    let statm = String::from_utf8_lossy(&statm[..length]);
     // Pages of all its memory, and of its code. In `exec`, it has nothing but its arguments and environment.
     let mut pages = statm.split_whitespace();
     Ok(match (pages.next(), pages.nth(2)) {

@@ -59,10 +59,17 @@ impl Mount {
         // The handle may be one of a former process.
         let reader = self.files.get(handle).ok_or(Errno::IO)?.reader.clone();
         reader.hold();
+        if range.start == 0 {
+            self.read_small_files_ahead(node, BORROWED_BYTES_MIN - 1);
+            self.kept().awaited(reader.inode()).await;
+        }
         let source = Source { origin: Origin::Base, at: range.start };
         let range = range.start..range.end.min(reader.size());
         let parts = Vec::from_iter((!range.is_empty()).then_some(Part { range, source }));
-        Ok((parts, Sources::of(StoredVersion::new(&self.cluster.client, reader.inode(), Some(reader)))))
+        Ok((
+            parts,
+            Sources::of(StoredVersion::published(&self.writable.shared, reader.inode(), Some(reader))),
+        ))
     }
 
     async fn copy_step(

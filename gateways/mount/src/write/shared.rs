@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::backend::errors::Failure;
+use crate::kept::KeptVersions;
 use crate::locks::LockTable;
 use crate::options::{MoreOptions, Options};
 use crate::write::closer::Closers;
@@ -50,6 +51,7 @@ pub(crate) struct Shared {
     pub staging: Arc<Staging>,
     pub closers: Closers,
     pub recent: RecentChunks,
+    pub kept: KeptVersions,
     pub rules: Rules,
     pub locks: LockTable,
     pub durable: Durable,
@@ -127,6 +129,7 @@ impl Shared {
             ),
             closers: Closers::new(warnings.clone()),
             recent: RecentChunks::default(),
+            kept: KeptVersions::default(),
             rules: Rules { stream_after: STREAM_AFTER.min(limit / 4), whole_files: more.whole_files },
             locks: LockTable::new(options, more),
             durable: more.durable,

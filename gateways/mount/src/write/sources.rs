@@ -16,8 +16,10 @@ use tokio::sync::OnceCell;
 use tokio_util::task::TaskTracker;
 
 use super::recent::RecentChunks;
+use super::shared::Shared;
 use super::staging::Stage;
 use crate::backend::errors::Failure;
+use crate::kept::KeptVersion;
 
 /// A version that is opened when it is needed. No purge takes it while this lives (MT-22).
 #[derive(Debug)]
@@ -25,6 +27,8 @@ pub(crate) struct StoredVersion {
     client: Client,
     pub inode: InodeId,
     reader: OnceCell<FileReader>,
+    /// What the mount has of it in memory.
+    kept: Option<KeptVersion>,
     in_use: Option<InUse>,
     parked: Option<Parked>,
     temporary: Option<Temporary>,
@@ -43,7 +47,30 @@ impl StoredVersion {
     pub fn new(client: &Client, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
         let reader = OnceCell::new_with(reader.filter(|reader| reader.inode() == inode));
         let in_use = (inode != UNPUBLISHED).then(|| client.use_file(inode));
-        StoredVersion { client: client.clone(), inode, reader, in_use, parked: None, temporary: None }
+        StoredVersion {
+            client: client.clone(),
+            inode,
+            reader,
+            kept: None,
+            in_use,
+            parked: None,
+            temporary: None,
+        }
+    }
+
+    /// A version that has or had a name, with what the mount keeps of it.
+    pub fn published(shared: &Shared, inode: InodeId, reader: Option<FileReader>) -> StoredVersion {
+        let mut version = StoredVersion::new(&shared.client, inode, reader);
+        version.kept = shared.kept.get(inode);
+        version
+    }
+
+    /// Its size without holes, if this mount has published it and keeps it.
+    pub fn data_bytes(&self) -> Option<u64> {
+        match &self.kept {
+            Some(KeptVersion::Written(written)) => Some(written.data_bytes()),
+            _ => None,
+        }
     }
 
     pub fn parked(client: &Client, parked: Parked) -> StoredVersion {
@@ -60,7 +87,20 @@ impl StoredVersion {
     }
 
     pub async fn reader(&self) -> Result<&FileReader, ClientError> {
-        self.reader.get_or_try_init(|| self.client.open_inode(self.inode)).await
+        let open = || async {
+            match &self.kept {
+                Some(KeptVersion::Written(written)) => written.open(&self.client).await,
+                _ => self.client.open_inode(self.inode).await,
+            }
+        };
+        self.reader.get_or_try_init(open).await
+    }
+
+    async fn read(&self, range: &Range<u64>, recent: &RecentChunks) -> Result<Bytes, ClientError> {
+        match self.kept.as_ref().and_then(|kept| kept.part(range.start, range.end - range.start)) {
+            Some(part) => Ok(part),
+            None => recent.read(self.reader().await?, range).await,
+        }
     }
 }
 
@@ -118,7 +158,7 @@ impl Sources {
         recent: &RecentChunks,
     ) -> Result<Bytes, Failure> {
         let Origin::Stage(stage) = origin else {
-            return Ok(recent.read(self.version(origin)?.reader().await?, range).await?);
+            return Ok(self.version(origin)?.read(range, recent).await?);
         };
         let stage = self.stages.get(&stage).ok_or(Errno::IO)?;
         stage.read(range.clone(), recent).await

@@ -150,7 +150,7 @@ impl Task {
             opened_at: Instant::now(),
             older_mtime: attributes.mtime,
             is_touched: false,
-            sources: Sources::of(StoredVersion::new(&shared.client, version.inode, reader)),
+            sources: Sources::of(StoredVersion::published(shared, version.inode, reader)),
             stream: None,
             blocked: Blocked::default(),
             growth: Growth::new(&shared.client),
@@ -251,7 +251,7 @@ impl Task {
     fn show(&mut self) {
         let version = self.version();
         if version != self.sources.base.inode {
-            self.sources.base = Arc::new(StoredVersion::new(&self.shared.client, version, None));
+            self.sources.base = Arc::new(StoredVersion::published(&self.shared, version, None));
         }
         if self.hidden.is_some() && !self.core.is_changed() {
             return;
@@ -380,17 +380,23 @@ impl Task {
         if let Some(VersionAttributes { new: NewAttributes { mode, uid, gid, .. }, more }) = inherited {
             (self.attributes, self.xattrs) = (Attributes { mode, uid, gid, ..self.attributes }, more.xattrs);
         }
-        if let Some(reader) = reader {
-            if !self.is_touched {
-                self.attributes.data_bytes = reader.size() - reader.metadata().hole_bytes();
-            }
-            self.sources.base =
-                Arc::new(StoredVersion::new(&self.shared.client, reader.inode(), Some(reader)));
+        if let Event::Published(version) = &event {
+            self.take_base(version.inode, reader);
         }
         self.step(event).await;
         for request in std::mem::take(&mut self.later) {
             self.serve(request).await;
         }
+    }
+
+    /// The next changes go on top of a version that was just published.
+    fn take_base(&mut self, version: InodeId, reader: Option<FileReader>) {
+        let counted = reader.as_ref().map(|reader| reader.size() - reader.metadata().hole_bytes());
+        let base = StoredVersion::published(&self.shared, version, reader);
+        if let Some(data_bytes) = counted.or(base.data_bytes()).filter(|_| !self.is_touched) {
+            self.attributes.data_bytes = data_bytes;
+        }
+        self.sources.base = Arc::new(base);
     }
 
     /// Tells the core which requests were answered with an error while they waited here ([`super::file::WritableFile`]).

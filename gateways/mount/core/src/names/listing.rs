@@ -311,6 +311,7 @@ impl Names {
         if *view == View::Now {
             self.walk.have_listed(&page);
         }
+        self.small_files.have_listed(listing.directory, *first, &page);
         listing.load(*first, page, *plus);
         // A page that was listed ahead may be older than the stamp.
         let is_whole = listing.page.ended && *view == View::Now && listing.age.is_zero();

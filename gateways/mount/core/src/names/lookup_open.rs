@@ -86,6 +86,12 @@ impl Names {
         }
     }
 
+    /// The thread opens a file to change it, which asks again. Otherwise each of its later opens of that name would ask twice, too.
+    pub(super) fn open_unexpected(&mut self, thread: u32) {
+        let open = self.look_ups.get_mut(&thread).and_then(|look_up| look_up.open.take());
+        self.outputs.extend(open.map(|(_, handle)| Output::Close(handle)));
+    }
+
     /// The handle under which a file is open already, if it was opened by the look-up with which this open(2) began.
     pub(super) fn open_expected(&mut self, id: NodeId, thread: u32) -> Option<HandleId> {
         let look_up = self.look_ups.get_mut(&thread).filter(|look_up| look_up.node == Some(id))?;

@@ -35,6 +35,7 @@ impl Names {
     pub(super) fn open(&mut self, id: NodeId, how: Opening) -> Decision {
         if how.changes() {
             self.to_change(id)?;
+            self.open_unexpected(how.thread);
             return self.open_empty_again(id, how).unwrap_or_else(|| self.ask_for_newest(id));
         }
         let Some(handle) = self.open_expected(id, how.thread) else { return self.ask_for_newest(id) };

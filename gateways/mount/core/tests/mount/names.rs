@@ -6,6 +6,7 @@ mod nearby;
 mod others;
 mod reachable;
 mod schedules;
+mod small_files;
 mod special;
 mod walks;
 mod world;

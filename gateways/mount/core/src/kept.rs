@@ -1,0 +1,81 @@
+//! Keeps values within a budget of memory. The one that was used longest ago goes first.
+
+use std::collections::BTreeMap;
+
+/// Values by their keys.
+#[derive(Debug)]
+pub struct Kept<K, V> {
+    values: BTreeMap<K, Slot<V>>,
+    /// The keys, by their last use.
+    by_use: BTreeMap<u64, K>,
+    uses: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct Slot<V> {
+    value: V,
+    bytes: usize,
+    last_use: u64,
+}
+
+impl<K: Ord + Clone, V> Kept<K, V> {
+    pub fn new(bytes_max: usize) -> Kept<K, V> {
+        Kept { values: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0, bytes: 0, bytes_max }
+    }
+
+    /// Unlike [`Kept::get`], this does not count as a use.
+    pub fn contains(&self, key: &K) -> bool {
+        self.values.contains_key(key)
+    }
+
+    pub fn get(&mut self, key: &K) -> Option<&mut V> {
+        let slot = self.values.get_mut(key)?;
+        self.uses += 1;
+        self.by_use.remove(&slot.last_use);
+        self.by_use.insert(self.uses, key.clone());
+        slot.last_use = self.uses;
+        Some(&mut slot.value)
+    }
+
+    /// `bytes`: the memory that the value takes. A value that exceeds the whole budget is dropped.
+    pub fn insert(&mut self, key: K, value: V, bytes: usize) {
+        self.remove(&key);
+        if bytes > self.bytes_max {
+            return;
+        }
+        while self.bytes + bytes > self.bytes_max
+            && let Some((_, oldest)) = self.by_use.pop_first()
+        {
+            self.remove(&oldest);
+        }
+        self.uses += 1;
+        self.bytes += bytes;
+        self.by_use.insert(self.uses, key.clone());
+        self.values.insert(key, Slot { value, bytes, last_use: self.uses });
+    }
+
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        let slot = self.values.remove(key)?;
+        self.by_use.remove(&slot.last_use);
+        self.bytes -= slot.bytes;
+        Some(slot.value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_used_longest_ago_makes_room() {
+        let mut kept = Kept::new(30);
+        (1..=3).for_each(|key| kept.insert(key, key * 100, 10));
+        assert_eq!(kept.get(&1), Some(&mut 100));
+        kept.insert(4, 400, 15);
+        assert_eq!([1, 2, 3, 4].map(|key| kept.contains(&key)), [true, false, false, true]);
+        kept.insert(4, 401, 31);
+        assert_eq!((kept.bytes, kept.by_use.len(), kept.contains(&4)), (10, 1, false));
+    }
+}

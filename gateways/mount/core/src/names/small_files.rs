@@ -1,0 +1,162 @@
+//! Small files that are fetched before a program opens them.
+//!
+//! `grep -r` and `tar c` read files in the order of their listing, and `cp -r` in the order of their numbers. Each file would wait for
+//! a shard and then for a disk. So listings leave the versions of their small files here. Once a few of them were read in either order,
+//! the next ones are fetched together. A listing may be outdated: then a version is fetched in vain, since an open still asks for the newest.
+
+use eggs_proto::InodeId;
+
+use super::Names;
+use super::listing::FIRST;
+use crate::attributes::{Attributes, View};
+use crate::kept::Kept;
+use crate::numbers::{NodeId, number};
+use crate::request::Page;
+
+/// Longer files gain little, and a program may want only their beginning.
+const FILE_BYTES_MAX: u64 = 256 << 10;
+/// Files that must be read in order before others are fetched.
+const RUN_MIN: usize = 3;
+/// A run may leave out one file at a time.
+const STEP_MAX: usize = 2;
+/// Files that are fetched ahead for each one of the run, and the most files and bytes.
+const AHEAD_FOR_EACH: usize = 4;
+const AHEAD_FILES_MAX: usize = 128;
+const AHEAD_BYTES_MAX: u64 = 4 << 20;
+/// Of one directory. They are sorted in one step.
+const FILES_MAX: usize = 1 << 16;
+/// Of all directories together, and what each of them counts beside its files.
+const MEMORY_BYTES_MAX: usize = 16 << 20;
+const DIRECTORY_BYTES: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct SmallFiles {
+    directories: Kept<InodeId, Directory>,
+    /// The runs of the directory that was read last, by name and by number. The next directory continues them.
+    lengths: [usize; 2],
+}
+
+#[derive(Debug, Clone, Copy)]
+struct File {
+    version: InodeId,
+    number: NodeId,
+    size: u64,
+}
+
+#[derive(Debug, Default)]
+struct Directory {
+    by_name: Vec<File>,
+    /// Indexes into `by_name`. They are sorted at the first read.
+    by_number: Vec<usize>,
+    /// The number of the entry with which the next page begins.
+    next_entry: u64,
+    /// By name and by number.
+    runs: [Run; 2],
+}
+
+/// Files that were read one after the other.
+#[derive(Debug, Default)]
+struct Run {
+    last: Option<usize>,
+    length: usize,
+    /// The position of the first file that was not fetched.
+    fetched_to: usize,
+}
+
+impl Default for SmallFiles {
+    fn default() -> SmallFiles {
+        SmallFiles { directories: Kept::new(MEMORY_BYTES_MAX), lengths: [0; 2] }
+    }
+}
+
+impl File {
+    fn of(attributes: &Attributes) -> Option<File> {
+        let &Attributes { inode: version, identity, size, .. } = attributes;
+        let is_small = attributes.is_file() && (1..=FILE_BYTES_MAX).contains(&size);
+        is_small.then(|| File { version, number: number(version, identity), size })
+    }
+}
+
+impl Run {
+    /// `before`: the length of the run in the directory that was read before.
+    fn note(&mut self, position: usize, before: usize) {
+        match self.last {
+            Some(last) if position == last => {}
+            Some(last) if position > last && position <= last + STEP_MAX => self.length += 1,
+            None if position == 0 => self.length = before + 1,
+            _ => (self.length, self.fetched_to) = (1, 0),
+        }
+        self.last = Some(position);
+    }
+
+    /// The files to fetch. `rest` begins with the one that is being read. A batch begins when half of those ahead are used up.
+    fn ahead(&mut self, rest: impl Iterator<Item = File>) -> Vec<File> {
+        let Some(position) = self.last.filter(|_| self.length >= RUN_MIN) else { return Vec::new() };
+        let mut bytes = 0;
+        let fits = |file: &File| {
+            bytes += file.size;
+            bytes <= AHEAD_BYTES_MAX
+        };
+        let count = self.length.saturating_mul(AHEAD_FOR_EACH).min(AHEAD_FILES_MAX);
+        let mut window: Vec<File> = rest.take(count).take_while(fits).collect();
+        let fetched = self.fetched_to.saturating_sub(position);
+        if fetched > window.len() / 2 {
+            return Vec::new();
+        }
+        self.fetched_to = position + window.len();
+        window.split_off(fetched)
+    }
+}
+
+impl Directory {
+    /// Notes that a file is read, and returns those to fetch. `lengths`: see [`SmallFiles::lengths`].
+    fn read(&mut self, number: NodeId, lengths: &mut [usize; 2]) -> Vec<File> {
+        let Directory { by_name, by_number, runs: [names, numbers], .. } = self;
+        if by_number.len() != by_name.len() {
+            *by_number = (0..by_name.len()).collect();
+            by_number.sort_unstable_by_key(|&index| by_name[index].number);
+        }
+        let Ok(rank) = by_number.binary_search_by_key(&number, |&index| by_name[index].number) else {
+            return Vec::new();
+        };
+        let index = by_number[rank];
+        names.note(index, lengths[0]);
+        numbers.note(rank, lengths[1]);
+        *lengths = [names.length, numbers.length];
+        if names.length >= numbers.length {
+            names.ahead(by_name[index..].iter().copied())
+        } else {
+            numbers.ahead(by_number[rank..].iter().map(|&index| by_name[index]))
+        }
+    }
+}
+
+impl SmallFiles {
+    /// Takes in a page of a listing whose first entry has the number `first`.
+    pub fn have_listed(&mut self, inode: InodeId, first: u64, page: &Page) {
+        let known = self.directories.remove(&inode).filter(|_| first != FIRST);
+        let mut directory = known.unwrap_or_else(|| Directory { next_entry: FIRST, ..Directory::default() });
+        // The kernel asks again for part of a page when it begins to want attributes.
+        if let Some(seen) = directory.next_entry.checked_sub(first) {
+            let new = page.entries.iter().skip(usize::try_from(seen).unwrap_or(usize::MAX));
+            let files = new.filter_map(|listed| File::of(&listed.found.as_ref()?.attributes));
+            let room = FILES_MAX - directory.by_name.len();
+            directory.by_name.extend(files.take(room));
+            directory.next_entry = directory.next_entry.max(first + page.entries.len() as u64);
+        }
+        let bytes = DIRECTORY_BYTES + directory.by_name.capacity() * (size_of::<File>() + size_of::<usize>());
+        self.directories.insert(inode, directory, bytes);
+    }
+}
+
+impl Names {
+    /// A program begins to read a file, and the kernel has no pages of it. Returns the versions of at most `size_max` bytes that should be
+    /// fetched now. The file itself may be among them.
+    pub fn read_ahead_from(&mut self, id: NodeId, size_max: u64) -> Vec<InodeId> {
+        let node = self.nodes.get(id).filter(|node| node.view != View::Dead);
+        let read = node.and_then(|node| Some((node.name()?.directory, File::of(&node.attributes)?)));
+        let SmallFiles { directories, lengths } = &mut self.small_files;
+        let ahead = read.and_then(|(inode, file)| Some(directories.get(&inode)?.read(file.number, lengths)));
+        ahead.into_iter().flatten().filter(|file| file.size <= size_max).map(|file| file.version).collect()
+    }
+}

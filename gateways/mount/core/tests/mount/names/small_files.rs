@@ -1,0 +1,79 @@
+//! Small files that are fetched before a program opens them.
+
+use std::collections::BTreeSet;
+
+use eggs_mount_core::{NodeId, Reply, Request};
+use eggs_proto::InodeId;
+use eggs_proto::InodeType::{Directory, File};
+
+use super::world::World;
+
+const FILES: usize = 100;
+
+/// Makes a directory whose files have `size` bytes and are not made in the order of their names, and lists it in several pages.
+/// Returns the nodes and versions in that order.
+fn listed(world: &mut World, name: &str, size: u64) -> Vec<(NodeId, InodeId)> {
+    world.cluster.page = 30;
+    let directory = world.cluster.put(InodeId::ROOT, name, Directory);
+    let mut versions = [InodeId::NULL; FILES];
+    for n in (0..FILES).map(|n| n * 37 % FILES) {
+        versions[n] = world.cluster.put(directory, &format!("{n:02}"), File);
+        world.cluster.inodes.get_mut(&versions[n]).unwrap().attributes.size = size;
+    }
+    let node = world.lookup(NodeId::ROOT, name);
+    let Ok(Reply::Opened(opened)) = world.ask(Request::OpenDirectory { node }) else { panic!() };
+    let (mut nodes, mut offset) = (Vec::new(), 0);
+    while nodes.len() < FILES + 2 {
+        let (names, next) = world.list(opened.handle, offset, 1 << 20, true);
+        nodes.extend(names.into_iter().map(|(_, node)| node));
+        offset = next;
+    }
+    nodes.into_iter().skip(2).zip(versions).collect()
+}
+
+/// Reads files. Returns the batches, and how many files were in one when they were read.
+fn read(world: &mut World, files: &[(NodeId, InodeId)]) -> (Vec<Vec<InodeId>>, usize) {
+    let (mut batches, mut fetched, mut hits) = (Vec::new(), BTreeSet::new(), 0);
+    for (node, version) in files {
+        let batch = world.names.read_ahead_from(*node, u64::MAX);
+        assert!(batch.iter().all(|version| fetched.insert(*version)), "a file is fetched twice");
+        hits += usize::from(fetched.contains(version));
+        batches.extend((!batch.is_empty()).then_some(batch));
+    }
+    (batches, hits)
+}
+
+#[test]
+fn files_are_fetched_in_the_order_of_names_or_of_numbers() {
+    for by_number in [false, true] {
+        let mut world = World::new();
+        for (name, missed) in [("first", 2), ("second", 0)] {
+            let mut files = listed(&mut world, name, 1000);
+            if by_number {
+                files.sort();
+            }
+            let (batches, hits) = read(&mut world, &files);
+            assert_eq!(hits, FILES - missed, "{name}");
+            assert!(batches.len() <= 8, "{} batches", batches.len());
+        }
+    }
+}
+
+#[test]
+fn nothing_is_fetched_for_another_order_or_for_long_files() {
+    let mut world = World::new();
+    let files = listed(&mut world, "small", 1000);
+    let shuffled = Vec::from_iter((0..FILES).map(|n| files[n * 29 % FILES]));
+    assert_eq!(read(&mut world, &shuffled), (Vec::new(), 0));
+    let files = listed(&mut world, "long", 1 << 20);
+    assert_eq!(read(&mut world, &files), (Vec::new(), 0));
+}
+
+#[test]
+fn a_batch_is_bounded() {
+    let mut world = World::new();
+    let files = listed(&mut world, "d", 256 << 10);
+    let (batches, hits) = read(&mut world, &files);
+    assert_eq!(hits, FILES - 2);
+    assert!(batches.iter().all(|batch| batch.len() <= 16));
+}

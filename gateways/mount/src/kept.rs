@@ -1,0 +1,171 @@
+//! Versions whose bytes the mount has in memory: small files that it has just published, and those that it has fetched ahead.
+//!
+//! The kernel keeps only the pages that a write has filled whole, and a next version needs the pieces of the one before. Versions never
+//! change, so nothing here becomes stale: an open finds out which version a name has, and only then is that looked for here (MT-10).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client::{FileReader, FileWriter, Published, WrittenVersion};
+use eggs_mount_core::NodeId;
+use eggs_mount_core::kept::Kept;
+use eggs_proto::InodeId;
+use metrics::counter;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::dispatch::Mount;
+
+/// Of all versions together (MT-12).
+const MEMORY_BYTES_MAX: usize = 128 << 20;
+/// What the bookkeeping of a fetched version takes, and that of a written one.
+const FETCHED_BYTES: usize = 256;
+const WRITTEN_BYTES: usize = 4 << 10;
+/// Batches that are fetched at a time, each of 4 MiB at most. Further ones are left out.
+const BATCHES_MAX: usize = 8;
+/// Reads wait for a batch until it is this old. A slow disk delays a whole batch, while a single read goes round that disk.
+const BATCH_AWAITED_FOR: Duration = Duration::from_millis(250);
+
+/// What is known of a version.
+#[derive(Debug, Clone)]
+pub(crate) enum KeptVersion {
+    Fetched(Bytes),
+    Written(WrittenVersion),
+}
+
+#[derive(Debug)]
+pub(crate) struct KeptVersions {
+    versions: Mutex<Kept<InodeId, KeptVersion>>,
+    /// Those that are being fetched.
+    coming: Mutex<BTreeMap<InodeId, Batch>>,
+    batches: Arc<Semaphore>,
+}
+
+#[derive(Debug, Clone)]
+struct Batch {
+    ended: CancellationToken,
+    awaited_until: Instant,
+}
+
+impl KeptVersion {
+    /// A range of it, if all of its bytes are here. The range is cut at the end of the file.
+    pub fn part(&self, offset: u64, length: u64) -> Option<Bytes> {
+        let contents = match self {
+            KeptVersion::Fetched(contents) => contents,
+            KeptVersion::Written(written) => written.contents()?,
+        };
+        let within = |at: u64| usize::try_from(at).unwrap_or(usize::MAX).min(contents.len());
+        let part = contents.slice(within(offset)..within(offset.saturating_add(length)));
+        if matches!(self, KeptVersion::Fetched(_)) {
+            counter!("eggs_mount_read_ahead_hit_bytes_total").increment(part.len() as u64);
+        }
+        Some(part)
+    }
+}
+
+impl Default for KeptVersions {
+    fn default() -> KeptVersions {
+        KeptVersions {
+            versions: Mutex::new(Kept::new(MEMORY_BYTES_MAX)),
+            coming: Mutex::default(),
+            batches: Arc::new(Semaphore::new(BATCHES_MAX)),
+        }
+    }
+}
+
+impl KeptVersions {
+    pub fn get(&self, version: InodeId) -> Option<KeptVersion> {
+        self.versions.lock().get(&version).cloned()
+    }
+
+    /// As [`KeptVersions::get`], after a short wait for the batch that brings the version.
+    pub async fn awaited(&self, version: InodeId) -> Option<KeptVersion> {
+        let coming = self.coming.lock().get(&version).cloned();
+        if let Some(batch) = coming {
+            let _ = timeout_at(batch.awaited_until, batch.ended.cancelled()).await;
+        }
+        self.get(version)
+    }
+
+    /// Gives a file that was just opened what its writer knew.
+    pub fn complete(&self, reader: FileReader) -> FileReader {
+        match self.get(reader.inode()) {
+            Some(KeptVersion::Written(written)) => reader.knowing(&written),
+            _ => reader,
+        }
+    }
+
+    /// A writer has published a version in the place of `replaced`. `own`: see [`FileWriter::own_bytes`]. Returns whether it is kept.
+    pub fn published(
+        &self,
+        writer: &FileWriter,
+        version: &Published,
+        own: Option<Bytes>,
+        replaced: InodeId,
+    ) -> bool {
+        self.versions.lock().remove(&replaced);
+        let written = own.filter(|_| version.size > 0).and_then(|own| writer.remember(version, own));
+        let Some(written) = written else { return false };
+        let bytes = WRITTEN_BYTES + written.memory_bytes();
+        self.versions.lock().insert(version.inode, KeptVersion::Written(written), bytes);
+        true
+    }
+
+    /// Notes that those of `files` are coming that are neither here nor on their way, and leaves only these.
+    fn expect(&self, files: &mut Vec<InodeId>) -> CancellationToken {
+        let batch =
+            Batch { ended: CancellationToken::new(), awaited_until: Instant::now() + BATCH_AWAITED_FOR };
+        let mut coming = self.coming.lock();
+        let versions = self.versions.lock();
+        files.retain(|file| !versions.contains(file) && !coming.contains_key(file));
+        coming.extend(files.iter().map(|&file| (file, batch.clone())));
+        batch.ended
+    }
+
+    fn fetched(&self, expected: &[InodeId], fetched: Vec<(InodeId, Bytes)>) {
+        for (version, contents) in fetched {
+            counter!("eggs_mount_read_ahead_bytes_total").increment(contents.len() as u64);
+            let bytes = FETCHED_BYTES + contents.len();
+            // A slice would keep the reply for a whole batch in memory.
+            let contents = Bytes::copy_from_slice(&contents);
+            self.versions.lock().insert(version, KeptVersion::Fetched(contents), bytes);
+        }
+        let mut coming = self.coming.lock();
+        for file in expected {
+            coming.remove(file);
+        }
+    }
+}
+
+impl Mount {
+    pub fn kept(&self) -> &KeptVersions {
+        &self.writable.shared.kept
+    }
+
+    /// A program begins to read a file. Fetches the files of at most `size_max` bytes that it is expected to read next.
+    pub fn read_small_files_ahead(&self, node: NodeId, size_max: u64) {
+        let mut files = self.names().read_ahead_from(node, size_max);
+        if files.is_empty() {
+            return;
+        }
+        let Ok(permit) = Arc::clone(&self.kept().batches).try_acquire_owned() else {
+            counter!("eggs_mount_read_ahead_denied_total").increment(1);
+            return;
+        };
+        let ending = self.kept().expect(&mut files).drop_guard();
+        if files.is_empty() {
+            return;
+        }
+        let shared = Arc::clone(&self.writable.shared);
+        // A mount that ends does not wait for it.
+        self.runtime.spawn(async move {
+            let fetched = shared.client.read_ahead(&files).await;
+            shared.kept.fetched(&files, fetched);
+            drop((ending, permit));
+        });
+    }
+}

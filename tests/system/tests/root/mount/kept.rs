@@ -1,0 +1,126 @@
+//! What a mount keeps in memory and fetches ahead, counted in its requests.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use eggs_tests::{MountedDirectory, Up, bytes, get, reserve_port, runtime, scratch, until_upgraded};
+
+use super::names;
+
+const FILES: usize = 40;
+/// The names of series, and a part of their labels.
+const FETCHED: (&str, &str) = ("eggs_client_block_read_bytes_total", "");
+const SHARD_READS: (&str, &str) = ("eggs_client_requests_total", "shard_read");
+const KERNEL_READS: (&str, &str) = ("eggs_mount_requests_total", "\"read\"");
+const AHEAD: (&str, &str) = ("eggs_mount_read_ahead_bytes_total", "");
+const AHEAD_USED: (&str, &str) = ("eggs_mount_read_ahead_hit_bytes_total", "");
+
+fn contents(n: usize) -> Vec<u8> {
+    bytes([100, 9000, 30_000, 100_000][n % 4] + n, n as u64)
+}
+
+/// By how much `work` raises counters of a mount.
+fn count<const N: usize>(metrics: SocketAddr, series: [(&str, &str); N], work: impl FnOnce()) -> [usize; N] {
+    let values = || {
+        let page = get(metrics, "/metrics").body;
+        series.map(|(name, part)| {
+            let lines = page.lines().filter(|line| line.starts_with(name) && line.contains(part));
+            lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum::<usize>()
+        })
+    };
+    let before = values();
+    work();
+    let after = values();
+    std::array::from_fn(|n| after[n] - before[n])
+}
+
+/// Runs a test with `/d/00` and so on, and a mount. It has no holds, so that only programs cause requests.
+fn with_mount(test: impl FnOnce(&Up, &Path, SocketAddr)) {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    runtime().block_on(async {
+        let client = up.client().await;
+        until_upgraded(&client).await;
+        let directory = client.make("/d").directory().await.unwrap();
+        for n in 0..FILES {
+            directory.make(format!("{n:02}")).file(contents(n)).await.unwrap();
+        }
+    });
+    let metrics = reserve_port();
+    let options = ["--no-holds", "--metrics", &metrics.to_string()];
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
+    test(&up, mount.path(), metrics);
+    mount.stop();
+    up.stop();
+}
+
+fn read_in_order(directory: &Path) {
+    let names = names(directory);
+    assert_eq!(names.len(), FILES);
+    for (n, name) in names.iter().enumerate() {
+        assert!(fs::read(directory.join(name)).unwrap() == contents(n), "{name}");
+    }
+}
+
+#[test]
+fn what_was_written_is_not_fetched_back_and_an_append_reads_nothing() {
+    with_mount(|up, top, metrics| {
+        fs::create_dir(top.join("new")).unwrap();
+        for n in 0..FILES {
+            let mut file = File::create(top.join(format!("new/{n:02}"))).unwrap();
+            // As tar does, which fills few pages with one write.
+            contents(n).chunks(5120).for_each(|part| file.write_all(part).unwrap());
+        }
+        assert_eq!(count(metrics, [FETCHED], || read_in_order(&top.join("new"))), [0]);
+
+        let (log, mut expected) = (top.join("new/03"), contents(3));
+        let [fetched, reads] = count(metrics, [FETCHED, SHARD_READS], || {
+            for n in 0..100 {
+                let line = format!("line {n}\n");
+                OpenOptions::new().append(true).open(&log).unwrap().write_all(line.as_bytes()).unwrap();
+                expected.extend(line.as_bytes());
+            }
+            let file = OpenOptions::new().write(true).open(&log).unwrap();
+            for at in [70_001, 5] {
+                file.write_all_at(b"patch", at as u64).unwrap();
+                file.sync_all().unwrap();
+                expected[at..at + 5].copy_from_slice(b"patch");
+            }
+        });
+        // Each open asks for the newest version, and attributes are asked for now and then.
+        assert!(fetched == 0 && reads < 200, "{fetched} bytes, {reads} requests");
+        assert!(fs::read(&log).unwrap() == expected);
+        assert!(up.ctl().ok("cat /new/03").stdout == expected);
+
+        // MT-10
+        let other = bytes(contents(2).len(), 99);
+        up.ctl().run_with(["put", "-", "/new/02"], &other).ok();
+        assert!(fs::read(top.join("new/02")).unwrap() == other);
+    });
+}
+
+#[test]
+fn files_are_fetched_ahead_in_order_and_the_past_is_asked_for_once() {
+    with_mount(|up, top, metrics| {
+        let at = up.ctl().ok("snapshot create --json then /d").json()["at_ns"].to_string();
+        let directory = top.join("d");
+        assert_eq!(names(&directory).len(), FILES);
+        let read = |n: usize| assert!(fs::read(directory.join(format!("{n:02}"))).unwrap() == contents(n));
+        let at_random = || [17, 5, 33, 12, 26].into_iter().for_each(read);
+        let [ahead] = count(metrics, [AHEAD], at_random);
+        // Only the pieces of the file that is being read.
+        assert!(ahead <= [17, 5, 33, 12, 26].into_iter().map(|n| contents(n).len()).sum(), "{ahead}");
+        assert_eq!(count(metrics, [KERNEL_READS], at_random), [0], "the kernel keeps the pages");
+
+        let past = top.join(format!(".eggs/at/{at}/d"));
+        let [ahead, used] = count(metrics, [AHEAD, AHEAD_USED], || read_in_order(&past));
+        let all: usize = (0..FILES).map(|n| contents(n).len()).sum();
+        assert!(ahead > all / 2 && used > 0, "{ahead} and {used} of {all}");
+        let [fetched, reads] = count(metrics, [FETCHED, SHARD_READS], || read_in_order(&past));
+        // `.eggs` is a name of the present.
+        assert!(fetched == 0 && reads < FILES / 4, "{fetched} bytes, {reads} requests");
+    });
+}
