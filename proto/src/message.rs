@@ -82,7 +82,7 @@ messages! {
     EdenFile Entry MoreAttributes Opened ShardRequest Steps Write
 
     // What else goes in envelopes.
-    ShardReply FetchBlocksRequest FetchBlocksReply
+    ShardReply FetchBlocksRequest FetchBlocksReply WriteBlocksRequest WriteBlocksReply
 }
 
 #[cfg(test)]

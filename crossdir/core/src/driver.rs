@@ -96,6 +96,7 @@ pub enum Input {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most outputs are writes, and each is taken at once")]
 pub enum Output {
     /// One operation for a shard. The shell may send several operations for one shard in one request.
     SendWrite {

@@ -46,7 +46,6 @@ impl Rng {
 }
 
 #[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "few are in flight at a time")]
 enum Event {
     Request(Output),
     Reply(Input),

@@ -86,7 +86,6 @@ impl Call {
 }
 
 #[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "few are in flight at a time")]
 enum What {
     Request(Output),
     Reply(Input),
