@@ -209,9 +209,8 @@ fn of_write(op: &Op) -> Vec<Subject> {
         Op::SetLock(op) => return of_lock(op.lock).into_iter().collect(),
         Op::PutSmall(op) => (&op.pieces, &op.more),
         Op::StartEden(op) => (&None, &op.more),
-        Op::ExtendEden(pb::ExtendEden { pieces, .. }) | Op::LinkEden(pb::LinkEden { pieces, .. }) => {
-            (pieces, &None)
-        }
+        Op::ExtendEden(op) => (&op.pieces, &None),
+        Op::LinkEden(op) => (&op.pieces, op.contents.as_ref().map_or(&None, |contents| &contents.more)),
         _ => return Vec::new(),
     };
     let identity = more.as_ref().map(|more| (TicketKind::TicketIdentity, more.identity));
@@ -252,6 +251,14 @@ mod tests {
         assert_eq!(subjects(Role::Stranger, pb::UserRole::Writer), [11, 12, 13]);
         assert_eq!(subjects(Role::Reader, pb::UserRole::Writer), [13]);
         assert!(subjects(Role::Writer, pb::UserRole::Admin).is_empty());
+    }
+
+    #[test]
+    fn a_file_in_reserved_places_wants_the_ticket_of_its_identity() {
+        let more = Some(pb::MoreAttributes { identity: 13, ..Default::default() });
+        let contents = Some(pb::ReservedContents { more, ..Default::default() });
+        let link = Op::LinkEden(pb::LinkEden { contents, ..Default::default() });
+        assert_eq!(of_write(&link), [(TicketKind::TicketIdentity, 13)]);
     }
 
     #[test]
