@@ -65,6 +65,16 @@ impl Shared {
         block: &'a WriteBlock,
         pieces: &'a [Bytes],
     ) -> BoxFuture<'a, Result<Bytes, String>> {
+        self.write_block_unless_busy(block, pieces, BUSY_MAX)
+    }
+
+    /// As [`Shared::write_block`], but a busy service is asked again for `busy_max` at most.
+    pub fn write_block_unless_busy<'a>(
+        self: &'a Arc<Self>,
+        block: &'a WriteBlock,
+        pieces: &'a [Bytes],
+        busy_max: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, String>> {
         let span = debug_span!("block_write", block = %block.block, block_service = %block.service, bytes = block.size);
         Box::pin(self.counters.measure(Kind::BlockWrite, span, async move {
             // Each kind of trouble has its own deadline. So a service that was busy for long and restarts now
@@ -88,7 +98,7 @@ impl Shared {
                     WriteFailure::Refused(why) => return Err(why),
                     WriteFailure::Busy(why) => {
                         away = None;
-                        (why, *busy.get_or_insert(now), self.busy_patience(block.service))
+                        (why, *busy.get_or_insert(now), self.busy_patience(block.service).min(busy_max))
                     }
                     WriteFailure::Transport(why) => (why, *away.get_or_insert(now), RECONNECT_MAX),
                 };

@@ -12,7 +12,7 @@ use eggs_client_core::write::WriteBlock;
 use eggs_proto::pb::proven_block::Result as Proven;
 use eggs_proto::{BlockError, ServiceError, pb};
 use futures_util::future::{join_all, try_join_all};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::debug_span;
 
 use crate::SMALL_FILE_BYTES_MAX;
@@ -52,7 +52,7 @@ impl Shared {
         parcels
     }
 
-    /// Writes each block as patiently as [`Shared::write_block`] does.
+    /// Writes each block as patiently as [`Shared::write_block`] does. A slow disk delays the others of its host, but fails none of them.
     pub async fn write_parcel(self: &Arc<Self>, parcel: Parcel, span: &Encoded) -> Vec<Ended> {
         let blocks = match parcel {
             Parcel::Alone(block) => {
@@ -61,21 +61,20 @@ impl Shared {
             }
             Parcel::Together(blocks) => blocks,
         };
-        let patience = self.options.block_timeout;
-        let answered = timeout(patience / 2, self.write_together(&blocks, span)).await;
-        let is_late = answered.is_err();
-        let mut answers = answered.ok().and_then(Result::ok).unwrap_or_default().into_iter();
+        let began = Instant::now();
+        let answered = self.write_together(&blocks, span).await;
+        let is_late = answered.is_err() && began.elapsed() >= self.options.block_timeout;
+        let mut answers = answered.unwrap_or_default().into_iter();
         let ends = blocks.into_iter().map(|block| {
             let answer = answers.next().and_then(|answer| answer.result);
             async move {
                 let written = match answer {
                     Some(Proven::Proof(proof)) => Ok(proof),
                     Some(Proven::Error(error)) if !is_passing(&error) => Err(block_error_message(&error)),
-                    // The disk that hangs in the late call says that it is busy with this block, and would be waited for much longer.
+                    // The healthy disks have their blocks by now. The one that hangs says that it is busy with its own, and has had its
+                    // time. If only the network is slow, a single block may take as long as it moves.
                     _ if is_late => {
-                        let pieces = span.slices(block.index);
-                        let written = timeout(patience, self.write_block(&block, &pieces)).await;
-                        written.unwrap_or_else(|_| Err(silent(patience)))
+                        self.write_block_unless_busy(&block, &span.slices(block.index), Duration::ZERO).await
                     }
                     _ => self.write_block(&block, &span.slices(block.index)).await,
                 };

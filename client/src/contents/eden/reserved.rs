@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use eggs_client_core::cache::SpanFile;
 use eggs_client_core::crc::Crc;
 use eggs_client_core::layout::Storage;
 use eggs_client_core::reservations::{Kind, Reservation, is_outdated};
@@ -101,8 +102,8 @@ impl EdenFile {
         }
         self.forget_attempt();
         let cache = shared.partition.get().filter(|partition| partition.may_have(kind.storage_class));
-        if let Some((cache, first_block)) = cache.zip(first_block) {
-            cache.offer(first_block, kind.storage_class, 0, encoded.bytes());
+        if let Some((cache, block)) = cache.zip(first_block) {
+            cache.offer(SpanFile { block, span_bytes: encoded.size }, kind.storage_class, 0, encoded.bytes());
         }
         Ok(Some(published))
     }
