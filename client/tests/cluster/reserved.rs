@@ -1,9 +1,10 @@
 //! Short files in reserved places (CL-21).
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use eggs_client::{Client, CreateOptions, Refusal, Replace};
-use eggs_proto::flags;
+use eggs_proto::{InodeId, flags};
+use futures_util::FutureExt as _;
 
 use crate::{PATIENCE, World, bytes, kind};
 
@@ -63,7 +64,7 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
     let mut writer = client.create("/taken", &plain).await.unwrap();
     let first = client.put_bytes("/taken", bytes(5000, 1), &plain).await.unwrap();
     writer.write(&bytes(5000, 2)).await.unwrap();
-    assert_eq!(kind(writer.publish_as(Replace::Refuse, eggs_proto::InodeId::NULL).await), Refusal::Exists);
+    assert_eq!(kind(writer.publish_as(Replace::Refuse, InodeId::NULL).await), Refusal::Exists);
     writer.publish(first.inode).await.unwrap();
     assert_eq!(client.open("/taken").await.unwrap().read_all(u64::MAX).await.unwrap(), bytes(5000, 2));
 
@@ -77,6 +78,44 @@ async fn a_writer_goes_on_after_a_refused_name_and_without_a_disk_of_its_places(
             client.open(format!("/{n}")).await.unwrap().read_all(u64::MAX).await.unwrap(),
             bytes(5000, n)
         );
+    }
+    let report = client.fsck(|_| {}).await.unwrap();
+    assert!(report.findings.is_empty(), "{:?}", report.findings);
+    world.stop().await;
+}
+
+/// A publication that is dropped loses the answer to what it has sent. It is dropped one step later each time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_that_has_lost_an_answer_publishes_its_file_once() {
+    let world = World::start().await;
+    let (client, plain) = (&world.client, CreateOptions::default());
+    let other = world.cluster.client().connect().await.unwrap();
+    let began = Instant::now();
+    for (n, steps) in (0..).zip((1..=8).cycle()) {
+        assert!(began.elapsed() < PATIENCE, "no answer to LinkEden was lost");
+        warm_up(client, 5000).await;
+        let path = format!("/{n}");
+        let mut writer = client.create(&path, &plain).await.unwrap();
+        writer.write(&bytes(5000, n)).await.unwrap();
+        let mut publishing = writer.publish_as(Replace::Refuse, InodeId::NULL);
+        let (mut has_ended, mut is_reserved) = (false, true);
+        for _ in 0..steps {
+            has_ended = has_ended || (&mut publishing).now_or_never().is_some();
+            tokio::time::sleep(Duration::from_millis(30)).await;
+            is_reserved &= other.eden_files(1).await.unwrap().iter().all(|file| file.expired);
+        }
+        drop(publishing);
+        if has_ended || !is_reserved || writer.has_failed() {
+            continue;
+        }
+        let linked = other.stat(&path).await.ok();
+        let published = writer.publish_as(Replace::Refuse, InodeId::NULL).await.unwrap();
+        assert_eq!(other.stat(&path).await.unwrap().inode, published.inode);
+        assert_eq!(other.open(&path).await.unwrap().read_all(u64::MAX).await.unwrap(), bytes(5000, n));
+        if let Some(linked) = linked {
+            assert_eq!(linked.inode, published.inode);
+            break;
+        }
     }
     let report = client.fsck(|_| {}).await.unwrap();
     assert!(report.findings.is_empty(), "{:?}", report.findings);

@@ -156,9 +156,9 @@ fn each_role_may_do_what_the_table_says() {
             let blocks = caller.blocks().await;
             let refused = blocks.map(|code| matches!(code, Code::Unauthenticated | Code::PermissionDenied));
             let expected = match role {
-                Role::Stranger => [true; 7],
-                Role::Reader => [true, false, true, true, false, false, false],
-                _ => [false; 7],
+                Role::Stranger => [true; 8],
+                Role::Reader => [true, false, true, true, false, false, true, false],
+                _ => [false; 8],
             };
             assert_eq!(refused, expected, "{role:?}: {blocks:?}");
         }

@@ -6,6 +6,7 @@ use eggs_daemon::Secret;
 use eggs_proto::access::Role;
 use eggs_proto::limits::PROTOCOL_VERSION;
 use eggs_proto::pass::{self, Pass};
+use eggs_proto::pb::block_calls_client::BlockCallsClient;
 use eggs_proto::pb::block_service_client::BlockServiceClient;
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::registry_service_client::RegistryServiceClient;
@@ -162,9 +163,11 @@ impl Plain {
     }
 
     /// How each call of the block services ends. Their requests are empty.
-    pub async fn blocks(&self) -> [Code; 7] {
+    pub async fn blocks(&self) -> [Code; 8] {
         let mut client = BlockServiceClient::new(self.channel.clone());
         let parts = tokio_stream::iter([pb::WriteBlockRequest::default()]);
+        let mut calls = BlockCallsClient::new(self.channel.clone());
+        let envelopes = tokio_stream::iter([pb::Envelope::default()]);
         [
             code(client.write(self.request(parts)).await),
             code(client.fetch(self.request(pb::FetchBlockRequest::default())).await),
@@ -172,6 +175,7 @@ impl Plain {
             code(client.write_many(self.request(pb::WriteBlocksRequest::default())).await),
             code(client.fetch_many(self.request(pb::FetchBlocksRequest::default())).await),
             code(client.check(self.request(pb::CheckBlocksRequest::default())).await),
+            code(calls.open_writes(self.request(envelopes)).await),
             code(client.stats(self.request(pb::BlockStatsRequest::default())).await),
         ]
     }

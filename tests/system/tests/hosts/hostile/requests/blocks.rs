@@ -24,6 +24,13 @@ impl Requests {
                 });
                 pb::WriteBlocksRequest { header, blocks }.encode_to_vec()
             }
+            "OpenWrites" => {
+                let envelope = |_| {
+                    let message = self.block("WriteMany", services).pop().map(Into::into);
+                    pb::Envelope { id: self.u64(), message }.encode_to_vec()
+                };
+                return (0..3).map(envelope).collect();
+            }
             "FetchMany" => {
                 let ranges = self.many(|this| pb::BlockRange {
                     block_service: this.service(services),
