@@ -4,23 +4,28 @@
 //! [`Holds`] stands between a client and the shards, and speaks their messages. So the code above it only
 //! sees a faster cluster. For each request it says one of three things:
 //!
-//! - *Answered*: the names of a held directory are known (`name_cache`), or the result of a change can be
-//!   predicted (`predict`) and the change is queued.
-//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown until it is
-//!   looked up again (`scope`).
-//! - *Ask again*, because its directory is about to be held.
+//! - *Answered*: the names of a held directory are known (`name_cache`, `answer`), or the result of a change
+//!   can be predicted (`predict`) and the change is queued.
+//! - *Send it*, after the queued changes that it could see (HO-3). What it may change is unknown (`scope`)
+//!   until its result says more (`bypass`), or it is looked up again.
+//! - *Ask again*, because its directory is about to be held (`choice`).
 //!
 //! Each shard has one lease and one queue (`holder`). They need requests of their own, which the shell gets
 //! as [`Job`]s. If the lease ends or a change is refused, the rest of the queue is applied one by one
 //! (`replay`), up to the first that fails.
 
+mod answer;
 mod burial;
+mod bypass;
+mod choice;
 mod holder;
 mod jobs;
 mod name_cache;
 mod predict;
 mod replay;
 mod scope;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +36,8 @@ use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::{crossdir_request, shard_reply, shard_request};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 
+use self::bypass::Expectation;
+use self::choice::Activity;
 use self::holder::Holder;
 pub use self::jobs::{Done, Job, JobId, Patience, Unstored, Work};
 use self::name_cache::Name;
@@ -43,11 +50,6 @@ pub use self::{Barrier as Mark, Bypass as Pass, Sequence as Ticket};
 
 /// How long others wait for a holder that has died.
 pub const LIFETIME: Duration = Duration::from_secs(5);
-/// A directory is held from this change on, if all came within [`BURST`].
-const CHANGES_BEFORE: u32 = 3;
-const BURST: Duration = Duration::from_secs(1);
-/// Shards on which directories are held at a time.
-const HOLDERS_MAX: usize = 32;
 /// Directories that are remembered as busy or as contended. When there are more, most are old, and all are
 /// forgotten.
 const REMEMBERED_MAX: usize = 4096;
@@ -121,13 +123,15 @@ pub enum Change {
 }
 
 /// A write that goes past the queue. Send it when the barrier has passed, unless it has a
-/// [`Holds::refusal`]. Then call [`Holds::have_passed`].
+/// [`Holds::refusal`]. Then call [`Holds::have_written`], or [`Holds::have_passed`] if it has no results.
 #[derive(Debug)]
 pub struct Bypass {
     pub after: Barrier,
+    shard: ShardId,
     names: Vec<Place>,
     asked: Sequence,
     removes: bool,
+    expectation: Option<Box<Expectation>>,
 }
 
 /// When a change may be answered.
@@ -139,7 +143,7 @@ pub struct Bypass {
 pub enum Urgency {
     /// As the client's mode says.
     Usual,
-    /// Before it is durable, in every mode.
+    /// Before it is durable, in every mode. Only then is a `HardLink` queued, since its result has no ids.
     Deferred,
     /// It is a `PutSmall` with contents that need blocks, which are stored by these policies.
     WithBlocks(pb::Policies),
@@ -151,8 +155,6 @@ pub struct Holds {
     /// The name of the client, for people.
     name: String,
     holders: BTreeMap<ShardId, Holder>,
-    /// How many changes a directory has had, and since when.
-    busy: BTreeMap<InodeId, (u32, Duration)>,
     shared: SharedState,
 }
 
@@ -161,6 +163,9 @@ pub struct Holds {
 struct SharedState {
     /// Changes are answered before they are durable.
     defers: bool,
+    /// [`Holds::set_covers_files`]
+    covers_files: bool,
+    activity: Activity,
     token: u64,
     last: Sequence,
     /// Names that writes on their way may change. The empty name stands for the attributes of its inode.
@@ -195,6 +200,7 @@ impl SharedState {
             self.contended.clear();
         }
         self.contended.insert(directory, now + HOLD_PAUSE);
+        self.activity.disown(directory);
     }
 
     /// The refusal of a removal that was `asked` for then.
@@ -215,12 +221,18 @@ impl Holds {
     /// `token`: a random number. `defers`: changes are answered before they are durable.
     pub fn new(name: String, token: u64, defers: bool) -> Holds {
         let shared = SharedState { defers, token: token.max(1), ..SharedState::default() };
-        Holds { name, holders: BTreeMap::new(), busy: BTreeMap::new(), shared }
+        Holds { name, holders: BTreeMap::new(), shared }
     }
 
     /// The client works below this directory, so it takes contents whose own directories are gone.
     pub fn set_top(&mut self, top: InodeId) {
         self.shared.top = Some(top);
+    }
+
+    /// Whether shards recall a hold before another client changes the attributes of a file in it, as they do from
+    /// level 4 on. Otherwise those are known only for a second.
+    pub fn set_covers_files(&mut self, covers_files: bool) {
+        self.shared.covers_files = covers_files;
     }
 
     pub fn defers(&self) -> bool {
@@ -294,13 +306,17 @@ impl Holds {
     /// Queues a change if its result can be predicted. A directory that changes often is taken.
     pub fn change(&mut self, shard: ShardId, op: &Op, urgency: Urgency, now: Now) -> Change {
         let is_halted = scope::removes(op) && self.shared.halted(self.shared.last, now.steady).is_some();
-        if is_halted || self.follows_other_queues(shard, op) {
+        if is_halted {
+            return Change::Unforeseen;
+        }
+        if let Some(result) = self.holders.get_mut(&shard).and_then(|it| it.turn_link_into_move(op, now)) {
+            return Change::Answered(Box::new(result));
+        }
+        if self.follows_other_queues(shard, op) {
             return Change::Unforeseen;
         }
         let mut is_taking = false;
-        for directory in
-            scope::worth_holding(op, self.shared.defers).filter(|directory| directory.shard() == shard)
-        {
+        for directory in self.worth_holding(op).into_iter().filter(|directory| directory.shard() == shard) {
             // A change that is not predicted with its own urgency comes again with the usual one.
             if urgency == Urgency::Usual {
                 self.take_if_busy(directory, now.steady);
@@ -334,38 +350,6 @@ impl Holds {
         }
     }
 
-    fn take_if_busy(&mut self, directory: InodeId, now: Duration) {
-        let holder = self.holders.get(&directory.shard());
-        let is_contended = self.shared.contended.get(&directory).is_some_and(|&until| now < until);
-        let is_special = directory == InodeId::ROOT || !directory.is_directory() || directory.is_anchor();
-        if is_special
-            || is_contended
-            || now < self.shared.paused_until
-            || holder.is_some_and(|it| it.has(directory))
-        {
-            return;
-        }
-        if self.busy.len() >= REMEMBERED_MAX {
-            self.busy.clear();
-        }
-        let (changes, since) = self.busy.entry(directory).or_insert((0, now));
-        if now > *since + BURST {
-            *changes = 0;
-            *since = now;
-        }
-        *changes += 1;
-        // With a lease at hand, to take a directory costs no more than to send the change.
-        let is_worth_it = *changes >= CHANGES_BEFORE || (self.shared.defers && holder.is_some());
-        if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
-            let shard = directory.shard();
-            let shared = &mut self.shared;
-            self.holders
-                .entry(shard)
-                .or_insert_with(|| Holder::new(shard, now, shared))
-                .take(directory, now, shared);
-        }
-    }
-
     /// The result of an awaited change, once it is durable or refused.
     pub fn outcome(&mut self, sequence: Sequence) -> Option<pb::WriteResult> {
         self.shared.outcomes.remove(&sequence)
@@ -388,6 +372,17 @@ impl Holds {
         }
     }
 
+    /// The same for the contents of a file that was opened from memory. Call this when the barrier has passed.
+    pub fn renumber_read(&self, op: &mut shard_request::Op) {
+        match op {
+            shard_request::Op::GetSpans(op) => op.file = self.shared.real(op.file),
+            shard_request::Op::OpenMany(op) => {
+                op.inodes.iter_mut().for_each(|id| *id = self.shared.real(*id));
+            }
+            _ => {}
+        }
+    }
+
     /// Prepares for a write that is not queued.
     pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Bypass {
         let mut names = Vec::new();
@@ -402,13 +397,18 @@ impl Holds {
             }
             names.extend(scope.into_names());
         }
+        let expectation = match (ops, self.holders.get_mut(&shard)) {
+            ([op], Some(holder)) => holder.expect(op, now),
+            _ => None,
+        };
         for place in &names {
             *self.shared.passing.entry(place.clone()).or_default() += 1;
         }
         self.forget(&names);
         let after = if waits_for_all { self.sync() } else { self.hurry(Some(shard), after) };
         // A writer keeps unfinished contents with a link and an unlink, which is no removal.
-        Bypass { after, names, asked: self.shared.last, removes: ops.iter().all(scope::removes) }
+        let removes = ops.iter().all(scope::removes);
+        Bypass { after, shard, names, asked: self.shared.last, removes, expectation }
     }
 
     /// Why a write whose barrier has passed must not be sent.

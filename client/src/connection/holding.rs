@@ -219,9 +219,21 @@ impl Shared {
         self.holding.get().map(|(holding, _)| &**holding)
     }
 
+    /// What a request shows to pass the exclusive holds of this client; 0 without any.
+    pub(super) fn token_of_holds(&self) -> u64 {
+        self.holding().map_or(0, |holding| holding.state.lock().holds.token())
+    }
+
     /// Whether changes may be answered before they are durable.
     pub fn defers(&self) -> bool {
         self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
+    }
+
+    /// This client has made the directory.
+    pub fn note_own_directory(&self, directory: InodeId) {
+        if let Some(holding) = self.holding() {
+            holding.state.lock().holds.note_own_directory(directory);
+        }
     }
 
     /// Reads from memory, or from the shard.
@@ -231,14 +243,20 @@ impl Shared {
         mut op: shard_request::Op,
     ) -> BoxFuture<'_, Result<Result<shard_reply::Result, pb::Error>>> {
         let deadline = self.deadline();
-        let Some(holding) = self.holding() else { return self.shard_call(shard, op, READ, deadline) };
+        let Some(holding) = self.holding() else { return self.read_shared(shard, op, deadline) };
         Box::pin(async move {
             let (barrier, asked) = match holding.with(|holds| holds.read(shard, &mut op, boot_time())) {
+                // An answer that is kept for an outage must be enough to read its file.
+                Read::Answered(answer) if self.offline.get().is_some() && lacks_spans(&op, &answer) => {
+                    holding.passed(holding.with(Holds::sync), deadline).await?;
+                    return self.read_shared(shard, op, deadline).await;
+                }
                 Read::Answered(answer) => return Ok(Ok(*answer)),
                 Read::Send(barrier, asked) => (barrier, asked),
             };
             holding.passed(barrier, deadline).await?;
-            let mut reply = self.shard_call(shard, op.clone(), READ, deadline).await?;
+            holding.state.lock().holds.renumber_read(&mut op);
+            let mut reply = self.read_shared(shard, op.clone(), deadline).await?;
             if let Ok(reply) = &mut reply {
                 holding.state.lock().holds.on_read_reply(&op, asked, reply, boot_time());
             }
@@ -258,7 +276,9 @@ impl Shared {
             return Ok(None);
         };
         let _changing = self.changing([op]);
+        let covers_files = self.map_at_hand().has_level_needs;
         let change = |holds: &mut Holds| {
+            holds.set_covers_files(covers_files);
             let now = Now { steady: boot_time(), time: self.now() };
             Some(holds.change(shard, op, urgency.clone(), now))
                 .filter(|change| !matches!(change, Change::Later))
@@ -309,7 +329,9 @@ impl Shared {
             holding.state.lock().holds.renumber(&mut ops);
             passing.is_in_flight = true;
             let results = self.send_as_is(shard, write(ops, token), Some(deadline)).await?;
-            passing.is_in_flight = false;
+            if let Some(pass) = passing.pass.take() {
+                holding.with(|holds| holds.have_written(pass, &results, boot_time()));
+            }
             Ok(results)
         })
     }
@@ -385,6 +407,12 @@ async fn perform(shared: Arc<Shared>, Job { id, work }: Job, bulk: Handle) -> (J
         sleep(PAUSE).await;
     }
     (id, done)
+}
+
+/// Whether a walk has opened a file, and left its spans to the first read.
+fn lacks_spans(op: &shard_request::Op, reply: &shard_reply::Result) -> bool {
+    let (shard_request::Op::Walk(walk), shard_reply::Result::Walk(reply)) = (op, reply) else { return false };
+    walk.want_spans && InodeId(reply.inode).is_file() && !reply.all_spans
 }
 
 fn refused(error: pb::Error) -> pb::WriteResult {

@@ -1,6 +1,7 @@
 //! Makes hard links (ADR 0044). Walks and listings pass through them, so the rest of the library sees only versions.
 
 use bytes::Bytes;
+use eggs_client_core::holds::Urgency;
 use eggs_proto::names::stub;
 use eggs_proto::pb::{write_op, write_result};
 use eggs_proto::{InodeId, ShardError, Time, pb, policy};
@@ -8,7 +9,7 @@ use futures_util::future::BoxFuture;
 
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Refusal, Result, if_found};
-use crate::names::by_path::{is_changed, link_reply};
+use crate::names::by_path::{done_at, is_changed, link_reply};
 use crate::names::path::Path;
 use crate::names::walk::Want;
 use crate::types::{CreateOptions, Made, Metadata, MoreAttributes, NewAttributes, Replace};
@@ -80,6 +81,42 @@ impl Directory {
             }
             Err(ClientError::of(ShardError::Changed, what))
         })
+    }
+
+    /// Gives the file `version` a free name if that can be left to the queue of a held directory, which needs
+    /// [`Durable::AtSync`](crate::Durable::AtSync). Returns the time of the change. `None`: nothing was done.
+    ///
+    /// If the old name is removed next, the cluster sees only a move.
+    #[doc(hidden)]
+    pub async fn queue_link(
+        &self,
+        (name, version): (&[u8], InodeId),
+        to: &Directory,
+        new_name: &[u8],
+    ) -> Result<Option<Time>> {
+        let shared = &self.client.shared;
+        if !shared.defers() || !self.allows_hard_links() || !to.allows_hard_links() {
+            return Ok(None);
+        }
+        let (name, _) = self.checked(name)?;
+        let (new_name, what) = to.checked(new_name)?;
+        let _claim = to.admit_link(self, &name, &new_name).await?;
+        let op = write_op::Op::HardLink(pb::HardLink {
+            file: version.0,
+            directory: self.inode.0,
+            name,
+            new_directory: to.inode.0,
+            new_name,
+            replace: Replace::Refuse.to_wire(),
+        });
+        let queued = shared.queue(version.shard(), &op, Urgency::Deferred, shared.deadline()).await?;
+        match queued {
+            // A caller that has waited for a late queue gets the shard's own result.
+            Some(pb::WriteResult { result: Some(write_result::Result::HardLink(_)), time }) => {
+                Ok(Some(Time(time)))
+            }
+            queued => queued.map(|result| done_at(result, &what)).transpose(),
+        }
     }
 
     /// A version that can be linked. The first link changes name and inode in one write, so a file that was moved here from another

@@ -164,6 +164,7 @@ impl Directory {
                     Err(error) => return Err(ClientError::from_crossdir(&error, what)),
                 }
             };
+            self.client.shared.note_own_directory(made.inode);
             self.client.give_afterwards(made.inode, afterwards).await.map_err(|error| error.on(&what))?;
             Ok(made)
         })

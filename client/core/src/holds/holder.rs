@@ -7,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_proto::lease::RESERVED_MAX;
 use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::pb::{shard_reply, shard_request};
 use eggs_proto::{InodeId, InodeType, ShardId, pb};
 
 use super::burial::Destinations;
 use super::jobs::Task;
 use super::name_cache::{Directory, Known, Listed};
-use super::predict::{Kind, Prediction, Predictor};
-use super::replay::{Late, Step};
+use super::predict::{Kind, Prediction, Predictor, as_move};
+use super::replay::{Late, Step, first_step};
 use super::scope::{self, Scope};
 use super::{Change, Now, Place, Sequence, SharedState, Urgency};
 use crate::lease::Tenure;
@@ -112,7 +113,11 @@ impl Item {
     /// The name that it makes or changes.
     pub fn place(&self) -> Place {
         let mut names = scope::of(&self.op).into_names();
-        let place = if matches!(self.op, Op::LocalRmdir(_)) { names.into_iter().next() } else { names.pop() };
+        let place = match self.op {
+            Op::LocalRmdir(_) => names.into_iter().next(),
+            Op::HardLink(_) => names.into_iter().nth(1),
+            _ => names.pop(),
+        };
         place.unwrap_or((InodeId::NULL, Bytes::new()))
     }
 }
@@ -148,7 +153,13 @@ pub(super) struct Holder {
     floor: Sequence,
     /// A request waits for the queue up to here.
     pub awaited: Sequence,
+    /// The last item that was sent.
+    pub sent: Sequence,
+    /// The attributes that the file of the last queued link had before.
+    linked: Option<pb::Attributes>,
+    /// When something was changed last, and when a read was answered last.
     pub used_at: Duration,
+    pub answered_at: Duration,
     pub pruned_at: Duration,
 }
 
@@ -171,7 +182,10 @@ impl Holder {
             last_change: Sequence::default(),
             floor: Sequence::default(),
             awaited: Sequence::default(),
+            sent: Sequence::default(),
+            linked: None,
             used_at: now,
+            answered_at: now,
             pruned_at: now,
         };
         holder.reserve(now, shared);
@@ -179,7 +193,7 @@ impl Holder {
     }
 
     /// HO-3.
-    fn is_trusted(&self, now: Duration) -> bool {
+    pub fn is_trusted(&self, now: Duration) -> bool {
         matches!(self.phase, Phase::Holding) && self.lease.is_some_and(|(_, tenure)| tenure.is_trusted(now))
     }
 
@@ -212,8 +226,12 @@ impl Holder {
         if !self.is_trusted(now) {
             return Err(self.last_change);
         }
-        let seen = |known: &Known| known.seen_by(op).map_or(self.last_change, |seen| seen.max(self.floor));
-        self.known.answer(op).ok_or_else(|| seen(&self.known).min(self.last_change))
+        let Some(answer) = self.known.answer(op) else {
+            let seen = self.known.seen_by(op).map_or(self.last_change, |seen| seen.max(self.floor));
+            return Err(seen.min(self.last_change));
+        };
+        self.answered_at = now;
+        Ok(answer)
     }
 
     pub fn on_read_reply(
@@ -240,6 +258,13 @@ impl Holder {
         let Some((lease, _)) = self.lease.filter(|_| self.is_trusted(now.steady)) else {
             return Change::Unforeseen;
         };
+        let linked = match op {
+            Op::HardLink(op) if urgency == Urgency::Deferred => {
+                self.known.attributes(InodeId(op.file)).cloned()
+            }
+            Op::HardLink(_) => return Change::Unforeseen,
+            _ => None,
+        };
         let unstored = if let Urgency::WithBlocks(policies) = urgency { Some(policies) } else { None };
         let replaced = if let Op::PutSmall(op) = op { InodeId(op.expected) } else { InodeId::NULL };
         let is_placeholder = |old: &pb::Attributes| old.size == 0 && old.identity == old.inode;
@@ -247,29 +272,17 @@ impl Holder {
         let mut op = op.clone();
         let sequence = shared.next_sequence();
         let at = now.time.0.max(lease);
-        let ids = &mut self.ids;
-        let mut predictor = Predictor {
-            known: &mut self.known,
-            sequence,
-            at,
-            now: now.steady,
-            has_blocks: unstored.is_some(),
-            placing: self.placing,
-            new_inode: &mut |kind| {
-                let ranges = &mut ids.get_mut(&(kind as usize))?.ranges;
-                ranges.retain(|range| !range.is_empty());
-                ranges.front_mut()?.next().map(InodeId)
-            },
-        };
-        let Some(Prediction { result, inode, unchanged }) = predictor.of(&mut op) else {
-            return Change::Unforeseen;
-        };
+        let predicted = self.predict((sequence, at), now.steady, unstored.is_some(), |it| it.of(&mut op));
+        let Some(Prediction { result, inode, unchanged }) = predicted else { return Change::Unforeseen };
+        self.linked = linked;
         let result = pb::WriteResult { result: Some(result), time: at };
         let is_old = self.queue.front().is_some_and(|front| now.steady > front.queued_at + AGE_MAX);
-        let waits = !defers || is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
+        let is_full = is_old || self.bytes > BYTES_MAX || self.queue.len() > ITEMS_MAX;
+        // Only the writer of a `LinkEden` has its contents, and could store them again.
+        let waits = !defers || is_full || matches!(op, Op::LinkEden(_));
         let bytes = if let Op::PutSmall(op) = &op { op.bytes.len() } else { 0 };
         let caller = if waits { Caller::Waits } else { Caller::Answered };
-        let step = if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply };
+        let step = first_step(&op);
         let placeholder = placeholder.filter(|_| bytes > 0);
         let change = Queued {
             result: result.clone(),
@@ -302,6 +315,61 @@ impl Holder {
         }
         self.hurry(sequence);
         Change::Awaited(sequence)
+    }
+
+    /// Runs a predictor for the change with this sequence and time.
+    fn predict<T>(
+        &mut self,
+        (sequence, at): (Sequence, u64),
+        now: Duration,
+        has_blocks: bool,
+        predict: impl FnOnce(&mut Predictor<'_>) -> T,
+    ) -> T {
+        let ids = &mut self.ids;
+        predict(&mut Predictor {
+            known: &mut self.known,
+            sequence,
+            at,
+            now,
+            has_blocks,
+            placing: self.placing,
+            new_inode: &mut |kind| {
+                let ranges = &mut ids.get_mut(&(kind as usize))?.ranges;
+                ranges.retain(|range| !range.is_empty());
+                ranges.front_mut()?.next().map(InodeId)
+            },
+        })
+    }
+
+    /// The last item, if it is a link that was not sent, and that no request waits for.
+    pub fn unseen_link(&self) -> Option<&Item> {
+        let last = self.queue.back().filter(|item| matches!(item.op, Op::HardLink(_)))?;
+        (last.sequence > self.awaited.max(self.sent)).then_some(last)
+    }
+
+    /// git and mail servers move a file by a link and an unlink. If nothing has come between the two, the link
+    /// becomes a move, and the file needs no anchor. Returns the result of the unlink.
+    pub fn turn_link_into_move(&mut self, op: &Op, now: Now) -> Option<pb::WriteResult> {
+        let Op::Unlink(unlink) = op else { return None };
+        let Some(&Item { sequence, op: Op::HardLink(ref link), .. }) = self.unseen_link() else {
+            return None;
+        };
+        let is_old_name = unlink.directory == link.directory && unlink.name == link.name;
+        let is_meant = [0, link.file].contains(&unlink.expected) && !unlink.spares_placeholder;
+        let (lease, _) = self.lease.filter(|_| is_old_name && is_meant && self.is_trusted(now.steady))?;
+        let link = link.clone();
+        let attributes = self.linked.take()?;
+        let time = now.time.0.max(lease);
+        let moved =
+            self.predict((sequence, time), now.steady, false, |it| it.link_as_move(&link, attributes));
+        let item = self.queue.back_mut()?;
+        item.op = as_move(link);
+        let step = first_step(&item.op);
+        let change = item.change_mut()?;
+        change.result = pb::WriteResult { result: Some(moved.result), time };
+        change.unchanged = moved.unchanged;
+        change.step = step;
+        Some(pb::WriteResult { result: Some(Written::Done(pb::Done {})), time })
     }
 
     /// Asks for more ids when half of a kind are used.

@@ -16,8 +16,10 @@ use crate::lease::Tenure;
 
 /// How long a change that no request waits for gathers others.
 const GATHERS_FOR: Duration = Duration::from_millis(20);
-/// The lease ends when nothing was changed for this long.
+/// The lease ends when nothing was changed or answered for this long.
 const IDLE_FOR: Duration = Duration::from_secs(2);
+/// Reads keep it no longer than this after the last change, since its renewals are logged.
+const READ_FOR: Duration = Duration::from_secs(20);
 /// Of one write. Few of its operations may take holds, since each lists a directory.
 const BATCH_OPS: usize = 256;
 const BATCH_HOLDS: usize = 8;
@@ -159,7 +161,7 @@ impl Holder {
     }
 
     pub fn jobs(&mut self, name: &str, now: Duration, shared: &SharedState) -> Vec<Job> {
-        self.tidy(now);
+        self.tidy(shared.covers_files, now);
         let mut jobs = Vec::new();
         for task in [Task::Lease, Task::Store, Task::Queue, Task::Recalls, Task::Page] {
             let job = match (task, self.lease) {
@@ -179,6 +181,9 @@ impl Holder {
             };
             if let Some((purpose, work)) = job {
                 self.running.insert(task);
+                if let Purpose::Batch(count) = purpose {
+                    self.sent = self.queue.iter().take(count).next_back().map_or(self.sent, |it| it.sequence);
+                }
                 let shard = if let Purpose::Burial(shard) = purpose { shard } else { self.shard };
                 let id = JobId { shard, holder_shard: self.shard, holder: self.began, purpose };
                 jobs.push(Job { id, work });
@@ -214,12 +219,13 @@ impl Holder {
         self.is_urgent() || now >= item.queued_at + GATHERS_FOR
     }
 
-    fn tidy(&mut self, now: Duration) {
+    fn tidy(&mut self, covers_files: bool, now: Duration) {
         if now >= self.pruned_at + FILES_KNOWN_FOR / 2 {
             self.pruned_at = now;
-            self.known.prune(self.queue.front().map(|item| item.sequence), now);
+            self.known.prune(self.queue.front().map(|item| item.sequence), covers_files, now);
             let names = self.known.count() + self.burials.count();
-            if (self.queue.is_empty() && now >= self.used_at + IDLE_FOR) || names > NAMES_MAX {
+            let needed_at = self.answered_at.clamp(self.used_at, self.used_at + READ_FOR);
+            if (self.queue.is_empty() && now >= needed_at + IDLE_FOR) || names > NAMES_MAX {
                 self.retire();
             }
         }
@@ -294,7 +300,11 @@ impl Holder {
         let mut queued = Vec::new();
         let mut holds = 0;
         let mut patience = Patience::Usual;
-        for item in self.queue.iter().take(BATCH_OPS).take_while(|item| !is_unstored(item)) {
+        // A new link at the end may still become a move.
+        let link =
+            self.unseen_link().filter(|link| self.queue.len() > 1 && now < link.queued_at + GATHERS_FOR);
+        let count = BATCH_OPS.min(self.queue.len() - usize::from(link.is_some()));
+        for item in self.queue.iter().take(count).take_while(|item| !is_unstored(item)) {
             holds += usize::from(matches!(item.op, Op::TakeHold(_)));
             if holds > BATCH_HOLDS {
                 break;

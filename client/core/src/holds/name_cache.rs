@@ -3,13 +3,13 @@
 //! Only the holder changes a held directory, and each of its changes leaves an entry here. So a page or a
 //! look-up may be of any time since the grant: it only adds names that have no entry.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::{InodeId, ServiceError, ShardError, names, pb, policy};
+use eggs_proto::{InodeId, ServiceError, ShardError, names, pb};
 
 use super::{Place, Sequence, SharedState};
 
@@ -18,12 +18,21 @@ use super::{Place, Sequence, SharedState};
 const MISSES_FOR_A_PAGE: u32 = 16;
 /// Of a larger directory, the other names are looked up one by one.
 const LISTED_MAX: usize = 1 << 16;
-/// A hold does not cover files, so their attributes are only kept for the calls that follow a change.
+/// Where a hold does not cover files, their attributes are only kept for the calls that follow a change.
 pub(super) const FILES_KNOWN_FOR: Duration = Duration::from_secs(1);
+/// Where it does, they are kept up to this number, which is some 15 MiB. Then the older ones are dropped.
+const FILES_MAX: usize = 1 << 15;
+/// Inline files whose contents are kept, so that `echo >>` and a compiler's next step need no request.
+const RECENT_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Name {
-    Present { target: InodeId, created_at: u64 },
+    Present {
+        target: InodeId,
+        created_at: u64,
+        /// `None`: not known, since only listings say it.
+        is_placeholder: Option<bool>,
+    },
     Absent,
     Unknown,
 }
@@ -31,8 +40,20 @@ pub(super) enum Name {
 impl Name {
     fn of(entry: &pb::Entry) -> Name {
         match entry.locked_by {
-            0 => Name::Present { target: InodeId(entry.target), created_at: entry.created_at },
+            0 => Name::Present {
+                target: InodeId(entry.target),
+                created_at: entry.created_at,
+                is_placeholder: Some(entry.placeholder),
+            },
             _ => Name::Unknown,
+        }
+    }
+
+    /// What it leads to, unless that is a hard link.
+    pub fn plain(self) -> Option<InodeId> {
+        match self {
+            Name::Present { target, .. } if !target.is_link() => Some(target),
+            _ => None,
         }
     }
 }
@@ -65,7 +86,7 @@ impl Directory {
         Directory { names: BTreeMap::new(), listed, since, policies, areas: Vec::new(), misses: 0 }
     }
 
-    fn name(&self, name: &Bytes) -> (Name, Sequence) {
+    pub fn name(&self, name: &Bytes) -> (Name, Sequence) {
         let is_listed = match &self.listed {
             Listed::Nothing => false,
             Listed::Until(last) => name <= last,
@@ -98,6 +119,8 @@ pub(super) struct Inode {
     pub made: Sequence,
     pub changed: Sequence,
     pub changed_at: Duration,
+    /// This client has made it, so no other version continues it.
+    pub is_own: bool,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +128,10 @@ pub(super) struct Known {
     pub directories: BTreeMap<InodeId, Directory>,
     pub inodes: BTreeMap<InodeId, Inode>,
     pub wanted_pages: BTreeSet<InodeId>,
+    /// The contents of the last inline files.
+    pub recent: VecDeque<(InodeId, Bytes)>,
+    /// The last change of a file that has no entry in `inodes`. What was asked before it may be out of date.
+    unrecorded: Sequence,
 }
 
 impl Known {
@@ -134,62 +161,9 @@ impl Known {
         self.directories.get(&InodeId(directory)).map(|held| held.areas.clone()).unwrap_or_default()
     }
 
-    /// Answers a read, if all is known that it asks for.
-    pub fn answer(&mut self, op: &Op) -> Option<Reply> {
-        match op {
-            Op::Stat(pb::Stat { inode, at: 0 }) => Some(Reply::Stat(pb::StatReply {
-                attributes: Some(self.attributes(InodeId(*inode))?.clone()),
-            })),
-            Op::Walk(walk) if walk.at == 0 => self.walk(walk).map(Reply::Walk),
-            _ => None,
-        }
-    }
-
-    /// Resolves the first component.
-    fn walk(&mut self, walk: &pb::Walk) -> Option<pb::WalkReply> {
-        let (name, rest) = walk.components.split_first()?;
-        let found = self.name(walk.start, name);
-        let policies = self.directories.get(&InodeId(walk.start))?.policies.clone();
-        let mut reply = pb::WalkReply { inode: walk.start, policies: Some(policies), ..Default::default() };
-        let (target, created_at) = match found {
-            Name::Present { target, created_at } if !target.is_link() => (target, created_at),
-            Name::Absent => {
-                reply.stopped = Some(ShardError::NotFound.with(format_args!("'{}'", name.escape_ascii())));
-                return Some(reply);
-            }
-            _ => return None,
-        };
-        reply.consumed = 1;
-        reply.inode = target.0;
-        reply.directory = walk.start;
-        reply.created_at = created_at;
-        if rest.is_empty() {
-            let attributes = self.attributes(target).filter(|_| !walk.want_spans)?;
-            if let Some((own, above)) = attributes.policies.clone().zip(reply.policies.as_ref()) {
-                reply.policies = Some(policy::inherit(own, above));
-            }
-            reply.attributes = Some(attributes.clone()).filter(|_| walk.want_attributes);
-        }
-        Some(reply)
-    }
-
-    /// The last queued change that a read could see. `None`: any.
-    pub fn seen_by(&self, op: &Op) -> Option<Sequence> {
-        match op {
-            Op::Stat(pb::Stat { inode, at: 0 }) | Op::List(pb::List { directory: inode, at: 0, .. }) => {
-                Some(self.changed(InodeId(*inode)))
-            }
-            Op::Walk(walk) if walk.at == 0 => {
-                let directory = self.directories.get(&InodeId(walk.start));
-                Some(match directory.zip(walk.components.first()).map(|(it, name)| it.name(name)) {
-                    Some((Name::Present { target, .. }, changed)) => changed.max(self.changed(target)),
-                    Some((_, changed)) => changed,
-                    None => self.changed(InodeId(walk.start)),
-                })
-            }
-            Op::AwaitChange(_) | Op::TestLock(_) => Some(Sequence::default()),
-            _ => None,
-        }
+    pub fn keep_contents(&mut self, file: InodeId, contents: &Bytes) {
+        self.recent.truncate(RECENT_MAX - 1);
+        self.recent.push_front((file, contents.clone()));
     }
 
     /// Takes in the reply to a read of the present that was `asked` then, and replaces attributes that are
@@ -199,8 +173,12 @@ impl Known {
             (Op::Stat(pb::Stat { at: 0, .. }), Reply::Stat(reply)) => {
                 self.merge(&mut reply.attributes, asked, shared);
             }
-            (Op::List(pb::List { at: 0, dead: false, .. }), Reply::List(reply)) => {
-                reply.entries.iter_mut().for_each(|entry| self.merge(&mut entry.attributes, asked, shared));
+            (Op::List(pb::List { directory, at: 0, dead: false, .. }), Reply::List(reply)) => {
+                for entry in &mut reply.entries {
+                    let place = (InodeId(*directory), entry.name.clone());
+                    self.learn_entry(place, Name::of(entry), entry.attributes.as_ref(), asked, shared);
+                    self.merge(&mut entry.attributes, asked, shared);
+                }
             }
             (Op::Walk(walk), Reply::Walk(reply)) if walk.at == 0 => {
                 self.merge(&mut reply.attributes, asked, shared);
@@ -218,16 +196,54 @@ impl Known {
     fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Sequence, shared: &SharedState) {
         let found = match &reply.stopped {
             Some(error) if error.code == ShardError::NotFound.code() => Name::Absent,
-            None if reply.consumed == 1 => {
-                Name::Present { target: InodeId(reply.inode), created_at: reply.created_at }
-            }
+            None if reply.consumed == 1 => Name::Present {
+                target: InodeId(reply.inode),
+                created_at: reply.created_at,
+                is_placeholder: None,
+            },
             _ => return,
         };
+        self.learn_entry(place, found, reply.attributes.as_ref(), asked, shared);
+    }
+
+    /// Takes in what a name of a held directory led to, if nothing has changed it since it was asked for.
+    fn learn_entry(
+        &mut self,
+        place: Place,
+        found: Name,
+        attributes: Option<&pb::Attributes>,
+        asked: Sequence,
+        shared: &SharedState,
+    ) {
         let Some(directory) = self.directories.get_mut(&place.0) else { return };
         let (known, changed) = directory.name(&place.1);
         let is_current = directory.listed != Listed::Nothing && directory.since.max(changed) < asked;
-        if known == Name::Unknown && is_current && !shared.passing.contains_key(&place) {
-            directory.names.insert(place.1, (found, Sequence::default()));
+        let has_room = directory.names.len() < LISTED_MAX || directory.names.contains_key(&place.1);
+        if !is_current || !has_room || shared.passing.contains_key(&place) {
+            return;
+        }
+        let is_same = known.plain().is_some() && known.plain() == found.plain();
+        let knows_less = is_same && matches!(known, Name::Present { is_placeholder: None, .. });
+        if known == Name::Unknown || knows_less {
+            // A read that was asked for earlier may still be answered, so the name keeps its last change.
+            directory.names.insert(place.1, (found, changed));
+        } else if !is_same {
+            return;
+        }
+        let is_covered = |it: &&pb::Attributes| shared.covers_files && it.home == place.0.0;
+        if let Some(attributes) =
+            attributes.filter(is_covered).filter(|it| found.plain() == Some(InodeId(it.inode)))
+        {
+            self.learn_file(attributes, asked, shared);
+        }
+    }
+
+    fn learn_file(&mut self, found: &pb::Attributes, asked: Sequence, shared: &SharedState) {
+        let inode = InodeId(found.inode);
+        let is_current =
+            self.unrecorded.max(self.changed(inode)) < asked && shared.passing_in(inode).next().is_none();
+        if is_current && !inode.is_directory() && found.linked.is_none() && self.inodes.len() < FILES_MAX {
+            self.inodes.entry(inode).or_default().attributes.get_or_insert_with(|| found.clone());
         }
     }
 
@@ -238,7 +254,9 @@ impl Known {
         let inode = InodeId(found.inode);
         let Some(directory) = self.directories.get(&inode).filter(|it| it.listed != Listed::Nothing) else {
             if let Some(attributes) = self.attributes(inode) {
-                found.clone_from(attributes);
+                // The janitor and readers change these without a recall.
+                let pb::Attributes { held_until, in_use_until, own_size, .. } = *found;
+                *found = pb::Attributes { held_until, in_use_until, own_size, ..attributes.clone() };
             }
             return;
         };
@@ -270,6 +288,8 @@ impl Known {
             let known = self.inodes.entry(inode).or_default();
             known.attributes = None;
             known.changed = sequence;
+        } else if !inode.is_directory() {
+            self.unrecorded = sequence;
         }
     }
 
@@ -281,17 +301,27 @@ impl Known {
             if let Name::Present { target, .. } = name
                 && !target.is_directory()
             {
-                self.inodes.remove(&target);
+                let known = self.inodes.remove(&target);
+                self.unrecorded = self.unrecorded.max(known.unwrap_or_default().changed);
             }
         }
         self.inodes.remove(&inode);
     }
 
-    /// Drops what is known of files whose changes have all left the queue. `front`: its first sequence.
-    pub fn prune(&mut self, front: Option<Sequence>, now: Duration) {
+    /// Drops files whose changes have all left the queue, unless a hold covers them and there is room. `front`: the
+    /// first sequence of the queue.
+    pub fn prune(&mut self, front: Option<Sequence>, covers_files: bool, now: Duration) {
+        let keeps_files = covers_files && self.inodes.len() <= FILES_MAX;
         self.inodes.retain(|inode, known| {
             let is_queued = front.is_some_and(|front| known.changed >= front);
-            is_queued || now < known.changed_at + FILES_KNOWN_FOR || self.directories.contains_key(inode)
+            let stays = is_queued
+                || now < known.changed_at + FILES_KNOWN_FOR
+                || (keeps_files && known.attributes.is_some())
+                || self.directories.contains_key(inode);
+            if !stays {
+                self.unrecorded = self.unrecorded.max(known.changed);
+            }
+            stays
         });
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{INLINE_BYTES_MAX, PATH_BYTES_MAX};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
-use eggs_proto::{InodeId, acl, pb};
+use eggs_proto::{InodeId, acl, pb, xattrs};
 
 use super::Sequence;
 use super::name_cache::{Directory, Inode, Known, Listed, Name};
@@ -47,12 +47,26 @@ pub(super) struct Prediction {
     pub unchanged: Option<pb::Unchanged>,
 }
 
-/// A name that leads to something other than a hard link.
-fn plain(name: Name) -> Option<InodeId> {
-    match name {
-        Name::Present { target, .. } if !target.is_link() => Some(target),
-        _ => None,
-    }
+/// A file that gets its first name.
+struct NewFile<'a> {
+    directory: u64,
+    name: &'a Bytes,
+    replace: pb::Replace,
+    expected: u64,
+    appends: bool,
+    given: pb::NewAttributes,
+    more: pb::MoreAttributes,
+    size: u64,
+    crc: u32,
+    is_placeholder: bool,
+}
+
+/// What a file has from the version that it replaces.
+#[derive(Clone, Copy)]
+struct Line {
+    replaced: InodeId,
+    born_at: u64,
+    grows_from: u64,
 }
 
 impl Predictor<'_> {
@@ -60,6 +74,8 @@ impl Predictor<'_> {
     pub fn of(&mut self, op: &mut Op) -> Option<Prediction> {
         match op {
             Op::PutSmall(op) => self.put(op),
+            Op::LinkEden(op) => self.link_eden(op),
+            Op::HardLink(op) => self.hard_link(op),
             Op::LocalMkdir(op) => self.mkdir(op),
             Op::Unlink(op) => self.unlink(op),
             Op::LocalRmdir(op) => self.rmdir(op),
@@ -81,56 +97,148 @@ impl Predictor<'_> {
     }
 
     fn put(&mut self, op: &mut pb::PutSmall) -> Option<Prediction> {
-        let given = op.attributes.unwrap_or_default();
-        let more = op.more.clone().unwrap_or_default();
-        let is_plain =
-            op.pieces.is_none() && op.not_after == 0 && op.special_file == 0 && has_only_short_acls(&more);
+        let is_plain = op.pieces.is_none() && op.not_after == 0 && op.special_file == 0;
         let (kind, fits) = match op.symlink {
             true => (Kind::Symlink, (1..PATH_BYTES_MAX).contains(&op.bytes.len()) && !op.bytes.contains(&0)),
             false if self.has_blocks => (Kind::WithBlocks, true),
             false => (Kind::Inline, op.bytes.len() <= INLINE_BYTES_MAX as usize),
         };
-        let replaced = match self.known.name(op.directory, &op.name) {
-            _ if !is_plain || !fits => return None,
-            Name::Absent if op.expected == 0 && more.identity == 0 => None,
-            // The next version of a file.
-            name if op.replace() != pb::Replace::Refuse && !op.symlink => {
-                let old = self
-                    .known
-                    .attributes(plain(name).filter(|old| old.is_file() && old.0 == op.expected)?)?;
-                Some((InodeId(old.inode), Some(old).filter(|old| old.identity == more.identity)?.born_at))
-            }
-            _ => return None,
+        if !is_plain || !fits {
+            return None;
+        }
+        let given = op.attributes.unwrap_or_default();
+        let mut file = NewFile {
+            directory: op.directory,
+            name: &op.name,
+            replace: if op.symlink { pb::Replace::Refuse } else { op.replace() },
+            expected: op.expected,
+            appends: op.appends,
+            given,
+            more: op.more.clone().unwrap_or_default(),
+            size: op.bytes.len() as u64,
+            crc: 0,
+            is_placeholder: op.placeholder,
         };
+        let line = self.line(&file)?;
         let inode = (self.new_inode)(kind)?;
+        file.crc = crc32fast::hash(&op.bytes);
+        let prediction = self.publish(inode, &file, line);
+        if kind == Kind::Inline && !op.bytes.is_empty() {
+            self.known.keep_contents(inode, &op.bytes);
+        }
         // A file that is made late keeps the mtime that was shown.
         op.attributes = Some(pb::NewAttributes { mtime: given.mtime.or(Some(self.at)), ..given });
+        Some(prediction)
+    }
+
+    /// Only a file of reserved places brings its attributes.
+    fn link_eden(&mut self, op: &pb::LinkEden) -> Option<Prediction> {
+        let is_plain = op.pieces.is_none() && op.not_after == 0 && op.xattrs.is_empty() && !op.parks;
+        let contents = op.contents.as_ref().filter(|_| is_plain)?;
+        let file = NewFile {
+            directory: op.directory,
+            name: &op.name,
+            replace: op.replace(),
+            expected: op.expected,
+            appends: op.appends,
+            given: contents.attributes.unwrap_or_default(),
+            more: contents.more.clone().unwrap_or_default(),
+            size: op.size,
+            crc: op.crc,
+            is_placeholder: false,
+        };
+        let line = self.line(&file)?;
+        Some(self.publish(InodeId(op.file), &file, line))
+    }
+
+    /// `None`: the file is neither a new one nor the next version of a known one. `Some(None)`: it is new.
+    fn line(&mut self, file: &NewFile<'_>) -> Option<Option<Line>> {
+        let name = self.known.name(file.directory, file.name);
+        if !has_only_short_acls(&file.more.xattrs) {
+            return None;
+        }
+        if name == Name::Absent {
+            return (file.expected == 0 && file.more.identity == 0).then_some(None);
+        }
+        if file.replace == pb::Replace::Refuse || file.more.inheritance() == pb::Inheritance::Permissions {
+            return None;
+        }
+        let replaced = name.plain().filter(|old| old.is_file() && old.0 == file.expected)?;
+        let known = self.known.inodes.get(&replaced)?;
+        let old = known.attributes.as_ref()?;
+        let or_else = |value: u64, other: u64| if value == 0 { other } else { value };
+        let grows = file.appends && old.size <= file.size;
+        // The shard lets only one file continue a version, and an undeleted one may have had it.
+        if or_else(old.identity, old.inode) != file.more.identity || (grows && !known.is_own) {
+            return None;
+        }
+        let grows_from = if grows { or_else(old.grows_from, old.inode) } else { 0 };
+        Some(Some(Line { replaced, born_at: or_else(old.born_at, old.created_at), grows_from }))
+    }
+
+    fn publish(&mut self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> Prediction {
         self.make(pb::Attributes {
-            size: op.bytes.len() as u64,
-            crc: Some(crc32fast::hash(&op.bytes)),
-            identity: if replaced.is_some() { more.identity } else { inode.0 },
-            born_at: more.born_at.or(replaced.map(|(_, born_at)| born_at)).unwrap_or(self.at),
-            areas: self.known.areas(op.directory),
-            ..self.new_attributes(inode, given, &more)
+            size: file.size,
+            crc: Some(file.crc),
+            identity: if line.is_some() { file.more.identity } else { inode.0 },
+            born_at: file.more.born_at.or(line.map(|line| line.born_at)).unwrap_or(self.at),
+            grows_from: line.map_or(0, |line| line.grows_from),
+            areas: self.known.areas(file.directory),
+            ..self.new_attributes(inode, file.given, &file.more)
         });
-        self.give(op.directory, &op.name, Some(inode));
-        let replaced = replaced.map(|(old, _)| old);
+        // In these cases it depends on the shard's level, and on what is replaced.
+        let is_unsure = file.more.scratch || (file.is_placeholder && line.is_some());
+        let is_placeholder = (!is_unsure).then_some(file.is_placeholder);
+        self.set(
+            file.directory,
+            file.name,
+            Name::Present { target: inode, created_at: self.at, is_placeholder },
+        );
+        let replaced = line.map(|line| line.replaced);
         match replaced {
             // A file that is saved does not change the times of its directory, but a listing must wait for
             // it.
             Some(old) => {
-                self.change(InodeId(op.directory));
+                self.change(InodeId(file.directory));
                 self.change(old).attributes = None;
             }
-            None => self.touch(op.directory),
+            None => self.touch(file.directory),
         }
-        Some(self.linked(inode, replaced))
+        self.linked(inode, replaced)
+    }
+
+    /// The ids of links cannot be reserved, so both names are unknown until the shard is asked.
+    fn hard_link(&mut self, op: &pb::HardLink) -> Option<Prediction> {
+        let inode =
+            self.known.name(op.directory, &op.name).plain().filter(|it| it.is_file() && it.0 == op.file)?;
+        self.known.attributes(inode)?;
+        let is_free = self.known.name(op.new_directory, &op.new_name) == Name::Absent;
+        let is_near = self.known.areas(op.directory) == self.known.areas(op.new_directory);
+        if !is_free || !is_near || op.replace() != pb::Replace::Refuse {
+            return None;
+        }
+        self.set(op.directory, &op.name, Name::Unknown);
+        self.set(op.new_directory, &op.new_name, Name::Unknown);
+        self.change(InodeId(op.directory));
+        self.touch(op.new_directory);
+        self.change(inode).attributes = None;
+        Some(Prediction { result: Written::Done(pb::Done {}), inode, unchanged: None })
+    }
+
+    /// A predicted link becomes a move. `attributes`: those of the file before the link.
+    pub fn link_as_move(&mut self, op: &pb::HardLink, attributes: pb::Attributes) -> Prediction {
+        let inode = InodeId(op.file);
+        self.change(inode).attributes = Some(attributes);
+        self.moved((op.directory, &op.name), (op.new_directory, &op.new_name), inode, None)
     }
 
     fn mkdir(&mut self, op: &pb::LocalMkdir) -> Option<Prediction> {
         let [name] = &op.names[..] else { return None };
         let more = op.more.clone().unwrap_or_default();
-        if !has_only_short_acls(&more) || more.scratch || self.known.name(op.parent, name) != Name::Absent {
+        if !has_only_short_acls(&more.xattrs)
+            || more.scratch
+            || self.known.name(op.parent, name) != Name::Absent
+        {
             return None;
         }
         let inode = (self.new_inode)(Kind::Directory)?;
@@ -152,13 +260,13 @@ impl Predictor<'_> {
 
     fn unlink(&mut self, op: &mut pb::Unlink) -> Option<Prediction> {
         let is_meant = |target: &InodeId| !target.is_directory() && [0, target.0].contains(&op.expected);
-        let inode = plain(self.known.name(op.directory, &op.name)).filter(is_meant)?;
+        let inode = self.known.name(op.directory, &op.name).plain().filter(is_meant)?;
         op.expected = inode.0;
         Some(self.remove(op.directory, &op.name, inode))
     }
 
     fn rmdir(&mut self, op: &pb::LocalRmdir) -> Option<Prediction> {
-        let inode = plain(self.known.name(op.parent, &op.name)).filter(|target| target.0 == op.target)?;
+        let inode = self.known.name(op.parent, &op.name).plain().filter(|target| target.0 == op.target)?;
         // Its owner differs while it is being moved.
         self.known.attributes(inode).filter(|attributes| attributes.parent == Some(op.parent))?;
         // Not every caller may remove a directory that has policies.
@@ -183,17 +291,27 @@ impl Predictor<'_> {
         target: u64,
         replace: &mut i32,
     ) -> Option<Prediction> {
-        let inode = plain(self.known.name(from.0, from.1)).filter(|inode| [0, inode.0].contains(&target))?;
+        let inode = self.known.name(from.0, from.1).plain().filter(|inode| [0, inode.0].contains(&target))?;
         let may_replace =
             pb::Replace::try_from(*replace).ok()? != pb::Replace::Refuse && !inode.is_directory();
         let replaced = match self.known.name(to.0, to.1) {
             Name::Absent => None,
-            name => Some(plain(name).filter(|old| may_replace && !old.is_directory() && from != to)?),
+            name => Some(name.plain().filter(|old| may_replace && !old.is_directory() && from != to)?),
         };
         match replaced {
             Some(old) => self.change(old).attributes = None,
             None => *replace = pb::Replace::Refuse.into(),
         }
+        Some(self.moved(from, to, inode, replaced))
+    }
+
+    fn moved(
+        &mut self,
+        from: (u64, &Bytes),
+        to: (u64, &Bytes),
+        inode: InodeId,
+        replaced: Option<InodeId>,
+    ) -> Prediction {
         self.give(from.0, from.1, None);
         self.give(to.0, to.1, Some(inode));
         self.touch(from.0);
@@ -202,16 +320,25 @@ impl Predictor<'_> {
         self.change(inode).attributes.iter_mut().for_each(|attributes| attributes.changed_at = at);
         let seen =
             pb::Unchanged { moved: inode.0, replaced: replaced.map_or(0, |old| old.0), ..Default::default() };
-        Some(Prediction { unchanged: Some(seen), ..self.linked(inode, replaced) })
+        Prediction { unchanged: Some(seen), ..self.linked(inode, replaced) }
     }
 
     fn set_attributes(&mut self, op: &pb::SetAttributes) -> Option<Prediction> {
         let conditions = [&op.remove_xattrs, &op.with_xattrs, &op.without_xattrs];
-        let is_plain = op.set_xattrs.is_empty() && conditions.iter().all(|names| names.is_empty());
+        let is_plain = has_only_short_acls(&op.set_xattrs) && conditions.iter().all(|names| names.is_empty());
         let inode = InodeId(op.inode);
         let at = self.at;
-        self.known.attributes(inode).filter(|_| is_plain)?;
+        let mut xattrs = self.known.attributes(inode).filter(|_| is_plain)?.xattrs.clone();
+        // The shard revises the notes of a file when its time changes.
+        let has_notes = !inode.is_directory() && xattrs.iter().any(|xattr| !acl::is_acl(&xattr.name));
+        // Only that an ACL is missing can be a condition, for when the change is late (HO-8).
+        let replaces_acl = op.set_xattrs.iter().any(|new| xattrs::find(&xattrs, &new.name).is_ok());
+        if has_notes || replaces_acl {
+            return None;
+        }
+        xattrs::set(&mut xattrs, &op.set_xattrs).ok()?;
         let attributes = self.change(inode).attributes.as_mut()?;
+        attributes.xattrs = xattrs;
         let pb::Attributes { mode, uid, gid, mtime, .. } = *attributes;
         let unchanged = Some(pb::Unchanged { mode, uid, gid, mtime, ..Default::default() });
         attributes.mode = op.mode.map_or(attributes.mode, |mode| mode & PERMISSIONS);
@@ -250,7 +377,12 @@ impl Predictor<'_> {
     }
 
     fn give(&mut self, directory: u64, name: &Bytes, target: Option<InodeId>) {
-        let now = target.map_or(Name::Absent, |target| Name::Present { target, created_at: self.at });
+        let present = |target| Name::Present { target, created_at: self.at, is_placeholder: Some(false) };
+        let now = target.map_or(Name::Absent, present);
+        self.set(directory, name, now);
+    }
+
+    fn set(&mut self, directory: u64, name: &Bytes, now: Name) {
         if let Some(directory) = self.known.directories.get_mut(&InodeId(directory)) {
             directory.names.insert(name.clone(), (now, self.sequence));
         }
@@ -261,6 +393,7 @@ impl Predictor<'_> {
         let inode = self.change(InodeId(attributes.inode));
         inode.attributes = Some(attributes);
         inode.made = made;
+        inode.is_own = true;
     }
 
     fn touch(&mut self, directory: u64) {
@@ -280,9 +413,25 @@ impl Predictor<'_> {
 }
 
 /// A default ACL must not slow down every creation below it. Other extended attributes may be long, or have a meaning for the shard.
-fn has_only_short_acls(more: &pb::MoreAttributes) -> bool {
+fn has_only_short_acls(xattrs: &[pb::ExtendedAttribute]) -> bool {
     /// Some 60 entries. A queue counts contents but not attributes.
     const ACL_BYTES_MAX: usize = 512;
-    more.xattrs.is_sorted_by(|one, next| one.name < next.name)
-        && more.xattrs.iter().all(|xattr| acl::is_acl(&xattr.name) && xattr.value.len() <= ACL_BYTES_MAX)
+    xattrs.is_sorted_by(|one, next| one.name < next.name)
+        && xattrs.iter().all(|xattr| acl::is_acl(&xattr.name) && xattr.value.len() <= ACL_BYTES_MAX)
+}
+
+/// The move that does what a link and the unlink of the old name do.
+pub(super) fn as_move(link: pb::HardLink) -> Op {
+    let pb::HardLink { file: target, directory, name: old_name, new_directory, new_name, replace } = link;
+    if directory == new_directory {
+        return Op::Rename(pb::Rename { directory, old_name, new_name, replace });
+    }
+    Op::LocalMove(pb::LocalMove {
+        old_directory: directory,
+        old_name,
+        target,
+        new_directory,
+        new_name,
+        replace,
+    })
 }

@@ -58,11 +58,16 @@ impl SharedState {
             Op::LocalRmdir(op) => vec![&mut op.parent, &mut op.target],
             Op::Rename(op) => vec![&mut op.directory],
             Op::LocalMove(op) => vec![&mut op.old_directory, &mut op.new_directory, &mut op.target],
+            Op::HardLink(op) => vec![&mut op.file, &mut op.directory, &mut op.new_directory],
             Op::SetAttributes(op) => vec![&mut op.inode],
             _ => Vec::new(),
         };
         ids.into_iter().for_each(|id| *id = self.real(*id));
     }
+}
+
+pub(super) fn first_step(op: &Op) -> Step {
+    if matches!(op, Op::Rename(_)) { Step::Verify } else { Step::Apply }
 }
 
 fn makes(op: &Op) -> bool {
@@ -205,6 +210,12 @@ impl Holder {
             && is_answered
         {
             *replace = pb::Replace::Refuse.into();
+        }
+        if let Op::SetAttributes(op) = &mut op
+            && is_answered
+        {
+            // Only ACLs that were missing are queued.
+            op.without_xattrs = op.set_xattrs.iter().map(|xattr| xattr.name.clone()).collect();
         }
         let unchanged = change.unchanged.filter(|_| is_answered).map(|seen| pb::Unchanged {
             moved: shared.real(seen.moved),

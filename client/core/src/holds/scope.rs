@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use eggs_proto::pb::crossdir_request;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{InodeId, acl, pb};
 
 use super::Place;
 
@@ -59,7 +59,9 @@ pub(super) fn of(op: &Op) -> Scope {
             names(&[(op.directory, &op.name), (op.new_directory, &op.new_name), (op.file, &Bytes::new())])
         }
         // An extended attribute says whether new directories spread.
-        Op::SetAttributes(op) if InodeId(op.inode).is_directory() && !op.set_xattrs.is_empty() => {
+        Op::SetAttributes(op)
+            if InodeId(op.inode).is_directory() && op.set_xattrs.iter().any(|it| !acl::is_acl(&it.name)) =>
+        {
             Scope::Rules(InodeId(op.inode))
         }
         Op::SetAttributes(op) => names(&[(op.inode, &Bytes::new())]),
@@ -99,6 +101,16 @@ pub(super) fn worth_holding(op: &Op, defers: bool) -> impl Iterator<Item = Inode
         _ => [0, 0],
     };
     directories.into_iter().filter(|&directory| directory != 0).map(InodeId)
+}
+
+/// The directory in which a hold would make a save faster. Hosts often share such files, logs for
+/// example, so this counts only in directories that the client has made.
+pub(super) fn worth_holding_if_own(op: &Op) -> Option<InodeId> {
+    match op {
+        Op::PutSmall(op) if op.expected != 0 => Some(InodeId(op.directory)),
+        Op::LinkEden(op) if !op.parks => Some(InodeId(op.directory)),
+        _ => None,
+    }
 }
 
 /// The directories that the steps of a transaction change. A hold that is missing here is recalled, which

@@ -1,0 +1,134 @@
+//! The reads that a holder answers from what it knows, and what the others must wait for (HO-3).
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use eggs_proto::limits::{CLASS_INLINE, PAGE_ENTRIES_MAX};
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::{InodeId, ServiceError, ShardError, pb, policy};
+
+use super::Sequence;
+use super::name_cache::{Known, Listed, Name};
+
+impl Known {
+    /// Answers a read, if all is known that it asks for.
+    pub fn answer(&mut self, op: &Op) -> Option<Reply> {
+        match op {
+            Op::Stat(pb::Stat { inode, at: 0 }) => Some(Reply::Stat(pb::StatReply {
+                attributes: Some(self.attributes(InodeId(*inode))?.clone()),
+            })),
+            Op::Walk(walk) if walk.at == 0 => self.walk(walk).map(Reply::Walk),
+            // History asks with a prefix, and needs to know where a name came from.
+            Op::List(list) if list.at == 0 && !list.dead && list.prefix.is_empty() => {
+                self.list(list).map(Reply::List)
+            }
+            _ => None,
+        }
+    }
+
+    /// Resolves the first component.
+    fn walk(&mut self, walk: &pb::Walk) -> Option<pb::WalkReply> {
+        let mut reply = pb::WalkReply { inode: walk.start, ..Default::default() };
+        let Some((name, rest)) = walk.components.split_first() else {
+            // Only the shard knows where the new directories of a directory go.
+            return InodeId(walk.start).is_file().then(|| self.describe(walk, reply))?;
+        };
+        let found = self.name(walk.start, name);
+        reply.policies = Some(self.directories.get(&InodeId(walk.start))?.policies.clone());
+        let (target, created_at) = match found {
+            Name::Present { target, created_at, .. } if !target.is_link() => (target, created_at),
+            Name::Absent => {
+                reply.stopped = Some(ShardError::NotFound.with(format_args!("'{}'", name.escape_ascii())));
+                return Some(reply);
+            }
+            _ => return None,
+        };
+        reply.consumed = 1;
+        reply.inode = target.0;
+        reply.directory = walk.start;
+        reply.created_at = created_at;
+        if rest.is_empty() { self.describe(walk, reply) } else { Some(reply) }
+    }
+
+    /// Adds what a walk wants of the inode at which it ends. As a rule spans are left to the first read.
+    fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
+        let inode = InodeId(reply.inode);
+        let attributes = self.attributes(inode)?;
+        if walk.want_spans && !inode.is_directory() {
+            // A file with pieces cannot be read without its composition, and a symlink is always read.
+            if !inode.is_file() || attributes.own_size.is_some() {
+                return None;
+            }
+            let contents = self.recent.iter().find(|(of, bytes)| *of == inode && !bytes.is_empty());
+            reply.spans.extend(contents.map(|(_, bytes)| inline(bytes, attributes)));
+            reply.all_spans = contents.is_some() || attributes.size == 0;
+        }
+        if let Some((own, above)) = attributes.policies.clone().zip(reply.policies.as_ref()) {
+            reply.policies = Some(policy::inherit(own, above));
+        }
+        reply.attributes = walk.want_attributes.then(|| attributes.clone());
+        Some(reply)
+    }
+
+    fn list(&self, list: &pb::List) -> Option<pb::ListReply> {
+        let inode = InodeId(list.directory);
+        let directory = self.directories.get(&inode).filter(|it| it.listed == Listed::All)?;
+        let limit = if list.limit == 0 { PAGE_ENTRIES_MAX } else { list.limit.min(PAGE_ENTRIES_MAX) };
+        let mut reply = pb::ListReply::default();
+        let after = (Bound::Excluded(&list.after_name), Bound::Unbounded);
+        for (name, (found, _)) in directory.names.range::<Bytes, _>(after) {
+            let (target, created_at, is_placeholder) = match *found {
+                Name::Present { target, created_at, is_placeholder } => (target, created_at, is_placeholder),
+                Name::Absent => continue,
+                Name::Unknown => return None,
+            };
+            if reply.entries.len() == limit as usize {
+                reply.more = true;
+                break;
+            }
+            let is_described = list.want_attributes && target.shard() == inode.shard();
+            let attributes = if is_described { Some(self.attributes(target)?.clone()) } else { None };
+            reply.entries.push(pb::Entry {
+                name: name.clone(),
+                target: target.0,
+                created_at,
+                attributes,
+                placeholder: is_placeholder?,
+                ..Default::default()
+            });
+        }
+        Some(reply)
+    }
+
+    /// The last queued change that a read could see. `None`: any.
+    pub fn seen_by(&self, op: &Op) -> Option<Sequence> {
+        match op {
+            Op::Stat(pb::Stat { inode, at: 0 })
+            | Op::List(pb::List { directory: inode, at: 0, .. })
+            | Op::GetSpans(pb::GetSpans { file: inode, .. })
+            | Op::GetPieces(pb::GetPieces { file: inode, .. }) => Some(self.changed(InodeId(*inode))),
+            Op::OpenMany(op) => op.inodes.iter().map(|&inode| self.changed(InodeId(inode))).max(),
+            Op::Walk(walk) if walk.at == 0 => {
+                let directory = self.directories.get(&InodeId(walk.start));
+                Some(match directory.zip(walk.components.first()).map(|(it, name)| it.name(name)) {
+                    Some((Name::Present { target, .. }, changed)) => changed.max(self.changed(target)),
+                    Some((_, changed)) => changed,
+                    None => self.changed(InodeId(walk.start)),
+                })
+            }
+            Op::AwaitChange(_) | Op::TestLock(_) => Some(Sequence::default()),
+            _ => None,
+        }
+    }
+}
+
+fn inline(bytes: &Bytes, attributes: &pb::Attributes) -> pb::Span {
+    pb::Span {
+        size: bytes.len() as u32,
+        crc: attributes.crc.unwrap_or_default(),
+        storage_class: u32::from(CLASS_INLINE),
+        inline: bytes.clone(),
+        ..Default::default()
+    }
+}

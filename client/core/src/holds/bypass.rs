@@ -1,0 +1,200 @@
+//! What a holder learns from the result of a write that went past its queue.
+//!
+//! While such a write is on its way, its names and the times of their directories are unknown. No other client
+//! can change them, so the result says what they are, unless this client has changed them again meanwhile.
+
+use std::time::Duration;
+
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{InodeId, pb};
+
+use super::holder::Holder;
+use super::name_cache::{Known, Listed, Name};
+use super::{Bypass, Holds, Place, Sequence, SharedState};
+
+/// What a write does to names if it succeeds.
+#[derive(Debug)]
+enum Effect {
+    Publishes(Place),
+    Removes(Place),
+    RemovesDirectory(Place, InodeId),
+    MakesDirectory(Place),
+    Moves(Place, Place),
+    /// The first link also gives the old name a link, whose id the result does not have.
+    Links(InodeId, Place),
+}
+
+/// What is kept of the time before a write, to read its result.
+#[derive(Debug)]
+pub(super) struct Expectation {
+    effect: Effect,
+    /// The directories of its names that were held, with their attributes if those were known.
+    directories: Vec<(InodeId, Option<pb::Attributes>)>,
+}
+
+/// What a write has done.
+#[derive(Debug, Default)]
+struct Outcome {
+    names: Vec<(Place, Name)>,
+    /// The directories whose times are those of the write, and those whose times have not changed.
+    touched: Vec<InodeId>,
+    untouched: Vec<InodeId>,
+    new_file: Option<InodeId>,
+    removed_directory: Option<InodeId>,
+}
+
+impl Effect {
+    fn of(op: &Op, known: &mut Known) -> Option<Effect> {
+        let place = |directory: &u64, name: &bytes::Bytes| (InodeId(*directory), name.clone());
+        Some(match op {
+            Op::PutSmall(pb::PutSmall { directory, name, expected, .. })
+            | Op::LinkEden(pb::LinkEden { directory, name, expected, parks: false, .. }) => {
+                // A version of a file that has got hard links goes to its anchor, and leaves the name alone.
+                let is_plain =
+                    *expected == 0 || known.name(*directory, name).plain() == Some(InodeId(*expected));
+                is_plain.then(|| Effect::Publishes(place(directory, name)))?
+            }
+            Op::Unlink(op) => Effect::Removes(place(&op.directory, &op.name)),
+            Op::LocalRmdir(op) => Effect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
+            Op::LocalMkdir(op) => Effect::MakesDirectory(place(&op.parent, op.names.first()?)),
+            Op::Rename(op) if op.old_name != op.new_name => {
+                Effect::Moves(place(&op.directory, &op.old_name), place(&op.directory, &op.new_name))
+            }
+            Op::LocalMove(op) => {
+                Effect::Moves(place(&op.old_directory, &op.old_name), place(&op.new_directory, &op.new_name))
+            }
+            Op::HardLink(op) => Effect::Links(InodeId(op.directory), place(&op.new_directory, &op.new_name)),
+            _ => return None,
+        })
+    }
+
+    fn directories(&self) -> [InodeId; 2] {
+        match self {
+            Effect::Publishes((directory, _))
+            | Effect::Removes((directory, _))
+            | Effect::RemovesDirectory((directory, _), _)
+            | Effect::MakesDirectory((directory, _)) => [*directory, InodeId::NULL],
+            Effect::Moves((from, _), (to, _)) | Effect::Links(from, (to, _)) => [*from, *to],
+        }
+    }
+
+    /// `None`: the write was refused.
+    fn outcome(self, result: &pb::WriteResult) -> Option<Outcome> {
+        let created_at = result.time;
+        let present =
+            |target, is_placeholder| Name::Present { target: InodeId(target), created_at, is_placeholder };
+        let mut outcome = Outcome { touched: self.directories().to_vec(), ..Outcome::default() };
+        outcome.names = match (self, result.result.as_ref()?) {
+            (Effect::Publishes(place), Written::Link(reply)) => {
+                let new = InodeId(reply.inode);
+                let old = InodeId(reply.replaced);
+                if !old.is_null() {
+                    outcome.touched.clear();
+                    // A file that is saved does not change the times of its directory.
+                    let is_version = new.is_file() && old.is_file() && !old.is_link();
+                    outcome.untouched.extend(is_version.then_some(place.0));
+                }
+                outcome.new_file = Some(new);
+                vec![(place, present(reply.inode, None))]
+            }
+            (Effect::Removes(place), Written::Done(_) | Written::Link(_)) => vec![(place, Name::Absent)],
+            (Effect::RemovesDirectory(place, target), Written::Done(_)) => {
+                outcome.removed_directory = Some(target);
+                vec![(place, Name::Absent)]
+            }
+            (Effect::MakesDirectory(place), Written::LocalMkdir(reply)) => {
+                vec![(place, present(reply.inode, Some(false)))]
+            }
+            (Effect::Moves(from, to), Written::Link(reply)) => {
+                vec![(from, Name::Absent), (to, present(reply.inode, Some(false)))]
+            }
+            (Effect::Links(from, to), Written::HardLink(reply)) => {
+                outcome.touched = vec![to.0];
+                outcome.untouched = vec![from];
+                vec![(to, present(reply.link, Some(false)))]
+            }
+            _ => return None,
+        };
+        Some(outcome)
+    }
+}
+
+impl Holder {
+    /// Call this before the names of the write are forgotten.
+    pub(super) fn expect(&mut self, op: &Op, now: Duration) -> Option<Box<Expectation>> {
+        if !self.is_trusted(now) {
+            return None;
+        }
+        let effect = Effect::of(op, &mut self.known)?;
+        let known = &self.known;
+        let is_held =
+            |inode: &InodeId| known.directories.get(inode).is_some_and(|it| it.listed != Listed::Nothing);
+        let held = effect.directories().into_iter().filter(is_held);
+        let directories: Vec<_> = held.map(|inode| (inode, known.attributes(inode).cloned())).collect();
+        if directories.is_empty() {
+            return None;
+        }
+        self.used_at = now;
+        Some(Box::new(Expectation { effect, directories }))
+    }
+
+    /// Leaves of an outcome what nothing has changed or released since the write was `asked` for.
+    fn keep_current(&self, outcome: &mut Outcome, asked: Sequence, shared: &SharedState) {
+        outcome.names.retain(|(place, _)| {
+            let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
+            last == Some(&(Name::Unknown, asked)) && shared.passing.get(place) == Some(&1)
+        });
+        outcome.touched.retain(|&directory| self.known.changed(directory) == asked);
+        outcome.untouched.retain(|&directory| self.known.changed(directory) == asked);
+    }
+
+    fn learn_outcome(
+        &mut self,
+        outcome: Outcome,
+        directories: Vec<(InodeId, Option<pb::Attributes>)>,
+        (time, sequence): (u64, Sequence),
+        now: Duration,
+    ) {
+        for ((inode, name), found) in outcome.names {
+            let was_held = directories.iter().any(|(held, _)| *held == inode);
+            if let Some(directory) = self.known.directories.get_mut(&inode).filter(|_| was_held) {
+                directory.names.insert(name, (found, sequence));
+            }
+        }
+        for (inode, mut attributes) in directories {
+            if outcome.touched.contains(&inode) {
+                attributes = attributes.map(|old| pb::Attributes { mtime: time, changed_at: time, ..old });
+            } else if !outcome.untouched.contains(&inode) {
+                continue;
+            }
+            self.known.inodes.entry(inode).and_modify(|known| known.attributes = attributes);
+        }
+        if let Some(file) = outcome.new_file {
+            let known = self.known.inodes.entry(file).or_default();
+            known.is_own = true;
+            known.changed_at = now;
+        }
+        if let Some(directory) = outcome.removed_directory.filter(|&it| self.has(it)) {
+            self.drop_directory(directory);
+        }
+    }
+}
+
+impl Holds {
+    /// As [`Holds::have_passed`], for a write that was answered with these results.
+    pub fn have_written(&mut self, mut bypass: Bypass, results: &[pb::WriteResult], now: Duration) {
+        let shard = bypass.shard;
+        let holder = self.holders.get(&shard).filter(|holder| holder.is_trusted(now));
+        let (Some(holder), Some(expectation), [result]) = (holder, bypass.expectation.take(), results) else {
+            return self.have_passed(bypass, true);
+        };
+        let Expectation { effect, directories } = *expectation;
+        let mut outcome = effect.outcome(result).unwrap_or_default();
+        holder.keep_current(&mut outcome, bypass.asked, &self.shared);
+        self.have_passed(bypass, true);
+        if let Some(holder) = self.holders.get_mut(&shard) {
+            holder.learn_outcome(outcome, directories, (result.time, self.shared.last), now);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Which directories are taken. A hold costs a write, and a lease a few more, so a single change takes none.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ShardId};
+
+use super::holder::Holder;
+use super::{Holds, REMEMBERED_MAX, scope};
+
+/// A directory is held from this change on, if all came within [`BURST`].
+const CHANGES_BEFORE: u32 = 3;
+const BURST: Duration = Duration::from_secs(1);
+/// Shards on which directories are held at a time.
+const HOLDERS_MAX: usize = 32;
+/// Directories that are remembered as made by this client. When there are more, all are forgotten.
+const OWN_MAX: usize = 1 << 16;
+
+/// What changes are counted for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Counted {
+    Directory(InodeId),
+    /// All that this client has made there. git fills 256 directories in turn, and each of them slowly.
+    OwnDirectories(ShardId),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    /// How many changes there were, and since when.
+    changes: BTreeMap<Counted, (u32, Duration)>,
+    /// Directories that this client has made, and that no other has asked for.
+    own: BTreeSet<InodeId>,
+}
+
+impl Activity {
+    pub fn disown(&mut self, directory: InodeId) {
+        self.own.remove(&directory);
+    }
+
+    /// Counts a change, and returns whether it is part of a burst.
+    fn count(&mut self, counted: Counted, now: Duration) -> bool {
+        if self.changes.len() >= REMEMBERED_MAX {
+            self.changes.clear();
+        }
+        let (changes, since) = self.changes.entry(counted).or_insert((0, now));
+        if now > *since + BURST {
+            *changes = 0;
+            *since = now;
+        }
+        *changes += 1;
+        *changes >= CHANGES_BEFORE
+    }
+}
+
+impl Holds {
+    /// This client has made a directory. Others are unlikely to use it soon, so it is taken more readily.
+    pub fn note_own_directory(&mut self, directory: InodeId) {
+        let own = &mut self.shared.activity.own;
+        if own.len() >= OWN_MAX {
+            own.clear();
+        }
+        own.insert(directory);
+    }
+
+    /// The directories in which a hold would make such changes faster.
+    pub(super) fn worth_holding(&self, op: &Op) -> Vec<InodeId> {
+        let own = scope::worth_holding_if_own(op).filter(|it| self.shared.activity.own.contains(it));
+        scope::worth_holding(op, self.shared.defers).chain(own).collect()
+    }
+
+    pub(super) fn take_if_busy(&mut self, directory: InodeId, now: Duration) {
+        let shard = directory.shard();
+        let holder = self.holders.get(&shard);
+        let is_contended = self.shared.contended.get(&directory).is_some_and(|&until| now < until);
+        let is_special = directory == InodeId::ROOT || !directory.is_directory() || directory.is_anchor();
+        if is_special
+            || is_contended
+            || now < self.shared.paused_until
+            || holder.is_some_and(|it| it.has(directory))
+        {
+            return;
+        }
+        let is_own = self.shared.activity.own.contains(&directory);
+        let counted = if is_own { Counted::OwnDirectories(shard) } else { Counted::Directory(directory) };
+        let is_busy = self.shared.activity.count(counted, now);
+        // With a lease at hand, to take a directory costs no more than to send a change.
+        let is_worth_it = is_busy || (holder.is_some() && (self.shared.defers || is_own));
+        if is_worth_it && (holder.is_some() || self.holders.len() < HOLDERS_MAX) {
+            let shared = &mut self.shared;
+            let holder = self.holders.entry(shard).or_insert_with(|| Holder::new(shard, now, shared));
+            holder.take(directory, now, shared);
+        }
+    }
+}
