@@ -212,6 +212,7 @@ impl Mount {
 
     pub async fn remove(&self, place: &NameInDir, is_directory: bool) -> Result<Option<Time>, Failure> {
         let node = self.names().written_at(place);
+        self.settle_links(node).await;
         let pause = paused(self.written_at(place).as_ref()).await?;
         let changed_at = match !is_directory && self.locks().covers(place).await? {
             true => self.remove_covered(place).await?,

@@ -312,7 +312,8 @@ pub enum Call {
     MakeEggs { place: NameInDir, permissions: NewPermissions },
     /// Answers `Made`.
     Make { place: NameInDir, what: New, permissions: NewPermissions },
-    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`.
+    /// Gives the file at `from` another name. `known`: its version and identity. Answers `Linked`, or `Changed` for a
+    /// [closed plain file](crate::Names::is_closed_plain_file).
     Link { node: NodeId, from: NameInDir, known: (InodeId, u64), to: NameInDir },
     /// Answers `Changed`.
     Remove { place: NameInDir, is_directory: bool },

@@ -1,6 +1,6 @@
 //! link(2).
 
-use eggs_client::Replace;
+use eggs_client::{Durable, Replace};
 use eggs_mount_core::request::NameInDir;
 use eggs_mount_core::{Answer, Errno, NodeId};
 use eggs_proto::InodeId;
@@ -21,6 +21,16 @@ impl Mount {
             }
             // The next publication finds out.
             Err(error) => error.refusal().is_none(),
+        }
+    }
+
+    /// Call this before a file with a writer loses a name. If its link is still queued, the two would become a
+    /// move, and the writer would take the file for removed.
+    pub async fn settle_links(&self, node: Option<NodeId>) {
+        let Some(node) = node.filter(|_| self.writable.shared.durable == Durable::AtSync) else { return };
+        let may_be_linked = self.names().is_open_with_unseen_link(node);
+        if may_be_linked {
+            self.may_have_links(node).await;
         }
     }
 
@@ -48,7 +58,15 @@ impl Mount {
             }
             None => None,
         };
+        // Most such files lose the old name next, so their anchor is not asked for.
+        let is_plain = self.names().is_closed_plain_file(node);
+        if is_plain && let Some(at) = old.queue_link((&from.name, known.0), &new, &to.name).await? {
+            return Ok(Answer::Changed(Some(at)));
+        }
         let made = old.link_to((&from.name, Some(known)), &new, &to.name, Replace::Refuse).await?;
+        if self.names().is_closed_plain_file(node) {
+            return Ok(Answer::Changed(made.at));
+        }
         Ok(Answer::Linked(found(self.cluster.client.stat_inode(made.inode).await?), made.at))
     }
 }

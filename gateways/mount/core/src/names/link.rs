@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::InodeId;
+use eggs_proto::{InodeId, Time};
 
+use super::nodes::Node;
 use super::{Decision, Names, Next, Outcome, stale_if_gone};
 use crate::attributes::{InodeInfo, Links, View};
 use crate::errno::Errno;
 use crate::numbers::NodeId;
-use crate::request::{Answer, Call, Entry, NameInDir, Notice, Output, Question, Renaming, Reply};
+use crate::request::{Answer, Call, Entry, NameInDir, Notice, Output, Question, Renaming, Reply, Shown};
 
 impl Names {
     pub(super) fn link(&mut self, id: NodeId, parent: NodeId, name: &Bytes) -> Decision {
@@ -28,7 +29,11 @@ impl Names {
 
     pub(super) fn have_linked(&mut self, parent: NodeId, question: &Question, answer: Outcome) -> Decision {
         let Call::Link { node, from, to, .. } = &question.call else { return Err(Errno::IO) };
-        let Answer::Linked(found, at) = answer.map_err(stale_if_gone)? else { return Err(Errno::IO) };
+        let (found, at) = match answer.map_err(stale_if_gone)? {
+            Answer::Linked(found, at) => (found, at),
+            Answer::Changed(at) => return self.have_linked_plain_file(*node, (parent, from, to), at),
+            _ => return Err(Errno::IO),
+        };
         self.move_to_anchor(*node, found.attributes.links.ok_or(Errno::IO)?);
         let entry = self.seen((View::Now, to.clone()), found, question.asked, self.now);
         self.has_changed(parent, to, at);
@@ -37,6 +42,46 @@ impl Names {
         }
         self.nodes.recount(self.changes);
         Ok(Next::Reply(Reply::Entry(entry)))
+    }
+
+    /// The node stays where it is, as if another host had made the link. The kernel believes nothing of the reply, so
+    /// the next request finds the anchor, or a plain file if the old name is gone by then.
+    fn have_linked_plain_file(
+        &mut self,
+        id: NodeId,
+        (parent, from, to): (NodeId, &NameInDir, &NameInDir),
+        at: Option<Time>,
+    ) -> Decision {
+        self.has_changed(parent, to, at);
+        self.changed_names.note(self.changes, from.clone());
+        self.nodes.recount(self.changes);
+        self.nodes.outdate(id);
+        let node = self.nodes.get_mut(id).ok_or(Errno::STALE)?;
+        node.changed = self.changes;
+        node.linked = Some(self.changes);
+        node.attributes.changed_at = at.unwrap_or(node.attributes.changed_at);
+        let attributes = node.attributes;
+        self.nodes.count_lookup(id);
+        let shown = Shown { links: 2, ..self.show(id, attributes, Duration::ZERO) };
+        Ok(Next::Reply(Reply::Entry(Entry { shown, believed: Duration::ZERO })))
+    }
+
+    /// Whether it is a regular file without hard links that no program has open.
+    pub fn is_closed_plain_file(&self, id: NodeId) -> bool {
+        let is_plain = |node: &Node| {
+            node.attributes.is_file() && node.attributes.links.is_none() && node.linked.is_none()
+        };
+        self.nodes.get(id).is_some_and(is_plain) && !self.is_open_in_kernel(id)
+    }
+
+    /// Whether a program has opened a file while it got a link, of which the cluster was not asked since.
+    pub fn is_open_with_unseen_link(&self, id: NodeId) -> bool {
+        self.nodes.get(id).is_some_and(|node| node.linked.is_some()) && self.is_open_in_kernel(id)
+    }
+
+    /// A node counts a handle until its release is done, which may be after the program's next call.
+    fn is_open_in_kernel(&self, id: NodeId) -> bool {
+        self.nodes.get(id).is_some_and(|node| node.handles > 0) && self.open_files().any(|open| open == id)
     }
 
     /// As [`Names::seen`], for one of the names of a file with hard links.

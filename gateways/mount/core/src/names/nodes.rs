@@ -37,6 +37,8 @@ pub(super) struct Node {
     links: Vec<NameInDir>,
     /// The changes that had been made when the cluster was asked how many names it has.
     counted: u64,
+    /// The change that has given it a link, until the cluster is asked what has become of that.
+    pub linked: Option<u64>,
     /// When the kernel was last told a name of it that it may believe.
     pub named_at: Option<Duration>,
     /// Its name was removed through this mount.
@@ -93,6 +95,7 @@ impl Node {
 
     /// Takes in what the cluster says, unless something was changed here since it was asked. False: it was.
     pub fn learn(&mut self, found: InodeInfo, asked: u64, until: Duration) -> bool {
+        self.linked.take_if(|linked| *linked <= asked);
         // A file never loses its anchor, and its names change whoever writes it.
         if found.attributes.links.is_some() && asked >= self.counted {
             (self.attributes.links, self.counted) = (found.attributes.links, asked);
@@ -200,7 +203,8 @@ impl Nodes {
     }
 
     pub fn must_recount(&self, node: &Node) -> bool {
-        node.view == View::Now && node.attributes.links.is_some() && node.counted < self.last_link_change
+        let may_differ = node.attributes.links.is_some() && node.counted < self.last_link_change;
+        node.view == View::Now && (may_differ || node.linked.is_some())
     }
 
     pub fn count(&self) -> usize {
@@ -230,6 +234,7 @@ impl Nodes {
             place: None,
             links: Vec::new(),
             counted: 0,
+            linked: None,
             named_at: None,
             removed: false,
             pages: None,
@@ -283,6 +288,11 @@ impl Nodes {
             None => attributes,
         };
         Seen { id, attributes, is_new, former }
+    }
+
+    /// The kernel gets the node once more, without a name that it may believe.
+    pub fn count_lookup(&mut self, id: NodeId) {
+        self.nodes.entry(id).and_modify(|node| node.lookups += 1);
     }
 
     /// The node of a file that has neither name nor version, with one look-up.
