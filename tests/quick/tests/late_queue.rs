@@ -9,7 +9,8 @@ use eggs_client::{
     AttributeChanges, Client, CreateOptions, Directory, Durable, InodeId, LateFailure, ListOptions, Replace,
     Result, Time,
 };
-use eggs_tests::{Up, bytes, runtime, scratch, until_upgraded};
+use eggs_proto::acl::DEFAULT;
+use eggs_tests::{Up, bytes, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
 use tokio::runtime::Runtime;
 
 use crate::held::hold;
@@ -23,6 +24,10 @@ enum Change {
     Rmdir,
     Chmod,
     Touch,
+    Acl,
+    Link,
+    /// The two become a rename.
+    LinkAndUnlink,
     /// The other client removes the directory of a new file.
     CreateInRemoved,
     /// Changes with conditions, none of which the other client breaks.
@@ -35,6 +40,10 @@ fn chmod(mode: u32) -> AttributeChanges {
 
 fn touch(mtime: u64) -> AttributeChanges {
     AttributeChanges { mtime: Some(Time(mtime)), ..Default::default() }
+}
+
+fn acl(value: &'static str) -> AttributeChanges {
+    AttributeChanges { set_xattrs: vec![(DEFAULT.into(), value.into())], ..Default::default() }
 }
 
 /// They need blocks.
@@ -71,6 +80,12 @@ async fn queue(change: Change, holder: &Client, path: &str) -> Result<bool> {
         Change::Rmdir => _ = top.rmdir("empty").await?,
         Change::Chmod => holder.set_attributes_inode(file, chmod(0o666)).await?,
         Change::Touch => holder.set_attributes_inode(file, touch(1)).await?,
+        Change::Acl => holder.set_attributes_inode(sub.inode(), acl("older")).await?,
+        Change::Link => _ = top.queue_link((b"f", file), &top, b"linked").await?,
+        Change::LinkAndUnlink => {
+            top.queue_link((b"f", file), &top, b"linked").await?;
+            top.unlink("f").await?;
+        }
         Change::CreateInRemoved => _ = write(&empty, "new").await?,
         Change::Undisturbed => {
             let made = write(&top, "made").await?;
@@ -92,12 +107,15 @@ async fn interfere(change: Change, other: &Client, top: &str) -> Result<String> 
         Change::Create | Change::Undisturbed => "new",
         Change::Rmdir => "empty/new",
         Change::CreateInRemoved => "empty",
+        Change::Acl => "sub",
+        Change::Link | Change::LinkAndUnlink => "linked",
         _ => "f",
     };
     let path = format!("{top}/{name}");
     match change {
         Change::Chmod => other.set_attributes(&path, chmod(0o600)).await?,
         Change::Touch => other.set_attributes(&path, touch(2)).await?,
+        Change::Acl => other.set_attributes(&path, acl("newer")).await?,
         Change::CreateInRemoved => _ = other.rmdir(&path).await?,
         _ => _ = other.make(&path).replace(Replace::File).file("newer").await?,
     }
@@ -143,15 +161,20 @@ fn check(change: Change, up: &Up, running: &Runtime, other: &Client) {
 
 #[test]
 fn a_late_queue_undoes_nothing_and_stops_at_its_first_failure() {
-    use Change::{Chmod, Create, CreateInRemoved, Move, Rename, Rmdir, Touch, Undisturbed, Unlink};
+    use Change::{
+        Acl, Chmod, Create, CreateInRemoved, Link, LinkAndUnlink, Move, Rename, Rmdir, Touch, Undisturbed,
+        Unlink,
+    };
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
     let running = runtime();
     let other = running.block_on(up.client());
     running.block_on(until_upgraded(&other));
+    until_hard_links_are_allowed(&up);
     let check = |change| check(change, &up, &running, &other);
     thread::scope(|scope| {
-        for change in [Create, Rename, Move, Unlink, Rmdir, Chmod, Touch, CreateInRemoved, Undisturbed] {
+        let of_names = [Create, Rename, Move, Unlink, Rmdir, Link, LinkAndUnlink, CreateInRemoved];
+        for change in of_names.into_iter().chain([Chmod, Touch, Acl, Undisturbed]) {
             thread::Builder::new()
                 .name(format!("{change:?}"))
                 .spawn_scoped(scope, move || check(change))

@@ -23,11 +23,13 @@ use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
 use eggs_wire_core::ask::Link;
 
+use super::calls::Calls;
 use super::port::Sleep;
 use super::workload::Workload;
 use crate::bug::Bug;
 use crate::history::Outcome;
 use crate::kernel::{MILLISECOND, SECOND};
+use crate::release::Release;
 use crate::violation::Check;
 
 const STEPS: usize = 30;
@@ -68,10 +70,14 @@ impl Workload {
         let id = self.begin("hold".to_owned(), Vec::new());
         // A session has many requests, so few turns have one.
         let seen = RefCell::default();
-        if self.port().chance(12)
+        let percent = if self.calls.reader.is_some() { 60 } else { 12 };
+        if self.port().chance(percent)
             && let Some(directory) = self.own_directory(id).await
         {
-            let holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
+            self.common.readers.borrow_mut().held = Some(directory);
+            let mut holds = Holds::new(self.prefix.clone(), self.port().entropy(), self.port().chance(75));
+            // The rival sets no attributes, so this is true at every level.
+            holds.set_covers_files(true);
             let running = Vec::new();
             let states = vec![Names::new()];
             let began = Link::now(self.port());
@@ -112,27 +118,37 @@ impl Workload {
         }
     }
 
-    /// Repeats a write while its directory is held by another client.
+    /// The rival has no token, and does not use the holder's shared holds.
+    fn calls_of(&self, token: u64) -> Calls {
+        if token == 0 { self.calls.without_reader() } else { self.calls.clone() }
+    }
+
     async fn send(&self, at: InodeId, op: Op, token: u64) -> Option<Written> {
+        self.result_of(at, op, token).await?.result
+    }
+
+    /// Repeats a write while its directory is held by another client.
+    async fn result_of(&self, at: InodeId, op: Op, token: u64) -> Option<pb::WriteResult> {
         loop {
             let write =
                 pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], token, ..Default::default() };
-            match self
-                .calls
-                .write_as_is(at.shard(), write, self.port().now() + PATIENCE)
-                .await
-                .ok()?
-                .pop()?
-                .result?
-            {
-                Written::Error(error) if error.held != 0 => self.port().sleep(50 * MILLISECOND).await,
-                written => return Some(written),
+            let result =
+                self.calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await.ok()?.pop()?;
+            match &result.result {
+                Some(Written::Error(error)) if error.held != 0 => self.port().sleep(50 * MILLISECOND).await,
+                _ => return Some(result),
             }
         }
     }
 
     async fn ask_shard(&self, at: InodeId, request: Request) -> Option<Reply> {
-        let reply = self.calls.read(at.shard(), request, self.port().now() + PATIENCE).await.ok()?;
+        let calls = match &request {
+            Request::Walk(pb::Walk { token, .. }) | Request::List(pb::List { token, .. }) => {
+                self.calls_of(*token)
+            }
+            _ => self.calls.clone(),
+        };
+        let reply = calls.read(at.shard(), request, self.port().now() + PATIENCE).await.ok()?;
         Some(reply.unwrap_or_else(|error| Reply::Error(error.into())))
     }
 
@@ -271,9 +287,16 @@ impl Session<'_> {
             Change::Later | Change::Unforeseen => {
                 let pass = self.holds.pass(shard, std::slice::from_ref(&op), self.steady());
                 self.until(|holds| holds.has_passed(pass.after).then_some(())).await;
-                let written = self.beside(workload.send(self.directory, op, self.holds.token())).await;
-                self.holds.have_passed(pass, written.is_some());
-                written
+                let result = self.beside(workload.result_of(self.directory, op, self.holds.token())).await;
+                match &result {
+                    Some(result) => self.holds.have_written(
+                        pass,
+                        std::slice::from_ref(result),
+                        Link::now(workload.port()),
+                    ),
+                    None => self.holds.have_passed(pass, false),
+                }
+                result?.result
             }
         };
         written.filter(|written| !matches!(written, Written::Error(_)))
@@ -329,7 +352,8 @@ impl Session<'_> {
 
     async fn save_as(&mut self, name: Bytes) -> Option<()> {
         let mut put = self.put(&name);
-        if let Some(old) = self.find(&name).await? {
+        // A hard link is replaced as any other name.
+        if let Some(old) = self.find(&name).await?.filter(|old| old.linked.is_none()) {
             let identity = if old.identity == 0 { old.inode } else { old.identity };
             put.expected = old.inode;
             put.more = Some(pb::MoreAttributes { identity, ..Default::default() });
@@ -345,6 +369,10 @@ impl Session<'_> {
         let new_name = self.some_name("h");
         let directory = self.directory.0;
         let Some(&size) = self.told().get(&name) else { return Some(()) };
+        let has_links = self.workload.port().cluster.founder == Release::Today;
+        if has_links && size.is_multiple_of(2) && !self.told().contains_key(&new_name) {
+            return self.link_and_unlink(name, new_name, size).await;
+        }
         let op = match name == new_name {
             true => {
                 Op::Unlink(pb::Unlink { directory, name: name.clone(), expected: 0, ..Default::default() })
@@ -361,6 +389,32 @@ impl Session<'_> {
             names.insert(new_name, size);
             names.remove(&name);
         });
+        Some(())
+    }
+
+    /// As git moves a file. Half of the time a look-up comes between the two, so that they stay apart.
+    async fn link_and_unlink(&mut self, name: Bytes, new_name: Bytes, size: u64) -> Option<()> {
+        let Some(file) = self.find(&name).await?.filter(|file| file.linked.is_none()) else {
+            return Some(());
+        };
+        let directory = self.directory.0;
+        let link = pb::HardLink {
+            file: file.inode,
+            directory,
+            name: name.clone(),
+            new_directory: directory,
+            new_name: new_name.clone(),
+            replace: pb::Replace::Refuse.into(),
+        };
+        let urgency = if self.holds.defers() { Urgency::Deferred } else { Urgency::Usual };
+        self.write(Op::HardLink(link), &urgency).await?;
+        self.changed(|names| _ = names.insert(new_name.clone(), size));
+        if size.is_multiple_of(4) {
+            self.check_name(&new_name).await?;
+        }
+        let unlink = pb::Unlink { directory, name: name.clone(), ..Default::default() };
+        self.write(Op::Unlink(unlink), &Urgency::Usual).await?;
+        self.changed(|names| _ = names.remove(&name));
         Some(())
     }
 

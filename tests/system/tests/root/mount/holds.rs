@@ -94,6 +94,37 @@ fn a_tree_is_made_from_memory_and_stored_as_it_was_shown() {
 }
 
 #[test]
+fn a_link_and_an_unlink_move_a_file_without_look_ups() {
+    for durable in ["--durable=close", FSYNC] {
+        with_cluster(|up, folder| {
+            eggs_tests::until_hard_links_are_allowed(up);
+            let metrics = reserve_port();
+            let options = [durable, "--metrics", &metrics.to_string()];
+            let mount = MountedDirectory::start(up.address(), &folder.join("m"), &options);
+            let reads = || counted(metrics, "eggs_client_requests_total", "shard_read");
+            let object = |n: usize| mount.path().join(format!("d/{}/{n}", n % 20));
+            let before = reads();
+            for n in 0..100 {
+                let draft = object(n).with_extension("tmp");
+                fs::create_dir_all(draft.parent().unwrap()).unwrap();
+                File::create_new(&draft).unwrap().write_all_at(&bytes(100, n as u64), 0).unwrap();
+                fs::hard_link(&draft, object(n)).unwrap();
+                fs::remove_file(&draft).unwrap();
+            }
+            let reads = reads() - before;
+            assert!(reads < 200.0, "{reads} reads; each file took six without this");
+            for n in 0..100 {
+                assert_eq!(object(n).metadata().unwrap().nlink(), 1);
+                assert!(fs::read(object(n)).unwrap() == bytes(100, n as u64));
+            }
+            fs::hard_link(object(0), object(100)).unwrap();
+            assert_eq!([0, 100].map(|n| object(n).metadata().unwrap().nlink()), [2, 2]);
+            mount.stop();
+        });
+    }
+}
+
+#[test]
 fn another_host_finds_what_was_closed_and_takes_part() {
     for durable in ["--durable=close", FSYNC] {
         with_cluster(|up, folder| {
@@ -264,8 +295,8 @@ fn a_file_that_cannot_be_stored_stops_its_queue_and_can_be_undeleted() {
         let _ = fs::remove_file(top.join("1"));
         let _ = fs::rename(top.join("new"), top.join("0"));
         let _ = fs::remove_file(beside.join("0"));
-        // A listing waits for the queue, so this removal comes after the refusal, as in `tar c && rm -r`.
-        names(&top);
+        // Another client waits for the queue, so this removal comes after the refusal.
+        up.ctl().names("/d");
         assert_eq!(fs::remove_file(top.join("2")).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
         reports_one_failure(&mount);
         assert_eq!(up.ctl().ok("cat /d/0 /d/1 /d/2 /e/0").text(), "warm".repeat(4));

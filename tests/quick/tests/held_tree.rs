@@ -1,0 +1,81 @@
+//! What everyday programs cost in a tree that a holder has made, in requests.
+
+use eggs_client::{AttributeChanges, Client, Directory, Durable, ListOptions, Replace};
+use eggs_tests::{Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
+
+use crate::held::hold;
+
+fn reads(client: &Client) -> u64 {
+    client.metrics().requests.iter().filter(|of| of.kind == "shard_read").map(|of| of.count).sum()
+}
+
+fn chmod(mode: u32) -> AttributeChanges {
+    AttributeChanges { mode: Some(mode), ..Default::default() }
+}
+
+/// Runs a test with a holder, its directory `/d`, and another client.
+fn with_holder(test: impl AsyncFnOnce(&Client, &Directory, &Client)) {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    until_hard_links_are_allowed(&up);
+    runtime().block_on(async {
+        let other = up.client().await;
+        until_upgraded(&other).await;
+        let holder = up.client().await;
+        holder.hold_directories("holder", Durable::AtSync);
+        let top = holder.make("/d").directory().await.unwrap();
+        hold(&holder, &top).await;
+        Box::pin(test(&holder, &top, &other)).await;
+        holder.release_directories().await.unwrap();
+        assert!(holder.late_failures().is_empty());
+    });
+    up.ctl().assert_clean();
+    up.stop();
+}
+
+#[test]
+fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
+    with_holder(async |holder, top, other| {
+        let before = reads(holder);
+        for n in 0..20 {
+            let name = format!("file{n}");
+            let file = top.make(".draft").file(name.clone()).await.unwrap().inode;
+            assert_eq!(top.open(".draft").await.unwrap().read_all(99).await.unwrap(), name);
+            holder.set_attributes_inode(file, chmod(0o640)).await.unwrap();
+            top.rename_to(".draft", top, &name, Replace::File).await.unwrap();
+        }
+        let options = ListOptions { attributes: true, ..Default::default() };
+        let listed = top.list(options).all().await.unwrap();
+        assert_eq!(listed.iter().filter(|entry| entry.name.starts_with(b"file")).count(), 20);
+        assert_eq!(reads(holder), before);
+
+        holder.sync().await.unwrap();
+        let file = top.lookup("file7").await.unwrap().inode;
+        other.set_attributes_inode(file, chmod(0o600)).await.unwrap();
+        assert_eq!(top.lookup("file7").await.unwrap().metadata.mode, 0o600);
+    });
+}
+
+#[test]
+fn a_queued_link_becomes_a_move_only_if_the_old_name_goes_at_once() {
+    with_holder(async |holder, top, other| {
+        let mut moves = 0;
+        for n in 0..20 {
+            let name = format!("object{n}");
+            let file = top.make("tmp").file("object").await.unwrap().inode;
+            top.queue_link((b"tmp", file), top, name.as_bytes()).await.unwrap().expect("it is queued");
+            top.unlink("tmp").await.unwrap();
+            let found = top.lookup(&name).await.unwrap().metadata;
+            assert_eq!((found.inode, found.links()), (file, 1));
+            moves += usize::from(found.anchor().is_none());
+        }
+        // A busy machine may send a link before its unlink comes.
+        assert!(moves >= 10, "{moves} moves");
+
+        let file = top.make("one").file("linked").await.unwrap().inode;
+        top.queue_link((b"one", file), top, b"two").await.unwrap().expect("it is queued");
+        assert_eq!(holder.stat_inode(file).await.unwrap().links(), 2);
+        assert_eq!(other.stat("/d/two").await.unwrap().inode, file);
+        assert!(other.stat("/d/tmp").await.unwrap_err().is_not_found());
+    });
+}
