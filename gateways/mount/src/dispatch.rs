@@ -254,6 +254,7 @@ impl Mount {
         self.locks().give_back().await;
         // What is still queued after an error is named as not stored.
         let _ = self.cluster.client.release_directories().await;
+        self.cluster.client.end_shared_holds().await;
         self.cluster.client.close().await;
     }
 }

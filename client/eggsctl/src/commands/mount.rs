@@ -99,7 +99,7 @@ pub struct Mount {
     /// When changes of names and small files are durable. With fsync, close does not wait for the cluster, and a crash loses the last moments
     #[arg(long, value_name = "WHEN", value_enum, default_value = "close")]
     durable: When,
-    /// Hold no directories. The mount is slower, but other hosts never wait 6 s for a directory when it dies
+    /// Hold no directories, not even for reading. The mount is slower, but other hosts never wait 6 s for a directory when it dies
     #[arg(long, conflicts_with = "durable")]
     no_holds: bool,
     /// Where locks of flock and fcntl hold. In a read-only mount, that is always this host

@@ -122,7 +122,7 @@ impl Requests {
     }
 
     fn share(&mut self) -> pb::Share {
-        pb::Share { reader: self.some(Self::reader), directories: self.many(Self::inode) }
+        pb::Share { reader: self.some(Self::reader), directories: self.many(Self::inode), token: self.u64() }
     }
 
     fn lease_read(&mut self) -> shard_request::Op {
