@@ -249,7 +249,7 @@ bugs! {
     /// A change of attributes recalls nothing.
     AttributesWithoutRecall = "attributes-without-recall", caught by Readers, seed 1 of Readers;
     /// A reader counts its trust from when the reply to a renewal has come.
-    TrustFromReply = "trust-from-reply", caught by Readers, seed 1 of Readers;
+    ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 1 of Readers;
     /// A reader keeps a reply although a recall has overtaken it.
     OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 1 of Readers;
     /// A new leader counts the leases of readers from a lifetime after its election.

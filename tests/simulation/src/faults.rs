@@ -7,6 +7,7 @@ mod crashes;
 pub(crate) mod disaster;
 mod network;
 mod operator;
+mod readers;
 mod stores;
 mod tiers;
 
@@ -17,6 +18,7 @@ pub(crate) use network::Partition;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
+use crate::WorkloadKind;
 use crate::kernel::{MILLISECOND, NodeId, SECOND, Weather};
 use crate::violation::Violation;
 use crate::world::{FAIR, Node, World, with_store};
@@ -50,6 +52,8 @@ pub(crate) enum Fault {
     Calm,
     /// The next fault of a world with a bucket.
     Tiers,
+    /// The next fault of a client with shared holds.
+    Readers,
 }
 
 impl World {
@@ -103,15 +107,19 @@ impl World {
                 self.operator(Op::DrainHost(pb::DrainHost { host: format!("host{machine}"), undo: true }));
             }
             Fault::Tiers => self.spoil_tiers(),
+            Fault::Readers => self.disturb_reader(),
             Fault::Calm => self.kernel.weather = FAIR,
         }
         Ok(())
     }
 
-    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, so most of its runs have fewer.
+    /// How many times rarer faults are than usual. A backup needs a leader in every group at once, and a shared hold one that
+    /// stays, so most of their runs have fewer.
     fn calm(&self) -> u64 {
         const CALM: [u64; 5] = [4, 4, 2, 4, 1];
-        if self.cluster.workload.has_backups() { CALM[(self.seed / 4 % 5) as usize] } else { 1 }
+        let needs_calm =
+            self.cluster.workload.has_backups() || self.cluster.workload == WorkloadKind::Readers;
+        if needs_calm { CALM[(self.seed / 4 % 5) as usize] } else { 1 }
     }
 
     fn random_node(&mut self, is: impl Fn(&Node) -> bool) -> NodeId {

@@ -56,6 +56,8 @@ pub enum WorkloadKind {
     Locks,
     /// Held directories and their queues
     Holds,
+    /// Shared holds, beside changes of every kind
+    Readers,
     /// Names and loans, with spans that move between the disks and a bucket
     Tiers,
     /// Files that something needs, beside purges, garbage collection and restripes
@@ -77,7 +79,10 @@ impl WorkloadKind {
 
     /// Its clients do not record names in the history.
     fn has_own_checks(self) -> bool {
-        matches!(self, WorkloadKind::Links | WorkloadKind::Holds | WorkloadKind::Needs)
+        matches!(
+            self,
+            WorkloadKind::Links | WorkloadKind::Holds | WorkloadKind::Readers | WorkloadKind::Needs
+        )
     }
 }
 
@@ -167,6 +172,8 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// The cuts of backups that were checked, and the rounds that have failed, by kind.
     pub backups: BTreeMap<&'static str, u64>,
+    /// Answers from memory, recalls and what else has happened to shared holds, by kind.
+    pub shared_holds: BTreeMap<&'static str, u64>,
     /// Terms that had a leader, of all groups.
     pub elections: usize,
     pub snapshots_sent: u64,
@@ -275,6 +282,9 @@ impl Totals {
         for (&kind, count) in &report.backups {
             *sum.backups.entry(kind).or_default() += count;
         }
+        for (&kind, count) in &report.shared_holds {
+            *sum.shared_holds.entry(kind).or_default() += count;
+        }
         for (kind, counts) in &report.kinds {
             for (sum, part) in sum.kinds.entry(kind.clone()).or_default().iter_mut().zip(counts) {
                 *sum += part;
@@ -321,9 +331,11 @@ impl fmt::Display for Totals {
             "spans repaired among faults: {}; dead entries collected: {}; blocks erased: {}",
             sum.repaired, sum.collected, sum.blocks_erased
         )?;
-        if !sum.backups.is_empty() {
-            let figures = Vec::from_iter(sum.backups.iter().map(|(kind, count)| format!("{count} {kind}")));
-            writeln!(f, "backups: {}", figures.join(", "))?;
+        for (topic, figures) in [("backups", &sum.backups), ("shared holds", &sum.shared_holds)] {
+            let figures = Vec::from_iter(figures.iter().map(|(kind, count)| format!("{count} {kind}")));
+            if !figures.is_empty() {
+                writeln!(f, "{topic}: {}", figures.join(", "))?;
+            }
         }
         write!(f, "faults: crashes {}, disks lost {lost}, bits of blocks flipped {flipped}", sum.crashes)?;
         sum.faults.iter().try_for_each(|(kind, count)| write!(f, ", {kind} {count}"))
@@ -416,6 +428,7 @@ fn run_world(seed: u64, options: &Options, trace: Trace) -> Result<Report, Vec<V
         seed,
         kinds,
         backups: std::mem::take(&mut world.common.backups.borrow_mut().figures),
+        shared_holds: oracle.shared_holds.clone(),
         trace_hash: trace.hash(),
         events: trace.events(),
         replicas: world.cluster.replicas,

@@ -44,6 +44,8 @@ pub(crate) struct Oracle {
     pub reads_leased: u64,
     /// Logs that were opened although files between others were missing.
     pub logs_with_gaps: u64,
+    /// What has happened to shared holds, by kind.
+    pub shared_holds: BTreeMap<&'static str, u64>,
 }
 
 /// What a store's log of a group is like now.
@@ -59,6 +61,10 @@ impl Oracle {
         if self.failures.len() < FAILURES_MAX {
             self.failures.push(Check::Consensus.violated(what));
         }
+    }
+
+    pub fn count_shared(&mut self, kind: &'static str, count: usize) {
+        *self.shared_holds.entry(kind).or_default() += count as u64;
     }
 
     /// Terms somebody led, of all groups.

@@ -35,6 +35,10 @@ pub enum Check {
     Access,
     /// A holder and other clients see the same directory (`client/holding`).
     Holds,
+    /// An answer from a shared hold is what the shard has at that instant.
+    Readers,
+    /// Readers hold a write back no longer than their leases last (`nodes/shards/readers`).
+    Writers,
     /// Leases, locks and keys keep LE-1 to LE-3.
     Leases,
     /// The holder of a mount's lock is alone, and reads what earlier holders have published.

@@ -209,6 +209,7 @@ impl World {
             None => self.dispatch(event)?,
         }
         self.look_at_levels();
+        crate::check::readers::watch(self)?;
         if self.cluster.workload.has_backups() {
             crate::check::backups::watch(self)?;
         }

@@ -37,6 +37,7 @@ pub(crate) mod looks;
 pub(crate) mod needs;
 pub(crate) mod past;
 pub(crate) mod placeholders;
+pub(crate) mod readers;
 pub(crate) mod registers;
 pub(crate) mod repaired;
 pub(crate) mod replicas;
@@ -64,7 +65,7 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     if world.cluster.workload == crate::WorkloadKind::Links {
         return of_links(world, wrong);
     }
-    if world.cluster.workload == crate::WorkloadKind::Holds {
+    if matches!(world.cluster.workload, crate::WorkloadKind::Holds | crate::WorkloadKind::Readers) {
         return of_rows(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Needs {

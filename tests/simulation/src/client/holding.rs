@@ -132,8 +132,9 @@ impl Workload {
         loop {
             let write =
                 pb::Write { ops: vec![pb::WriteOp { op: Some(op.clone()) }], token, ..Default::default() };
+            let calls = self.calls_of(token);
             let result =
-                self.calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await.ok()?.pop()?;
+                calls.write_as_is(at.shard(), write, self.port().now() + PATIENCE).await.ok()?.pop()?;
             match &result.result {
                 Some(Written::Error(error)) if error.held != 0 => self.port().sleep(50 * MILLISECOND).await,
                 _ => return Some(result),

@@ -13,6 +13,7 @@ use eggs_proto::{BlockId, BlockServiceId, InodeId, Retry, ServiceError, ShardErr
 
 use super::calls::Calls;
 use super::port::Port;
+use super::shared_holds::Reader;
 use super::traps::Trap;
 use crate::WorkloadKind;
 use crate::history::{Claim, Edge, Expect, History, Outcome};
@@ -60,6 +61,7 @@ pub(crate) struct Common {
     pub stamps: RefCell<super::mounting::Stamps>,
     pub witnessed: super::sharing::Witnessed,
     pub leases: RefCell<crate::check::leases::Witness>,
+    pub readers: RefCell<crate::check::readers::Witness>,
     /// Spans it has repaired while faults went on.
     pub repaired: Cell<u64>,
     /// Since when all shards remember what was, in virtual time.
@@ -114,7 +116,16 @@ pub(super) struct Workload {
 pub(crate) async fn run(client: usize, life: u64, port: Port, common: Rc<Common>) {
     let mut calls = Calls::join(port).await;
     calls.writes_to_bucket = common.bucket.is_some();
-    let workload = Workload::new(client, format!("c{client}.{life}-"), calls, common);
+    let prefix = format!("c{client}.{life}-");
+    if calls.port.cluster.workload != WorkloadKind::Readers {
+        return work(Workload::new(client, prefix, calls, common)).await;
+    }
+    let reader = Rc::new(Reader::new(prefix.clone(), &calls, Rc::clone(&common)));
+    calls.reader = Some(Rc::clone(&reader));
+    reader.beside(Box::pin(work(Workload::new(client, prefix, calls, common)))).await;
+}
+
+async fn work(workload: Workload) {
     while let Some(left) = workload.common.left.get().checked_sub(1) {
         workload.common.left.set(left);
         workload.one().await;
@@ -146,6 +157,9 @@ impl Workload {
         }
         if self.port().cluster.workload == WorkloadKind::Holds {
             return self.one_of_holds().await;
+        }
+        if self.port().cluster.workload == WorkloadKind::Readers {
+            return Box::pin(self.one_of_readers()).await;
         }
         if self.port().cluster.workload == WorkloadKind::Needs {
             return self.one_of_needs().await;

@@ -1,11 +1,13 @@
 //! A store of metadata shards, as `eggs-shard` is.
 
 mod leases;
+mod readers;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_consensus_core::reads::{Ended, Readable, Reads, Unconfirmed, Waiting};
@@ -21,6 +23,7 @@ use eggs_proto::{ServiceError, SessionId, ShardError, ShardId, Time, pb};
 use eggs_shard_core::leases::Effect;
 use eggs_shard_core::read_mode::{Next, Present, ReadKind};
 use eggs_shard_core::schema::META_KEY;
+use eggs_shard_core::shared_holds::Admission;
 use eggs_shard_core::{Admitted, ShardMachine, admit, check_room};
 use prost::Message;
 use rand::RngCore;
@@ -47,6 +50,7 @@ pub(crate) struct ShardStore {
     /// Groups whose clock is being moved by an empty command.
     settling: BTreeSet<GroupId>,
     leases: leases::Leases,
+    readers: readers::Readers,
     /// The version of its program: stores are upgraded while they serve, and may go back.
     release: Release,
     /// The level of that version, for the machines of its groups.
@@ -61,14 +65,35 @@ struct Reading {
     waiter: Waiter,
     shard: ShardId,
     op: Op,
+    share: Option<pb::Share>,
     /// `None`: this store does not lead the shard.
     found: Option<Result<Answer, TableError>>,
+    shared: Option<pb::Shared>,
+}
+
+impl Reading {
+    fn new(waiter: Waiter, shard: ShardId, op: Op, share: Option<pb::Share>) -> Reading {
+        Reading { waiter, shard, op, share, found: None, shared: None }
+    }
+}
+
+/// A write that is not proposed yet.
+struct Writing {
+    waiter: Waiter,
+    shard: ShardId,
+    header: pb::RequestHeader,
+    authorized: bool,
+    write: pb::Write,
+    checked: Option<pb::PurgeCheck>,
+    came: Duration,
 }
 
 /// The groups of this store, as reads see them.
 struct Groups<'a> {
     store: &'a mut Store<BuggyShard>,
     services: &'a eggs_shard_core::Cluster,
+    readers: &'a mut readers::Readers,
+    leader: readers::Leader,
     me: &'a Me,
     kernel: &'a mut Kernel,
 }
@@ -81,16 +106,29 @@ impl Readable<Reading> for Groups<'_> {
     fn run(&mut self, read: &mut Reading) -> BTreeSet<GroupId> {
         let seen = RefCell::new(BTreeSet::new());
         let now = self.store.read_time(read.shard.into(), self.me.wall(self.kernel));
+        let granted = self.grant(read);
         let view = |shard: ShardId| {
             let view = self.store.view(shard.into())?;
             seen.borrow_mut().insert(shard.into());
             Some(view)
         };
-        read.found = match now {
+        let found = match granted.and(now.map_err(TableError)) {
             Ok(now) => eggs_shard_core::look(view, read.shard, (&read.op, None), self.services, now),
-            Err(error) => Some(Err(TableError(error))),
+            Err(error) => Some(Err(error)),
         };
+        let with_homes = |mut answer| self.readers.holds.add_homes(view, &mut answer).map(|()| answer);
+        read.found = found.map(|found| found.and_then(with_homes));
         seen.into_inner()
+    }
+}
+
+impl Groups<'_> {
+    fn grant(&mut self, read: &mut Reading) -> Result<(), TableError> {
+        let group = read.shard.into();
+        let (Some(share), Some(view)) = (&read.share, self.store.view(group)) else { return Ok(()) };
+        let has_applied_all = self.store.replicas().is_some_and(|replicas| replicas.has_applied_all(group));
+        read.shared = self.readers.grant((read.shard, view), share, has_applied_all, self.leader)?;
+        Ok(())
     }
 }
 
@@ -120,6 +158,7 @@ impl ShardStore {
             parked: Vec::new(),
             settling: BTreeSet::new(),
             leases: leases::Leases::default(),
+            readers: readers::Readers::default(),
             release,
             program,
             closed_below,
@@ -162,7 +201,17 @@ impl ShardStore {
         self.store.view(shard.into())
     }
 
-    fn answer(&mut self, kernel: &mut Kernel, waiter: Waiter, mut result: Answer) {
+    fn answer(&mut self, kernel: &mut Kernel, waiter: Waiter, result: Answer) {
+        self.answer_and_grant(kernel, waiter, result, None);
+    }
+
+    fn answer_and_grant(
+        &mut self,
+        kernel: &mut Kernel,
+        waiter: Waiter,
+        mut result: Answer,
+        shared: Option<pb::Shared>,
+    ) {
         if let Answer::ListGarbage(garbage) = &mut result {
             if let Some(bug @ (Bug::EraseLive | Bug::BlocksFirst)) = self.cluster.bug
                 && waiter.tag.is_multiple_of(8)
@@ -180,12 +229,8 @@ impl ShardStore {
         }
         self.recall(kernel, &result);
         let time = self.store.clock.now(self.me.wall(kernel));
-        let reply = pb::ShardReply {
-            header: reply_header(time),
-            result: Some(result),
-            tickets: Vec::new(),
-            shared: None,
-        };
+        let reply =
+            pb::ShardReply { header: reply_header(time), result: Some(result), tickets: Vec::new(), shared };
         self.me.reply(kernel, waiter.from, waiter.tag, Rpc::Shard, vec![encode(&reply)]);
     }
 
@@ -201,8 +246,9 @@ impl ShardStore {
         waiter: Waiter,
         caller: &Caller,
         checked: Option<pb::PurgeCheck>,
-        request: pb::ShardRequest,
+        mut request: pb::ShardRequest,
     ) -> Result<Option<Answer>, String> {
+        let share = request.share.take();
         let (wall, cluster, store) = (self.me.wall(kernel), &self.cluster, &mut self.store);
         let observe = |time| store.clock.observe(time, wall);
         let is_secret = |secret: &Bytes| *secret == cluster.secret;
@@ -217,45 +263,49 @@ impl ShardStore {
             return Ok(Some(Answer::ReadLog(reply)));
         }
         match op {
-            Op::Write(write) => self.write(kernel, shard, &header, authorized, (write, checked), waiter),
+            Op::Write(write) => {
+                let came = self.me.now(kernel).monotonic;
+                self.write(kernel, Writing { waiter, shard, header, authorized, write, checked, came })
+            }
             Op::ReadLog(op) => Ok(match self.store.read_log(kernel, &self.me, shard.into(), op, waiter) {
                 Ok(()) => None,
                 Err(ProposeError::Busy) => Some(Answer::Error(ShardError::Busy.bare())),
                 Err(_) => Some(self.not_leader(shard)),
             }),
             read if self.keep(kernel, waiter, shard, &read) => Ok(None),
-            read => self.read(kernel, waiter, shard, read),
+            read => self.read(kernel, Reading::new(waiter, shard, read, share)),
         }
     }
 
-    fn read(
-        &mut self,
-        kernel: &mut Kernel,
-        waiter: Waiter,
-        shard: ShardId,
-        op: Op,
-    ) -> Result<Option<Answer>, String> {
-        let present = match eggs_shard_core::read_kind(&op) {
+    fn read(&mut self, kernel: &mut Kernel, mut read: Reading) -> Result<Option<Answer>, String> {
+        let shard = read.shard;
+        let present = match eggs_shard_core::read_kind(&read.op) {
             ReadKind::Present(present) => present,
-            ReadKind::Past => return self.look_back(kernel, waiter, shard, op),
+            ReadKind::Past => return self.look_back(kernel, read.waiter, shard, read.op),
         };
         if present == Present::Old || self.cluster.bug == Some(Bug::StaleReads) {
             // Who was leader when it last heard of the others is leader still.
-            let mut read = Reading { waiter, shard, op, found: None };
             self.groups(kernel).run(&mut read);
             return self.found(read).map(Some);
         }
-        let read = Waiting::new(Reading { waiter, shard, op, found: None });
-        match self.go_on(kernel, read, vec![shard.into()]) {
-            Some(ended) => self.ended(ended).map(Some),
-            None => Ok(None),
+        if let Some(ended) = self.go_on(kernel, Waiting::new(read), vec![shard.into()]) {
+            self.end(kernel, ended)?;
         }
+        Ok(None)
     }
 
     // ---- reads of now ----
 
     fn groups<'a>(&'a mut self, kernel: &'a mut Kernel) -> Groups<'a> {
-        Groups { store: &mut self.store, services: &self.services, me: &self.me, kernel }
+        let leader = self.leader(kernel);
+        Groups {
+            store: &mut self.store,
+            services: &self.services,
+            readers: &mut self.readers,
+            leader,
+            me: &self.me,
+            kernel,
+        }
     }
 
     /// Has a read confirmed and run, by the rules that ship. `None`: it waits.
@@ -271,12 +321,20 @@ impl ShardStore {
         ended
     }
 
-    fn ended(&self, Ended { read, result }: Ended<Reading>) -> Result<Answer, String> {
-        match result {
-            Ok(()) => self.found(read),
-            Err(Unconfirmed::Busy) => Ok(Answer::Error(ShardError::Busy.bare())),
-            Err(Unconfirmed::NotLeader(_)) => Ok(self.not_leader(read.shard)),
+    /// Answers a read that waits for consensus no longer.
+    fn end(&mut self, kernel: &mut Kernel, Ended { mut read, result }: Ended<Reading>) -> Result<(), String> {
+        let (waiter, shard) = (read.waiter, read.shard);
+        let shared = read.shared.take().filter(|_| result.is_ok());
+        let answer = match (result, &read.op) {
+            (Ok(()), Op::AwaitRecall(op)) => self.renew_reader(kernel, waiter, shard, op.clone())?,
+            (Ok(()), _) => Some(self.found(read)?),
+            (Err(Unconfirmed::Busy), _) => Some(Answer::Error(ShardError::Busy.bare())),
+            (Err(Unconfirmed::NotLeader(_)), _) => Some(self.not_leader(shard)),
+        };
+        if let Some(answer) = answer {
+            self.answer_and_grant(kernel, waiter, answer, shared);
         }
+        Ok(())
     }
 
     fn found(&self, read: Reading) -> Result<Answer, String> {
@@ -317,6 +375,7 @@ impl ShardStore {
                 self.answer(kernel, waiter, answer);
             }
         }
+        self.tick_readers(kernel)?;
         self.tick_leases(kernel)
     }
 
@@ -328,35 +387,41 @@ impl ShardStore {
         Ok(())
     }
 
-    fn write(
-        &mut self,
-        kernel: &mut Kernel,
-        shard: ShardId,
-        header: &pb::RequestHeader,
-        authorized: bool,
-        (write, checked): (pb::Write, Option<pb::PurgeCheck>),
-        waiter: Waiter,
-    ) -> Result<Option<Answer>, String> {
+    fn write(&mut self, kernel: &mut Kernel, writing: Writing) -> Result<Option<Answer>, String> {
+        let Writing { waiter, shard, ref header, authorized, ref write, ref checked, .. } = writing;
+        let leader = self.leader(kernel);
         let (session, wall) = (SessionId(header.session), self.me.wall(kernel));
         let (services, rng, bug) = (&self.services, &mut kernel.rng, self.cluster.bug);
-        let mut room = check_room(shard, &write, authorized, services, self.store.is_almost_full);
+        let mut room = check_room(shard, write, authorized, services, self.store.is_almost_full);
         if bug == Some(Bug::FullRefusesAll) && self.store.is_almost_full && !authorized {
             room = Err(ShardError::NoSpace.bare());
         }
-        let heard = lacks_clock(bug, header, &write).then(|| std::mem::take(&mut self.store.clock));
-        let mut chosen = None;
+        let heard = lacks_clock(bug, header, write).then(|| std::mem::take(&mut self.store.clock));
+        let (mut chosen, mut admission) = (None, None);
         let prepare = |view: &MemoryTable, now| {
             room?;
             let mut entropy = || rng.next_u64();
             let asked = matches!(bug, Some(Bug::SwapUnproven | Bug::EarlyCommands)).then(|| write.clone());
-            let mut command =
-                eggs_shard_core::prepare(shard, view, write, authorized, now, &mut entropy, services)?;
+            let mut command = eggs_shard_core::prepare(
+                shard,
+                view,
+                write.clone(),
+                authorized,
+                now,
+                &mut entropy,
+                services,
+            )?;
             match asked {
                 Some(asked) if bug == Some(Bug::EarlyCommands) => crate::bug::log_early(asked, &mut command),
                 Some(asked) => crate::bug::believe_swaps(view, asked, &mut command),
                 None => {}
             }
             checked.iter().for_each(|checked| eggs_shard_core::locked::guard(&mut command, checked));
+            let admitted = self.readers.admit((shard, view), &mut command, write.reader, leader);
+            admission = admitted.map_err(|error| ShardError::Internal.with(error))?;
+            if matches!(admission, Some(Admission::Wait(_))) {
+                return Err(ShardError::Busy.bare());
+            }
             let command = encode(&command);
             chosen = Some((now, command.clone()));
             Ok(command)
@@ -365,6 +430,11 @@ impl ShardStore {
             self.store.write(shard.into(), session, header.sequence, wall, Some(waiter), prepare)?;
         if let Some(heard) = heard {
             self.store.clock = heard;
+        }
+        match (admission, &offered) {
+            (Some(Admission::Wait(until)), _) => return Ok(self.hold_back(kernel, writing, until)),
+            (Some(Admission::Propose(flight)), Offered::Proposed) => self.readers.proposed(waiter, flight),
+            _ => {}
         }
         match offered {
             Offered::Proposed => {
@@ -421,6 +491,9 @@ impl ShardStore {
                 self.on_effects(kernel, answer.group, &outcome.effects);
             }
             let Some(waiter) = waiter else { continue };
+            if let Some(flight) = self.readers.take_flight(waiter) {
+                self.readers.holds.landed(flight);
+            }
             let result = match answer.applied {
                 Applied::Ran(outcome) => self.signed(outcome.reply),
                 Applied::Repeated(reply) => self.signed(reply),
@@ -431,6 +504,7 @@ impl ShardStore {
         }
         // Whether it happens is not known here: the client asks whoever leads now.
         for waiter in turned.dropped {
+            self.readers.take_flight(waiter);
             let answer = Answer::Error(ShardError::NotLeader.bare());
             self.answer(kernel, waiter, answer);
         }
@@ -441,11 +515,11 @@ impl ShardStore {
             }
         }
         for ended in self.reads.lost(&turned.lost) {
-            self.answer(kernel, ended.read.waiter, self.ended(ended)?);
+            self.end(kernel, ended)?;
         }
         for read in self.reads.confirmed(&turned.confirmed) {
             if let Some(ended) = self.go_on(kernel, read, Vec::new()) {
-                self.answer(kernel, ended.read.waiter, self.ended(ended)?);
+                self.end(kernel, ended)?;
             }
         }
         Ok(())
@@ -506,6 +580,7 @@ impl Process for ShardStore {
         self.reads = Reads::default();
         self.settling.clear();
         self.leases = leases::Leases::default();
+        self.readers = readers::Readers::default();
         let state = self.store.random_state_after(kernel);
         kernel.note(format_args!("{} state store: {state:?}", self.me.id));
         self.store.crash(kernel, &self.me, state);
@@ -517,6 +592,9 @@ impl Process for ShardStore {
         let caller = self.cluster.caller(&request.parts);
         if let Some(answer) = self.take(kernel, waiter, &caller, purge_check(&request.parts), message)? {
             self.answer(kernel, waiter, answer);
+        }
+        if self.readers.holds.next().is_some() {
+            self.arm(kernel);
         }
         Ok(())
     }

@@ -219,6 +219,9 @@ impl World {
             self.kernel.at(late, Event::Fault(Fault::Join));
             let upgrade = self.kernel.rng.random_range(2 * SECOND..10 * SECOND);
             self.kernel.at(upgrade, Event::Fault(Fault::Upgrade));
+            if options.workload == WorkloadKind::Readers {
+                self.kernel.at(3 * SECOND, Event::Fault(Fault::Readers));
+            }
             if self.common.bucket.is_some() {
                 self.kernel.at(3 * SECOND, Event::Fault(Fault::Tiers));
             }

@@ -10,7 +10,7 @@ use eggs_proto::{ShardId, Time, pb};
 use eggs_shard_core::leases::{Effect, Timers, keeps, subject};
 use eggs_shard_core::{holds, schema};
 
-use super::{ShardStore, storage};
+use super::{Reading, ShardStore, storage};
 use crate::bug::Bug;
 use crate::kernel::{Kernel, MICROSECOND, Timer};
 use crate::nodes::encode;
@@ -35,6 +35,10 @@ struct KeptRead {
 }
 
 impl Leases {
+    pub fn led(&self) -> Vec<ShardId> {
+        self.led_since.keys().copied().collect()
+    }
+
     fn wake(&mut self, shard: ShardId, is_meant: impl Fn(&pb::AwaitChange) -> bool) {
         for read in self.kept.iter_mut().filter(|read| read.shard == shard && is_meant(&read.op)) {
             read.until = Duration::ZERO;
@@ -66,7 +70,9 @@ impl ShardStore {
         };
         let Some(shard) = group.shard().filter(is_heard) else { return };
         for effect in effects {
-            self.leases.timers.apply(shard, effect, self.me.now(kernel).monotonic);
+            let now = self.me.now(kernel).monotonic;
+            self.leases.timers.apply(shard, effect, now);
+            self.readers.holds.apply(shard, effect, now);
             if let Effect::Changed(changed) = effect {
                 self.leases.wake(shard, |op| subject(op) == *changed);
             }
@@ -77,6 +83,7 @@ impl ShardStore {
         let (Some(shard), now) = (group.shard(), self.me.now(kernel).monotonic) else { return Ok(()) };
         let led = self.store.local_view(group).filter(|_| matches!(role, Role::Leader { .. }));
         self.leases.wake(shard, |_| true);
+        self.readers.forget(shard);
         self.leases.led_since.remove(&shard);
         self.leases.led_since.extend(led.map(|_| (shard, now)));
         match led {
@@ -92,7 +99,7 @@ impl ShardStore {
         let now = self.me.now(kernel).monotonic;
         let over: Vec<KeptRead> = self.leases.kept.extract_if(.., |read| read.until <= now).collect();
         for KeptRead { waiter, shard, op, .. } in over {
-            if let Some(answer) = self.read(kernel, waiter, shard, Op::AwaitChange(op))? {
+            if let Some(answer) = self.read(kernel, Reading::new(waiter, shard, Op::AwaitChange(op), None))? {
                 self.answer(kernel, waiter, answer);
             }
         }
@@ -129,11 +136,11 @@ impl ShardStore {
         })
     }
 
-    fn arm(&mut self, kernel: &mut Kernel) {
+    pub(super) fn arm(&mut self, kernel: &mut Kernel) {
+        self.take_wakes();
         let (leases, now) = (&mut self.leases, self.me.now(kernel).monotonic);
-        let Some(next) = leases.kept.iter().map(|read| read.until).chain(leases.timers.next()).min() else {
-            return;
-        };
+        let timers = leases.timers.next().into_iter().chain(self.readers.next());
+        let Some(next) = leases.kept.iter().map(|read| read.until).chain(timers).min() else { return };
         if leases.armed.is_none_or(|armed| armed <= now || next < armed) {
             leases.armed = Some(next);
             // In the time of the world, and never early.

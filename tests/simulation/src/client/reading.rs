@@ -1,0 +1,133 @@
+//! The workload `readers`: clients with shared holds look at a few directories again and again, and now and then change them.
+//!
+//! The changes are those of the other workloads, and all requests pass through [`super::shared_holds`]. Nothing here judges an answer:
+//! `check/readers` compares each one that came from memory with the shard.
+
+use bytes::Bytes;
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op as Request;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, pb};
+
+use super::workload::{MODE_BITS, SHARED_NAMES, Workload};
+use crate::history::{Edge, Outcome};
+use crate::kernel::{MILLISECOND, SECOND};
+
+/// Few enough that all readers come back to each.
+const DIRECTORIES: usize = 5;
+/// Every third phase is without changes, so that recalled directories are granted again.
+const PHASE: u64 = 4 * SECOND;
+/// In percent: turns with a change, outside the quiet phases.
+const CHANGES: u32 = 55;
+/// In percent: choices of the directory that all clients prefer during a phase. There grants, recalls and writes meet.
+const HOT: u32 = 60;
+const LOOKS_PER_TURN: usize = 16;
+/// A reader gives up soon, so that it goes on answering from memory while a shard is away.
+const PATIENCE: u64 = 700 * MILLISECOND;
+
+impl Workload {
+    pub(super) async fn one_of_readers(&self) {
+        let is_quiet = (self.port().now() / PHASE) % 3 == 2;
+        if self.common.directories.borrow().len() < DIRECTORIES && self.port().chance(50) {
+            return self.mkdir().await;
+        }
+        if is_quiet || !self.port().chance(CHANGES) {
+            return self.look_around().await;
+        }
+        match self.port().below(100) {
+            0..18 => self.put_small_at(self.hot_edge(), pb::Replace::File).await,
+            18..26 => self.unlink_edge(&self.hot_edge(), None).await,
+            26..44 => drop(self.change_attributes().await),
+            44..52 => self.put_file().await,
+            52..76 => self.one_of_links().await,
+            76..81 => self.rename().await,
+            81..87 => self.move_entry().await,
+            87..89 => self.mkdir().await,
+            89..93 => self.rmdir().await,
+            93..95 => self.restripe().await,
+            _ => self.one_of_holds().await,
+        }
+    }
+
+    fn hot_directory(&self) -> InodeId {
+        let directories = self.common.directories.borrow().clone();
+        let phase = (self.port().now() / PHASE) as usize;
+        let hot = directories.get(phase % (directories.len() + 1)).copied().unwrap_or(InodeId::ROOT);
+        if self.port().chance(HOT) { hot } else { self.directory() }
+    }
+
+    fn shared_name(&self) -> Bytes {
+        SHARED_NAMES[self.port().below(SHARED_NAMES.len())].into()
+    }
+
+    fn hot_edge(&self) -> Edge {
+        Edge { directory: self.hot_directory(), name: self.shared_name() }
+    }
+
+    async fn look(&self, at: InodeId, request: Request) -> Option<Reply> {
+        self.calls.read(at.shard(), request, self.port().now() + PATIENCE).await.ok()?.ok()
+    }
+
+    /// The inode at which the walk has ended.
+    async fn look_up(&self, start: InodeId, components: Vec<Bytes>) -> Option<InodeId> {
+        let want_attributes = self.port().chance(80);
+        let walk =
+            pb::Walk { start: start.0, components, want_attributes, knows_links: true, ..Default::default() };
+        let Reply::Walk(reply) = self.look(start, Request::Walk(walk)).await? else { return None };
+        Some(InodeId(reply.inode))
+    }
+
+    async fn look_around(&self) {
+        let id = self.begin("look".to_owned(), Vec::new());
+        let mut found = InodeId::ROOT;
+        for _ in 0..LOOKS_PER_TURN {
+            let held = self.common.readers.borrow().held.filter(|_| self.port().chance(4));
+            let directory = held.unwrap_or_else(|| self.hot_directory());
+            match self.port().below(10) {
+                0..5 => found = self.look_up(directory, vec![self.shared_name()]).await.unwrap_or(found),
+                5 => drop(self.look_up(directory, vec![self.shared_name(), self.shared_name()]).await),
+                6..8 => drop(self.look(found, Request::Stat(pb::Stat { inode: found.0, at: 0 })).await),
+                _ => self.look_at_names(directory).await,
+            }
+            self.port().sleep(self.port().below(25) as u64 * MILLISECOND).await;
+        }
+        self.end(id, Outcome::Acknowledged, Vec::new());
+    }
+
+    /// Lists a directory, sometimes in pages.
+    async fn look_at_names(&self, directory: InodeId) {
+        let limit = if self.port().chance(20) { 3 } else { 0 };
+        let want_attributes = self.port().chance(70);
+        let mut list = pb::List { directory: directory.0, limit, want_attributes, ..Default::default() };
+        while let Some(Reply::List(mut page)) = self.look(directory, Request::List(list.clone())).await
+            && let Some(last) = page.entries.pop().filter(|_| page.more)
+        {
+            list.after_name = last.name;
+        }
+    }
+
+    /// Changes what a reader sees of an inode, and no name. A missing name stands for its directory.
+    async fn change_attributes(&self) -> Option<()> {
+        let edge = self.hot_edge();
+        let inode = self.look_up(edge.directory, vec![edge.name]).await?;
+        let id = self.begin(format!("chmod {inode}"), Vec::new());
+        let op = if inode.is_directory() && self.port().chance(30) {
+            let stripe = Some(pb::StripePolicy { cell_size: 4096 << self.port().below(4) });
+            let value = Some(pb::Policies { stripe, ..Default::default() });
+            Op::SetPolicy(pb::SetPolicy {
+                directory: inode.0,
+                kind: pb::PolicyKind::PolicyStripe.into(),
+                value,
+            })
+        } else {
+            Op::SetAttributes(pb::SetAttributes {
+                inode: inode.0,
+                mode: Some(id & MODE_BITS),
+                ..Default::default()
+            })
+        };
+        self.write_at(inode.0, op).await?;
+        self.end(id, Outcome::Acknowledged, Vec::new());
+        Some(())
+    }
+}

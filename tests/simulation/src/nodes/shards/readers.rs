@@ -1,0 +1,236 @@
+//! What a leader keeps in memory for shared holds, as in `shard/src/readers.rs`: the core, and the requests that wait for it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_machine::{MemoryTable, TableError};
+use eggs_proto::lease::READER_LEASE;
+use eggs_proto::pb::shard_reply::Result as Answer;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{ServiceError, ShardError, ShardId, pb};
+use eggs_shard_core::shared_holds::{Admission, Flight, SharedHolds, WRITE_WAIT_MAX, Wake};
+
+use super::{ShardStore, Writing, storage};
+use crate::bug::Bug;
+use crate::kernel::{Kernel, NodeId};
+use crate::nodes::encode;
+use crate::store::Waiter;
+use crate::violation::Check;
+
+/// A write that comes back later than this counts as a new one: its client was away, and others may have got new holds.
+const ATTEMPTS_APART_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Readers {
+    pub holds: SharedHolds,
+    /// With the time at which each is answered.
+    kept: Vec<(Duration, Waiter, ShardId, pb::AwaitRecall)>,
+    held_back: Vec<HeldBack>,
+    /// By the request that waits for it.
+    flights: BTreeMap<(NodeId, u64), Flight>,
+    led_since: BTreeMap<ShardId, Duration>,
+    /// The first and the latest attempt of each write that was held back.
+    attempts: BTreeMap<(ShardId, Bytes), (Duration, Duration)>,
+}
+
+struct HeldBack {
+    writing: Writing,
+    again_at: Duration,
+}
+
+/// Who calls the core, and when.
+#[derive(Clone, Copy)]
+pub(super) struct Leader {
+    pub node: NodeId,
+    pub now: Duration,
+    pub bug: Option<Bug>,
+}
+
+impl Readers {
+    fn lead(&mut self, shard: ShardId, view: &MemoryTable, leader: Leader) -> Result<(), TableError> {
+        // The generator of the run is left alone, so that workloads without readers keep their seeds.
+        let session = || leader.now.as_nanos() as u64 ^ (leader.node.0 as u64) << 56;
+        let since = match leader.bug {
+            Some(Bug::NewLeaderForgetsReaders) => leader.now.saturating_sub(READER_LEASE),
+            Some(Bug::LateInheritance) => leader.now + READER_LEASE,
+            _ => leader.now,
+        };
+        self.led_since.entry(shard).or_insert(leader.now);
+        self.holds.lead(shard, view, session, since)
+    }
+
+    pub fn forget(&mut self, shard: ShardId) {
+        self.holds.forget(shard);
+        self.led_since.remove(&shard);
+        self.attempts.retain(|(of, _), _| *of != shard);
+    }
+
+    pub fn grant(
+        &mut self,
+        (shard, view): (ShardId, &MemoryTable),
+        share: &pb::Share,
+        has_applied_all: bool,
+        leader: Leader,
+    ) -> Result<Option<pb::Shared>, TableError> {
+        self.lead(shard, view, leader)?;
+        if has_applied_all || leader.bug == Some(Bug::GrantInFlight) {
+            self.holds.applied_all(shard);
+        }
+        self.holds.grant(shard, view, share, None, leader.now)
+    }
+
+    /// `None`: a bug lets the command pass.
+    pub fn admit(
+        &mut self,
+        (shard, view): (ShardId, &MemoryTable),
+        command: &mut pb::ShardCommand,
+        writer: Option<pb::Reader>,
+        leader: Leader,
+    ) -> Result<Option<Admission>, TableError> {
+        let sets_attributes = |op: &pb::ChosenOp| {
+            matches!(op.op.as_ref().and_then(|op| op.op.as_ref()), Some(Op::SetAttributes(_)))
+        };
+        if leader.bug == Some(Bug::AttributesWithoutRecall) && command.ops.iter().all(sets_attributes) {
+            return Ok(None);
+        }
+        self.lead(shard, view, leader)?;
+        match self.holds.admit(shard, view, command, writer, leader.now)? {
+            Admission::Wait(_) if leader.bug == Some(Bug::WriteSkipsRecall) => Ok(None),
+            admission => Ok(Some(admission)),
+        }
+    }
+
+    /// A copy of a request leaves the flight of the first, which lands earlier.
+    pub fn proposed(&mut self, waiter: Waiter, flight: Flight) {
+        self.flights.entry((waiter.from, waiter.tag)).or_insert(flight);
+    }
+
+    pub fn take_flight(&mut self, waiter: Waiter) -> Option<Flight> {
+        self.flights.remove(&(waiter.from, waiter.tag))
+    }
+
+    pub fn next(&self) -> Option<Duration> {
+        let writes = self.held_back.iter().map(|write| write.again_at);
+        self.kept.iter().map(|(until, ..)| *until).chain(writes).chain(self.holds.next()).min()
+    }
+
+    /// A write waits for one lifetime, and before that for the readers of an earlier leader (HO-12).
+    fn waits_too_long(&mut self, writing: &Writing, until: Duration, now: Duration) -> Option<Duration> {
+        self.attempts.retain(|_, (_, latest)| now - *latest < ATTEMPTS_APART_MAX);
+        let (first, latest) =
+            self.attempts.entry((writing.shard, encode(&writing.write))).or_insert((now, now));
+        *latest = now;
+        let inherited_until = *self.led_since.get(&writing.shard)? + READER_LEASE + ATTEMPTS_APART_MAX;
+        let bound = (*first).max(inherited_until) + READER_LEASE;
+        (until > bound.min(now + READER_LEASE)).then(|| until - *first)
+    }
+}
+
+impl ShardStore {
+    pub(super) fn leader(&self, kernel: &Kernel) -> Leader {
+        Leader { node: self.me.id, now: self.me.now(kernel).monotonic, bug: self.cluster.bug }
+    }
+
+    /// Keeps a write that waits for readers, or refuses it as busy once it was kept for long.
+    pub(super) fn hold_back(
+        &mut self,
+        kernel: &mut Kernel,
+        writing: Writing,
+        until: Duration,
+    ) -> Option<Answer> {
+        let now = self.me.now(kernel).monotonic;
+        if let Some(wait) = self.readers.waits_too_long(&writing, until, now) {
+            let what = format!("HO-12: {} holds {:?} back for {wait:?}", self.me.id, writing.write);
+            kernel.oracle.failures.push(Check::Writers.violated(what));
+        }
+        let busy_at = writing.came + WRITE_WAIT_MAX;
+        if now >= busy_at {
+            return Some(Answer::Error(ShardError::Busy.bare()));
+        }
+        kernel.oracle.count_shared("writes held back", usize::from(writing.came == now));
+        self.readers.held_back.push(HeldBack { writing, again_at: until.min(busy_at) });
+        None
+    }
+
+    /// Renews a lease, now that this leader is confirmed. `None`: the request is kept.
+    pub(super) fn renew_reader(
+        &mut self,
+        kernel: &mut Kernel,
+        waiter: Waiter,
+        shard: ShardId,
+        op: pb::AwaitRecall,
+    ) -> Result<Option<Answer>, String> {
+        let leader = self.leader(kernel);
+        let Some(view) = self.store.view(shard.into()) else { return Ok(Some(self.not_leader(shard))) };
+        self.readers.lead(shard, view, leader).map_err(storage)?;
+        let renewed = self.readers.holds.renew(shard, &op, None, leader.now);
+        self.take_wakes();
+        Ok(match renewed {
+            Ok(Duration::ZERO) => Some(self.recalls(kernel, shard, &op)),
+            Ok(wait) => {
+                self.readers.kept.push((leader.now + wait, waiter, shard, op));
+                None
+            }
+            Err(error) => Some(Answer::Error(error.bare())),
+        })
+    }
+
+    fn recalls(&self, kernel: &mut Kernel, shard: ShardId, op: &pb::AwaitRecall) -> Answer {
+        match self.readers.holds.recalls(shard, op) {
+            Ok(reply) => {
+                kernel.oracle.count_shared("recalls", reply.recalled.len());
+                let is_new = op.session != 0 && op.session != reply.session;
+                kernel.oracle.count_shared("new sessions", is_new.into());
+                Answer::AwaitRecall(reply)
+            }
+            Err(ShardError::NotLeader) => self.not_leader(shard),
+            Err(error) => Answer::Error(error.bare()),
+        }
+    }
+
+    /// What is woken goes on with the next tick.
+    pub(super) fn take_wakes(&mut self) {
+        let Readers { holds, kept, held_back, .. } = &mut self.readers;
+        for wake in holds.take_wakes() {
+            for (until, _, shard, op) in kept.iter_mut() {
+                if wake == Wake::Reader(*shard, op.reader.unwrap_or_default().lease) {
+                    *until = Duration::ZERO;
+                }
+            }
+            for write in held_back.iter_mut().filter(|write| wake == Wake::Writers(write.writing.shard)) {
+                write.again_at = Duration::ZERO;
+            }
+        }
+    }
+
+    /// Goes on with the requests whose wait is over, and ends the leases that were not renewed.
+    pub(super) fn tick_readers(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+        let leader = self.leader(kernel);
+        let now = leader.now;
+        // A leader that nobody asks must end leases too.
+        for shard in self.leases.led() {
+            if let Some(view) = self.store.view(shard.into()) {
+                self.readers.lead(shard, view, leader).map_err(storage)?;
+            }
+        }
+        self.take_wakes();
+        for write in Vec::from_iter(self.readers.held_back.extract_if(.., |write| write.again_at <= now)) {
+            let waiter = write.writing.waiter;
+            if let Some(answer) = self.write(kernel, write.writing)? {
+                self.answer(kernel, waiter, answer);
+            }
+        }
+        self.take_wakes();
+        for (_, waiter, shard, op) in Vec::from_iter(self.readers.kept.extract_if(.., |kept| kept.0 <= now)) {
+            let answer = self.recalls(kernel, shard, &op);
+            self.answer(kernel, waiter, answer);
+        }
+        for shard in self.readers.holds.due(now) {
+            let Some(command) = self.readers.holds.expiry(shard, now) else { continue };
+            kernel.oracle.count_shared("expired readers", command.ops.len());
+            self.store.propose(kernel, &self.me, shard.into(), encode(&command))?;
+        }
+        Ok(())
+    }
+}
