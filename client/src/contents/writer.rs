@@ -19,6 +19,7 @@ use eggs_proto::{InodeId, Time, pb};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::connection::lease::Fence;
+use crate::contents::buffers;
 use crate::contents::eden::{EdenFile, Prepared, Spare};
 use crate::contents::local_file::{Found, blocking, read_span};
 use crate::contents::writer::compose::Composer;
@@ -31,6 +32,8 @@ use crate::{Client, Directory};
 
 /// First size of a span's buffer when nothing is known about the file.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
+/// A file that has outgrown this and its hint gets the buffer of a whole span.
+const LONG_FILE_BYTES: u64 = 4 << 20;
 /// Bytes read from a stream at once. Progress is reported after each of these reads.
 const READ_BYTES: usize = 1 << 20;
 /// Spans shorter than this are coded where they are: moving to another thread costs more.
@@ -156,11 +159,28 @@ impl FileWriter {
             spare.clear();
             self.buffer = spare;
         }
+        let (filled, span_max) = (self.buffer.len(), self.span_max());
+        if self.buffer.capacity() - filled >= more {
+            return;
+        }
         let expected = self.options.size_hint.map_or(0, |size| size.saturating_sub(self.written()));
         let expected = usize::try_from(expected).unwrap_or(usize::MAX);
-        let whole = expected.max(self.buffer.len() * 2).max(more).max(BUFFER_BYTES_MIN).min(self.room());
-        if self.buffer.capacity() - self.buffer.len() < whole {
-            self.buffer.reserve(whole);
+        // Each growth copies all into new pages, whereas pages that are never filled cost nothing.
+        let guessed = if self.written() < LONG_FILE_BYTES { filled * 2 } else { span_max };
+        let to_come = if expected >= more { expected } else { guessed.max(more) };
+        let size = filled + to_come.max(BUFFER_BYTES_MIN).min(self.room());
+        let capacity = self.padded(size);
+        let mut buffer = buffers::take(capacity).unwrap_or_else(|| BytesMut::with_capacity(capacity));
+        buffer.clear();
+        buffer.extend_from_slice(&self.buffer);
+        self.buffer = buffer;
+    }
+
+    /// The bytes of a span with its padding. Its buffer has room for that, or the encoder would copy it.
+    fn padded(&self, size: usize) -> usize {
+        match self.directory.rules.storage(size as u32) {
+            Ok(Storage::Blocks { layout, .. }) => layout.capacity(),
+            _ => size,
         }
     }
 
@@ -344,7 +364,8 @@ impl FileWriter {
         if filled == 0 {
             // What a spare buffer holds is overwritten: to clear it would be one pass more over all bytes.
             let spare = self.spare.data.pop().filter(|spare| spare.len() >= expected);
-            span = spare.unwrap_or_else(|| BytesMut::zeroed(expected));
+            let capacity = self.padded(expected);
+            span = spare.or_else(|| buffers::take(capacity)).unwrap_or_else(|| BytesMut::zeroed(capacity));
         }
         let mut spare = std::mem::take(&mut self.spare);
         let (rules, what) = (self.directory.rules.clone(), self.what.clone());
