@@ -23,7 +23,8 @@ pub struct Buffered<S = TcpStream> {
 }
 
 impl<S> Buffered<S> {
-    pub(crate) fn new(stream: S) -> Buffered<S> {
+    /// Wraps a stream, before TLS is put on it.
+    pub fn new(stream: S) -> Buffered<S> {
         Buffered { stream, unread: BytesMut::new(), full_reads: 0 }
     }
 }

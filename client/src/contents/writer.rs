@@ -32,7 +32,7 @@ use crate::{Client, Directory};
 
 /// First size of a span's buffer when nothing is known about the file.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
-/// A file that has outgrown this and its hint gets the buffer of a whole span.
+/// A file whose own bytes have outgrown this and its hint gets the buffer of a whole span.
 const LONG_FILE_BYTES: u64 = 4 << 20;
 /// Bytes read from a stream at once. Progress is reported after each of these reads.
 const READ_BYTES: usize = 1 << 20;
@@ -166,7 +166,9 @@ impl FileWriter {
         let expected = self.options.size_hint.map_or(0, |size| size.saturating_sub(self.written()));
         let expected = usize::try_from(expected).unwrap_or(usize::MAX);
         // Each growth copies all into new pages, whereas pages that are never filled cost nothing.
-        let guessed = if self.written() < LONG_FILE_BYTES { filled * 2 } else { span_max };
+        // Borrowed bytes do not count, or a line that is appended to a long file would take a whole span.
+        let own = self.eden.size() + filled as u64;
+        let guessed = if own < LONG_FILE_BYTES { filled * 2 } else { span_max };
         let to_come = if expected >= more { expected } else { guessed.max(more) };
         let size = filled + to_come.max(BUFFER_BYTES_MIN).min(self.room());
         let capacity = self.padded(size);

@@ -12,7 +12,7 @@ use eggs_client::{Client, ClientBuilder};
 use eggs_daemon::server::{self, BindError};
 use eggs_daemon::{BoxFuture, CancellationToken};
 use eggs_transfer::{SILENCE_MAX, Silence};
-use eggs_wire::BrowserCertificate;
+use eggs_wire::{BrowserCertificate, Buffered};
 use futures_util::future::{FutureExt as _, OptionFuture};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -187,6 +187,7 @@ async fn connect(
     let _ = socket.set_nodelay(true);
     let socket = Watched { socket, silence: Silence::default() };
     let Some(tls) = tls else { return answer(socket, handler, stop).await };
+    let socket = Buffered::new(socket);
     let greeted = stop.run_until_cancelled(timeout(SILENCE_MAX, TlsAcceptor::from(tls).accept(socket)));
     if let Some(Ok(Ok(encrypted))) = Box::pin(greeted).await {
         Box::pin(answer(encrypted, handler, stop)).await;

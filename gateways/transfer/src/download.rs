@@ -37,8 +37,9 @@ pub async fn begin<E: Send + 'static>(mut chunks: Chunks<E>) -> Result<Chunks<E>
 /// socket has taken the last chunk.
 pub fn with_read_ahead(budget: Budget, file: FileReader, range: Range<u64>) -> Chunks {
     if range.end - range.start <= AHEAD_BYTES_MIN {
-        let part = read_part(budget, file, range);
-        return stream::once(part.map_ok(|(bytes, reserved)| holding(bytes, Arc::new(reserved)))).boxed();
+        let chunks =
+            read_chunks(budget, file, range).map_ok(|chunks| stream::iter(chunks).map(Ok::<_, Error>));
+        return chunks.try_flatten_stream().boxed();
     }
     let chunks = |reader| {
         stream::try_unfold(reader, |mut reader: ReadAhead| async move {
@@ -70,6 +71,14 @@ async fn read_part(budget: Budget, file: FileReader, range: Range<u64>) -> Resul
     let reserved = budget.reserve(length).await?;
     let bytes = file.read_part(range.start, length as usize).await?;
     Ok((bytes, reserved))
+}
+
+/// Reads a short range at once, without joining its cells.
+async fn read_chunks(budget: Budget, file: FileReader, range: Range<u64>) -> Result<Vec<Bytes>> {
+    let length = range.end - range.start;
+    let reserved = Arc::new(budget.reserve(length).await?);
+    let chunks = file.read_chunks(range.start, length as usize).await?;
+    Ok(chunks.into_iter().map(|bytes| holding(bytes, Arc::clone(&reserved))).collect())
 }
 
 struct ReadAhead {
