@@ -51,7 +51,13 @@ impl SpanReader {
         let hedged = async {
             self.hedge(part.fetch).await;
             shared.counters.hedges.add(1);
-            Box::pin(self.substitute(span, part)).await
+            let last_chance = sleep(self.substitutes_wait(part));
+            let bytes = Box::pin(self.substitute(span, part)).await;
+            // Without substitutes the late fetch has not lost yet, and it is far cheaper than whole cells.
+            if bytes.is_none() {
+                last_chance.await;
+            }
+            bytes
         };
         tokio::select! {
             biased;
@@ -66,10 +72,9 @@ impl SpanReader {
 
     /// Gets a part from the other blocks of its span.
     async fn substitute(&self, span: &StoredSpan, part: &CellPart) -> Option<Bytes> {
-        let (shared, Fetch { service, length, .. }) = (&self.client.shared, part.fetch);
+        let shared = &self.client.shared;
         let substitutes = part.substitutes(span, shared.standing())?;
-        let usual = shared.latencies.lock().hedge_after(service, length, shared.options.hedge_after_max);
-        let wait = usual.saturating_mul(SUBSTITUTES_WAIT_FACTOR).max(SUBSTITUTES_WAIT_MIN);
+        let wait = self.substitutes_wait(part);
         let mut fetches = Vec::new();
         for other in &substitutes.parts {
             fetches.push(async move { self.fetch_part(other).await.ok_or(()) });
@@ -78,6 +83,12 @@ impl SpanReader {
         let bytes = substitutes.combine(&fetched)?;
         shared.counters.reconstructions.add(substitutes.rebuilds().into());
         Some(bytes)
+    }
+
+    fn substitutes_wait(&self, part: &CellPart) -> Duration {
+        let (shared, Fetch { service, length, .. }) = (&self.client.shared, part.fetch);
+        let usual = shared.latencies.lock().hedge_after(service, length, shared.options.hedge_after_max);
+        usual.saturating_mul(SUBSTITUTES_WAIT_FACTOR).max(SUBSTITUTES_WAIT_MIN)
     }
 
     async fn fetch_part(&self, part: &CellPart) -> Option<Bytes> {

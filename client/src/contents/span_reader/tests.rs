@@ -206,6 +206,17 @@ async fn a_small_read_fetches_its_size_or_five_times_that_around_a_silent_disk()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_late_part_is_still_awaited_if_its_substitutes_fail() {
+    let world = World::start(|n| (n != 1).then_some(if n == 2 { SLOW } else { NEVER })).await;
+    let mut fetched = Vec::new();
+    for stripe in 0..5 {
+        fetched.push(world.read_part(&world.reading(true), stripe).await);
+    }
+    // On a busy machine, some reads give up on the part.
+    assert!(fetched.contains(&4096), "{fetched:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_late_disk_that_still_answers_first_is_not_avoided() {
     let world = World::start(|n| Some(if n == 2 { SLOW } else { NEVER })).await;
     let reading = world.reading(true);
