@@ -96,7 +96,7 @@ pub fn send(
     length: u32,
     mut give: impl FnMut(Bytes) -> bool,
 ) -> Result<u32, StoreError> {
-    let mut block = store.read(block)?;
+    let block = store.read(block)?;
     check_range(block.size(), offset, length)?;
     if length > READ_PIECE_BYTES {
         block.will_read(offset, length);

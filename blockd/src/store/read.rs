@@ -1,6 +1,6 @@
 //! A stored block, open for reading. Every page that is read is compared with its checksum (BL-8).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use eggs_blockd_core::Location;
@@ -22,7 +22,7 @@ pub struct StoredBlock<'a> {
     segment: Arc<Segment>,
     block: BlockId,
     place: Location,
-    direct: Option<Direct>,
+    direct: OnceLock<Direct>,
 }
 
 impl Store {
@@ -36,7 +36,7 @@ impl Store {
             return Err(BlockError::UnknownBlock.into());
         };
         match self.segment_if_there(place.segment)? {
-            Some(segment) => Ok(StoredBlock { store: self, segment, block, place, direct: None }),
+            Some(segment) => Ok(StoredBlock { store: self, segment, block, place, direct: OnceLock::new() }),
             // The block may have been moved at this moment, and its segment removed.
             None if self.books.lock().index.get(block) != Some(place) => self.read(block),
             None => {
@@ -62,10 +62,12 @@ impl StoredBlock<'_> {
     }
 
     /// Prepares for reading this long range in order.
-    pub fn will_read(&mut self, offset: u32, length: u32) {
+    pub fn will_read(&self, offset: u32, length: u32) {
         let at = u64::from(self.place.extent().data_at) + u64::from(offset);
-        self.direct = Direct::open(self.store, &self.segment, at + u64::from(length.saturating_sub(1)));
-        if self.direct.is_none() {
+        let last_byte = at + u64::from(length.saturating_sub(1));
+        if let Some(direct) = Direct::open(self.store, &self.segment, last_byte) {
+            self.direct.get_or_init(|| direct);
+        } else {
             self.segment.file.advise(at, u64::from(length), Advice::WillNeed);
         }
     }
@@ -119,8 +121,7 @@ impl StoredBlock<'_> {
         let length = (sums.len() / 4 * PAGE_BYTES as usize).min((self.place.size - begin) as usize);
         let at = u64::from(self.place.extent().data_at + begin);
         let is_right = |bytes: &Bytes| pages_match(self.block, first, bytes, sums);
-        if let Some(bytes) = self.direct.as_ref().and_then(|direct| direct.read(at, length)).filter(is_right)
-        {
+        if let Some(bytes) = self.direct.get().and_then(|direct| direct.read(at, length)).filter(is_right) {
             return Ok(bytes);
         }
         let bytes = self.segment.file.read(at, length).map_err(|error| self.unread(error))?;

@@ -62,9 +62,11 @@ pub struct Pages {
 /// Whole data cells of a span, without their padding. They are what the cache stores and checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cells {
-    pub file: SpanFile,
+    /// The span's first block, which names its file.
+    pub block: BlockId,
     /// Counted from the beginning of the span.
     pub range: Range<u32>,
+    span_bytes: u32,
     cell_size: u32,
     crcs: Vec<u32>,
 }
@@ -77,11 +79,17 @@ impl Cells {
         let cells = range.start / cell_size..end.div_ceil(cell_size);
         let crc = |cell: u32| blocks[cell as usize % layout.data()].cell_crcs[cell as usize / layout.data()];
         (range.start < end).then(|| Cells {
-            file: SpanFile { block: blocks[0].block, span_bytes: span.size },
+            block: blocks[0].block,
             range: cells.start * cell_size..(cells.end * cell_size).min(span.size),
+            span_bytes: span.size,
             cell_size,
             crcs: cells.map(crc).collect(),
         })
+    }
+
+    /// The file in which the cache has them.
+    pub fn file(&self) -> SpanFile {
+        SpanFile { block: self.block, span_bytes: self.span_bytes }
     }
 
     /// Where the range for which they were chosen is in their bytes.
@@ -103,9 +111,9 @@ impl Cells {
     pub fn pages(&self, range: &Range<u32>) -> Option<Pages> {
         let end = range.end.min(self.range.end).next_multiple_of(PAGE_BYTES).min(self.range.end);
         let bytes = range.start / PAGE_BYTES * PAGE_BYTES..end;
-        let has_sums = self.file.has_sums() && self.cell_size.is_multiple_of(PAGE_BYTES);
+        let has_sums = self.file().has_sums() && self.cell_size.is_multiple_of(PAGE_BYTES);
         let is_small = bytes.len() <= self.range.len() / 2;
-        (has_sums && is_small).then(|| Pages { bytes, sums: self.file.sums_of(self.range.clone()) })
+        (has_sums && is_small).then(|| Pages { bytes, sums: self.file().sums_of(self.range.clone()) })
     }
 
     /// Whether these are the pages that were written (CA-1). The sums are not believed either: they only stand for the other pages, and
@@ -254,7 +262,7 @@ mod tests {
         const CELL: u32 = 64 << 10;
         let mut file: Vec<u8> = (0..SIZE).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         let span = stored(&file, 4, CELL);
-        let (at, sums) = Cells::of(&span, 0..1).unwrap().file.sums(0, &file).unwrap();
+        let (at, sums) = Cells::of(&span, 0..1).unwrap().file().sums(0, &file).unwrap();
         assert_eq!(at, SIZE);
         file.extend(sums);
         let read = |range: &Range<u32>| file[range.start as usize..range.end as usize].to_vec();

@@ -293,11 +293,11 @@ impl Partition {
 
     /// Reads a range inside these cells. `is_late` is called once if that takes long, or at once if an earlier look still does.
     pub async fn look(&self, cells: Cells, range: Range<u32>, class: u8, is_late: impl FnOnce()) -> Lookup {
-        let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.file.block), Arc::new(()));
+        let (inner, path, running) = (Arc::clone(&self.cache.0), self.path(cells.block), Arc::new(()));
         let (this, takes_all) = (Arc::downgrade(&running), self.takes_all.load(Ordering::Relaxed));
         let mut looking = self.cache.0.readers.run(move || {
             let _running = running;
-            let Some(is_admitted) = inner.admits(cells.file.block, class) else { return Lookup::Unwanted };
+            let Some(is_admitted) = inner.admits(cells.block, class) else { return Lookup::Unwanted };
             match inner.tolerate(files::read(&path, &cells, &range, SystemTime::now())) {
                 Some(Some(bytes)) => Lookup::Hit(bytes),
                 Some(None) => Lookup::Miss,
@@ -343,7 +343,7 @@ impl Partition {
 
     /// Whether the cache has these cells, intact. That does not count as a use of them.
     pub async fn has(&self, cells: Cells) -> io::Result<bool> {
-        let path = self.path(cells.file.block);
+        let path = self.path(cells.block);
         let read = move || files::read(&path, &cells, &cells.range, SystemTime::UNIX_EPOCH);
         match self.cache.0.readers.finish(read).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

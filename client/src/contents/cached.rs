@@ -86,7 +86,7 @@ impl Client {
         {
             self.shared.counters.cache_misses.add(1);
             // A copy, since a piece may keep a whole reply alive.
-            partition.offer(cells.file, span.storage_class, range.start, pieces.concat().into());
+            partition.offer(cells.file(), span.storage_class, range.start, pieces.concat().into());
         }
     }
 
@@ -115,7 +115,7 @@ impl SpanReader {
             return self.read_through_peers(span, range).await;
         };
         let (whole, is_late) = (cells.range.clone(), Notify::new());
-        let (file, within) = (cells.file, cells.within(&range));
+        let (file, within) = (cells.file(), cells.within(&range));
         let mut looking = pin!(partition.look(cells, range.clone(), class, || is_late.notify_one()));
         let uncached = async {
             is_late.notified().await;
@@ -173,7 +173,7 @@ impl FileReader {
             let mut freed = 0;
             for (_, span) in self.resolver().spans(0..self.size()).await? {
                 if let Some(cells) = Cells::of(&span, 0..1) {
-                    freed += partition.remove(cells.file.block).await.map_err(of_cache)?;
+                    freed += partition.remove(cells.block).await.map_err(of_cache)?;
                 }
             }
             Ok(freed)
@@ -199,7 +199,7 @@ impl FileReader {
                     else {
                         return Ok((part.range.len() as u64, false));
                     };
-                    partition.store(cells.file, cells.range.start, join(bytes)).await.map_err(of_cache)?;
+                    partition.store(cells.file(), cells.range.start, join(bytes)).await.map_err(of_cache)?;
                 }
                 Ok::<_, ClientError>((part.range.len() as u64, fills || is_there))
             });

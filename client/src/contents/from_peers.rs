@@ -131,7 +131,7 @@ impl SpanReader {
         };
         let chosen = Cells::of(span, range.clone()).and_then(|cells| {
             let (home, sources) =
-                (peers::home(&group.listed.caches, cells.file.block, piece)?, shared.caches.sources.lock());
+                (peers::home(&group.listed.caches, cells.block, piece)?, shared.caches.sources.lock());
             let is_left_out = sources.avoids(&group.listed.caches[home].address, shared.elapsed())
                 || settings.hybrid && sources.is_origin_sooner(class, bytes, settings.rate);
             (!is_left_out)
@@ -226,7 +226,7 @@ impl FileReader {
                 let looks = peers::parts(&span, 0..span.size).into_iter().filter_map(|(piece, range)| {
                     let cells =
                         Cells::of(&span, range.clone()).filter(|_| span.storage_class != CLASS_FLASH)?;
-                    let home = peers::home(&group.listed.caches, cells.file.block, piece)?;
+                    let home = peers::home(&group.listed.caches, cells.block, piece)?;
                     let (channel, request) =
                         (group.channels[home].clone(), request(file, &span, &range, action));
                     Some(async move {

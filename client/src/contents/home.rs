@@ -114,7 +114,7 @@ impl Home {
             request.span.and_then(|span| StoredSpan::from_wire(span).ok()).ok_or(BlockError::Malformed)?;
         let piece = piece_at(&span, range.start).filter(|piece| range.end <= piece.end);
         let (piece, cells) = piece.zip(Cells::of(&span, range)).ok_or(BlockError::OutOfRange)?;
-        let key = (cells.file.block, piece.start);
+        let key = (cells.block, piece.start);
         let mut fetching = self.0.fetching.lock().get(&key).cloned();
         if fetching.is_none() {
             if let Some(bytes) = self.look(&cells, span.storage_class).await {

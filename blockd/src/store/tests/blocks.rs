@@ -302,8 +302,7 @@ fn long_ranges_and_their_crcs_are_right_past_the_page_cache_and_through_it() {
     for range in [0..1 << 20, 4096..2 << 20, 5000..700_000, 2 << 20..SIZE] {
         store.read(id).unwrap().forget_cached();
         for _ in 0..2 {
-            let (mut stored, offset, length) =
-                (store.read(id).unwrap(), range.start as u32, range.len() as u32);
+            let (stored, offset, length) = (store.read(id).unwrap(), range.start as u32, range.len() as u32);
             stored.will_read(offset, length);
             let (read, crc) =
                 stored.read_summed(offset, length, crc32fast::hash(&bytes[..range.start])).unwrap();
