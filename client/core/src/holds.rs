@@ -23,6 +23,7 @@ mod jobs;
 mod name_cache;
 mod predict;
 mod replay;
+mod reserved;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -383,6 +384,11 @@ impl Holds {
         }
     }
 
+    /// Whether an inode was made late, and so has another id than was shown.
+    pub fn is_renumbered(&self, inode: InodeId) -> bool {
+        self.shared.real(inode.0) != inode.0
+    }
+
     /// Prepares for a write that is not queued.
     pub fn pass(&mut self, shard: ShardId, ops: &[Op], now: Duration) -> Bypass {
         let mut names = Vec::new();
@@ -474,6 +480,11 @@ impl Holds {
     /// All that was queued so far (HO-5).
     pub fn sync(&mut self) -> Barrier {
         self.hurry(None, self.shared.last)
+    }
+
+    /// The same for one shard.
+    pub fn sync_shard(&mut self, shard: ShardId) -> Barrier {
+        self.hurry(Some(shard), self.shared.last)
     }
 
     fn hurry(&mut self, shard: Option<ShardId>, sequence: Sequence) -> Barrier {

@@ -87,7 +87,8 @@ impl Known {
                 reply.more = true;
                 break;
             }
-            let is_described = list.want_attributes && target.shard() == inode.shard();
+            // Only its attributes say where a hard link leads, so it always has them.
+            let is_described = (list.want_attributes || target.is_link()) && target.shard() == inode.shard();
             let attributes = if is_described { Some(self.attributes(target)?.clone()) } else { None };
             reply.entries.push(pb::Entry {
                 name: name.clone(),

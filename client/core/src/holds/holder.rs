@@ -157,6 +157,8 @@ pub(super) struct Holder {
     pub sent: Sequence,
     /// The attributes that the file of the last queued link had before.
     linked: Option<pb::Attributes>,
+    /// The queued links of files in reserved places, with their names.
+    pub reserved: BTreeMap<InodeId, Place>,
     /// When something was changed last, and when a read was answered last.
     pub used_at: Duration,
     pub answered_at: Duration,
@@ -184,6 +186,7 @@ impl Holder {
             awaited: Sequence::default(),
             sent: Sequence::default(),
             linked: None,
+            reserved: BTreeMap::new(),
             used_at: now,
             answered_at: now,
             pruned_at: now,
@@ -226,7 +229,7 @@ impl Holder {
         if !self.is_trusted(now) {
             return Err(self.last_change);
         }
-        let Some(answer) = self.known.answer(op) else {
+        let Some(answer) = self.known.answer(op).filter(|answer| !self.opens_reserved(answer)) else {
             let seen = self.known.seen_by(op).map_or(self.last_change, |seen| seen.max(self.floor));
             return Err(seen.min(self.last_change));
         };
@@ -259,6 +262,7 @@ impl Holder {
             return Change::Unforeseen;
         };
         let linked = match op {
+            _ if self.relies_on_reserved(op) => return Change::Unforeseen,
             Op::HardLink(op) if urgency == Urgency::Deferred => {
                 self.known.attributes(InodeId(op.file)).cloned()
             }
@@ -299,6 +303,8 @@ impl Holder {
         };
         if let Op::LocalMkdir(op) = &op {
             self.burials.learn_parent(inode, InodeId(op.parent));
+        } else if let Op::LinkEden(op) = &op {
+            self.reserved.insert(inode, (InodeId(op.directory), op.name.clone()));
         }
         self.queue.push_back(Item {
             sequence,
@@ -482,7 +488,10 @@ impl Holder {
     /// Takes the first item out of the queue.
     pub fn pop(&mut self) -> Option<Item> {
         let item = self.queue.pop_front()?;
-        self.bytes -= item.change().map_or(0, |change| change.bytes);
+        if let Some(change) = item.change() {
+            self.bytes -= change.bytes;
+            self.reserved.remove(&change.inode);
+        }
         Some(item)
     }
 }

@@ -421,6 +421,9 @@ impl Holder {
     /// The shard has stopped at the first refusal (HO-2), so what follows that stays in the queue.
     fn on_queue_reply(&mut self, results: Vec<pb::WriteResult>, now: Duration, shared: &mut SharedState) {
         for result in results {
+            if self.drop_outdated(&result, shared) {
+                return;
+            }
             let is_refused = refusal(&result).is_some();
             if is_refused && self.queue.front().is_some_and(|item| item.change().is_some()) {
                 shared.paused_until = now + HOLD_PAUSE;

@@ -60,6 +60,7 @@ impl SharedState {
             Op::LocalMove(op) => vec![&mut op.old_directory, &mut op.new_directory, &mut op.target],
             Op::HardLink(op) => vec![&mut op.file, &mut op.directory, &mut op.new_directory],
             Op::SetAttributes(op) => vec![&mut op.inode],
+            Op::HoldFiles(op) => op.files.iter_mut().collect(),
             _ => Vec::new(),
         };
         ids.into_iter().for_each(|id| *id = self.real(*id));

@@ -1,7 +1,7 @@
-//! A holder beside a shard that accepts everything, and records the operations that it gets.
+//! A holder beside a shard that accepts everything but reserved places, and records the operations that it gets.
 
-use eggs_proto::InodeType;
 use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{InodeType, ServiceError, ShardError};
 
 use super::*;
 
@@ -70,6 +70,7 @@ impl World {
                 let attributes = Some(pb::Attributes { inode: op.directory, ..Default::default() });
                 Written::Hold(pb::HoldReply { attributes, ..Default::default() })
             }
+            Op::LinkEden(_) => Written::Error(ShardError::Expired.bare()),
             op => {
                 self.sent.push(op);
                 Written::Done(pb::Done {})
@@ -86,9 +87,14 @@ impl World {
             }
             for Job { id, work } in jobs {
                 let Work::Write(write, _) = work else { continue };
-                let written =
-                    |op: pb::WriteOp| pb::WriteResult { result: Some(self.apply(op.op.unwrap())), time: 1 };
-                let results = write.ops.into_iter().map(written).collect();
+                let mut results: Vec<pb::WriteResult> = Vec::new();
+                for op in write.ops {
+                    let result = match results.last().and_then(jobs::refusal) {
+                        Some(error) => Written::Error(error.clone()),
+                        None => self.apply(op.op.unwrap()),
+                    };
+                    results.push(pb::WriteResult { result: Some(result), time: 1 });
+                }
                 self.holds.done(id, Done::Written(results), self.now);
             }
         }
@@ -234,6 +240,42 @@ fn the_result_of_a_bypass_is_learned_unless_another_has_met_it() {
         };
         assert_eq!(mtime, is_alone.then_some(77));
     }
+}
+
+#[test]
+fn a_listing_with_a_hard_link_is_left_to_the_shard() {
+    let mut world = World::new(true);
+    let link = InodeId::new(InodeType::File, SHARD, 5).for_links().0;
+    let op = pb::HardLink { new_directory: directory(1).0, new_name: "new".into(), ..Default::default() };
+    let bypass = world.holds.pass(SHARD, &[Op::HardLink(op)], world.now);
+    let result = Some(Written::HardLink(pb::HardLinkReply { link, ..Default::default() }));
+    world.holds.have_written(bypass, &[pb::WriteResult { result, time: 1 }], world.now);
+    let list = pb::List { directory: directory(1).0, ..Default::default() };
+    assert!(world.read(shard_request::Op::List(list)).is_none());
+}
+
+#[test]
+fn a_queue_goes_on_after_an_outdated_reservation() {
+    let mut world = World::new(true);
+    let link = pb::LinkEden {
+        file: InodeId::new(InodeType::File, SHARD, 5).0,
+        directory: directory(1).0,
+        name: "f".into(),
+        contents: Some(pb::ReservedContents::default()),
+        ..Default::default()
+    };
+    let Change::Awaited(sequence) = world.change(&Op::LinkEden(link), Urgency::Usual) else {
+        panic!("it is not queued");
+    };
+    assert!(world.open("f").is_none());
+    assert!(matches!(world.change(&unlink("f"), Urgency::Usual), Change::Unforeseen));
+    world.make("behind");
+    world.wait(100);
+    assert!(jobs::refusal(&world.holds.outcome(sequence).unwrap()).is_some());
+    assert!(matches!(world.sent[..], [Op::PutSmall(_)]));
+    assert!(world.open("f").is_none());
+    // The directory is still held.
+    world.make("later");
 }
 
 #[test]

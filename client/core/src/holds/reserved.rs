@@ -1,0 +1,43 @@
+//! Queued links of files in reserved places (ADR 0064).
+//!
+//! A reservation may be out of date, so the shard may refuse such a link although it was predicted. Its writer waits,
+//! and then writes the file again. No open and no other change relies on the link, so the queue goes on without it.
+
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, pb};
+
+use super::holder::{Caller, Holder, Item};
+use super::jobs::refusal;
+use super::{SharedState, scope};
+use crate::reservations::is_outdated;
+
+impl Holder {
+    /// Whether a change is about the name or the file of such a link.
+    pub(super) fn relies_on_reserved(&self, op: &Op) -> bool {
+        if self.reserved.is_empty() {
+            return false;
+        }
+        let names = scope::of(op).into_names();
+        self.reserved.iter().any(|(file, place)| names.iter().any(|name| name == place || name.0 == *file))
+    }
+
+    pub(super) fn opens_reserved(&self, answer: &Reply) -> bool {
+        matches!(answer, Reply::Walk(walk) if self.reserved.contains_key(&InodeId(walk.inode)))
+    }
+
+    /// Takes the first item out of the queue if this result says that its reservation is out of date. Returns whether it does.
+    pub(super) fn drop_outdated(&mut self, result: &pb::WriteResult, shared: &mut SharedState) -> bool {
+        let Some(change) = self.queue.front().and_then(Item::change) else { return false };
+        if !self.reserved.contains_key(&change.inode) || !refusal(result).is_some_and(is_outdated) {
+            return false;
+        }
+        let is_awaited = change.caller == Caller::Waits;
+        let Some(item) = self.pop() else { return false };
+        self.forget(&item.place(), shared.next_sequence());
+        if is_awaited {
+            shared.outcomes.insert(item.sequence, result.clone());
+        }
+        true
+    }
+}
