@@ -161,7 +161,7 @@ impl Directory {
             true => FileReader::new(&self.client, walked.inode, walked.opened(), &what, Arc::default()).ok(),
             false => None,
         };
-        Ok((metadata, reader))
+        Ok((metadata, reader.inspect(FileReader::hold)))
     }
 }
 

@@ -10,7 +10,6 @@ use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, Refu
 use eggs_janitor_core::needs::open_files::REPORTED_WITHIN;
 use eggs_janitor_core::needs::{Need, is_replaced_name};
 use eggs_proto::names::ANCHORED;
-use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
 use parking_lot::Mutex;
 
@@ -417,16 +416,16 @@ impl PurgeTree {
         Err(Error::of(path(), error))
     }
 
-    /// Waits until programs have reported the files that they opened just before these were deleted. Readers of small files have all
-    /// contents already.
+    /// Waits until programs have reported the files that they opened just before these were deleted. Small files count, too,
+    /// because an open that a hold has answered brings no contents.
     async fn await_reports(&self, deaths: &[Death]) -> eggs_client::Result<()> {
         let client = self.run.client();
         let left = |death: &Death| REPORTED_WITHIN.saturating_sub(client.now().since(death.died_at));
         let is_recent = |death: &&Death| death.owned && death.target.is_file() && !left(death).is_zero();
         let files: Vec<InodeId> = deaths.iter().filter(is_recent).map(|death| death.target).collect();
         let has_link = files.iter().any(|file| file.is_link());
-        let is_large = |file: &pb::Attributes| file.size > DEFAULT_INLINE_BYTES.into();
-        if has_link || !Upkeep::new(client).own_sizes(files, is_large).await?.is_empty() {
+        let has_contents = |file: &pb::Attributes| file.size > 0;
+        if has_link || !Upkeep::new(client).own_sizes(files, has_contents).await?.is_empty() {
             let longest = deaths.iter().map(left).max().unwrap_or_default();
             tokio::time::sleep(longest).await;
         }

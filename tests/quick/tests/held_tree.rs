@@ -57,6 +57,33 @@ fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
 }
 
 #[test]
+fn a_purge_leaves_a_small_file_that_was_just_opened_from_memory() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let running = runtime();
+    let [holder, other] = [(); 2].map(|()| running.block_on(up.client()));
+    let reader = running.block_on(async {
+        until_upgraded(&other).await;
+        until_upgraded(&holder).await;
+        holder.hold_directories("holder", Durable::AtSync);
+        let top = holder.make("/d").directory().await.unwrap();
+        hold(&holder, &top).await;
+        // A holder keeps the contents of its last files.
+        for n in 0..100 {
+            top.make(n.to_string()).file("text").await.unwrap();
+        }
+        holder.sync().await.unwrap();
+        let reader = top.lookup_and_open("0").await.unwrap().1.unwrap();
+        other.unlink("/d/0").await.unwrap();
+        reader
+    });
+    let purged = up.ctl().run(["purge", "--yes", "/d"]).text();
+    assert!(purged.contains("a running program"), "{purged}");
+    assert_eq!(running.block_on(reader.read_all(99)).unwrap(), "text");
+    up.stop();
+}
+
+#[test]
 fn a_queued_link_becomes_a_move_only_if_the_old_name_goes_at_once() {
     with_holder(async |holder, top, other| {
         let mut moves = 0;
