@@ -187,10 +187,12 @@ impl Cell<'_> {
             }
             Setting::Keys => succeed(admin, &format!("key put {directory}/version 17")),
             Setting::Mount => {
-                self.mount = Some(MountedDirectory::start_by(admin, &folder.join(name), &directory, &[]));
+                let mount = MountedDirectory::start_by(admin, &folder.join(name), &directory, &[]);
                 until("the mount is listed", TOO_LONG, || {
                     admin.ok("mounts --json").text().contains(&directory).then_some(())
                 });
+                take_holds(mount.path());
+                self.mount = Some(mount);
             }
         }
     }
@@ -344,6 +346,20 @@ impl Cell<'_> {
         until("the bucket has the file", TOO_LONG, || {
             (self.cluster.admin.run(["stat", &object]).code == Some(0)).then_some(())
         });
+    }
+}
+
+/// Does in a mount what gives it a shared hold of its top, and an exclusive one of `sub`.
+fn take_holds(top: &Path) {
+    for n in 0..100 {
+        assert!(!top.join(format!("missing{n}")).exists());
+    }
+    let drafts = [0, 1, 2, 3].map(|n| top.join(format!("sub/draft{n}")));
+    for draft in &drafts {
+        fs::write(draft, "draft").unwrap();
+    }
+    for draft in &drafts {
+        fs::remove_file(draft).unwrap();
     }
 }
 

@@ -174,6 +174,14 @@ def tar_in_a_mount(tree):
     return tree.copy
 
 
+def tar_in_a_busy_mount(tree):
+    """Shared holds answer for the originals, and the copies go to reserved places in held directories."""
+    for name in list(FILES) * 30:
+        mounted(f"{tree.path}/{name}").read_bytes()
+    doors.make_mount_busy(f"/{tree.name}")
+    return tar_in_a_mount(tree)
+
+
 def mv_across_areas(tree):
     eggsctl(f"mkdir {tree.copy}")
     eggsctl(f"user add {tree.name} --role none")
@@ -252,7 +260,7 @@ def export_and_import(tree):
 WAYS = [cp_p, cp_p_onto_other_files, cp_p_at, cp_at, sync, sync_onto_other_attributes, sync_through_a_disk, get_and_put]
 WAYS += [sync_by_checksum_onto_other_files, cp_a_in_a_mount, rsync_in_a_mount, tar_in_a_mount, mv_across_areas, s3_copy]
 WAYS += [rollback_of_contents, rollback_of_attributes, rollback_of_a_removal, undelete, restore_in_the_dashboard]
-WAYS += [sync_through_a_second_cluster, follow_in_a_second_cluster]
+WAYS += [sync_through_a_second_cluster, follow_in_a_second_cluster, tar_in_a_busy_mount]
 THROUGH_BUCKETS = [sync_through_a_bucket, export_and_import]
 # These leave the inode as it is. A copy need not have the label of SELinux, which a host's policy gives by path.
 WITH_LABELS = [rollback_of_attributes, undelete, restore_in_the_dashboard]

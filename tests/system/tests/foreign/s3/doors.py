@@ -110,6 +110,17 @@ def mount_write(path, contents):
     return {}
 
 
+def make_mount_busy(directory):
+    """The mount then holds the directory, and has places reserved for the next short files."""
+    for _ in range(16):
+        mount_write(f"{directory}/busy-{next(numbers)}", new_contents(5000))
+
+
+def busy_mount_write(path, contents):
+    make_mount_busy(os.path.dirname(path))
+    return mount_write(path, contents)
+
+
 def mount_in_place(path, contents):
     with open(mounted(path), "r+b") as file:
         file.write(contents)

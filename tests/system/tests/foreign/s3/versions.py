@@ -24,6 +24,7 @@ MORE_CHANGERS = {
     # When a write removes capabilities, the kernel sends what it sends for chown(-1, -1), which also ends setuid.
     doors.mount_in_place: OF_NAME | OF_FILE - {"setuid"},
     doors.mount_with_same_time: OF_NAME | OF_FILE,
+    doors.busy_mount_write: OF_NAME | OF_FILE,
     doors.mount_editor: OF_NAME | OF_FILE,
     doors.eggsctl_get_edit_put: OF_NAME - {"label"} | OF_FILE,
     doors.eggsctl_cp: OF_NAME,

@@ -1,11 +1,12 @@
 //! Every need against every destroyer, through every door, on one shard and across two (ADR 0057).
 //!
 //! Each cell has a directory `work`, on which the destroyer runs, and a directory `data` outside the area of the user with a grant.
+//! One client writes most files in quick succession, so all but its first ones are in reserved places (ADR 0064).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use eggs_client::{
-    Client, Death, FileReader, InUse, KeptPast, ListOptions, MoreAttributes, Replace, Snapshot,
+    Client, Death, Durable, FileReader, InUse, KeptPast, ListOptions, MoreAttributes, Replace, Snapshot,
 };
 use eggs_client_core::needs::{Destroyer, Duty, Need};
 use eggs_proto::access::Role;
@@ -66,6 +67,9 @@ enum Case {
     SnapshotOfRoot,
     SnapshotOfOldName,
     Reader,
+    /// These two have opened it from memory, and have no spans yet.
+    ReaderWithHold,
+    ReaderWithSharedHold,
     /// As a mount has for what it writes or follows.
     Guard,
 }
@@ -79,7 +83,7 @@ fn cases(need: Need) -> &'static [Case] {
         Need::Borrower => &[Case::Copied],
         Need::LockedSnapshot => &[Case::LockOfName, Case::LockOfOldName],
         Need::Snapshot => &[Case::SnapshotOfRoot, Case::SnapshotOfOldName],
-        Need::InUse => &[Case::Reader, Case::Guard],
+        Need::InUse => &[Case::Reader, Case::ReaderWithHold, Case::ReaderWithSharedHold, Case::Guard],
     }
 }
 
@@ -154,14 +158,71 @@ async fn plant_link(client: &Client, case: Case, old: &str, new: &str) -> Plante
     Planted { version: found.inode, anchor: found.anchor(), seen, ..Planted::default() }
 }
 
-/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`. `program` is the client that opens files.
-async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: &str) -> Planted {
+/// The clients that open files.
+struct Programs {
+    plain: Client,
+    holder: Client,
+    sharer: Client,
+}
+
+impl Programs {
+    async fn start(up: &Up) -> Programs {
+        let programs =
+            Programs { plain: up.client().await, holder: up.client().await, sharer: up.client().await };
+        programs.holder.hold_directories("holder", Durable::AtSync);
+        programs.sharer.share_directories("sharer");
+        programs
+    }
+
+    /// Makes the file `f` in a held directory, and opens it.
+    async fn open_with_hold(&self, path: &str) -> FileReader {
+        let directory = self.holder.directory(path).await.unwrap();
+        let began = Instant::now();
+        let mut count = 0;
+        while !self.holder.unsynced().iter().any(|(of, _)| *of == directory.inode()) {
+            assert!(began.elapsed() < TOO_LONG, "{path} is never held");
+            directory.make(format!("warm{count}")).file("warm").await.unwrap();
+            count += 1;
+        }
+        directory.make("f").file(bytes(SIZE, 1)).await.unwrap();
+        self.holder.sync().await.unwrap();
+        directory.open("f").await.unwrap()
+    }
+
+    async fn open_with_shared_hold(&self, path: &str) -> FileReader {
+        let directory = self.sharer.directory(path).await.unwrap();
+        let began = Instant::now();
+        while !self.sharer.has_shared_hold(directory.inode()) {
+            assert!(began.elapsed() < TOO_LONG, "{path} is never shared");
+            directory.lookup("f").await.unwrap();
+        }
+        directory.lookup("f").await.unwrap();
+        directory.open("f").await.unwrap()
+    }
+
+    async fn close(self) {
+        self.holder.release_directories().await.unwrap();
+        self.sharer.end_shared_holds().await;
+        tokio::join!(self.plain.close(), self.holder.close(), self.sharer.close());
+    }
+}
+
+/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`.
+async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, work: &str) -> Planted {
     let [old, new, other] = [format!("{data}/f"), format!("{work}/f"), format!("{work}/other")];
     if matches!(case, Case::LivingLink | Case::DeletedLink) {
         return plant_link(client, case, &old, &new).await;
     }
-    client.make(&old).file(bytes(SIZE, 1)).await.unwrap();
-    let mut planted = Planted { version: client.resolve(&old).await.unwrap(), ..Planted::default() };
+    let mut planted = Planted::default();
+    if case == Case::ReaderWithHold {
+        planted.reader = Some(Box::pin(programs.open_with_hold(data)).await);
+    } else {
+        client.make(&old).file(bytes(SIZE, 1)).await.unwrap();
+    }
+    if case == Case::ReaderWithSharedHold {
+        planted.reader = Some(Box::pin(programs.open_with_shared_hold(data)).await);
+    }
+    planted.version = client.resolve(&old).await.unwrap();
     let before = match case {
         Case::SnapshotOfOldName => snapshot(client, data).await,
         Case::LockOfOldName => lock(client, data).await,
@@ -187,16 +248,20 @@ async fn plant(client: &Client, program: &Client, case: Case, data: &str, work: 
         Case::SnapshotOfRoot => planted.seen = Some((new.clone(), snapshot(client, "/").await)),
         Case::LockOfName => planted.seen = Some((new.clone(), lock(client, work).await)),
         Case::SnapshotOfOldName | Case::LockOfOldName => keep(client, data, 0).await,
-        Case::Reader => planted.reader = Some(program.open(&new).await.unwrap()),
-        Case::Guard => planted.guard = Some(program.use_file(planted.version)),
-        Case::Moved | Case::LivingLink | Case::DeletedLink => {}
+        Case::Reader => planted.reader = Some(programs.plain.open(&new).await.unwrap()),
+        Case::Guard => planted.guard = Some(programs.plain.use_file(planted.version)),
+        Case::Moved
+        | Case::LivingLink
+        | Case::DeletedLink
+        | Case::ReaderWithHold
+        | Case::ReaderWithSharedHold => {}
     }
     client.unlink(&new).await.unwrap();
     planted
 }
 
 /// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
-async fn plant_column(client: &Client, program: &Client, destroyer: Destroyer, door: Door) -> Vec<Cell> {
+async fn plant_column(client: &Client, programs: &Programs, destroyer: Destroyer, door: Door) -> Vec<Cell> {
     let mut cells = Vec::new();
     let needs =
         Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || need == Need::LockedSnapshot);
@@ -206,7 +271,7 @@ async fn plant_column(client: &Client, program: &Client, destroyer: Destroyer, d
             let data = format!("/{place}/{HIDDEN}/{door:?}-{case:?}");
             client.mkdir_all(&work).await.unwrap();
             client.mkdir_all(&data).await.unwrap();
-            let planted = plant(client, program, case, &data, &work).await;
+            let planted = plant(client, programs, case, &data, &work).await;
             let is_near = planted.version.shard() == client.resolve(&work).await.unwrap().shard();
             assert_eq!(is_near, place == "near", "{work}");
             client.make(format!("{work}/waste")).file("waste").await.unwrap();
@@ -270,9 +335,10 @@ impl Cell {
 
     /// What is wrong after the destroyer has run.
     async fn fault(&self, client: &Client) -> Option<String> {
-        let opened = match &self.planted.seen {
-            Some((path, at)) => client.at(*at).open(path).await,
-            None => client.open_inode(self.planted.version).await,
+        let opened = match (&self.planted.seen, &self.planted.reader) {
+            (Some((path, at)), _) => client.at(*at).open(path).await,
+            (None, Some(reader)) => Ok(reader.clone()),
+            (None, None) => client.open_inode(self.planted.version).await,
         };
         let read = async { opened?.read_all(u64::MAX).await }.await.map(|read| read == bytes(SIZE, 1));
         let has_entry = self.deaths(client).await.iter().any(|death| death.target == self.planted.version);
@@ -294,11 +360,12 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     let runtime = runtime();
     until_hard_links_are_allowed(&up);
     runtime.block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
-    let [client, program] = [(); 2].map(|()| runtime.block_on(up.client()));
+    let client = runtime.block_on(up.client());
+    let programs = runtime.block_on(Programs::start(&up));
     let mut cells = Vec::new();
     for destroyer in Destroyer::ALL {
         for &door in doors(destroyer) {
-            cells.extend(runtime.block_on(plant_column(&client, &program, destroyer, door)));
+            cells.extend(runtime.block_on(plant_column(&client, &programs, destroyer, door)));
         }
     }
     let upkeep = eggs_client::upkeep::Upkeep::new(&client);
@@ -363,7 +430,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
             let removed = daemon.registry(pb::registry_request::Op::DeletePin(op)).await.unwrap();
             assert!(matches!(removed, pb::registry_reply::Result::Pin(_)), "{removed:?}");
         }
-        tokio::join!(client.close(), program.close());
+        tokio::join!(client.close(), programs.close());
     });
     assert_eq!(ctl.ok("purge --yes --json /").json()["spared"], json!({}));
     for cell in &cells {
