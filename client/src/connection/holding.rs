@@ -229,6 +229,14 @@ impl Shared {
         self.holding().is_some_and(|holding| holding.state.lock().holds.defers())
     }
 
+    /// Waits until a file has left the queue. False: it was made late, so its shard does not know it by this id.
+    pub async fn keeps_its_id(&self, file: InodeId) -> Result<bool> {
+        let Some(holding) = self.holding() else { return Ok(true) };
+        let barrier = holding.with(|holds| holds.sync_shard(file.shard()));
+        holding.passed(barrier, self.deadline()).await?;
+        Ok(!holding.state.lock().holds.is_renumbered(file))
+    }
+
     /// This client has made the directory.
     pub fn note_own_directory(&self, directory: InodeId) {
         if let Some(holding) = self.holding() {

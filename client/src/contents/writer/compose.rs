@@ -121,7 +121,18 @@ impl Directory {
             && self.is_in_cluster_of(source)
             && if_found(self.client.recent_areas_of(self.inode).await)?
                 .is_some_and(|areas| source.is_in(&areas))
+            && self.has_final_id(source).await?
             && resolver.ask(|catalog| catalog.is_stored_by(source.inode(), &self.rules)).await?)
+    }
+
+    /// Whether pieces can name `source`. A queued file gets another id if its lease lapses.
+    async fn has_final_id(&self, source: &FileReader) -> Result<bool> {
+        let shared = &self.client.shared;
+        if !shared.defers() {
+            return Ok(true);
+        }
+        // A plan copies so short a file anyway, and the copy can be queued without a wait.
+        Ok(source.size() > Limits::default().small_bytes && shared.keeps_its_id(source.inode()).await?)
     }
 }
 

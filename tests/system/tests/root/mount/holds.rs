@@ -279,6 +279,24 @@ fn a_file_that_is_open_in_a_late_directory_is_saved() {
 }
 
 #[test]
+fn a_version_that_was_made_late_can_be_changed() {
+    with_cluster(|up, folder| {
+        let mut mount = MountedDirectory::start(up.address(), &folder.join("m"), &[FSYNC]);
+        let (top, file) = outlive_the_lease(up, &mut mount, "other", 1, |top| {
+            fs::write(top.join("log"), contents(3)).unwrap();
+            File::options().write(true).open(top.join("log")).unwrap()
+        });
+        sync(mount.path()).unwrap();
+        file.write_all_at(b"more", contents(3).len() as u64).unwrap();
+        file.sync_all().unwrap();
+        drop(file);
+        let expected = [contents(3), b"more".to_vec()].concat();
+        assert!(up.ctl().ok(&format!("cat {top}/log")).stdout == expected);
+        mount.stop();
+    });
+}
+
+#[test]
 fn a_file_that_cannot_be_stored_stops_its_queue_and_can_be_undeleted() {
     with_cluster(|up, folder| {
         up.ctl().ok("policy set /d span=64K:mirror3,1M:10+4");
