@@ -123,27 +123,6 @@ impl Cluster {
         self.client.is_being_removed(directory).await
     }
 
-    async fn open(
-        &self,
-        view: View,
-        place: Option<&NameInDir>,
-        inode: InodeId,
-    ) -> Result<FileReader, Failure> {
-        Ok(match (place, view) {
-            (Some(place), _) => self.directory(place.directory)?.open(&place.name).await?,
-            (None, View::At(at)) => past::open(self, at, inode).await?,
-            (None, _) => self.client.open_inode(inode).await?,
-        })
-    }
-
-    async fn list(&self, view: View, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, Failure> {
-        match view {
-            View::Now => self.page(Time::ZERO, directory, after, plus).await,
-            View::At(at) => past::page(self, PageKey { at, directory, after: after.clone(), plus }).await,
-            View::Dead => dead::list(&self.client, directory, after, PAGE as usize).await,
-        }
-    }
-
     async fn page(&self, at: Time, directory: InodeId, after: &Bytes, plus: bool) -> Result<Page, Failure> {
         let page = if after.is_empty() { FIRST_PAGE } else { PAGE };
         let options = ListOptions { after: after.clone(), attributes: true, page, ..ListOptions::default() };
@@ -368,6 +347,33 @@ impl Mount {
         Ok(Answer::Opened(there))
     }
 
+    async fn open_file(
+        &self,
+        view: View,
+        place: Option<&NameInDir>,
+        inode: InodeId,
+    ) -> Result<FileReader, Failure> {
+        Ok(match (place, view) {
+            (Some(place), _) => self.cluster.directory(place.directory)?.open(&place.name).await?,
+            (None, View::At(at)) => past::open(self, at, inode).await?,
+            (None, _) => self.cluster.client.open_inode(inode).await?,
+        })
+    }
+
+    async fn list_page(
+        &self,
+        view: View,
+        directory: InodeId,
+        after: &Bytes,
+        plus: bool,
+    ) -> Result<Page, Failure> {
+        match view {
+            View::Now => self.cluster.page(Time::ZERO, directory, after, plus).await,
+            View::At(at) => past::page(self, PageKey { at, directory, after: after.clone(), plus }).await,
+            View::Dead => dead::list(&self.cluster.client, directory, after, PAGE as usize).await,
+        }
+    }
+
     async fn stat(&self, request: &Request, view: View, inode: InodeId) -> Result<InodeInfo, Failure> {
         if let &Request::Attributes { node } = request
             && self.names().may_grow(node)
@@ -423,7 +429,7 @@ impl Mount {
             }
             Call::Stat { view, inode } => Answer::Found(self.stat(request, *view, *inode).await?),
             Call::Open { view, place, inode, handle } => {
-                let reader = cluster.open(*view, place.as_ref(), *inode).await?;
+                let reader = self.open_file(*view, place.as_ref(), *inode).await?;
                 if *view == View::Dead {
                     // A purge waits for reports only if a file was deleted just now.
                     cluster.client.use_file(reader.inode()).report().await;
@@ -440,7 +446,7 @@ impl Mount {
             }
             Call::ReadLink { inode } => Answer::Target(cluster.client.read_link_inode(*inode).await?),
             Call::List { view, directory, after, plus, .. } => {
-                Answer::Page(cluster.list(*view, *directory, after, *plus).await?)
+                Answer::Page(self.list_page(*view, *directory, after, *plus).await?)
             }
             Call::Nearby { directory, after, .. } => Answer::Page(cluster.nearby(*directory, after).await?),
             Call::ListAhead { directory, next } => cluster.list_ahead(*directory, next).await?,

@@ -1,19 +1,27 @@
 //! Answers about the past, which do not change: pages of directories, files that were opened, and the root at an instant.
 //!
 //! The kernel keeps names, missing names, attributes, links and contents of the past itself. It cannot keep these.
+//!
+//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has, and users see only the snapshots that they
+//! may read. So an answer is used again only while the registry lists a snapshot that has it. That takes one request every few seconds, and
+//! nothing waits for it.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client::{ClosedFile, FileReader};
+use eggs_client::{Client, ClosedFile, FileReader};
 use eggs_mount_core::kept::Kept;
 use eggs_mount_core::request::{Listed, Page, Past};
 use eggs_proto::limits::HOLD;
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
-/// A purge or the end of a grant shows after this time. A file that was opened must be held again by then anyway.
+/// A file that was opened must be held again after this time.
 const KEPT_FOR: Duration = Duration::from_secs(HOLD.as_secs() / 2);
+/// The end of a snapshot or of a grant shows after this time. The snapshots are listed again after half of it.
+const SNAPSHOTS_TRUSTED_FOR: Duration = Duration::from_secs(4);
 /// The budgets (MT-12).
 const PAGES_BYTES_MAX: usize = 64 << 20;
 const FILES_BYTES_MAX: usize = 128 << 20;
@@ -40,10 +48,11 @@ impl<K: Ord + Clone, V> Answers<K, V> {
         Answers(Mutex::new(Kept::new(bytes_max)))
     }
 
-    fn get<T>(&self, key: &K, take: impl FnOnce(&V) -> T) -> Option<T> {
+    /// Also returns when it was kept.
+    fn get<T>(&self, key: &K, take: impl FnOnce(&V) -> T) -> Option<(Instant, T)> {
         let mut kept = self.0.lock();
         let (since, answer) = kept.get(key)?;
-        (since.elapsed() < KEPT_FOR).then(|| take(answer))
+        (since.elapsed() < KEPT_FOR).then(|| (*since, take(answer)))
     }
 
     fn insert(&self, key: K, answer: V, more_bytes: usize) {
@@ -51,19 +60,62 @@ impl<K: Ord + Clone, V> Answers<K, V> {
     }
 }
 
+/// The snapshots that the user can see.
+#[derive(Debug, Default)]
+struct Snapshots {
+    /// By instant and directory: since when each has been listed.
+    listed: BTreeMap<(Time, InodeId), Instant>,
+    /// When the request for `listed` was sent.
+    listed_at: Option<Instant>,
+    /// The same for the last request, which may have failed.
+    asked_at: Option<Instant>,
+    is_asking: bool,
+}
+
+impl Snapshots {
+    fn are_current(&self) -> bool {
+        self.listed_at.is_some_and(|listed_at| listed_at.elapsed() < SNAPSHOTS_TRUSTED_FOR)
+    }
+
+    fn of(&self, at: Time) -> impl Iterator<Item = (InodeId, Instant)> {
+        let listed = self.listed.range((at, InodeId(0))..=(at, InodeId(u64::MAX)));
+        listed.map(|(&(_, directory), &since)| (directory, since))
+    }
+}
+
+async fn list_snapshots(client: Client, snapshots: Arc<Mutex<Snapshots>>, asked_at: Instant) {
+    let answer = client.snapshots().await;
+    let mut snapshots = snapshots.lock();
+    snapshots.is_asking = false;
+    match answer {
+        Ok(all) => {
+            let before = std::mem::take(&mut snapshots.listed);
+            let keys = all.iter().map(|snapshot| (snapshot.instant, snapshot.directory));
+            snapshots.listed = keys.map(|key| (key, before.get(&key).copied().unwrap_or(asked_at))).collect();
+            snapshots.listed_at = Some(asked_at);
+        }
+        Err(error) => tracing::debug!(%error, "cannot list the snapshots, so the past is asked for again"),
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct KeptPast {
+    snapshots: Arc<Mutex<Snapshots>>,
     pages: Answers<PageKey, Page>,
     files: Answers<(Time, InodeId), ClosedFile>,
     roots: Answers<Time, Past>,
+    /// The directories that a root was below.
+    above: Answers<(Time, InodeId), Vec<InodeId>>,
 }
 
 impl Default for KeptPast {
     fn default() -> KeptPast {
         KeptPast {
+            snapshots: Arc::default(),
             pages: Answers::new(PAGES_BYTES_MAX),
             files: Answers::new(FILES_BYTES_MAX),
             roots: Answers::new(ROOTS_BYTES_MAX),
+            above: Answers::new(ROOTS_BYTES_MAX),
         }
     }
 }
@@ -73,35 +125,82 @@ fn bytes_of(xattrs: &[(Bytes, Bytes)]) -> usize {
 }
 
 impl KeptPast {
-    pub(super) fn page(&self, key: &PageKey) -> Option<Page> {
+    /// Lists the snapshots in the background, if that is due. Call this before each question about the past.
+    pub(super) fn watch_snapshots(&self, client: &Client) {
+        let mut snapshots = self.snapshots.lock();
+        let is_due =
+            snapshots.asked_at.is_none_or(|asked_at| asked_at.elapsed() >= SNAPSHOTS_TRUSTED_FOR / 2);
+        if snapshots.is_asking || !is_due {
+            return;
+        }
+        let now = Instant::now();
+        snapshots.asked_at = Some(now);
+        snapshots.is_asking = true;
+        drop(snapshots);
+        // A mount that ends does not wait for it.
+        tokio::spawn(list_snapshots(client.clone(), Arc::clone(&self.snapshots), now));
+    }
+
+    /// The directories that have had a snapshot of an instant since an answer was kept.
+    pub(super) fn pinned(&self, at: Time, kept_at: Instant) -> Vec<InodeId> {
+        let snapshots = self.snapshots.lock();
+        if !snapshots.are_current() {
+            return Vec::new();
+        }
+        snapshots.of(at).filter(|(_, since)| *since <= kept_at).map(|(directory, _)| directory).collect()
+    }
+
+    fn may_be_pinned(&self, at: Time) -> bool {
+        let snapshots = self.snapshots.lock();
+        !snapshots.are_current() || snapshots.of(at).next().is_some()
+    }
+
+    pub(super) fn page(&self, key: &PageKey) -> Option<(Instant, Page)> {
         let with_all = PageKey { plus: true, ..key.clone() };
         self.pages.get(&with_all, Page::clone).or_else(|| self.pages.get(key, Page::clone))
     }
 
     pub(super) fn keep_page(&self, key: PageKey, page: &Page) {
+        if !self.may_be_pinned(key.at) {
+            return;
+        }
         let bytes = |listed: &Listed| {
             ENTRY_BYTES + listed.name.len() + listed.found.as_ref().map_or(0, |found| bytes_of(&found.xattrs))
         };
+        // The page with attributes would be found first, also if it is no longer used.
+        self.pages.0.lock().remove(&PageKey { plus: true, ..key.clone() });
         // The name shares the buffer of the page before.
         let key = PageKey { after: Bytes::copy_from_slice(&key.after), ..key };
         self.pages.insert(key, page.clone(), page.entries.iter().map(bytes).sum());
     }
 
-    pub(super) fn file(&self, at: Time, file: InodeId) -> Option<FileReader> {
+    pub(super) fn file(&self, at: Time, file: InodeId) -> Option<(Instant, FileReader)> {
         self.files.get(&(at, file), ClosedFile::open)
     }
 
     pub(super) fn keep_file(&self, at: Time, file: InodeId, reader: &FileReader) {
-        if let Some(closed) = reader.closed() {
+        if self.may_be_pinned(at)
+            && let Some(closed) = reader.closed()
+        {
             self.files.insert((at, file), closed, bytes_of(&reader.metadata().xattrs));
         }
     }
 
-    pub(super) fn root(&self, at: Time) -> Option<Past> {
+    pub(super) fn root(&self, at: Time) -> Option<(Instant, Past)> {
         self.roots.get(&at, Past::clone)
     }
 
     pub(super) fn keep_root(&self, past: &Past) {
-        self.roots.insert(past.at, past.clone(), bytes_of(&past.root.xattrs));
+        if self.may_be_pinned(past.at) {
+            self.roots.insert(past.at, past.clone(), bytes_of(&past.root.xattrs));
+        }
+    }
+
+    pub(super) fn above(&self, at: Time, root: InodeId) -> Option<Vec<InodeId>> {
+        self.above.get(&(at, root), Vec::clone).map(|(_, above)| above)
+    }
+
+    pub(super) fn keep_above(&self, at: Time, root: InodeId, above: &[InodeId]) {
+        self.above.insert((at, root), above.to_vec(), size_of_val(above));
     }
 }

@@ -4,17 +4,19 @@
 //! one that had the mounted path at the snapshot's instant, or else the one that has it now.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use bytes::Bytes;
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, FileReader, Snapshot};
-use eggs_mount_core::Errno;
 use eggs_mount_core::request::{Page, Past};
+use eggs_mount_core::{Errno, View};
 use eggs_proto::{InodeId, Time, names, pb};
 
 use crate::backend::errors::Failure;
 use crate::backend::kept_past::PageKey;
 use crate::backend::{Cluster, found};
+use crate::dispatch::Mount;
 
 /// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
 pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> {
@@ -22,7 +24,10 @@ pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> 
     let Some(at) = std::str::from_utf8(name).ok().and_then(read) else {
         return snapshot(cluster, name).await;
     };
-    if let Some(past) = cluster.past.root(at) {
+    cluster.past.watch_snapshots(&cluster.client);
+    if let Some((kept_at, past)) = cluster.past.root(at)
+        && !cluster.past.pinned(at, kept_at).is_empty()
+    {
         return Ok(past);
     }
     let root = cluster.mounted_at(at).await?;
@@ -32,8 +37,12 @@ pub(crate) async fn at(cluster: &Cluster, name: &[u8]) -> Result<Past, Failure> 
 }
 
 /// Opens a file that had a name at an instant.
-pub(super) async fn open(cluster: &Cluster, at: Time, file: InodeId) -> Result<FileReader, Failure> {
-    if let Some(reader) = cluster.past.file(at, file) {
+pub(super) async fn open(mount: &Mount, at: Time, file: InodeId) -> Result<FileReader, Failure> {
+    let cluster = &mount.cluster;
+    cluster.past.watch_snapshots(&cluster.client);
+    if let Some((kept_at, reader)) = cluster.past.file(at, file)
+        && is_pinned(mount, at, file, kept_at).await
+    {
         return Ok(reader);
     }
     let reader = cluster.client.at(at).open_inode(file).await?;
@@ -42,13 +51,52 @@ pub(super) async fn open(cluster: &Cluster, at: Time, file: InodeId) -> Result<F
 }
 
 /// A page of a directory as it was.
-pub(super) async fn page(cluster: &Cluster, key: PageKey) -> Result<Page, Failure> {
-    if let Some(page) = cluster.past.page(&key) {
+pub(super) async fn page(mount: &Mount, key: PageKey) -> Result<Page, Failure> {
+    let cluster = &mount.cluster;
+    cluster.past.watch_snapshots(&cluster.client);
+    if let Some((kept_at, page)) = cluster.past.page(&key)
+        && is_pinned(mount, key.at, key.directory, kept_at).await
+    {
         return Ok(page);
     }
     let page = cluster.page(key.at, key.directory, &key.after, key.plus).await?;
     cluster.past.keep_page(key, &page);
     Ok(page)
+}
+
+/// Whether an inode has been in a snapshot that the user can see, since an answer about it was kept.
+async fn is_pinned(mount: &Mount, at: Time, inode: InodeId, kept_at: Instant) -> bool {
+    let pinned = mount.cluster.past.pinned(at, kept_at);
+    if pinned.is_empty() {
+        return false;
+    }
+    let way = mount.names().way_up(View::At(at), inode);
+    if way.iter().any(|step| pinned.contains(step)) {
+        return true;
+    }
+    let Some(root) = way.last().copied().filter(|root| root.is_directory()) else { return false };
+    let above = Box::pin(directories_above(&mount.cluster, root, at)).await;
+    above.iter().any(|directory| pinned.contains(directory))
+}
+
+/// The directories that `root` was below at an instant, as far as the user can find that out.
+async fn directories_above(cluster: &Cluster, root: InodeId, at: Time) -> Vec<InodeId> {
+    if let Some(above) = cluster.past.above(at, root) {
+        return above;
+    }
+    let mut finder = SnapshotFinder { cluster, roots: BTreeMap::new(), places: BTreeMap::new() };
+    let mut above = Vec::new();
+    let mut directory = root;
+    while directory != InodeId::ROOT {
+        let Ok(parent) = finder.parent(directory, at).await else { break };
+        if parent.is_null() || above.contains(&parent) {
+            break;
+        }
+        above.push(parent);
+        directory = parent;
+    }
+    cluster.past.keep_above(at, root, &above);
+    above
 }
 
 /// What a name in `.eggs/snapshots` leads to.
@@ -143,17 +191,21 @@ impl SnapshotFinder<'_> {
     ) -> Result<bool, ClientError> {
         let mut seen = BTreeSet::new();
         while directory != other && !directory.is_null() && seen.insert(directory) {
-            let places = match self.places.remove(&directory) {
-                Some(places) => places,
-                None => {
-                    Upkeep::new(&self.cluster.client).places(&[directory]).await?.pop().unwrap_or_default()
-                }
-            };
-            let left = places.was_in.iter().find(|former| former.until > at.0);
-            let parent = InodeId(left.map_or(places.owner, |former| former.directory));
-            self.places.insert(std::mem::replace(&mut directory, parent), places);
+            directory = self.parent(directory, at).await?;
         }
         Ok(directory == other)
+    }
+
+    /// The directory that `directory` was in at an instant.
+    async fn parent(&mut self, directory: InodeId, at: Time) -> Result<InodeId, ClientError> {
+        let places = match self.places.remove(&directory) {
+            Some(places) => places,
+            None => Upkeep::new(&self.cluster.client).places(&[directory]).await?.pop().unwrap_or_default(),
+        };
+        let left = places.was_in.iter().find(|former| former.until > at.0);
+        let parent = InodeId(left.map_or(places.owner, |former| former.directory));
+        self.places.insert(directory, places);
+        Ok(parent)
     }
 }
 

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_proto::Time;
+use eggs_proto::{InodeId, Time};
 
 use super::dot_eggs::top;
+use super::nodes::Node;
 use super::{Decision, Names, Next};
 use crate::attributes::View;
 use crate::errno::Errno;
@@ -21,6 +22,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const KEPT_MAX: Duration = Duration::from_secs(3600);
 /// When more instants are kept, those that are not in use are forgotten.
 const INSTANTS_MAX: usize = 1024;
+/// [`Names::way_up`] ends after this many steps.
+const WAY_MAX: usize = 256;
 
 /// The instants that threads have got, by thread and name.
 #[derive(Debug, Default)]
@@ -78,6 +81,13 @@ impl Names {
         for kept in self.instants.0.values_mut().filter(|kept| kept.past.at == at) {
             kept.used_at = self.now;
         }
+    }
+
+    /// An inode and the directories above it, as far as the kernel has them in this view.
+    pub fn way_up(&self, view: View, inode: InodeId) -> Vec<InodeId> {
+        let node_of = |inode: InodeId| self.nodes.get(self.nodes.of_inode(view, inode)?);
+        let nodes = std::iter::successors(node_of(inode), |node| node_of(node.name()?.directory));
+        nodes.take(WAY_MAX).map(Node::inode).collect()
     }
 
     /// The entry of the mounted directory as it was at an instant.

@@ -1,12 +1,16 @@
 //! What a mount keeps in memory and fetches ahead, counted in its requests.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write as _;
+use std::io::{self, ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use eggs_tests::{MountedDirectory, Up, bytes, get, reserve_port, runtime, scratch, until_upgraded};
+use eggs_tests::{
+    MountedDirectory, TOO_LONG, Up, bytes, get, reserve_port, runtime, scratch, until, until_upgraded,
+    write_private,
+};
 
 use super::names;
 
@@ -123,4 +127,52 @@ fn files_are_fetched_ahead_in_order_and_the_past_is_asked_for_once() {
         // `.eggs` is a name of the present.
         assert!(fetched == 0 && reads < FILES / 4, "{fetched} bytes, {reads} requests");
     });
+}
+
+/// Reads `f` in an open directory, and lists that. So no path is looked up that could fail first.
+fn read_and_list(directory: &File) -> [io::Result<()>; 2] {
+    let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+    let listed = fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    [fs::read(format!("{path}/f")).map(drop), listed.map(drop)]
+}
+
+#[test]
+fn the_kept_past_ends_with_its_grant_and_with_its_snapshot() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    runtime().block_on(async { until_upgraded(&up.client().await).await });
+    let ctl = up.ctl();
+    ctl.ok("mkdir /d");
+    ctl.run_with(["put", "-", "/d/f"], &contents(1)).ok();
+    let login = folder.path().join("ann");
+    write_private(&login, &ctl.add_user("ann", "none"));
+    ctl.ok("grant ann /d reader");
+    ctl.ok("snapshot create then /d");
+    let mounts = [
+        MountedDirectory::start_by(&ctl.with_login(login), &folder.path().join("granted"), "/", &[]),
+        MountedDirectory::start_by(&ctl, &folder.path().join("purged"), "/", &[]),
+    ];
+    let [granted, purged] =
+        mounts.each_ref().map(|mount| File::open(mount.path().join(".eggs/at/then/d")).unwrap());
+    for directory in [&granted, &purged, &granted, &purged] {
+        assert!(read_and_list(directory).iter().all(Result::is_ok));
+    }
+
+    ctl.ok("revoke ann /d");
+    let is_denied = |result: &io::Result<()>| {
+        result.as_ref().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    };
+    until("the grant has ended", TOO_LONG, || read_and_list(&granted).iter().all(is_denied).then_some(()));
+
+    ctl.ok("rm /d/f");
+    ctl.ok("snapshot rm then /d");
+    until("the file is purged", TOO_LONG, || {
+        (ctl.run(["purge", "/d/f", "--yes"]).code == Some(0)).then_some(())
+    });
+    until("the past has ended", TOO_LONG, || read_and_list(&purged).iter().all(Result::is_err).then_some(()));
+    drop((granted, purged));
+    for mount in mounts {
+        mount.stop();
+    }
+    up.stop();
 }
