@@ -6,8 +6,8 @@ use eggs_wire::Trust;
 use futures_util::future::BoxFuture;
 
 use crate::Client;
-use crate::connection::call;
 use crate::connection::login::Login;
+use crate::connection::registry;
 use crate::error::Result;
 use crate::types::{ClusterSecret, Options};
 
@@ -103,7 +103,7 @@ impl ClientBuilder {
         let options = Options { shuckle: self.addresses, ..self.options };
         Box::pin(async move {
             let timeout = options.timeout;
-            let shared = call::find(options, trust, None).await?;
+            let shared = registry::find(options, trust, None).await?;
             shared.renew_routes(&mut *shared.routes.lock().await, timeout).await?;
             Ok(Client::new(shared))
         })
@@ -119,7 +119,7 @@ impl ClientBuilder {
         Box::pin(async move {
             if let Some(login) = login {
                 let options = Options { shuckle: login.addresses.clone(), secret: None, ..options };
-                return Ok(Client::new(call::join(options, Some(login), None).await?));
+                return Ok(Client::new(registry::join(options, Some(login), None).await?));
             }
             if !addresses.is_empty() {
                 options.shuckle = addresses;
@@ -130,7 +130,7 @@ impl ClientBuilder {
             };
             let is_unused = login.is_none() && options.secret.is_none();
             let file = login.as_ref().and_then(|_| Login::file());
-            let joined = call::join(options, login, file).await;
+            let joined = registry::join(options, login, file).await;
             joined.map(Client::new).map_err(|error| if is_unused { Login::explain(error) } else { error })
         })
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use eggs_proto::{ClusterId, pb};
 use eggs_wire::Trust;
 
-use crate::connection::call;
+use crate::connection::registry;
 use crate::connection::token;
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::Options;
@@ -65,7 +65,7 @@ impl Invitation {
     pub async fn accept(&self, timeout: Duration) -> Result<Membership> {
         let options = Options { shuckle: self.addresses.clone(), timeout, ..Options::default() };
         let other = || ClientError::other_cluster("invitation");
-        let found = call::find(options, Some(Trust::of_login(self.authority)), None).await;
+        let found = registry::find(options, Some(Trust::of_login(self.authority)), None).await;
         let shared = found.map_err(|error| match error.refusal() {
             Some(Refusal::PermissionDenied) => other(),
             _ => error,

@@ -1,39 +1,34 @@
-//! Requests to shards, coordinator and registry: what is sent, and what an answer means.
+//! Requests to shards and the coordinator: what is sent, and what an answer means.
 
-use futures_util::future::BoxFuture;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX, PROTOCOL_VERSION};
+use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
-use eggs_proto::pb::registry_service_client::RegistryServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
-use eggs_proto::pb::{crossdir_reply, crossdir_request, registry_reply, registry_request};
+use eggs_proto::pb::{crossdir_reply, crossdir_request};
 use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{ClusterId, GroupId, InodeId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
-use eggs_wire::{Trust, entropy};
+use eggs_proto::{GroupId, InodeId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
+use eggs_wire::entropy;
 use eggs_wire_core::ask::Outcome;
 use eggs_wire_core::leaders::Target;
 use eggs_wire_core::replies;
 use eggs_wire_core::retry::Backoff;
+use futures_util::future::BoxFuture;
 use tracing::debug_span;
 
 use crate::connection::ask::{Deadline, hopeless, within};
 use crate::connection::link_count;
-use crate::connection::login::Login;
-use crate::connection::passes::Source;
 use crate::connection::peer::Peer;
-use crate::connection::requests::{CrossdirRequest, RegistryRequest, ShardRead};
+use crate::connection::requests::{CrossdirRequest, ShardRead};
 use crate::connection::shared::Shared;
-use crate::error::{ClientError, Refusal, Result};
+use crate::error::{ClientError, Result};
 use crate::metrics::Kind;
-use crate::types::{ClusterSecret, Options};
+use crate::types::ClusterSecret;
 
 /// One try of a metadata request; the coordinator itself answers "in progress" after 10 s. Others are asked
 /// while it goes on.
-const TRY_MAX: Duration = Duration::from_secs(15);
-const REGISTRY_TRY_MAX: Duration = Duration::from_secs(3);
+pub(super) const TRY_MAX: Duration = Duration::from_secs(15);
 /// Disks come back within the time after which they count as stale; a full cluster does not. So a writer waits
 /// for that time, while the janitor continues with other repairs.
 pub(crate) const NO_SPACE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,13 +81,16 @@ impl Shared {
         Deadline::new(self.options.timeout)
     }
 
-    fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
+    pub(super) fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
         pb::RequestHeader { session: session.0, sequence, pass_on, ..self.header() }
     }
 
     /// Sends a write with the numbers of a lane. A write that has failed or was dropped may still be under way, so only an answer frees
     /// the lane for the next one.
-    async fn in_lane<T, F: Future<Output = Result<T>>>(&self, write: impl FnOnce(Ids) -> F) -> Result<T> {
+    pub(super) async fn in_lane<T, F: Future<Output = Result<T>>>(
+        &self,
+        write: impl FnOnce(Ids) -> F,
+    ) -> Result<T> {
         let lane = self.lanes.lock().take(entropy);
         let answer = write((lane.session, lane.sequence)).await?;
         self.lanes.lock().answered(lane);
@@ -405,200 +403,10 @@ impl Shared {
     }
 
     /// With the secret, when it is needed and known here.
-    fn authorized(&self, header: pb::RequestHeader, shows_secret: bool) -> pb::RequestHeader {
+    pub(super) fn authorized(&self, header: pb::RequestHeader, shows_secret: bool) -> pb::RequestHeader {
         let secret = self.options.secret.as_ref().filter(|_| shows_secret);
         pb::RequestHeader { secret: secret.map(ClusterSecret::to_bytes).unwrap_or_default(), ..header }
     }
-
-    pub async fn ask_registry<R: RegistryRequest>(self: &Arc<Self>, request: R) -> Result<R::Reply> {
-        R::reply(self.registry(request.op(), self.options.timeout).await?)
-    }
-
-    /// For a request whose reply says nothing.
-    pub async fn tell_registry(self: &Arc<Self>, op: registry_request::Op) -> Result<()> {
-        self.registry(op, self.options.timeout).await.map(drop)
-    }
-
-    /// Sends a request to the registry, and tries for `timeout`. Every request takes a lane: the registry knows which are writes.
-    pub fn registry<'a>(
-        self: &'a Arc<Self>,
-        op: registry_request::Op,
-        timeout: Duration,
-    ) -> BoxFuture<'a, Result<registry_reply::Result>> {
-        Box::pin(async move {
-            let send = || self.in_lane(|ids| self.registry_and_peer(op.clone(), ids, timeout));
-            let is_denied = |answer: &Result<_>| {
-                answer.as_ref().is_err_and(|error| error.refusal() == Some(Refusal::PermissionDenied))
-            };
-            Ok(self.with_new_rights(send, is_denied).await?.0)
-        })
-    }
-
-    /// The same, and also returns the replica that has answered.
-    async fn registry_and_peer(
-        self: &Arc<Self>,
-        op: registry_request::Op,
-        ids: Ids,
-        timeout: Duration,
-    ) -> Result<(registry_reply::Result, Peer)> {
-        let attempt = |peer: Peer, pass_on| {
-            let header = self.authorized(self.header_of(ids, pass_on), op.needs().secret);
-            let request = pb::RegistryRequest { header: Some(header), op: Some(op.clone()) };
-            async move {
-                let outcome = self.registry_try(peer.clone(), request).await;
-                outcome.map(|answer| answer.map(|answer| (answer, peer)))
-            }
-        };
-        let asking =
-            self.ask(Kind::Registry, Target::Leader(GroupId::SHUCKLE), Deadline::new(timeout), attempt);
-        self.counters.measure(Kind::Registry, debug_span!("registry_request"), asking).await
-    }
-
-    pub async fn registry_try(
-        &self,
-        peer: Peer,
-        request: pb::RegistryRequest,
-    ) -> Outcome<Result<registry_reply::Result>> {
-        let feature = request.op.as_ref().and_then(newer_feature);
-        let client = RegistryServiceClient::new(peer.meta);
-        let mut client = client.max_decoding_message_size(8 * MESSAGE_BYTES_MAX);
-        let asks_shards = matches!(request.op, Some(registry_request::Op::CheckPurge(_)));
-        let try_max = if asks_shards { TRY_MAX } else { REGISTRY_TRY_MAX };
-        let reply = match within(try_max, client.call(request)).await {
-            Ok(reply) => reply,
-            Err(outcome) => return outcome,
-        };
-        let outcome = replies::of_registry(reply, &mut self.clock.lock(), self.elapsed());
-        let nothing = || hopeless(ClientError::protocol("empty reply from the registry"));
-        let refused = |error: pb::Error| match feature {
-            Some(feature) if error.registry_cause() == pb::ErrorCause::UnknownOperation => {
-                let reason = format!("{feature} is not possible until all hosts are upgraded");
-                ClientError::refused(Refusal::Other, reason, "registry")
-            }
-            _ => ClientError::from_registry(&error),
-        };
-        outcome.map_or_else(nothing, |outcome| outcome.map(|answer| answer.map_err(refused)))
-    }
-
-    /// Fetches the whole map from shuckle.
-    pub async fn fetch_map(self: &Arc<Self>, timeout: Duration) -> Result<pb::ClusterMapReply> {
-        self.ask_for_map(pb::ClusterMap::default(), timeout).await
-    }
-
-    /// Brings the routes that are `known` up to date, and takes them in. Shuckle sends them only if they have changed.
-    pub async fn renew_routes(
-        self: &Arc<Self>,
-        known: &mut pb::ClusterMapReply,
-        timeout: Duration,
-    ) -> Result<()> {
-        let op = pb::ClusterMap { with_keys: false, known_version: known.version, routes_only: true };
-        let answer = self.ask_for_map(op, timeout).await?;
-        if !answer.unchanged {
-            *known = answer;
-        }
-        self.learn(known);
-        Ok(())
-    }
-
-    async fn ask_for_map(
-        self: &Arc<Self>,
-        op: pb::ClusterMap,
-        timeout: Duration,
-    ) -> Result<pb::ClusterMapReply> {
-        let op = registry_request::Op::Map(op);
-        let asking: BoxFuture<'_, _> = Box::pin(self.registry_and_peer(op, READ, timeout));
-        match asking.await? {
-            (registry_reply::Result::Map(map), peer) => {
-                self.keep_way_in(&map, peer);
-                Ok(map)
-            }
-            _ => Err(ClientError::protocol("the registry did not answer with a map")),
-        }
-    }
-}
-
-/// Finds the cluster's identity and its first map. `file` is the file that the login was read from.
-pub(crate) fn join(
-    options: Options,
-    login: Option<Login>,
-    file: Option<PathBuf>,
-) -> BoxFuture<'static, Result<Arc<Shared>>> {
-    Box::pin(async move {
-        let deadline = Deadline::new(options.timeout);
-        let left = || deadline.left().max(Duration::from_millis(1));
-        let trust = match &login {
-            Some(login) => Some(Trust::of_login(login.authority)),
-            None => options.secret.as_ref().and_then(ClusterSecret::trust),
-        };
-        let has_login = login.is_some();
-        let shared = find(options, trust, login).await.map_err(|error| match error.refusal() {
-            Some(Refusal::PermissionDenied) if has_login && !error.is_shut_out() => {
-                ClientError::other_cluster("login")
-            }
-            _ => error,
-        })?;
-        if let Some(file) = file {
-            shared.keep_login_in(file);
-        }
-        shared.log_in(left()).await?;
-        shared.renew_routes(&mut *shared.routes.lock().await, left()).await?;
-        Ok(shared)
-    })
-}
-
-/// Asks which cluster it is. The result has no map yet.
-pub(crate) fn find(
-    options: Options,
-    trust: Option<Trust>,
-    login: Option<Login>,
-) -> BoxFuture<'static, Result<Arc<Shared>>> {
-    Box::pin(async move {
-        if options.shuckle.is_empty() {
-            return Err(ClientError::Invalid("no registry address was given".to_owned()));
-        }
-        // Not yet known which cluster: only `Hello` may say so.
-        let nobody = Arc::new(Shared::new(options.clone(), ClusterId([0; 16]), trust.clone(), None));
-        let hello = match nobody.registry(registry_request::Op::Hello(pb::Hello {}), options.timeout).await? {
-            registry_reply::Result::Hello(hello) => hello,
-            _ => return Err(ClientError::protocol("the registry did not name its cluster")),
-        };
-        if hello.version != PROTOCOL_VERSION {
-            let versions =
-                format!("the registry speaks version {}, this client {PROTOCOL_VERSION}", hello.version);
-            return Err(ClientError::protocol(versions));
-        }
-        let cluster = ClusterId::from_bytes(&hello.cluster_id)
-            .ok_or_else(|| ClientError::protocol("the registry's cluster id is not valid"))?;
-        if let Some(trust) = &trust {
-            trust.learn_level(hello.level);
-        }
-        let shared = Arc::new(Shared::new(options, cluster, trust, login.map(Source::Login)));
-        shared.learn_access(hello.access.as_ref());
-        Ok(shared)
-    })
-}
-
-/// Names a request that a registry of an earlier release does not know, for the refusal.
-fn newer_feature(op: &registry_request::Op) -> Option<&'static str> {
-    use registry_request::Op;
-    Some(match op {
-        Op::AddAccessKey(_) => "adding a key",
-        Op::RemoveAccessKey(_) => "removing a key",
-        Op::ListAccessKeys(_) => "listing keys",
-        Op::ListActivity(_) => "listing activity",
-        Op::ListEvents(_) => "listing events",
-        Op::ListProblems(_) => "listing problems",
-        Op::ListAudit(_) => "reading the audit log",
-        Op::NoteChange(_) => "the audit log",
-        Op::SetGrant(_) => "granting",
-        Op::ReadSamples(_) => "reading the history",
-        Op::SetRole(_) => "changing a role",
-        Op::RenewUser(_) => "renewing a login",
-        Op::RaiseReplicas(_) => "raising the number of replicas",
-        Op::ChangeBackups(_) => "managing backups",
-        Op::Whoami(_) => "asking who you are",
-        _ => return None,
-    })
 }
 
 #[cfg(test)]

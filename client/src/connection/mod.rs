@@ -16,6 +16,7 @@ pub(crate) mod offline;
 pub(crate) mod passes;
 pub(crate) mod peer;
 pub(crate) mod placement_cache;
+pub(crate) mod registry;
 pub(crate) mod requests;
 pub(crate) mod shared;
 pub(crate) mod shared_holds;
