@@ -197,8 +197,11 @@ impl SharedHolds {
         }
         for attributes in homes::attributes_in(reply) {
             let inode = InodeId(attributes.inode);
-            let has_readers = self.led.get(&inode.shard()).is_some_and(|led| !led.readers.is_empty());
-            if has_readers && let Some(view) = views(inode.shard()) {
+            let Some(led) = self.led.get(&inode.shard()).filter(|led| !led.readers.is_empty()) else {
+                continue;
+            };
+            let may_change = attributes.linked.is_some_and(|linked| led.flights.may_change_file(linked));
+            if !may_change && let Some(view) = views(inode.shard()) {
                 attributes.home = home(view, inode)?.map_or(0, |home| home.0);
             }
         }
@@ -248,6 +251,7 @@ impl SharedHolds {
         let Some(changes) = led.flights.widen(changes::of(shard, view, command)?) else {
             return Ok(Admission::Wait(now + RETRY));
         };
+        let writer = writer.filter(|_| !changes.recalls_writer);
         if let Some(until) = led.readers.recall(&changes.directories, writer, now, &mut self.wakes) {
             return Ok(Admission::Wait(until));
         }

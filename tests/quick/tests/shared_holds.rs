@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use eggs_client::{AttributeChanges, Client, ListOptions, Replace};
-use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_upgraded};
+use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
 
 const FILES: usize = 20;
 
@@ -11,7 +11,7 @@ fn reads(client: &Client) -> u64 {
     client.metrics().requests.iter().find(|requests| requests.kind == "shard_read").unwrap().count
 }
 
-/// Makes `top` with its files, a subdirectory and a symlink.
+/// Makes `top` with its files, a subdirectory, a symlink, and a hard link that is the one name of its file.
 async fn fill(client: &Client, top: &str) {
     let directory = client.make(top).directory().await.unwrap();
     directory.make("sub").directory().await.unwrap();
@@ -19,6 +19,9 @@ async fn fill(client: &Client, top: &str) {
     for n in 0..FILES {
         directory.make(n.to_string()).file("text").await.unwrap();
     }
+    directory.make("first").file("object").await.unwrap();
+    client.hard_link(format!("{top}/first"), format!("{top}/object")).await.unwrap();
+    directory.unlink("first").await.unwrap();
 }
 
 /// All that a listing, `stat` and `open` say of a directory, and of some names that it may lack.
@@ -30,7 +33,8 @@ async fn look(client: &Client, top: &str) -> Vec<String> {
         let it = entry.metadata.unwrap();
         seen.push(format!("{:?} {:?} {:o} {:?}", entry.name, it.inode, it.mode, it.changed_at));
     }
-    for name in (0..FILES).map(|n| n.to_string()).chain(["new", "sub", "sub/new"].map(String::from)) {
+    for name in (0..FILES).map(|n| n.to_string()).chain(["new", "object", "sub", "sub/new"].map(String::from))
+    {
         let path = format!("{top}/{name}");
         let found = client.stat(&path).await.ok().map(|it| (it.inode, it.size, it.mode, it.changed_at));
         seen.push(format!("{name} {found:?} {}", client.open(&path).await.is_ok()));
@@ -50,7 +54,8 @@ async fn until_nothing_is_asked(reader: &Client, top: &str) {
     }
 }
 
-const CHANGES: [&str; 8] = ["new", "replace", "chmod", "rename", "rename sub", "unlink", "rmdir", "below"];
+const CHANGES: [&str; 10] =
+    ["new", "replace", "chmod", "chmod link", "link", "rename", "rename sub", "unlink", "rmdir", "below"];
 
 async fn change(client: &Client, top: &str, what: &str) {
     let directory = client.directory(top).await.unwrap();
@@ -59,6 +64,8 @@ async fn change(client: &Client, top: &str, what: &str) {
         "new" => _ = directory.make("new").file("new").await.unwrap(),
         "replace" => _ = directory.make("1").replace(Replace::File).file("longer").await.unwrap(),
         "chmod" => client.set_attributes(format!("{top}/1"), mode).await.unwrap(),
+        "chmod link" => client.set_attributes(format!("{top}/object"), mode).await.unwrap(),
+        "link" => client.hard_link(format!("{top}/object"), format!("{top}/sub/new")).await.unwrap(),
         "rename" => _ = directory.rename_to("1", &directory, "2", Replace::File).await.unwrap(),
         "rename sub" => _ = directory.rename_to("sub", &directory, "other", Replace::Refuse).await.unwrap(),
         "unlink" => directory.unlink("1").await.unwrap(),
@@ -71,6 +78,7 @@ async fn change(client: &Client, top: &str, what: &str) {
 fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
+    until_hard_links_are_allowed(&up);
     runtime().block_on(async {
         let other = up.client().await;
         until_upgraded(&other).await;

@@ -133,7 +133,7 @@ impl Known {
         if walk.want_attributes || inode.is_link() {
             let attributes = self.attributes(inode)?;
             let is_empty = !inode.is_directory() && attributes.size == 0 && attributes.own_size.is_none();
-            reply.all_spans = is_empty && walk.want_spans;
+            reply.all_spans = is_empty && walk.want_spans && (walk.knows_links || !inode.is_link());
             reply.attributes = Some(attributes);
         }
         Some(reply)

@@ -1,7 +1,7 @@
 //! What a reader knows of the directories that it holds on one shard, and which reads of its own would help it.
 //!
-//! The attributes of a file are kept with its name, so a write that takes the name takes them, too. Those of files with hard links are
-//! not kept, because no hold covers them.
+//! The attributes of a file are kept with its name, so a write that takes the name takes them, too. Those of a hard link have a home only
+//! while it is the one name of its file. A write that changes them in another way recalls that home, also from its own client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -68,7 +68,7 @@ pub(super) struct Edge {
     pub came_from: Option<Box<pb::OtherName>>,
     /// The attributes that came with it cannot be kept, so another page would not help.
     pub is_homeless: bool,
-    /// Of a file without hard links.
+    /// Of a file or link whose home is this directory.
     pub attributes: Option<Packed>,
 }
 
@@ -233,8 +233,7 @@ impl Known {
         if let Some((_, old)) = &old {
             self.unindex(inode, name, old);
         }
-        if let Some(file) = file.filter(|it| it.shard() == self.shard && !it.is_directory() && !it.is_link())
-        {
+        if let Some(file) = file.filter(|it| it.shard() == self.shard && !it.is_directory()) {
             self.files.insert(file, (inode, key));
         }
     }

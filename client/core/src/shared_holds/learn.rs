@@ -194,9 +194,10 @@ impl Known {
                 directory.policies.clone_from(&found.policies);
                 true
             }
-            None => self.files.get(&inode).is_some_and(|(directory, name)| {
-                *directory == home && found.linked.is_none() && self.is_current(sight, home, name)
-            }),
+            None => self
+                .files
+                .get(&inode)
+                .is_some_and(|(directory, name)| *directory == home && self.is_current(sight, home, name)),
         };
         if is_at_home && self.changes.attributes.is_as_asked(&inode, sight.asked) {
             self.set_attributes(inode, Some(Packed::new(found)));

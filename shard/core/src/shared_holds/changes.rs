@@ -26,6 +26,10 @@ pub struct Changes {
     pub(super) searched: BTreeSet<InodeId>,
     /// It changes a file that has no home yet, and may get one from an earlier command.
     pub(super) has_homeless: bool,
+    /// The files that it may change, or their anchors. Their links are given no home until it is applied.
+    pub(super) files: BTreeSet<InodeId>,
+    /// It changes a link with a home through something else than its name. The writer cannot know which name to forget.
+    pub(super) recalls_writer: bool,
 }
 
 /// One thing that an operation changes. Those of other shards do not count.
@@ -39,6 +43,12 @@ enum Subject<'a> {
     Name(u64, &'a [u8]),
     /// The same of a name that has died at an instant.
     Death(u64, &'a [u8], u64),
+    /// A version that is replaced. If it has an anchor, the new one goes there.
+    Version(u64),
+    /// A link whose name has come or gone at an instant.
+    Mark(u64, u64),
+    /// A link, and the directory in which it is counted from now on.
+    Count(u64, u64),
 }
 
 /// Finds what a command may change. An operation that names an inode outside the caller's areas is refused here already, so that it
@@ -80,8 +90,18 @@ fn names_foreign<T: Table + ?Sized>(
     subjects: &[Subject<'_>],
 ) -> Result<bool, TableError> {
     for &subject in subjects {
-        let (Subject::Directory(id) | Subject::Inode(id) | Subject::Name(id, _) | Subject::Death(id, ..)) =
-            subject;
+        let id = match subject {
+            Subject::Directory(id)
+            | Subject::Inode(id)
+            | Subject::Name(id, _)
+            | Subject::Death(id, ..)
+            | Subject::Mark(id, _)
+            | Subject::Count(id, _) => id,
+            Subject::Version(id) => match homes::file_row(view, InodeId(id))? {
+                Some(row) if row.anchor != 0 => row.anchor,
+                _ => continue,
+            },
+        };
         if rights.is_foreign(view, id)? {
             return Ok(true);
         }
@@ -91,11 +111,15 @@ fn names_foreign<T: Table + ?Sized>(
 
 /// The match has no wildcard, so a new operation does not compile until it has a line here.
 fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
-    use Subject::{Death, Directory, Inode, Name};
+    use Subject::{Count, Death, Directory, Inode, Mark, Name, Version};
     match op {
-        Op::LinkEden(op) => found.extend((!op.parks).then_some(Directory(op.directory))),
-        Op::PutSmall(pb::PutSmall { directory, .. })
-        | Op::Unlink(pb::Unlink { directory, .. })
+        Op::LinkEden(op) if op.parks => {}
+        Op::LinkEden(pb::LinkEden { directory, expected, .. })
+        | Op::PutSmall(pb::PutSmall { directory, expected, .. }) => {
+            found.push(Directory(*directory));
+            found.extend((*expected != 0).then_some(Version(*expected)));
+        }
+        Op::Unlink(pb::Unlink { directory, .. })
         | Op::LocalMkdir(pb::LocalMkdir { parent: directory, .. })
         | Op::SetPolicy(pb::SetPolicy { directory, .. })
         | Op::SetRetention(pb::SetRetention { directory, .. })
@@ -121,7 +145,9 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         | Op::MarkArea(pb::MarkArea { inode, .. })
         // It changes `hole_bytes`.
         | Op::SwapContents(pb::SwapContents { file: inode, .. }) => found.push(Inode(*inode)),
-        Op::CountIn(op) if InodeId(op.inode).is_directory() || InodeId(op.inode).is_link() => {}
+        Op::MarkLink(op) => found.push(Mark(op.link, op.at)),
+        Op::CountIn(op) if InodeId(op.inode).is_directory() => {}
+        Op::CountIn(op) if InodeId(op.inode).is_link() => found.push(Count(op.inode, op.directory)),
         Op::CountIn(op) => found.extend([Inode(op.inode), Directory(op.directory)]),
         Op::Rename(pb::Rename { directory, old_name: name, .. })
         | Op::LocalRmdir(pb::LocalRmdir { parent: directory, name, .. })
@@ -148,7 +174,6 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         | Op::ReplaceBlocks(_)
         | Op::AbandonEden(_)
         | Op::ExpireEden(_)
-        | Op::MarkLink(_)
         | Op::Purge(_)
         | Op::Lend(_)
         | Op::ReturnLoans(_)
@@ -206,15 +231,13 @@ struct Search<'a, T: ?Sized> {
 impl<T: Table + ?Sized> Search<'_, T> {
     fn add(&mut self, subject: Subject<'_>) -> Result<(), TableError> {
         let target = match subject {
-            Subject::Directory(id) => {
-                self.changes.directories.extend(local_directory(self.shard, id).ok());
-                None
-            }
+            Subject::Directory(id) => local_directory(self.shard, id).ok().map(|directory| directory.0),
             Subject::Inode(id) => Some(id),
             Subject::Name(id, name) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
                 let edge: Option<pb::EdgeRow> = schema::get(self.view, &schema::living_key(directory, name))?;
-                edge.map(|edge| edge.target)
+                // If a file has a link here and a home, that is this directory.
+                edge.map(|edge| edge.target).filter(|&target| !InodeId(target).is_link())
             }
             Subject::Death(id, name, died_at) => {
                 let Some(directory) = self.search(id, name) else { return Ok(()) };
@@ -222,6 +245,12 @@ impl<T: Table + ?Sized> Search<'_, T> {
                 let edge: Option<pb::DeadEdgeRow> = schema::get(self.view, &key)?;
                 edge.map(|edge| edge.target)
             }
+            Subject::Version(id) => return self.add_version(InodeId(id)),
+            // The collector repeats marks, which changes nothing.
+            Subject::Mark(id, at) => {
+                homes::file_row(self.view, InodeId(id))?.filter(|row| row.changed_at < at).map(|_| id)
+            }
+            Subject::Count(id, directory) => return self.add_count(InodeId(id), InodeId(directory)),
         };
         target.map_or(Ok(()), |target| self.add_home(target))
     }
@@ -238,18 +267,52 @@ impl<T: Table + ?Sized> Search<'_, T> {
 
     fn add_home(&mut self, id: u64) -> Result<(), TableError> {
         let Ok(inode) = local(self.shard, id) else { return Ok(()) };
+        if inode.is_anchor() {
+            return self.add_anchor(inode);
+        }
         if inode.is_directory() {
             self.changes.directories.insert(inode);
             return Ok(());
         }
-        let row: Option<pb::FileRow> = schema::get(self.view, &schema::file_key(inode))?;
-        match row.as_ref().and_then(|row| homes::of_file(inode, row)) {
+        let row = homes::file_row(self.view, inode)?;
+        if let Some(row) = row.as_ref().filter(|row| row.anchor != 0) {
+            return self.add_anchor(InodeId(row.anchor));
+        }
+        self.changes.files.insert(inode);
+        match row.as_ref().and_then(|row| homes::counted_in(inode, row)) {
             Some(home) => {
                 self.changes.directories.insert(home);
                 self.changes.looked_at.insert(home);
             }
-            None => self.changes.has_homeless |= row.map_or(!self.made.contains(&id), |row| row.anchor == 0),
+            None => self.changes.has_homeless |= row.is_some() || !self.made.contains(&id),
         }
+        Ok(())
+    }
+
+    fn add_anchor(&mut self, anchor: InodeId) -> Result<(), TableError> {
+        self.changes.files.insert(anchor);
+        if let Some(only) = homes::only_name(self.view, anchor)? {
+            self.changes.directories.insert(only.home);
+            self.changes.recalls_writer = true;
+        }
+        Ok(())
+    }
+
+    fn add_version(&mut self, version: InodeId) -> Result<(), TableError> {
+        if let Some(row) = homes::file_row(self.view, version)?.filter(|row| row.anchor != 0) {
+            return self.add_anchor(InodeId(row.anchor));
+        }
+        // An earlier command may give it an anchor.
+        self.changes.files.insert(version);
+        Ok(())
+    }
+
+    /// The janitor counts each new link in the directory where it is already. That recalls nothing.
+    fn add_count(&mut self, link: InodeId, directory: InodeId) -> Result<(), TableError> {
+        let Some(row) = homes::file_row(self.view, link)? else { return Ok(()) };
+        self.changes.files.insert(InodeId(row.anchor));
+        let home = homes::home(self.view, link)?;
+        self.changes.directories.extend(home.filter(|&home| home != directory));
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use eggs_proto::InodeId;
+use eggs_proto::{InodeId, pb};
 
 use super::changes::Changes;
 
@@ -22,6 +22,8 @@ pub(super) struct Flights {
     changing: BTreeMap<InodeId, u64>,
     /// The same of `Changes::searched`.
     searched: BTreeMap<InodeId, u64>,
+    /// The same of `Changes::files`.
+    files: BTreeMap<InodeId, u64>,
     admitted: u64,
 }
 
@@ -51,11 +53,12 @@ impl Flights {
     pub fn begin(&mut self, changes: Changes) -> u64 {
         self.admitted += 1;
         let number = self.admitted;
-        if changes.directories.is_empty() {
+        if changes.directories.is_empty() && changes.files.is_empty() {
             return number;
         }
         self.changing.extend(changes.directories.iter().map(|&directory| (directory, number)));
         self.searched.extend(changes.searched.iter().map(|&directory| (directory, number)));
+        self.files.extend(changes.files.iter().map(|&file| (file, number)));
         self.flying.push_back((number, changes));
         if self.flying.len() > FLIGHTS_MAX
             && let Some((_, mut oldest)) = self.flying.pop_front()
@@ -63,6 +66,7 @@ impl Flights {
         {
             next.directories.append(&mut oldest.directories);
             next.searched.append(&mut oldest.searched);
+            next.files.append(&mut oldest.files);
         }
         number
     }
@@ -74,6 +78,7 @@ impl Flights {
         {
             unmark(&mut self.changing, &changes.directories, number);
             unmark(&mut self.searched, &changes.searched, number);
+            unmark(&mut self.files, &changes.files, number);
         }
     }
 
@@ -81,12 +86,17 @@ impl Flights {
     pub fn may_change(&self, directory: InodeId, parent: InodeId) -> bool {
         self.changing.contains_key(&directory) || self.searched.contains_key(&parent)
     }
+
+    /// A flight has recalled only the home that the file had when it was prepared. The file may have had none then, or no anchor.
+    pub fn may_change_file(&self, linked: pb::Linked) -> bool {
+        [linked.anchor, linked.version].into_iter().any(|id| self.files.contains_key(&InodeId(id)))
+    }
 }
 
-fn unmark(marks: &mut BTreeMap<InodeId, u64>, directories: &BTreeSet<InodeId>, landed: u64) {
-    for directory in directories {
-        if marks.get(directory).is_some_and(|&latest| latest <= landed) {
-            marks.remove(directory);
+fn unmark(marks: &mut BTreeMap<InodeId, u64>, inodes: &BTreeSet<InodeId>, landed: u64) {
+    for inode in inodes {
+        if marks.get(inode).is_some_and(|&latest| latest <= landed) {
+            marks.remove(inode);
         }
     }
 }

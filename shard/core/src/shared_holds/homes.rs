@@ -1,13 +1,18 @@
 //! Which directory's shared hold covers the attributes of an inode.
 //!
-//! A file's row names the directory in which it is counted, and every operation that moves the file within its shard updates that. Files
-//! with hard links have no home, because they change through names in any directory.
+//! A file's row names the directory in which it is counted, and every operation that moves the file within its shard updates that.
+//!
+//! A file with hard links changes through names in any directory. So a link has a home only while it is the file's one name, as after
+//! git has linked a new object and removed its first name. Versions in anchors have none.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::{InodeId, pb};
 
-use crate::schema;
+use crate::schema::{self, Key, ShardTable};
+
+/// The links of an anchor among which its one name is looked for. Dead names have links too, until they are purged.
+const LINKS_MAX: usize = 8;
 
 /// The home of an inode of the view's shard.
 ///
@@ -17,14 +22,50 @@ pub fn home<T: Table + ?Sized>(view: &T, inode: InodeId) -> Result<Option<InodeI
     if inode.is_directory() {
         return Ok(Some(inode).filter(|directory| !directory.is_anchor()));
     }
-    let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(inode))?;
-    Ok(row.and_then(|row| of_file(inode, &row)))
+    let Some(row) = file_row(view, inode)? else { return Ok(None) };
+    if row.anchor == 0 {
+        return Ok(counted_in(inode, &row));
+    }
+    let only = only_name(view, InodeId(row.anchor))?;
+    Ok(only.filter(|only| only.link == inode).map(|only| only.home))
 }
 
-pub(super) fn of_file(file: InodeId, row: &pb::FileRow) -> Option<InodeId> {
+pub(super) fn file_row<T: Table + ?Sized>(
+    view: &T,
+    file: InodeId,
+) -> Result<Option<pb::FileRow>, TableError> {
+    schema::get(view, &schema::file_key(file))
+}
+
+/// The directory of the file's own shard in which it is counted.
+pub(super) fn counted_in(file: InodeId, row: &pb::FileRow) -> Option<InodeId> {
     let home = InodeId(row.counted_in);
-    let is_near = home.is_directory() && home.shard() == file.shard();
-    (is_near && row.anchor == 0 && !home.is_anchor()).then_some(home)
+    (home.is_directory() && home.shard() == file.shard() && !home.is_anchor()).then_some(home)
+}
+
+/// The link of a file that has one name, and the directory of that name.
+pub(super) struct OnlyName {
+    pub link: InodeId,
+    pub home: InodeId,
+}
+
+/// `None` also if the name is on another shard, or was moved and the janitor has not told the link yet.
+pub(super) fn only_name<T: Table + ?Sized>(
+    view: &T,
+    anchor: InodeId,
+) -> Result<Option<OnlyName>, TableError> {
+    let of_anchor: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(anchor))?;
+    if of_anchor.is_none_or(|row| row.named_links != 1) {
+        return Ok(None);
+    }
+    for (key, _) in view.first_rows(schema::CHILD, anchor.0, LINKS_MAX)? {
+        let Some(Key::Child(_, link)) = Key::parse(&key) else { continue };
+        let Some(row) = file_row(view, link)?.filter(|row| row.named) else { continue };
+        let Some(home) = counted_in(link, &row) else { break };
+        let entry: Option<pb::ChildRow> = schema::get(view, &schema::child_key(home, link))?;
+        return Ok(entry.is_some_and(|entry| !entry.dead).then_some(OnlyName { link, home }));
+    }
+    Ok(None)
 }
 
 /// All attributes that an answer shows.

@@ -1,6 +1,7 @@
 //! Shared holds (HO-9 to HO-12): a leader's memory beside a shard, with time as the tests set it.
 
 mod changes;
+mod links;
 
 use std::time::Duration;
 
@@ -120,6 +121,14 @@ impl Leader {
     fn ask(&mut self, op: &pb::AwaitRecall) -> Result<pb::AwaitRecallReply, ShardError> {
         self.holds.renew(self.shard.shard, op, None, self.now)?;
         self.holds.recalls(self.shard.shard, op)
+    }
+
+    /// The home that a read gives an inode, or 0.
+    fn home(&self, inode: u64) -> u64 {
+        let mut reply = self.shard.read(Read::Stat(pb::Stat { inode, at: 0 }));
+        self.holds.add_homes(|_| Some(&self.shard.table), &mut reply).unwrap();
+        let Reply::Stat(stat) = reply else { return 0 };
+        stat.attributes.unwrap().home
     }
 
     /// Hears all recalls and acknowledges them.
@@ -247,11 +256,7 @@ fn a_change_of_attributes_follows_a_move_that_is_not_applied_yet() {
     assert!(leader.share(reader, &[other]).is_empty());
     leader.land(changing).unwrap();
     assert_eq!(leader.share(reader, &[other]), [other]);
-
-    let mut reply = leader.shard.read(Read::Stat(pb::Stat { inode: file, at: 0 }));
-    leader.holds.add_homes(|_| Some(&leader.shard.table), &mut reply).unwrap();
-    let Reply::Stat(stat) = reply else { panic!("{reply:?}") };
-    assert_eq!(stat.attributes.unwrap().home, other);
+    assert_eq!(leader.home(file), other);
 }
 
 #[test]

@@ -48,6 +48,20 @@ fn listing(shard: &Shard, directory: u64, dead: bool) -> Vec<pb::Entry> {
     }
 }
 
+/// The living entries, without the attributes that a listing always adds to links.
+fn names(shard: &Shard, directory: u64) -> Vec<pb::Entry> {
+    let entries = listing(shard, directory, false);
+    entries.into_iter().map(|entry| pb::Entry { attributes: None, ..entry }).collect()
+}
+
+/// Steps that no coordinator would send can give one link two names, which its anchor counts as one.
+fn has_several_names(shard: &Shard, found: &pb::Attributes) -> bool {
+    let Some(linked) = found.linked else { return false };
+    let entries = directories(shard).into_iter().flat_map(|directory| listing(shard, directory, false));
+    let links = entries.filter_map(|entry| entry.attributes?.linked);
+    links.filter(|other| other.anchor == linked.anchor).count() > 1
+}
+
 /// A directory and one of its entries. If it has none, a name that another command may be about to make.
 fn pick(shard: &Shard, directory: usize, entry: usize, dead: bool) -> (u64, pb::Entry) {
     let all = directories(shard);
@@ -122,16 +136,17 @@ fn land_unseen(leader: &mut Leader, reader: pb::Reader, proposed: Proposed) {
     leader.obey(reader);
     let held = leader.share(reader, &directories(&leader.shard));
     let shard = &leader.shard;
-    let names: BTreeMap<u64, _> = held.iter().map(|&id| (id, listing(shard, id, false))).collect();
-    let is_held =
-        |inode: &InodeId| home(&shard.table, *inode).unwrap().is_some_and(|home| held.contains(&home.0));
-    let attributes: Vec<_> =
-        inodes(shard).into_iter().filter(is_held).filter_map(|id| covered(shard, id)).collect();
+    let listed: BTreeMap<u64, _> = held.iter().map(|&id| (id, names(shard, id))).collect();
+    let at_home = inodes(shard).into_iter().filter(|inode| held.contains(&leader.home(inode.0)));
+    let attributes: Vec<_> = at_home
+        .filter_map(|id| covered(shard, id))
+        .filter(|found| !has_several_names(shard, found))
+        .collect();
 
     let what = format!("{:?}", proposed.0);
     let _ = leader.land(proposed);
-    for (directory, before) in names {
-        assert_eq!(listing(&leader.shard, directory, false), before, "{what}");
+    for (directory, before) in listed {
+        assert_eq!(names(&leader.shard, directory), before, "{what}");
     }
     for before in attributes {
         let inode = InodeId(before.inode);
@@ -152,6 +167,7 @@ proptest! {
         for (directory, name) in [(ROOT, "c"), (one, "a"), (one, "b"), (one, "b"), (other, "a")] {
             leader.shard.put(directory, name, b"");
         }
+        super::links::link_and_unlink(&mut leader, other, "c");
         let reader = leader.reader();
         for round in rounds {
             let mut flying = Vec::new();

@@ -1,0 +1,91 @@
+//! A hard link that is the one name of its file has a home.
+
+use eggs_proto::names::ANCHORED;
+
+use super::*;
+
+fn hard_link(file: u64, directory: u64, new_directory: u64, new_name: &'static str) -> Op {
+    let (name, new_name) = ("first".into(), new_name.into());
+    Op::HardLink(pb::HardLink { file, directory, name, new_directory, new_name, replace: 0 })
+}
+
+fn unlink_first(directory: u64) -> Op {
+    Op::Unlink(pb::Unlink { directory, name: "first".into(), ..Default::default() })
+}
+
+fn save(directory: u64, name: &[u8], expected: u64) -> Op {
+    let Op::PutSmall(put) = put_small(directory, "", b"saved", pb::Replace::File) else { unreachable!() };
+    Op::PutSmall(pb::PutSmall {
+        name: name.to_vec().into(),
+        expected,
+        more: Some(pb::MoreAttributes { identity: 1, ..Default::default() }),
+        ..put
+    })
+}
+
+/// As git makes an object. Returns the version and the link.
+pub(super) fn link_and_unlink(
+    leader: &mut Leader,
+    directory: u64,
+    name: &'static str,
+) -> (u64, pb::HardLinkReply) {
+    let file = leader.shard.put(directory, "first", b"");
+    let made = leader.shard.ok(hard_link(file, directory, directory, name));
+    let Answer::HardLink(made) = made else { panic!("{made:?}") };
+    leader.shard.ok(unlink_first(directory));
+    (file, made)
+}
+
+#[test]
+fn each_change_of_a_linked_file_recalls_its_one_name_also_from_the_writer() {
+    for index in 0..6 {
+        let (mut leader, one, other) = Leader::new();
+        let (file, made) = link_and_unlink(&mut leader, one, "object");
+        let reader = leader.reader();
+        assert_eq!(leader.share(reader, &[one]), [one]);
+        assert_eq!([leader.home(made.link), leader.home(file)], [one, 0]);
+        let changes = [
+            chmod(file),
+            chmod(made.link),
+            save(made.anchor, ANCHORED, 0),
+            save(other, b"moved", file),
+            hard_link(file, other, other, "second"),
+            Op::MarkLink(pb::MarkLink { link: made.link, named: false, at: u64::MAX }),
+        ];
+        assert!(leader.propose(changes[index].clone(), Some(reader)).is_err(), "{index}");
+        assert_eq!(leader.obey(reader), [one], "{index}");
+    }
+}
+
+#[test]
+fn the_janitor_recalls_a_link_only_if_it_changes_its_home() {
+    let (mut leader, one, other) = Leader::new();
+    let (_, made) = link_and_unlink(&mut leader, one, "object");
+    let reader = leader.reader();
+    leader.share(reader, &[one]);
+    let since = leader.shard.now;
+    let count_in = |directory| Op::CountIn(pb::CountIn { inode: made.link, directory, since });
+    let repeated = Op::MarkLink(pb::MarkLink { link: made.link, named: true, at: 1 });
+    assert!(leader.propose(repeated, None).is_ok());
+    assert!(leader.propose(count_in(one), None).is_ok());
+    assert!(leader.propose(count_in(other), None).is_err());
+}
+
+#[test]
+fn a_link_gets_no_home_while_a_change_of_its_file_is_not_applied() {
+    let (mut leader, one, other) = Leader::new();
+    leader.reader();
+    let file = leader.shard.put(one, "first", b"");
+    let linking = leader.propose(hard_link(file, one, other, "object"), None).unwrap();
+    let unlinking = leader.propose(unlink_first(one), None).unwrap();
+    let saving = leader.propose(save(one, b"first", file), None).unwrap();
+    let Ok(Answer::HardLink(made)) = leader.land(linking) else { panic!("no link") };
+    leader.land(unlinking).unwrap();
+    assert_eq!(leader.home(made.link), 0);
+    leader.land(saving).unwrap();
+    assert_eq!(leader.home(made.link), other);
+
+    let second = leader.propose(hard_link(made.link, other, one, "second"), None).unwrap();
+    leader.land(second).unwrap();
+    assert_eq!(leader.home(made.link), 0, "the file has two names");
+}
