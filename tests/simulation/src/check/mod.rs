@@ -65,7 +65,11 @@ pub(crate) fn run(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), V
     if world.cluster.workload == crate::WorkloadKind::Links {
         return of_links(world, wrong);
     }
-    if matches!(world.cluster.workload, crate::WorkloadKind::Holds | crate::WorkloadKind::Readers) {
+    if world.cluster.workload == crate::WorkloadKind::Readers {
+        wrong.extend(repaired::work_off(world).err());
+        return of_rows(world, wrong);
+    }
+    if world.cluster.workload == crate::WorkloadKind::Holds {
         return of_rows(world, wrong);
     }
     if world.cluster.workload == crate::WorkloadKind::Needs {
