@@ -164,10 +164,11 @@ fn of_rows(world: &mut World, wrong: &mut Vec<Violation>) -> Result<(), Violatio
     Check::Totals.run(wrong, |found| totals::check(world, false, found));
     facts.files.retain(|file, _| !file.is_link());
     world.report.files = facts.files.len();
+    // Before the audit, during which a leader may log again.
+    Check::Replicas.run(wrong, |found| replicas::check(world, found));
     audit(world, &facts, wrong);
     Check::Blocks.run(wrong, |found| repaired::check(world, &facts, found));
     Check::Tiers.run(wrong, |found| tiers::check(world, &facts, found));
-    Check::Replicas.run(wrong, |found| replicas::check(world, found));
     rebuild(world, wrong);
     Ok(())
 }

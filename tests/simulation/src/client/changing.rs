@@ -183,6 +183,10 @@ impl Workload {
         let at = Some(Time(result.time));
         let saw = |expect| Claim::Saw { edge: edge.clone(), expect, at };
         match (refusal(&result), result.result) {
+            // The name was a hard link, whose mark is left to the janitor.
+            (None, Some(WriteAnswer::Link(link))) if InodeId(link.replaced).is_link() => {
+                self.end(id, Outcome::Acknowledged, Vec::new());
+            }
             (None, Some(WriteAnswer::Done(_))) => {
                 let died = Claim::Died { edge: edge.clone(), target: expected, at, owned: true };
                 self.end(id, Outcome::Acknowledged, vec![died]);
