@@ -106,7 +106,7 @@ impl Workload {
         self.end(id, Outcome::Acknowledged, Vec::new());
     }
 
-    async fn own_directory(&self, id: u32) -> Option<InodeId> {
+    pub(super) async fn own_directory(&self, id: u32) -> Option<InodeId> {
         let mkdir = pb::LocalMkdir {
             parent: InodeId::ROOT.0,
             names: vec![format!("held{id}").into()],

@@ -3,6 +3,9 @@
 //! The changes are those of the other workloads, and all requests pass through [`super::shared_holds`]. Nothing here judges an answer:
 //! `check/readers` compares each one that came from memory with the shard.
 
+use std::future::poll_fn;
+use std::pin::pin;
+
 use bytes::Bytes;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op as Request;
@@ -11,7 +14,7 @@ use eggs_proto::{InodeId, pb};
 
 use super::workload::{MODE_BITS, SHARED_NAMES, Workload};
 use crate::history::{Edge, Outcome};
-use crate::kernel::{MILLISECOND, SECOND};
+use crate::kernel::{MICROSECOND, MILLISECOND, SECOND};
 
 /// Few enough that all readers come back to each.
 const DIRECTORIES: usize = 5;
@@ -35,7 +38,8 @@ impl Workload {
             return self.look_around().await;
         }
         match self.port().below(100) {
-            0..18 => self.put_small_at(self.hot_edge(), pb::Replace::File).await,
+            0..6 => drop(self.race().await),
+            6..18 => self.put_small_at(self.hot_edge(), pb::Replace::File).await,
             18..26 => self.unlink_edge(&self.hot_edge(), None).await,
             26..44 => drop(self.change_attributes().await),
             44..52 => self.put_file().await,
@@ -104,6 +108,30 @@ impl Workload {
         {
             list.after_name = last.name;
         }
+    }
+
+    /// Looks at a name while another client makes it. The directory is new, so no pause keeps the shard from granting it.
+    async fn race(&self) -> Option<()> {
+        let id = self.begin("race".to_owned(), Vec::new());
+        let directory = self.own_directory(id).await?;
+        let name = self.shared_name();
+        let put =
+            Op::PutSmall(pb::PutSmall { directory: directory.0, name: name.clone(), ..Default::default() });
+        let other = self.calls.without_reader();
+        let mut writing = pin!(other.write(directory.shard(), vec![put], other.patience()));
+        let mut looking = pin!(async {
+            self.port().sleep(self.port().below(1500) as u64 * MICROSECOND).await;
+            self.look_up(directory, vec![name.clone()]).await;
+            std::future::pending::<()>().await;
+        });
+        let both = poll_fn(|context| {
+            let _ = looking.as_mut().poll(context);
+            writing.as_mut().poll(context)
+        });
+        both.await.ok()?;
+        self.look_up(directory, vec![name.clone()]).await;
+        self.end(id, Outcome::Acknowledged, Vec::new());
+        Some(())
     }
 
     /// Changes what a reader sees of an inode, and no name. A missing name stands for its directory.
