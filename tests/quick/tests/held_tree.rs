@@ -44,10 +44,12 @@ fn what_rsync_does_needs_no_read_and_a_chmod_by_inode_recalls_the_hold() {
             holder.set_attributes_inode(file, chmod(0o640)).await.unwrap();
             top.rename_to(".draft", top, &name, Replace::File).await.unwrap();
         }
+        assert_eq!(reads(holder), before);
+        // The attributes of the files from before the hold are not known.
         let options = ListOptions { attributes: true, ..Default::default() };
         let listed = top.list(options).all().await.unwrap();
         assert_eq!(listed.iter().filter(|entry| entry.name.starts_with(b"file")).count(), 20);
-        assert_eq!(reads(holder), before);
+        assert!(reads(holder) <= before + 1);
 
         holder.sync().await.unwrap();
         let file = top.lookup("file7").await.unwrap().inode;
