@@ -245,13 +245,13 @@ bugs! {
     /// A new leader does not wait for the readers of the one before.
     NewLeaderForgetsReaders = "new-leader-forgets-readers", caught by Readers, seed 4 of Readers;
     /// A leader grants a directory whose change is proposed and not applied.
-    GrantInFlight = "grant-in-flight", caught by Readers, seed 1 of Readers;
+    GrantInFlight = "grant-in-flight", caught by Readers, seed 4 of Readers;
     /// A change of attributes recalls nothing.
     AttributesWithoutRecall = "attributes-without-recall", caught by Readers, seed 6 of Readers;
     /// A reader counts its trust from when the reply to a renewal has come.
-    ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 4 of Readers;
+    ReaderTrustsLonger = "reader-trusts-longer", caught by Readers, seed 7 of Readers;
     /// A reader keeps a reply although a recall has overtaken it.
-    OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 4 of Readers;
+    OvertakenReplyKept = "overtaken-reply-kept", caught by Readers, seed 2 of Readers;
     /// A new leader counts the leases of readers from a lifetime after its election.
     LateInheritance = "late-inheritance", caught by Writers, seed 6 of Readers;
     /// An anchor goes with its last living name.

@@ -151,7 +151,9 @@ fn planted_bugs_are_caught() {
     let of_needs = Bug::ALL.iter().filter(|bug| bug.workload() == WorkloadKind::Needs);
     // So are these.
     let of_buckets = &[Bug::NamelessLenderLeftOut, Bug::RestripeWithinRound, Bug::ChangedFileIsNew];
-    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(of_needs).chain(of_buckets));
+    let stale_reads = &[Bug::WriteSkipsRecall, Bug::NewLeaderForgetsReaders, Bug::GrantInFlight];
+    let always = of_needs.chain(of_buckets).chain(stale_reads);
+    let bugs = BTreeSet::from_iter(Bug::ALL.iter().step_by(stride).chain(always));
     on_all_cores(bugs.into_iter().copied(), |bug| match catch(bug) {
         Ok(seed) if seed == bug.seed() => {}
         Ok(seed) => println!("{bug} is now caught by seed {seed}: record that in src/bug.rs"),

@@ -1,4 +1,4 @@
-//! SR-1: a shared hold answers only what the shard would answer.
+//! CL-50: a shared hold answers only what the shard would answer.
 //!
 //! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied most, also if no client can
 //! reach it or has heard of its last changes.
@@ -42,7 +42,7 @@ pub(crate) fn watch(world: &mut World) -> Result<(), Violation> {
         let reply = covered(reply, is_whole);
         if truth.as_ref() != Some(&reply) {
             let what = format!(
-                "SR-1: memory answers {op:?}\n    with {reply:?}\n    and shard {shard} with {truth:?}"
+                "CL-50: memory answers {op:?}\n    with {reply:?}\n    and shard {shard} with {truth:?}"
             );
             return Err(Check::Readers.violated(what));
         }
