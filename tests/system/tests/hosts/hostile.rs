@@ -392,12 +392,12 @@ fn wrong_in_one_way(shard: SocketAddr, crossdir: SocketAddr, registry: SocketAdd
 type Operations = [&'static [u32]; 4];
 /// What everybody may ask for in an open cluster. All others need the cluster secret.
 const OPEN: Operations = [
-    &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182],
+    &[3, 4, 5, 6, 7, 8, 9, 11, 15, 16, 80, 81, 82, 90, 91, 92, 180, 181, 182, 320],
     &[2, 3, 4, 5, 6, 20, 21, 40, 41],
     &[2, 3, 4, 15, 16, 17, 19, 20, 170, 172, 174, 175, 176, 190, 191, 192, 193, 194, 220, 235],
     &[
         1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 31, 40, 41, 60, 61, 62, 63, 71, 80, 81, 82, 83, 90,
-        91, 92, 94, 95, 96, 110, 111, 150, 151, 153, 170, 180,
+        91, 92, 94, 95, 96, 110, 111, 150, 151, 153, 170, 180, 320, 321,
     ],
 ];
 /// What the local user may ask for who runs a closed cluster: all but what only daemons ask for.
