@@ -311,7 +311,15 @@ mod tests {
 
     fn placed(index: u32, service: u64) -> pb::PlacedBlock {
         let certificate = Bytes::from_static(b"certificate");
-        pb::PlacedBlock { index, block_service: service, block: service, certificate, size: 4096, crc: index }
+        pb::PlacedBlock {
+            index,
+            block_service: service,
+            block: service,
+            certificate,
+            size: 4096,
+            crc: index,
+            is_reserved: false,
+        }
     }
 
     fn steps(span: &mut WriteSpan) -> Vec<WriteStep> {

@@ -143,7 +143,7 @@ pub struct Attributes {
     #[prost(fixed64, tag = "235")]
     pub successor: u64,
     /// In answers to reads of the present, while the inode's shard has readers: the directory of that shard whose shared hold covers these
-    /// attributes. A directory is its own. 0: none does, as for files with hard links. Not covered: `held_until`, `in_use_until`, `own_size`,
+    /// attributes. A directory is its own. 0: none does, as for files with several names. Not covered: `held_until`, `in_use_until`, `own_size`,
     /// `areas`, and that an inode without a living name is purged.
     #[prost(fixed64, tag = "320")]
     pub home: u64,
@@ -2782,9 +2782,6 @@ pub struct EdenReply {
     /// Blocks of the span share a failure domain, because there was no choice.
     #[prost(bool, tag = "5")]
     pub under_spread: bool,
-    /// Of `StartEden.reserve`: the certificates allow any contents of up to `PlacedBlock.size` bytes.
-    #[prost(bool, tag = "350")]
-    pub is_reserved: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PlacedBlock {
@@ -2802,6 +2799,9 @@ pub struct PlacedBlock {
     pub size: u32,
     #[prost(fixed32, tag = "6")]
     pub crc: u32,
+    /// Of `StartEden.reserve`: the certificate allows any contents of up to `size` bytes.
+    #[prost(bool, tag = "350")]
+    pub is_reserved: bool,
 }
 /// Publishes the file under a name. The span in progress is certified in the same step.
 #[derive(Clone, PartialEq, ::prost::Message)]

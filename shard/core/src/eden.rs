@@ -43,8 +43,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<pb::write_result::Result, TableError> {
         row.deadline = self.time.saturating_add(EDEN_DEADLINE).0;
         self.put(schema::eden_key(file), row)?;
-        let (cookie, deadline, is_reserved) = (row.cookie, row.deadline, row.reserved.is_some());
-        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread, is_reserved };
+        let pb::EdenRow { cookie, deadline, .. } = *row;
+        let reply = pb::EdenReply { file: file.0, cookie, deadline, blocks, under_spread };
         Ok(pb::write_result::Result::Eden(reply))
     }
 
@@ -192,6 +192,7 @@ pub(crate) fn placed_blocks(
             certificate: bytes::Bytes::new(),
             size,
             crc: block.crc,
+            is_reserved: false,
         })
         .collect()
 }

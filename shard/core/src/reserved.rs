@@ -58,7 +58,14 @@ pub(crate) fn reserve<T: Table + ?Sized>(
     for (index, &block_service) in (0..).zip(&choices.block_services) {
         let (block, size) = (context.new_block()?.0, RESERVED_BLOCK_BYTES_MAX);
         row.garbage.push(pb::Block { block_service, block, ..Default::default() });
-        placed.push(pb::PlacedBlock { index, block_service, block, size, ..Default::default() });
+        placed.push(pb::PlacedBlock {
+            index,
+            block_service,
+            block,
+            size,
+            is_reserved: true,
+            ..Default::default()
+        });
     }
     Ok(context.keep_eden(file, &mut row, placed, choices.under_spread)?)
 }

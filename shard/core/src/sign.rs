@@ -16,7 +16,7 @@ pub fn sign(reply: &mut pb::WriteReply, cluster: &Cluster) -> Result<(), pb::Err
     for result in &mut reply.results {
         match &mut result.result {
             Some(pb::write_result::Result::Eden(eden)) => {
-                match eden.is_reserved {
+                match eden.blocks.iter().any(|block| block.is_reserved) {
                     true => sign_reserved(&mut eden.blocks, cluster),
                     false => sign_blocks(&mut eden.blocks, cluster),
                 }
