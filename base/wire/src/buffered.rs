@@ -97,7 +97,8 @@ mod tests {
         writer.write_all(&sent).await.unwrap();
         let mut reads = 0;
         let mut stream = Buffered::new(InspectReader::new(reader, |_: &[u8]| reads += 1));
-        let (mut received, mut step) = (Vec::new(), [0; 4096]);
+        let mut received = Vec::new();
+        let mut step = [0; 4096];
         while received.len() < sent.len() {
             let length = stream.read(&mut step).await.unwrap();
             received.extend_from_slice(&step[..length]);

@@ -166,7 +166,8 @@ impl DiskFile {
     /// Has the kernel begin to write a range to the disk. This promises nothing, and leaves its errors to [`DiskFile::sync`].
     /// It must not wait for the write: a flag `WAIT` would consume the error, and the sync would succeed.
     pub fn start_writeback(&self, at: u32, length: u32) {
-        let (file, flags) = (self.file.as_raw_fd(), libc::SYNC_FILE_RANGE_WRITE);
+        let file = self.file.as_raw_fd();
+        let flags = libc::SYNC_FILE_RANGE_WRITE;
         // SAFETY: the call takes no pointers. rustix lacks it.
         self.underway.during(|| unsafe { libc::sync_file_range(file, at.into(), length.into(), flags) });
     }

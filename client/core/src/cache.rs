@@ -271,7 +271,8 @@ mod tests {
         {
             let cells = Cells::of(&span, range.clone()).unwrap();
             let pages = cells.pages(&range).unwrap();
-            let (mut bytes, sums) = (read(&pages.bytes), read(&pages.sums));
+            let mut bytes = read(&pages.bytes);
+            let sums = read(&pages.sums);
             assert!(bytes.len() == length && sums.len() <= 128, "{range:?}");
             assert!(cells.have_pages(&pages, &bytes, &sums));
             assert!(!cells.have_pages(&pages, &bytes, &vec![0; sums.len()]));

@@ -297,12 +297,15 @@ fn part_of_a_cell_comes_with_the_crcs_of_the_rest() {
 fn long_ranges_and_their_crcs_are_right_past_the_page_cache_and_through_it() {
     const SIZE: usize = (3 << 20) + 100;
     let (_folder, store) = disk();
-    let (id, bytes) = (block(1 << 40 | 9), contents(1, SIZE));
+    let id = block(1 << 40 | 9);
+    let bytes = contents(1, SIZE);
     write(&store, id, &bytes).unwrap();
     for range in [0..1 << 20, 4096..2 << 20, 5000..700_000, 2 << 20..SIZE] {
         store.read(id).unwrap().forget_cached();
         for _ in 0..2 {
-            let (stored, offset, length) = (store.read(id).unwrap(), range.start as u32, range.len() as u32);
+            let stored = store.read(id).unwrap();
+            let offset = range.start as u32;
+            let length = range.len() as u32;
             stored.will_read(offset, length);
             let (read, crc) =
                 stored.read_summed(offset, length, crc32fast::hash(&bytes[..range.start])).unwrap();

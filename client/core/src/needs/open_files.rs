@@ -75,7 +75,7 @@ impl OpenFiles {
         self.schedule.insert((open.report_at, file));
     }
 
-    /// The files that are open, and that the shard has not heard of.
+    /// The open files that were not yet reported to the shard.
     pub fn unreported(&self) -> Vec<InodeId> {
         let unreported = self.files.iter().filter(|(_, open)| !open.is_reported && !open.is_withdrawn);
         unreported.map(|(&file, _)| file).collect()

@@ -1,4 +1,4 @@
-//! Makes the replies that the shard would give (CL-50). Where something is unknown, there is none.
+//! Makes the replies that the shard would give (CL-50). A read that needs anything unknown gets no reply here.
 
 use std::time::Duration;
 

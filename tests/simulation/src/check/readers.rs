@@ -1,7 +1,7 @@
 //! CL-50: a shared hold answers only what the shard would answer.
 //!
-//! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied most, also if no client can
-//! reach it or has heard of its last changes.
+//! An answer from memory takes no time. So the same read runs at that instant on the replica that has applied most, even if it is
+//! unreachable, or its last changes are not acknowledged yet.
 
 use eggs_machine::{MemoryTable, group};
 use eggs_proto::pb::shard_reply::Result as Reply;
