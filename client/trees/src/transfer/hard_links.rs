@@ -172,7 +172,10 @@ impl Transfer {
 
     /// Whether the destination is known to have a name of `original`, or is getting one.
     pub(crate) fn has_met(&self, original: LinkedFile) -> bool {
-        self.hard_links.firsts.lock().contains_key(&original)
+        let firsts = self.hard_links.firsts.lock();
+        let Some(first) = firsts.get(&original) else { return false };
+        // An entry that is empty and unlocked has no name yet: a caller that went on would copy the file again.
+        first.try_lock().map_or(true, |name| name.is_some())
     }
 
     /// Whether `existing`, a file with several names, can stay as the copy of `original`. It can for one original only.
