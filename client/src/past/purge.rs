@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use eggs_client_core::needs::is_replaced_name;
+use eggs_client_core::needs::open_files::REPORTED_WITHIN;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
@@ -43,7 +44,7 @@ impl Death {
 impl Client {
     /// Removes a dead entry for good. If it owns what died, that is removed too: a file, whose blocks may be
     /// erased then, or a directory, but only if it has no dead entries left. The past does not show the name
-    /// any more.
+    /// any more. It first waits until a file has been deleted for 2 s, since a program may have just opened it.
     ///
     /// # Errors
     /// `NotFound`: it is gone already. `NotEmpty`: dead entries are left in the directory. `NotOwned`: the
@@ -84,6 +85,9 @@ impl Client {
         began: Instant,
     ) -> BoxFuture<'a, Outcomes> {
         Box::pin(async move {
+            if let Err(error) = self.await_reports(deaths).await {
+                return vec![Err(error); deaths.len()];
+            }
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
             let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
             let (mut outcomes, removal) = self.check_needs(deaths, links, top, began, until).await;
@@ -118,6 +122,21 @@ impl Client {
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
             self.check_needs(deaths, links, top, began, Time::ZERO).await.0
         })
+    }
+
+    /// Waits until programs have reported the files that they opened just before these were deleted (GC-12). Small files count, too,
+    /// because an open that a hold has answered brings no contents.
+    async fn await_reports(&self, deaths: &[Death]) -> Result<()> {
+        let left = |death: &Death| REPORTED_WITHIN.saturating_sub(self.now().since(death.died_at));
+        let is_recent = |death: &&Death| death.owned && death.target.is_file() && !left(death).is_zero();
+        let files: Vec<InodeId> = deaths.iter().filter(is_recent).map(|death| death.target).collect();
+        let has_link = files.iter().any(|file| file.is_link());
+        let has_contents = |file: &pb::Attributes| file.size > 0;
+        if has_link || !Upkeep::new(self).own_sizes(files, has_contents).await?.is_empty() {
+            let longest = deaths.iter().map(left).max().unwrap_or_default();
+            tokio::time::sleep(longest).await;
+        }
+        Ok(())
     }
 
     /// Also returns what a removal of the other entries must say. `began` and `until` are as in [`Client::pinned`].

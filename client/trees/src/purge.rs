@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Upkeep;
 use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, Refusal};
-use eggs_janitor_core::needs::open_files::REPORTED_WITHIN;
 use eggs_janitor_core::needs::{Need, is_replaced_name};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
@@ -416,22 +415,6 @@ impl PurgeTree {
         Err(Error::of(path(), error))
     }
 
-    /// Waits until programs have reported the files that they opened just before these were deleted. Small files count, too,
-    /// because an open that a hold has answered brings no contents.
-    async fn await_reports(&self, deaths: &[Death]) -> eggs_client::Result<()> {
-        let client = self.run.client();
-        let left = |death: &Death| REPORTED_WITHIN.saturating_sub(client.now().since(death.died_at));
-        let is_recent = |death: &&Death| death.owned && death.target.is_file() && !left(death).is_zero();
-        let files: Vec<InodeId> = deaths.iter().filter(is_recent).map(|death| death.target).collect();
-        let has_link = files.iter().any(|file| file.is_link());
-        let has_contents = |file: &pb::Attributes| file.size > 0;
-        if has_link || !Upkeep::new(client).own_sizes(files, has_contents).await?.is_empty() {
-            let longest = deaths.iter().map(left).max().unwrap_or_default();
-            tokio::time::sleep(longest).await;
-        }
-        Ok(())
-    }
-
     /// The next deleted entries with the name of `path`.
     async fn due(&self, path: &ClusterPath, listing: &mut Option<Deaths>) -> Result<Vec<Death>> {
         let mut due = Vec::new();
@@ -489,9 +472,6 @@ impl PurgeTree {
         }
         let due: Vec<Death> = others.into_iter().filter(|death| self.is_due(death)).collect();
         for deaths in due.chunks(NAMES_AT_ONCE) {
-            if !self.dry_run {
-                self.await_reports(deaths).await.about(path)?;
-            }
             let anchors = self.anchors(deaths).await.about(path)?;
             let sizes = self.sizes(deaths).await.about(path)?;
             for (death, outcome) in deaths.iter().zip(self.remove(directory, deaths, scope).await) {
