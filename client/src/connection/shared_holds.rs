@@ -151,14 +151,19 @@ impl Shared {
         })
     }
 
+    /// The request shows the token of this client's exclusive holds. Otherwise a listing that is fetched ahead would recall them.
     fn read_and_hold(
         self: &Arc<Self>,
         shard: ShardId,
-        op: shard_request::Op,
+        mut op: shard_request::Op,
         share: Option<pb::Share>,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Result<WithGrant, pb::Error>>> {
-        let share = share.map(|share| pb::Share { token: self.token_of_holds(), ..share });
+        let token = self.token_of_holds();
+        if let shard_request::Op::List(list) = &mut op {
+            list.token = token;
+        }
+        let share = share.map(|share| pb::Share { token, ..share });
         self.shard_call_sharing(shard, op, share, READ, deadline)
     }
 

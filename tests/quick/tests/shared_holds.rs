@@ -2,8 +2,10 @@
 
 use std::time::Instant;
 
-use eggs_client::{AttributeChanges, Client, ListOptions, Replace};
+use eggs_client::{AttributeChanges, Client, Durable, ListOptions, Replace};
 use eggs_tests::{TOO_LONG, Up, runtime, scratch, until_hard_links_are_allowed, until_upgraded};
+
+use crate::held::hold;
 
 const FILES: usize = 20;
 
@@ -103,5 +105,36 @@ fn a_quiet_tree_costs_no_request_and_every_change_is_seen() {
         reader.end_shared_holds().await;
     });
     up.ctl().assert_clean();
+    up.stop();
+}
+
+/// An exclusive hold leaves hard links to the shared one, which then lists the directory ahead.
+#[test]
+fn a_client_does_not_recall_its_own_exclusive_hold() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    until_hard_links_are_allowed(&up);
+    runtime().block_on(async {
+        let client = up.client().await;
+        until_upgraded(&client).await;
+        let directory = client.make("/d").directory().await.unwrap();
+        directory.make("0").file("text").await.unwrap();
+        for n in 1..FILES {
+            client.hard_link("/d/0", format!("/d/{n}")).await.unwrap();
+        }
+        client.hold_directories("both", Durable::AtSync);
+        client.share_directories("both");
+        hold(&client, &directory).await;
+        let mut are_queued = Vec::new();
+        for n in 0..200 {
+            directory.lookup((n % FILES).to_string()).await.unwrap();
+            directory.make(format!("new{n}")).file("text").await.unwrap();
+            are_queued.push(!client.unsynced().is_empty());
+        }
+        assert!(client.has_shared_hold(directory.inode()));
+        assert!(are_queued[180..].contains(&true), "{are_queued:?}");
+        client.release_directories().await.unwrap();
+        client.end_shared_holds().await;
+    });
     up.stop();
 }

@@ -173,7 +173,9 @@ impl Reader {
         let sent = self.now();
         let lane = matches!(job.op, Op::Write(_)).then(|| port.take_lane());
         let ids = lane.as_ref().map_or(NO_IDS, |lane| (lane.session, lane.sequence));
-        let request = (job.op.clone(), job.share());
+        let mut op = job.op.clone();
+        let token = self.show_token(&mut op);
+        let request = (op, job.share().map(|share| pb::Share { token, ..share }));
         let answer = self.calls.shard_as_is(job.shard, request, ids, port.now() + JOB_PATIENCE).await;
         if let Some(lane) = lane.filter(|_| answer.is_ok()) {
             port.answered(lane);
