@@ -140,9 +140,17 @@ impl Slot {
             (Slot::Open(to), Ok(Reply::Opened(opened))) => {
                 to.opened(FileHandle(opened.handle.0), flags(opened));
             }
-            (Slot::Create(to), Ok(Reply::Created(Entry { shown, .. }, opened))) => {
+            (Slot::Create(to), Ok(Reply::Created(Entry { shown, believed }, opened))) => {
                 let handle = FileHandle(opened.handle.0);
-                to.created(&shown.believed, &attributes(&shown), generation(&shown), handle, flags(opened));
+                let attributes = attributes(&shown);
+                to.created_with_ttls(
+                    &shown.believed,
+                    &believed,
+                    &attributes,
+                    generation(&shown),
+                    handle,
+                    flags(opened),
+                );
             }
             (Slot::Written(to), Ok(Reply::Written(bytes))) => {
                 counter!("eggs_mount_written_bytes_total").increment(bytes.into());

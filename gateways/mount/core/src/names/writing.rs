@@ -1,6 +1,7 @@
 //! Files that are open for writing: how they begin, and what the shell tells of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Decision, Names, Next, Outcome};
 use crate::attributes::{InodeInfo, View};
@@ -19,12 +20,14 @@ impl Names {
         question: &Question,
         answer: Outcome,
     ) -> Decision {
-        if let Call::Write { file, handle, .. } = &question.call {
+        if let Call::Write { file, handle, is_new, .. } = &question.call {
             let opened = self.have_opened_for_writing(*handle, answer);
             // The kernel does not get the look-up.
             let opened = opened.inspect_err(|_| self.nodes.forget(file.node, 1))?;
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
-            let believed = self.believed_in(View::Now);
+            // A name that was found may be another host's, which can have taken it away since.
+            let is_current = *is_new && question.asked >= self.locked.granted;
+            let believed = if is_current { self.believed_in(View::Now) } else { Duration::ZERO };
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
             self.believe(&entry);
             return Ok(Next::Reply(Reply::Created(entry, opened)));
