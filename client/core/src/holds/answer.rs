@@ -51,13 +51,13 @@ impl Known {
         if rest.is_empty() { self.describe(walk, reply) } else { Some(reply) }
     }
 
-    /// Adds what a walk wants of the inode at which it ends. As a rule spans are left to the first read.
+    /// Adds what a walk wants of the inode at which it ends. As a rule spans and pieces are left to the first read.
     fn describe(&self, walk: &pb::Walk, mut reply: pb::WalkReply) -> Option<pb::WalkReply> {
         let inode = InodeId(reply.inode);
         let attributes = self.attributes(inode)?;
         if walk.want_spans && !inode.is_directory() {
-            // A file with pieces cannot be read without its composition, and a symlink is always read.
-            if !inode.is_file() || attributes.own_size.is_some() {
+            // A symlink is always read.
+            if !inode.is_file() {
                 return None;
             }
             let contents = self.recent.iter().find(|(of, bytes)| *of == inode && !bytes.is_empty());

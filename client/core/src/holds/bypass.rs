@@ -31,6 +31,8 @@ pub(super) struct Expectation {
     effect: Effect,
     /// The directories of its names that were held, with their attributes if those were known.
     directories: Vec<(InodeId, Option<pb::Attributes>)>,
+    /// Those of the version that it publishes, if they follow from the write.
+    version: Option<pb::Attributes>,
 }
 
 /// What a write has done.
@@ -41,6 +43,8 @@ struct Outcome {
     touched: Vec<InodeId>,
     untouched: Vec<InodeId>,
     new_file: Option<InodeId>,
+    /// [`Expectation::version`]
+    version: Option<pb::Attributes>,
     removed_directory: Option<InodeId>,
 }
 
@@ -136,7 +140,11 @@ impl Holder {
             return None;
         }
         self.used_at = now;
-        Some(Box::new(Expectation { effect, directories }))
+        let version = match op {
+            Op::PutSmall(op) => self.predict(Default::default(), now, false, |it| it.version_with_pieces(op)),
+            _ => None,
+        };
+        Some(Box::new(Expectation { effect, directories, version }))
     }
 
     /// Leaves of an outcome what nothing has changed or released since the write was `asked` for.
@@ -145,6 +153,7 @@ impl Holder {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
             last == Some(&(Name::Unknown, asked)) && shared.passing.get(place) == Some(&1)
         });
+        outcome.version.take_if(|_| outcome.names.is_empty());
         outcome.touched.retain(|&directory| self.known.changed(directory) == asked);
         outcome.untouched.retain(|&directory| self.known.changed(directory) == asked);
     }
@@ -173,6 +182,10 @@ impl Holder {
         if let Some(file) = outcome.new_file {
             let known = self.known.inodes.entry(file).or_default();
             known.is_own = true;
+            if let Some(version) = outcome.version.filter(|_| known.changed == Sequence::default()) {
+                known.attributes =
+                    Some(pb::Attributes { inode: file.0, created_at: time, changed_at: time, ..version });
+            }
             known.changed_at = now;
         }
         if let Some(directory) = outcome.removed_directory.filter(|&it| self.has(it)) {
@@ -189,8 +202,9 @@ impl Holds {
         let (Some(holder), Some(expectation), [result]) = (holder, bypass.expectation.take(), results) else {
             return self.have_passed(bypass, true);
         };
-        let Expectation { effect, directories } = *expectation;
+        let Expectation { effect, directories, version } = *expectation;
         let mut outcome = effect.outcome(result).unwrap_or_default();
+        outcome.version = version.filter(|_| self.shared.covers_files);
         holder.keep_current(&mut outcome, bypass.asked, &self.shared);
         self.have_passed(bypass, true);
         if let Some(holder) = self.holders.get_mut(&shard) {

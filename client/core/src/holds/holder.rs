@@ -324,7 +324,7 @@ impl Holder {
     }
 
     /// Runs a predictor for the change with this sequence and time.
-    fn predict<T>(
+    pub fn predict<T>(
         &mut self,
         (sequence, at): (Sequence, u64),
         now: Duration,

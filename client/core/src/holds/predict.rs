@@ -14,6 +14,7 @@ use eggs_proto::{InodeId, acl, pb, xattrs};
 
 use super::Sequence;
 use super::name_cache::{Directory, Inode, Known, Listed, Name};
+use crate::crc::{self, Crc};
 
 const PERMISSIONS: u32 = 0o7777;
 
@@ -59,6 +60,24 @@ struct NewFile<'a> {
     size: u64,
     crc: u32,
     is_placeholder: bool,
+}
+
+impl NewFile<'_> {
+    /// Without its CRC.
+    fn of(op: &pb::PutSmall) -> NewFile<'_> {
+        NewFile {
+            directory: op.directory,
+            name: &op.name,
+            replace: if op.symlink { pb::Replace::Refuse } else { op.replace() },
+            expected: op.expected,
+            appends: op.appends,
+            given: op.attributes.unwrap_or_default(),
+            more: op.more.clone().unwrap_or_default(),
+            size: op.bytes.len() as u64,
+            crc: 0,
+            is_placeholder: op.placeholder,
+        }
+    }
 }
 
 /// What a file has from the version that it replaces.
@@ -107,18 +126,7 @@ impl Predictor<'_> {
             return None;
         }
         let given = op.attributes.unwrap_or_default();
-        let mut file = NewFile {
-            directory: op.directory,
-            name: &op.name,
-            replace: if op.symlink { pb::Replace::Refuse } else { op.replace() },
-            expected: op.expected,
-            appends: op.appends,
-            given,
-            more: op.more.clone().unwrap_or_default(),
-            size: op.bytes.len() as u64,
-            crc: 0,
-            is_placeholder: op.placeholder,
-        };
+        let mut file = NewFile::of(op);
         let line = self.line(&file)?;
         let inode = (self.new_inode)(kind)?;
         file.crc = crc32fast::hash(&op.bytes);
@@ -129,6 +137,18 @@ impl Predictor<'_> {
         // A file that is made late keeps the mtime that was shown.
         op.attributes = Some(pb::NewAttributes { mtime: given.mtime.or(Some(self.at)), ..given });
         Some(prediction)
+    }
+
+    /// The attributes that a version with pieces gets, except for its id and the time of its write. Such a version is not queued,
+    /// because only the shard knows whether its lenders are still there.
+    pub fn version_with_pieces(&mut self, op: &pb::PutSmall) -> Option<pb::Attributes> {
+        let pieces = op.pieces.as_ref().filter(|pieces| pieces.hole_bytes == 0)?;
+        let sum = crc::join(pieces.pieces.iter().map(|piece| Crc::new(piece.crc, piece.size)));
+        let file = NewFile { size: sum.length, crc: sum.value, ..NewFile::of(op) };
+        let has_times = file.given.mtime.is_some() && file.more.atime.is_some();
+        let line = self.line(&file)?.filter(|_| has_times)?;
+        let attributes = self.file_attributes(InodeId::NULL, &file, Some(line));
+        Some(pb::Attributes { own_size: Some(op.bytes.len() as u64), ..attributes })
     }
 
     /// Only a file of reserved places brings its attributes.
@@ -176,8 +196,8 @@ impl Predictor<'_> {
         Some(Some(Line { replaced, born_at: or_else(old.born_at, old.created_at), grows_from }))
     }
 
-    fn publish(&mut self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> Prediction {
-        self.make(pb::Attributes {
+    fn file_attributes(&self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> pb::Attributes {
+        pb::Attributes {
             size: file.size,
             crc: Some(file.crc),
             identity: if line.is_some() { file.more.identity } else { inode.0 },
@@ -185,7 +205,11 @@ impl Predictor<'_> {
             grows_from: line.map_or(0, |line| line.grows_from),
             areas: self.known.areas(file.directory),
             ..self.new_attributes(inode, file.given, &file.more)
-        });
+        }
+    }
+
+    fn publish(&mut self, inode: InodeId, file: &NewFile<'_>, line: Option<Line>) -> Prediction {
+        self.make(self.file_attributes(inode, file, line));
         // In these cases it depends on the shard's level, and on what is replaced.
         let is_unsure = file.more.scratch || (file.is_placeholder && line.is_some());
         let is_placeholder = (!is_unsure).then_some(file.is_placeholder);

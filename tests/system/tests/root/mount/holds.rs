@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
@@ -105,6 +106,8 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
             let object = |n: usize| mount.path().join(format!("d/{}/{n}", n % 20));
             let before = reads();
             for n in 0..100 {
+                // As git does. The next look-up of a thread that has just opened a file opens, too.
+                let _ = File::open(object(n.saturating_sub(1)));
                 let draft = object(n).with_extension("tmp");
                 fs::create_dir_all(draft.parent().unwrap()).unwrap();
                 File::create_new(&draft).unwrap().write_all_at(&bytes(100, n as u64), 0).unwrap();
@@ -117,8 +120,56 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
                 assert_eq!(object(n).metadata().unwrap().nlink(), 1);
                 assert!(fs::read(object(n)).unwrap() == bytes(100, n as u64));
             }
+            if durable == FSYNC {
+                sync(mount.path()).unwrap();
+                let plain = runtime().block_on(async {
+                    let (client, mut plain) = (up.client().await, 0);
+                    for n in 0..100 {
+                        let file = client.stat(format!("/d/{}/{n}", n % 20)).await.unwrap();
+                        plain += usize::from(file.anchor().is_none());
+                    }
+                    plain
+                });
+                assert!(plain > 20, "only {plain} links have become moves");
+            }
             fs::hard_link(object(0), object(100)).unwrap();
             assert_eq!([0, 100].map(|n| object(n).metadata().unwrap().nlink()), [2, 2]);
+            mount.stop();
+        });
+    }
+}
+
+#[test]
+fn appends_to_a_file_with_pieces_ask_nothing_and_are_stored_as_they_were_shown() {
+    for durable in ["--durable=close", FSYNC] {
+        with_cluster(|up, folder| {
+            eggs_tests::until_hard_links_are_allowed(up);
+            runtime().block_on(async { eggs_tests::until_upgraded(&up.client().await).await });
+            let metrics = reserve_port();
+            let options = [durable, "--metrics", &metrics.to_string()];
+            let mount = MountedDirectory::start(up.address(), &folder.join("m"), &options);
+            let reads = || counted(metrics, "eggs_client_requests_total", "shard_read");
+            let log = mount.path().join("d/own/log");
+            fs::create_dir(log.parent().unwrap()).unwrap();
+            let mut written = bytes(9000, 1);
+            fs::write(&log, &written).unwrap();
+            let before = reads();
+            for n in 0..100 {
+                let line = format!("line {n}\n");
+                File::options().append(true).open(&log).unwrap().write_all(line.as_bytes()).unwrap();
+                written.extend(line.bytes());
+            }
+            let reads = reads() - before;
+            assert!(reads < 70.0, "{reads} reads; each append took one without this");
+
+            let [mut shown, mut stored] = [BTreeMap::new(), BTreeMap::new()];
+            facts(mount.path(), Path::new("d/own/log"), &mut shown);
+            assert!(fs::read(&log).unwrap() == written);
+            let other = MountedDirectory::start(up.address(), &folder.join("other"), &[]);
+            facts(other.path(), Path::new("d/own/log"), &mut stored);
+            assert_eq!(shown, stored);
+            assert!(fs::read(other.path().join("d/own/log")).unwrap() == written);
+            other.stop();
             mount.stop();
         });
     }
