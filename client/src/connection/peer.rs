@@ -35,6 +35,8 @@ pub(crate) struct Peer {
     pub shard_calls: Calls,
     pub block_calls: Calls,
     pub block_writes: Calls,
+    /// A stream over `bulk`, for short blocks.
+    pub block_fetches: Calls,
 }
 
 /// Where the tasks of the two connections run.
@@ -55,6 +57,7 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     };
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
+    let block_fetches = Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open");
     let _on = runtimes.map(|runtimes| runtimes.calls.enter());
     let meta = channel(&CALLS, trust)?;
     let shard_calls = Calls::new(meta.clone(), "/eggs.v1.ShardCalls/Open");
@@ -68,5 +71,6 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
         shard_calls,
         block_calls,
         block_writes,
+        block_fetches,
     })
 }

@@ -240,7 +240,8 @@ impl Shared {
         self.runtimes.get_or_init(|| Runtimes { calls, bulk: Handle::current() });
         for peer in self.peers.lock().values_mut() {
             if let Ok(moved) = connect(self, &peer.dialed, self.trust.as_ref()) {
-                *peer = Peer { address: Arc::clone(&peer.address), bulk: peer.bulk.clone(), ..moved };
+                let Peer { address, bulk, block_fetches, .. } = peer.clone();
+                *peer = Peer { address, bulk, block_fetches, ..moved };
             }
         }
     }

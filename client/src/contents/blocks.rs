@@ -21,6 +21,7 @@ use eggs_wire_core::retry::Backoff;
 use futures_util::{TryStreamExt as _, stream};
 use tracing::debug_span;
 
+use crate::connection::peer::Peer;
 use crate::connection::shared::Shared;
 use crate::error::block_error_message;
 use crate::metrics::Kind;
@@ -32,6 +33,8 @@ const RECONNECT_MAX: Duration = Duration::from_millis(1500);
 /// begin again with them would cause more work for all. The registry reports a disk that hangs before this time is over.
 const BUSY_MAX: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// For fetches up to this length, a call of their own costs more than the copies that a stream of calls makes.
+const SHORT_BYTES_MAX: u32 = 64 << 10;
 
 /// Why a block was not written there.
 enum WriteFailure {
@@ -178,6 +181,14 @@ impl Shared {
         let peer = map
             .service(fetch.service)
             .ok_or_else(|| FetchFailure::Refused("not in the cluster map".to_owned()))?;
+        let patience = self.options.block_timeout;
+        if fetch.length <= SHORT_BYTES_MAX && !map.is_bucket(fetch.service) {
+            match tokio::time::timeout(patience, self.fetch_short(peer, &fetch)).await {
+                Ok(Some(bytes)) => return Ok(vec![bytes]),
+                Ok(None) => {}
+                Err(_) => return Err(unreachable(silent(patience))),
+            }
+        }
         let request = pb::FetchBlockRequest {
             header: Some(self.header_for([fetch.block.0])),
             block_service: fetch.service.0,
@@ -185,7 +196,6 @@ impl Shared {
             offset: fetch.offset,
             length: fetch.length,
         };
-        let patience = self.options.block_timeout;
         let call = bulk::call(peer.bulk.clone(), bulk::FETCH, stream::iter([request]));
         let stream = match tokio::time::timeout(patience, call).await {
             Err(_) => return Err(unreachable(silent(patience))),
@@ -197,6 +207,19 @@ impl Shared {
             Ok(Ok(parts)) => parts,
         };
         collect(stream, fetch.length as usize, patience).await
+    }
+
+    /// Fetches over a stream of calls (ADR 0048). `None`: make an ordinary call, which finds out what is wrong.
+    async fn fetch_short(&self, peer: &Peer, fetch: &Fetch) -> Option<Bytes> {
+        let &Fetch { service, block, offset, length, .. } = fetch;
+        let range = pb::BlockRange { block_service: service.0, block: block.0, offset, length, cell_size: 0 };
+        let request =
+            pb::FetchBlocksRequest { header: Some(self.header_for([block.0])), ranges: vec![range] };
+        let mut reply: pb::FetchBlocksReply = peer.block_fetches.call(&request).await.ok()??;
+        match reply.results.pop()?.result? {
+            fetched_range::Result::Data(bytes) if bytes.len() == length as usize => Some(bytes),
+            _ => None,
+        }
     }
 
     /// Fetches part of a cell, and checks it (CL-34). `None`: read the whole cell, which finds out what is wrong.
