@@ -53,6 +53,7 @@ pub(crate) struct Open {
     pub metadata: Metadata,
     grows_from: InodeId,
     areas: Vec<u64>,
+    is_from_memory: bool,
     ahead: Ahead,
     /// When the file was held for the last time, or opened. `None` if it must be held at once.
     held: Mutex<Option<Instant>>,
@@ -199,6 +200,7 @@ impl FileReader {
         let has_contents = attributes.own_size.is_none() && inline.sum::<u64>() == attributes.size;
         // An answer from memory has neither spans nor pieces. The first read asks for them.
         let lacks_pieces = attributes.own_size.is_some() && opened.composed.is_none();
+        let is_from_memory = attributes.size > 0 && opened.spans.is_empty() && opened.composed.is_none();
         let metadata = Metadata::from_wire(inode, attributes)?;
         if metadata.is_directory() {
             return Err(ClientError::of(ShardError::IsDirectory, what));
@@ -218,6 +220,7 @@ impl FileReader {
             metadata,
             grows_from,
             areas,
+            is_from_memory,
             ahead: Ahead::default(),
             held,
             in_use: if has_contents { OnceLock::from(None) } else { OnceLock::new() },
@@ -251,6 +254,12 @@ impl FileReader {
             let size = other.size();
             Ok(size <= self.size() && self.resolver().sum(size).await? == other.resolver().sum(size).await?)
         })
+    }
+
+    /// Whether a hold has answered its open, so that the first read asks where its bytes are.
+    #[doc(hidden)]
+    pub fn is_from_memory(&self) -> bool {
+        self.open.is_from_memory
     }
 
     pub fn metadata(&self) -> &Metadata {
@@ -374,6 +383,7 @@ impl Open {
     pub fn twin(&self) -> Open {
         Open {
             areas: self.areas.clone(),
+            is_from_memory: self.is_from_memory,
             resolver: self.resolver.clone(),
             metadata: self.metadata.clone(),
             grows_from: self.grows_from,

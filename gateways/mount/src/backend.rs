@@ -333,7 +333,8 @@ impl Mount {
             Some(_) => {
                 let (metadata, reader) =
                     self.cluster.directory(place.directory)?.lookup_and_open(&place.name).await?;
-                (self.seen(View::Now, metadata), reader)
+                // To open under a hold saves no request, and would keep the kernel from believing the name.
+                (self.seen(View::Now, metadata), reader.filter(|reader| !reader.is_from_memory()))
             }
             None => (self.find(view, place).await?, None),
         };
