@@ -257,7 +257,7 @@ impl Names {
                 Ok(Next::Ask(Call::GiveName { node: *node, place: self.place_to_change(*parent, name)? }))
             }
             Request::Link { node, parent, name } => self.link(*node, *parent, name),
-            Request::Truncate { node, .. } => self.truncate(*node),
+            Request::Truncate { node, thread, .. } => self.truncate(*node, *thread),
             Request::OpenDirectory { node } => self.open_directory(*node),
             Request::List { handle, wanted } => self.list(*handle, *wanted),
             Request::Close { handle } => {

@@ -2,7 +2,7 @@
 //!
 //! When a program opens a file whose name the kernel does not know, the kernel asks what the name leads to, and then to open that. To
 //! the cluster, both are the same question. So when a thread has opened what it looked up last, its next look-up opens the file as well,
-//! which also brings the contents of a small one. The open that follows has its answer then.
+//! which also brings the contents of a small one. The open that follows has its answer then. Where a hold answers, the shell opens nothing.
 //!
 //! An open must find what another host has closed before the program called open(2), and the look-up may have been for a stat(2) long
 //! before. So the kernel is told not to believe such a name: each open(2) then begins with a look-up of its own, and the last one of the

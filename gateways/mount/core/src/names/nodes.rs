@@ -47,6 +47,8 @@ pub(super) struct Node {
     pub pages: Option<InodeId>,
     /// The kernel may believe another size or name than the file has now.
     pub has_news: bool,
+    /// Its writer has lost the name, of which the kernel may not know.
+    pub has_lost_name: bool,
     /// The file is open for writing since this handle was opened.
     pub written: Option<HandleId>,
     /// While it is an open file.
@@ -239,6 +241,7 @@ impl Nodes {
             removed: false,
             pages: None,
             has_news: false,
+            has_lost_name: false,
             written: None,
             following: None,
             lookups: 0,

@@ -33,6 +33,7 @@ pub(super) struct Refused {
 
 impl Names {
     pub(super) fn open(&mut self, id: NodeId, how: Opening) -> Decision {
+        self.refuse_lost_name(id, how.thread)?;
         if how.changes() {
             self.to_change(id)?;
             self.open_unexpected(how.thread);
@@ -42,6 +43,19 @@ impl Names {
         self.refused.remove(&how.thread);
         self.begin_open(id, handle, false);
         Ok(Next::Reply(Reply::Opened(self.opened(id, handle, false))))
+    }
+
+    /// The kernel may have come to a file by a name that its writer has lost, and what is written to it would not be stored. ESTALE makes
+    /// the kernel look again. If it comes back to this file, the program has opened /proc/PID/fd/N.
+    pub(super) fn refuse_lost_name(&mut self, id: NodeId, thread: u32) -> Result<(), Errno> {
+        let Some(node) = self.nodes.get(id) else { return Ok(()) };
+        // The kernel counts from when it gets a reply.
+        let is_believed = node.named_at.is_some_and(|at| self.now < at + 2 * self.settings.believed);
+        if node.has_lost_name && node.name().is_none() && is_believed && self.refused_at(thread).is_none() {
+            self.note_refusal(thread, None);
+            return Err(Errno::STALE);
+        }
+        Ok(())
     }
 
     /// Asks what the name of a file leads to, to open it.

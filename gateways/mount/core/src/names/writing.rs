@@ -26,7 +26,7 @@ impl Names {
             let opened = opened.inspect_err(|_| self.nodes.forget(file.node, 1))?;
             let node = self.nodes.get(file.node).ok_or(Errno::STALE)?;
             // A name that was found may be another host's, which can have taken it away since.
-            let is_current = *is_new && question.asked >= self.locked.granted;
+            let is_current = *is_new && node.named_at.is_some() && question.asked >= self.locked.granted;
             let believed = if is_current { self.believed_in(View::Now) } else { Duration::ZERO };
             let entry = Entry { shown: self.show(file.node, node.attributes, believed), believed };
             self.believe(&entry);
@@ -40,6 +40,10 @@ impl Names {
             _ => self.refused.remove(&how.thread),
         };
         let node = self.made(parent, question, answer)?.shown.node;
+        if let Some(made) = self.nodes.get_mut(node).filter(|_| question.asked < self.locked.granted) {
+            // The last holder of the lock may have removed it while the answer was on its way.
+            made.named_at = None;
+        }
         let handle = self.next_handle();
         self.begin_open(node, handle, true);
         let file = self.nodes.writable(node).ok_or(Errno::STALE)?;
@@ -56,7 +60,8 @@ impl Names {
         Ok(self.opened(node, handle, true))
     }
 
-    pub(super) fn truncate(&mut self, id: NodeId) -> Decision {
+    pub(super) fn truncate(&mut self, id: NodeId, thread: u32) -> Decision {
+        self.refuse_lost_name(id, thread)?;
         self.to_change(id)?;
         self.ask_for_newest(id)
     }
@@ -94,6 +99,7 @@ impl Names {
             self.outputs.push(Output::Notice(Notice::Reread { node: id }));
         }
         let lost = node.place.clone().filter(|_| !is_named);
+        node.has_lost_name |= lost.is_some();
         self.changes += 1;
         self.nodes.written(id, found, self.changes);
         let Some(place) = lost else { return };

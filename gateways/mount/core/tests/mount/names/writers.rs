@@ -7,7 +7,7 @@ use eggs_mount_core::request::{NameInDir, Opening, Wanted};
 use eggs_mount_core::{Call, Errno, Event, NodeId, Notice, Reply, Request};
 use eggs_proto::{InodeId, InodeType};
 
-use super::world::{World, place};
+use super::world::{World, creator, place};
 
 const ROOT: NodeId = NodeId::ROOT;
 const WRITES: Opening =
@@ -207,4 +207,34 @@ fn a_mount_that_ends_lets_go_of_everything() {
     assert!(world.writable.is_empty() && world.open.is_empty());
     world.forget_all();
     assert_eq!(world.names.count(), 1);
+}
+
+#[test]
+fn a_new_name_is_believed_unless_a_lock_was_granted_meanwhile() {
+    for is_granted in [false, true] {
+        let mut world = World::new();
+        let id =
+            world.begin(Request::Create { parent: ROOT, name: "f".into(), by: creator(0o644), how: WRITES });
+        if is_granted {
+            world.names.doubt_all();
+        }
+        while world.asked.contains_key(&id) {
+            world.answer(id);
+        }
+        let Some(Ok(Reply::Created(entry, _))) = world.replies.remove(&id) else { panic!() };
+        assert_eq!(entry.believed.is_zero(), is_granted);
+    }
+}
+
+#[test]
+fn a_name_that_its_writer_has_lost_is_looked_up_before_an_open() {
+    for how in [WRITES, Opening { write: false, ..WRITES }] {
+        let mut world = World::new();
+        let node = world.create(ROOT, "f", WRITES).unwrap().0.shown.node;
+        let found = world.writable[&node].found.clone();
+        world.tell(node, found, false, false);
+        assert_eq!(world.open_as(node, how).err(), Some(Errno::STALE));
+        // The kernel comes back, as it does for /proc/PID/fd/N.
+        world.open_as(node, how).unwrap();
+    }
 }
