@@ -43,8 +43,6 @@ struct Outcome {
     touched: Vec<InodeId>,
     untouched: Vec<InodeId>,
     new_file: Option<InodeId>,
-    /// [`Expectation::version`]
-    version: Option<pb::Attributes>,
     removed_directory: Option<InodeId>,
 }
 
@@ -153,7 +151,6 @@ impl Holder {
             let last = self.known.directories.get(&place.0).and_then(|it| it.names.get(&place.1));
             last == Some(&(Name::Unknown, asked)) && shared.passing.get(place) == Some(&1)
         });
-        outcome.version.take_if(|_| outcome.names.is_empty());
         outcome.touched.retain(|&directory| self.known.changed(directory) == asked);
         outcome.untouched.retain(|&directory| self.known.changed(directory) == asked);
     }
@@ -182,10 +179,6 @@ impl Holder {
         if let Some(file) = outcome.new_file {
             let known = self.known.inodes.entry(file).or_default();
             known.is_own = true;
-            if let Some(version) = outcome.version.filter(|_| known.changed == Sequence::default()) {
-                known.attributes =
-                    Some(pb::Attributes { inode: file.0, created_at: time, changed_at: time, ..version });
-            }
             known.changed_at = now;
         }
         if let Some(directory) = outcome.removed_directory.filter(|&it| self.has(it)) {
@@ -204,11 +197,18 @@ impl Holds {
         };
         let Expectation { effect, directories, version } = *expectation;
         let mut outcome = effect.outcome(result).unwrap_or_default();
-        outcome.version = version.filter(|_| self.shared.covers_files);
-        holder.keep_current(&mut outcome, bypass.asked, &self.shared);
+        let asked = bypass.asked;
+        holder.keep_current(&mut outcome, asked, &self.shared);
+        let named = outcome.new_file.filter(|_| self.shared.covers_files && !outcome.names.is_empty());
         self.have_passed(bypass, true);
         if let Some(holder) = self.holders.get_mut(&shard) {
             holder.learn_outcome(outcome, directories, (result.time, self.shared.last), now);
+            if let Some((file, version)) = named.zip(version) {
+                let time = result.time;
+                let attributes =
+                    pb::Attributes { inode: file.0, created_at: time, changed_at: time, ..version };
+                holder.known.learn_file(&attributes, asked, &self.shared);
+            }
         }
     }
 }

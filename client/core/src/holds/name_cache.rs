@@ -238,7 +238,8 @@ impl Known {
         }
     }
 
-    fn learn_file(&mut self, found: &pb::Attributes, asked: Sequence, shared: &SharedState) {
+    /// Takes in the attributes of a file in a held directory, if nothing has changed them since they were asked for.
+    pub fn learn_file(&mut self, found: &pb::Attributes, asked: Sequence, shared: &SharedState) {
         let inode = InodeId(found.inode);
         let is_current =
             self.unrecorded.max(self.changed(inode)) < asked && shared.passing_in(inode).next().is_none();

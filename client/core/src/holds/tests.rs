@@ -293,3 +293,34 @@ fn own_directories_are_taken_however_slowly_each_fills() {
         assert_eq!(world.holds.is_idle(), !are_own);
     }
 }
+
+#[test]
+fn a_version_with_pieces_is_known_unless_it_was_changed_meanwhile() {
+    for is_changed in [false, true] {
+        let mut world = World::new(true);
+        let old = world.make("f");
+        world.wait(100);
+        let piece = pb::Piece { size: 4, lender: old, ..Default::default() };
+        let own = pb::Piece { lender: 0, ..piece };
+        let append = pb::PutSmall {
+            expected: old,
+            replace: pb::Replace::File.into(),
+            pieces: Some(pb::NewPieces { pieces: vec![piece, own], ..Default::default() }),
+            attributes: Some(pb::NewAttributes { mtime: Some(1), ..Default::default() }),
+            more: Some(pb::MoreAttributes { identity: old, atime: Some(1), ..Default::default() }),
+            ..put(directory(1), "f")
+        };
+        let bypass = world.holds.pass(SHARD, &[Op::PutSmall(append)], world.now);
+        let new = InodeId::new(InodeType::File, SHARD, 5).0;
+        if is_changed {
+            let chmod = Op::SetAttributes(pb::SetAttributes { inode: new, ..Default::default() });
+            let other = world.holds.pass(SHARD, &[chmod], world.now);
+            world.holds.have_passed(other, true);
+        }
+        let result = Some(Written::Link(pb::LinkReply { inode: new, replaced: old, created_at: 77 }));
+        world.holds.have_written(bypass, &[pb::WriteResult { result, time: 77 }], world.now);
+        let known = world.open("f").and_then(|reply| reply.attributes);
+        let known = known.map(|it| (it.inode, it.size, it.own_size, it.changed_at));
+        assert_eq!(known, (!is_changed).then_some((new, 8, Some(4), 77)));
+    }
+}

@@ -107,7 +107,7 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
             let before = reads();
             for n in 0..100 {
                 // As git does. The next look-up of a thread that has just opened a file opens, too.
-                let _ = File::open(object(n.saturating_sub(1)));
+                let _ = File::open(object(n / 2));
                 let draft = object(n).with_extension("tmp");
                 fs::create_dir_all(draft.parent().unwrap()).unwrap();
                 File::create_new(&draft).unwrap().write_all_at(&bytes(100, n as u64), 0).unwrap();
