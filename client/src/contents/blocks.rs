@@ -184,7 +184,7 @@ impl Shared {
         let patience = self.options.block_timeout;
         if fetch.length <= SHORT_BYTES_MAX && !map.is_bucket(fetch.service) {
             match tokio::time::timeout(patience, self.fetch_short(peer, &fetch)).await {
-                Ok(Some(bytes)) => return Ok(vec![bytes]),
+                Ok(Some(fetched)) => return fetched.map(|bytes| vec![bytes]),
                 Ok(None) => {}
                 Err(_) => return Err(unreachable(silent(patience))),
             }
@@ -209,16 +209,16 @@ impl Shared {
         collect(stream, fetch.length as usize, patience).await
     }
 
-    /// Fetches over a stream of calls (ADR 0048). `None`: make an ordinary call, which finds out what is wrong.
-    async fn fetch_short(&self, peer: &Peer, fetch: &Fetch) -> Option<Bytes> {
+    /// Fetches over a stream of calls (ADR 0048). `None`: no disk has answered, so make an ordinary call.
+    async fn fetch_short(&self, peer: &Peer, fetch: &Fetch) -> Option<Result<Bytes, FetchFailure>> {
         let &Fetch { service, block, offset, length, .. } = fetch;
         let range = pb::BlockRange { block_service: service.0, block: block.0, offset, length, cell_size: 0 };
         let request =
             pb::FetchBlocksRequest { header: Some(self.header_for([block.0])), ranges: vec![range] };
         let mut reply: pb::FetchBlocksReply = peer.block_fetches.call(&request).await.ok()??;
         match reply.results.pop()?.result? {
-            fetched_range::Result::Data(bytes) if bytes.len() == length as usize => Some(bytes),
-            _ => None,
+            fetched_range::Result::Data(bytes) => (bytes.len() == length as usize).then_some(Ok(bytes)),
+            fetched_range::Result::Error(error) => Some(Err(fetch_failure(&error))),
         }
     }
 
