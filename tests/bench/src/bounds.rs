@@ -15,10 +15,10 @@ const BOUNDS: &[(&str, &str, u32, f64)] = &[
 ];
 
 /// A job, what its rows end with, and the bounds of its [`COUNTS`]: shard reads, shard writes, block calls and FUSE requests. They suit
-/// Debian's standard library of Python 3.11, and leave room for requests that a slow machine repeats. `random_reads` may find
-/// nothing of its first pass in the kernel's cache.
+/// Debian's standard library of Python 3.11, and leave room for requests that a slow machine repeats. That of `random_reads`
+/// needs memory in which the kernel keeps the first pass.
 const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
-    ("untar", "", [0.1, 2.6, 0.8, 16.0]),
+    ("untar", "", [0.1, 2.4, 0.8, 16.0]),
     ("untar", FSYNC, [0.1, 0.2, 0.15, 16.0]),
     ("list", "", [0.05, 0.05, 0.05, 2.8]),
     ("list", FSYNC, [0.05, 0.05, 0.05, 2.8]),
@@ -26,11 +26,11 @@ const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("grep", FSYNC, [0.15, 0.05, 0.1, 13.0]),
     ("imports", "", [0.15, 0.05, 0.05, 6.5]),
     ("imports", FSYNC, [0.15, 0.05, 0.05, 6.5]),
-    ("copy", "", [0.1, 2.6, 0.8, 19.0]),
+    ("copy", "", [0.1, 2.4, 0.8, 19.0]),
     ("copy", FSYNC, [0.1, 0.5, 0.2, 19.0]),
-    ("rsync", "", [0.2, 5.7, 0.8, 22.0]),
+    ("rsync", "", [0.2, 5.5, 0.8, 22.0]),
     ("rsync", FSYNC, [0.2, 0.35, 0.2, 22.0]),
-    ("git_add", "", [1.2, 5.0, 0.6, 26.0]),
+    ("git_add", "", [1.0, 5.0, 0.6, 26.0]),
     ("git_add", FSYNC, [0.3, 0.5, 0.25, 26.0]),
     ("git_status", "", [0.1, 0.05, 0.05, 4.0]),
     ("git_status", FSYNC, [0.1, 0.05, 0.05, 4.0]),
@@ -42,7 +42,7 @@ const JOB_BOUNDS: &[(&str, &str, [f64; 4])] = &[
     ("appends", FSYNC, [0.1, 0.7, 0.05, 5.3]),
     ("remove", "", [0.1, 7.2, 0.05, 22.0]),
     ("remove", FSYNC, [0.1, 0.2, 0.05, 21.0]),
-    ("random_reads", "", [1.1, 0.1, 4.2, 6.0]),
+    ("random_reads", "", [1.1, 0.1, 2.5, 7.0]),
 ];
 
 /// What the median of a row must stay below, if the row has a bound.
