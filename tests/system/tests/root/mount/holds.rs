@@ -123,7 +123,8 @@ fn a_link_and_an_unlink_move_a_file_without_look_ups() {
             if durable == FSYNC {
                 sync(mount.path()).unwrap();
                 let plain = runtime().block_on(async {
-                    let (client, mut plain) = (up.client().await, 0);
+                    let client = up.client().await;
+                    let mut plain = 0;
                     for n in 0..100 {
                         let file = client.stat(format!("/d/{}/{n}", n % 20)).await.unwrap();
                         plain += usize::from(file.anchor().is_none());
