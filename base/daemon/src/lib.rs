@@ -33,6 +33,7 @@ pub mod device;
 pub mod directory;
 pub mod gate;
 pub mod logging;
+pub mod memory;
 pub mod meter;
 pub mod metrics;
 pub mod peer_user;
