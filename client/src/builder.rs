@@ -65,7 +65,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long an operation is tried before the cluster counts as unreachable. Default: 30 s.
+    /// How long an operation is tried before the cluster counts as unreachable. Default: 30 s. The time begins again whenever
+    /// an overloaded leader tells a bulk write to wait. For a hard limit, drop the operation's future.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.options.timeout = timeout;
         self

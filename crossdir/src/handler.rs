@@ -333,6 +333,7 @@ fn unanswered(_: GroupId, why: Unanswered) -> pb::Error {
         }
         Unanswered::NotAgreed(why) => CrossdirError::Busy.with(format_args!("the coordinator: {why}")),
         Unanswered::Busy => CrossdirError::Busy.bare(),
+        Unanswered::Overloaded => CrossdirError::Busy.bare().overloaded(),
         Unanswered::Stopping => CrossdirError::Busy.with("the daemon is stopping"),
         Unanswered::Storage(error) => internal(&error),
     }

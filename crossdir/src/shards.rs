@@ -96,7 +96,12 @@ impl Shards {
         // The leaders are those of the latest map, or newer.
         drop(self.known());
         let until = self.asker.now() + STEP_TIMEOUT;
-        let question = Question { target: Target::Leader(shard.into()), manner: Strategy::Once, until };
+        let question = Question {
+            target: Target::Leader(shard.into()),
+            manner: Strategy::Once,
+            until,
+            renewal: Duration::ZERO,
+        };
         let attempt = |address: Arc<str>, pass_on| self.attempt(shard, address, pass_on, op.clone());
         match ask(&*self.asker, question, || {}, attempt).await {
             Ok(Ok(answer)) => Received::Answer(answer),

@@ -210,6 +210,12 @@ impl pb::Error {
         pb::Error { cause: ErrorCause::NoCluster.into(), ..RegistryError::Busy.with(NO_CLUSTER) }
     }
 
+    /// Marks a refusal as busy: the leader makes progress, and other bulk writes are ahead of this one.
+    #[must_use]
+    pub fn overloaded(self) -> pb::Error {
+        pb::Error { cause: ErrorCause::Overloaded.into(), ..self }
+    }
+
     /// The cause of a refusal by a registry of any release.
     pub fn registry_cause(&self) -> ErrorCause {
         match self.cause() {

@@ -683,7 +683,7 @@ fn unanswered(_: GroupId, why: Unanswered) -> pb::Error {
             pb::Error { leader, ..why.unwrap_or_else(|| RegistryError::NotLeader.bare()) }
         }
         Unanswered::NotAgreed(why) => RegistryError::Busy.with(format_args!("the registry: {why}")),
-        Unanswered::Busy => RegistryError::Busy.bare(),
+        Unanswered::Busy | Unanswered::Overloaded => RegistryError::Busy.bare(),
         Unanswered::Stopping => RegistryError::Busy.with("the registry is stopping"),
         Unanswered::Storage(error) => RegistryError::Internal.with(error),
     }

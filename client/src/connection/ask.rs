@@ -9,6 +9,7 @@ use eggs_proto::GroupId;
 use eggs_wire::{has_other_secret, reason};
 use eggs_wire_core::ask::{Link as _, Outcome, Question, Strategy, Unanswered, ask, shortened, silent};
 use eggs_wire_core::leaders::Target;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use crate::connection::hops;
@@ -18,6 +19,9 @@ use crate::connection::shared::Shared;
 use crate::error::{ClientError, Refusal, Result};
 use crate::metrics::Kind;
 
+/// A leader answers a bulk write that has waited this long in its queue.
+const QUEUED_MAX: Duration = Duration::from_secs(2);
+
 /// How long an operation may take, and when it began.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
@@ -25,11 +29,45 @@ pub(crate) struct Deadline {
     timeout: Duration,
     /// The leader may keep the request for this long, so that much silence is normal.
     kept: Duration,
+    /// The operation has this long again after a leader has slowed the client (CL-35). Zero for a hard deadline.
+    renewal: Duration,
+}
+
+/// When a leader last told this client that it is overloaded.
+#[derive(Debug, Default)]
+pub(crate) struct Slowed(Mutex<Option<Instant>>);
+
+impl Slowed {
+    pub fn note(&self) {
+        *self.0.lock() = Some(Instant::now());
+    }
+
+    /// Moves a deadline that is not hard. Its operation may have waited for the write that was slowed, or consist of several.
+    pub fn extend(&self, deadline: Deadline) -> Deadline {
+        let Some(slowed_at) = *self.0.lock() else { return deadline };
+        if deadline.renewal.is_zero() {
+            return deadline;
+        }
+        let waited = slowed_at.saturating_duration_since(deadline.started);
+        Deadline { timeout: deadline.timeout.max(waited.saturating_add(deadline.renewal)), ..deadline }
+    }
 }
 
 impl Deadline {
+    /// A hard deadline.
     pub fn new(timeout: Duration) -> Deadline {
-        Deadline { started: Instant::now(), timeout, kept: Duration::ZERO }
+        Deadline { started: Instant::now(), timeout, kept: Duration::ZERO, renewal: Duration::ZERO }
+    }
+
+    /// A deadline that begins again whenever a leader says that it is overloaded.
+    pub fn unless_slowed(timeout: Duration) -> Deadline {
+        Deadline { renewal: timeout, ..Deadline::new(timeout) }
+    }
+
+    /// For a large write, which may wait in the leader's queue. Other replicas get no copy of it for [`QUEUED_MAX`], or for a
+    /// quarter of a short timeout (CL-12).
+    pub fn queued(self) -> Deadline {
+        Deadline { kept: self.kept.max(QUEUED_MAX.min(self.timeout / 4)), ..self }
     }
 
     pub fn kept_for(self, kept: Duration) -> Deadline {
@@ -153,6 +191,9 @@ impl Shared {
                 };
                 tracing::trace!(%group, %address, took = ?started.elapsed(), "asked");
                 hops::tell(map, group, &address, started);
+                if matches!(outcome, Outcome::Overloaded(_)) {
+                    self.slowed.note();
+                }
                 outcome
             }
         };
@@ -163,11 +204,28 @@ impl Shared {
         };
         let another_after = self.options.another_after.saturating_add(deadline.kept);
         let strategy = Strategy::Hedged(another_after);
-        let left = deadline.left();
-        let question = Question { target, manner: strategy, until: self.asker.now().saturating_add(left) };
+        let until = self.asker.now().saturating_add(self.slowed.extend(deadline).left());
+        let question = Question { target, manner: strategy, until, renewal: deadline.renewal };
         match ask(&self.asker, question, renew, attempt).await {
             Ok(answer) => answer,
             Err(unanswered) => Err(unreachable(group, &unanswered, &self.map_at_hand(), deadline.elapsed())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_moves_only_a_deadline_that_is_not_hard() {
+        let (timeout, began) = (Duration::from_secs(30), Instant::now());
+        let soft = Deadline { started: began, ..Deadline::unless_slowed(timeout) };
+        let hard = Deadline { started: began, ..Deadline::new(timeout) };
+        assert_eq!(Slowed::default().extend(soft).timeout, timeout);
+        let slowed = Slowed(Mutex::new(Some(began + 2 * timeout)));
+        assert_eq!(slowed.extend(soft).timeout, 3 * timeout);
+        assert_eq!(slowed.extend(slowed.extend(soft)).timeout, 3 * timeout);
+        assert_eq!(slowed.extend(hard).timeout, timeout);
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use eggs_proto::limits::{BATCH_OPS_MAX, MESSAGE_BYTES_MAX};
+use eggs_proto::limits::{BATCH_OPS_MAX, ENVELOPE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use eggs_proto::pb::crossdir_service_client::CrossdirServiceClient;
 use eggs_proto::pb::shard_service_client::ShardServiceClient;
 use eggs_proto::pb::{crossdir_reply, crossdir_request};
 use eggs_proto::pb::{shard_reply, shard_request, write_op, write_result};
-use eggs_proto::{GroupId, InodeId, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
+use eggs_proto::{GroupId, InodeId, Message as _, Retry, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_wire::entropy;
 use eggs_wire_core::ask::Outcome;
 use eggs_wire_core::leaders::Target;
@@ -76,9 +76,15 @@ fn count_denied(answer: &Result<shard_reply::Result, pb::Error>) -> usize {
     reply.results.iter().filter(is_denied).count()
 }
 
+/// Whether a request is so long that pings and short requests should not wait behind it. The writes of a holder are exempt: its
+/// lease is short, so it must find a new leader quickly.
+fn is_large(op: &shard_request::Op) -> bool {
+    matches!(op, shard_request::Op::Write(write) if write.token == 0 && write.encoded_len() > ENVELOPE_BYTES_MAX)
+}
+
 impl Shared {
     pub fn deadline(&self) -> Deadline {
-        Deadline::new(self.options.timeout)
+        Deadline::unless_slowed(self.options.timeout)
     }
 
     pub(super) fn header_of(&self, (session, sequence): Ids, pass_on: bool) -> pb::RequestHeader {
@@ -154,6 +160,7 @@ impl Shared {
             let mut results = self.try_write(shard, ops.clone(), deadline).await?;
             let answered = Deadline::new(deadline.left());
             loop {
+                let deadline = self.slowed.extend(deadline);
                 let again: Vec<usize> = (0..ops.len())
                     .filter(|&n| is_held(&results[n]) || repeats(&ops[n], &results[n], &answered))
                     .collect();
@@ -288,7 +295,9 @@ impl Shared {
         deadline: Deadline,
     ) -> BoxFuture<'a, Result<Result<WithGrant, pb::Error>>> {
         Box::pin(async move {
+            let is_large = is_large(&op);
             let attempt = |peer: Peer, pass_on| {
+                let peer = if is_large { peer.for_large_writes() } else { peer };
                 let header = self.authorized(self.header_of(ids, pass_on), op.shows_secret());
                 let tickets = self.tickets.show(|| eggs_proto::ticket::wanted(&op));
                 let (header, op) = (Some(pb::RequestHeader { tickets, ..header }), Some(op.clone()));
@@ -299,7 +308,7 @@ impl Shared {
             };
             let kind =
                 if matches!(op, shard_request::Op::Write(_)) { Kind::ShardWrite } else { Kind::ShardRead };
-            let deadline = deadline.kept_for(op.kept_for());
+            let deadline = if is_large { deadline.queued() } else { deadline.kept_for(op.kept_for()) };
             let asking = self
                 .with_new_rights(|| self.ask(kind, Target::of(shard, &op), deadline, &attempt), is_denied);
             if let shard_request::Op::AwaitChange(_) | shard_request::Op::AwaitRecall(_) = &op {

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Client;
-use crate::connection::ask::Deadline;
+use crate::connection::ask::{Deadline, Slowed};
 use crate::connection::call::READ;
 use crate::connection::lease::{PAUSE, boot_time};
 use crate::connection::shared::Shared;
@@ -59,6 +59,7 @@ pub(crate) struct Holding {
     work: Notify,
     /// A job has ended.
     progress: Notify,
+    slowed: Arc<Slowed>,
 }
 
 #[derive(Debug)]
@@ -78,7 +79,8 @@ impl Client {
         self.shared.holding.get_or_init(|| {
             let holds = Holds::new(holder.to_owned(), entropy(), durable == Durable::AtSync);
             let state = Mutex::new(State { holds, wakes_at: None });
-            let holding = Arc::new(Holding { state, work: Notify::new(), progress: Notify::new() });
+            let slowed = Arc::clone(&self.shared.slowed);
+            let holding = Arc::new(Holding { state, work: Notify::new(), progress: Notify::new(), slowed });
             let running = run(Arc::clone(&holding), Arc::downgrade(&self.shared), Handle::current());
             let runtime =
                 self.shared.runtimes.get().map_or_else(Handle::current, |runtimes| runtimes.calls.clone());
@@ -176,7 +178,8 @@ impl Holding {
             if let Some(answer) = self.with(&mut ask) {
                 return Ok(answer);
             }
-            if timeout(deadline.left(), progress).await.is_err() {
+            let left = || self.slowed.extend(deadline).left();
+            if timeout(left(), progress).await.is_err() && left().is_zero() {
                 let tried = "the shards have not taken the queued changes".to_owned();
                 return Err(ClientError::Unreachable { tried, after: deadline.elapsed() });
             }

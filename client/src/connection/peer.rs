@@ -22,8 +22,11 @@ const CALLS: Purpose = Purpose {
 /// Connections that move blocks: pings wait behind these.
 pub(crate) const BLOCKS: Purpose =
     Purpose { ping: [Duration::from_secs(1), Duration::from_secs(3)], ..CALLS };
+/// Connections for large writes of metadata. Few clients make any, and only for a while.
+const LARGE_WRITES: Purpose = Purpose { pings_idle: false, ..BLOCKS };
 
-/// One daemon: a connection for metadata, and one for blocks so that the first never waits behind them.
+/// One daemon: a connection for metadata, and others for blocks and large writes, so that the first never waits behind them. Each
+/// opens with its first request.
 #[derive(Debug, Clone)]
 pub(crate) struct Peer {
     pub address: Arc<str>,
@@ -31,6 +34,8 @@ pub(crate) struct Peer {
     pub dialed: Arc<str>,
     pub meta: Channel,
     pub bulk: Channel,
+    /// Unlike `bulk`, it is always encrypted like `meta`.
+    pub large_writes: Channel,
     /// Streams of short calls, over `meta`.
     pub shard_calls: Calls,
     pub block_calls: Calls,
@@ -39,7 +44,14 @@ pub(crate) struct Peer {
     pub block_fetches: Calls,
 }
 
-/// Where the tasks of the two connections run.
+impl Peer {
+    /// The same daemon, with its metadata sent over the connection for large writes.
+    pub fn for_large_writes(self) -> Peer {
+        Peer { meta: self.large_writes.clone(), ..self }
+    }
+}
+
+/// Where the tasks of the connections run.
 #[derive(Debug)]
 pub(crate) struct Runtimes {
     pub calls: Handle,
@@ -57,6 +69,7 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
     };
     let _on = runtimes.map(|runtimes| runtimes.bulk.enter());
     let bulk = channel(&BLOCKS, trust.map(Trust::for_blocks).as_ref())?;
+    let large_writes = channel(&LARGE_WRITES, trust)?;
     let block_fetches = Calls::new(bulk.clone(), "/eggs.v1.BlockCalls/Open");
     let _on = runtimes.map(|runtimes| runtimes.calls.enter());
     let meta = channel(&CALLS, trust)?;
@@ -68,6 +81,7 @@ pub(crate) fn connect(shared: &Shared, address: &str, trust: Option<&Trust>) -> 
         dialed: address.into(),
         meta,
         bulk,
+        large_writes,
         shard_calls,
         block_calls,
         block_writes,

@@ -23,6 +23,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::cache::Partition;
+use crate::connection::ask::Slowed;
 use crate::connection::caches::Caches;
 use crate::connection::holding::Holding;
 use crate::connection::map::Map;
@@ -70,6 +71,7 @@ pub(crate) struct Shared {
     /// The last routes that shuckle has sent. The task that renews them holds the lock.
     pub routes: tokio::sync::Mutex<pb::ClusterMapReply>,
     pub lanes: Mutex<Lanes>,
+    pub slowed: Arc<Slowed>,
     pub awaits: tokio::sync::Semaphore,
     pub tickets: TicketCache,
     /// The areas of directories that files have borrowed into, and when they were read.
@@ -127,6 +129,7 @@ impl Shared {
             asker: Asker::new(leaders),
             routes: tokio::sync::Mutex::default(),
             lanes: Mutex::default(),
+            slowed: Arc::default(),
             awaits: tokio::sync::Semaphore::new(AWAITS_MAX),
             turn: AtomicUsize::new(entropy() as usize % 1024),
             tickets: TicketCache::default(),

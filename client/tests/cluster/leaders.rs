@@ -44,6 +44,7 @@ enum Manner {
     /// Does the write, and does not say so.
     DoesAndIsSilent,
     Busy,
+    Overloaded,
     /// Answers about the past only.
     Follows(String),
 }
@@ -122,6 +123,7 @@ impl ShardService for FakeHost {
             Manner::Names(hint) => not_leader(hint),
             Manner::Follows(hint) if !past => not_leader(Some(hint)),
             Manner::Busy => shard_reply::Result::Error(ShardError::Busy.bare()),
+            Manner::Overloaded => shard_reply::Result::Error(ShardError::Busy.bare().overloaded()),
             Manner::Silent => std::future::pending().await,
             manner => {
                 let mut op = request.op;
@@ -500,6 +502,21 @@ async fn busy_is_asked_again_and_refusals_are_answers() {
     tokio::join!(stat(&client), later).0.unwrap();
     let error = client.read_link_inode(InodeId(InodeId::ROOT.0 | 2 << 61 | 1)).await.unwrap_err();
     assert_eq!(error.refusal(), Some(Refusal::Invalid), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_overloaded_leader_slows_a_write_beyond_its_timeout() {
+    let cluster = Cluster::start();
+    cluster.manners([Manner::Overloaded, cluster.names(0), cluster.names(0)]);
+    let client = connect(Options { timeout: second(3), ..cluster.options() }).await;
+    let later = async {
+        // The pauses between these requests are longer than the timeout together.
+        cluster.world.until_asked(32).await;
+        cluster.world.set(&cluster.addresses[0], Manner::Leads);
+    };
+    tokio::join!(write(&client), later).0.unwrap();
+    assert!(cluster.world.asked().iter().all(|address| *address == cluster.addresses[0]));
+    assert_eq!(Vec::from_iter(cluster.world.done.lock().unwrap().values().copied()), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,6 +24,8 @@ pub enum Unanswered {
     /// The replicas do not agree in time, for this reason. The operation may still happen. If the client repeats it, it happens only once.
     NotAgreed(String),
     Busy,
+    /// The store makes progress, but this bulk write has not got its turn. The client waits for it without a limit (CL-35).
+    Overloaded,
     Stopping,
     Storage(String),
 }
@@ -35,6 +37,7 @@ impl From<ConsensusError> for Unanswered {
                 Unanswered::NotLeader { leader: leader.unwrap_or_default(), why: None }
             }
             ConsensusError::Busy => Unanswered::Busy,
+            ConsensusError::Overloaded => Unanswered::Overloaded,
             ConsensusError::Stopped => Unanswered::Stopping,
             ConsensusError::Storage(error) | ConsensusError::Damaged(error) => Unanswered::Storage(error),
         }

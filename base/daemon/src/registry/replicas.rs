@@ -102,7 +102,12 @@ impl Replicas {
     ) -> Result<(String, Answer), RegistryCallError> {
         let failures = &Failures::default();
         let until = self.asker.now().saturating_add(timeout);
-        let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner: strategy, until };
+        let question = Question {
+            target: Target::Leader(GroupId::SHUCKLE),
+            manner: strategy,
+            until,
+            renewal: Duration::ZERO,
+        };
         let attempt = |address: Arc<str>, pass_on| {
             self.attempt(address, pb::RequestHeader { pass_on, ..header.clone() }, op.clone(), failures)
         };

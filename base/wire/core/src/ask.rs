@@ -1,4 +1,4 @@
-//! One request on its way through the replicas of a group, until there is an answer or no time left (CL-10, CL-11, CL-12, CL-18).
+//! One request on its way through the replicas of a group, until there is an answer or no time left (CL-10 to CL-12, CL-18, CL-35).
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -42,6 +42,8 @@ pub struct Question {
     pub manner: Strategy,
     /// Then the request is given up, by the clock of the [`Link`].
     pub until: Duration,
+    /// After an [`Outcome::Overloaded`], the request has this long again. Zero makes `until` a hard deadline.
+    pub renewal: Duration,
 }
 
 /// How the replicas are asked. Only the first strategy asks a replica while another one is silent: with the others, each
@@ -72,6 +74,8 @@ pub enum Outcome<T> {
     Elsewhere(Option<String>, String),
     /// It leads, but cannot answer now.
     Later(String),
+    /// It leads and makes progress, but other bulk writes are ahead.
+    Overloaded(String),
     /// It could not be reached.
     Gone(String),
 }
@@ -86,6 +90,7 @@ impl<T> Outcome<T> {
             Outcome::Hopeless(answer, words) => Outcome::Hopeless(change(answer), words),
             Outcome::Elsewhere(leader, words) => Outcome::Elsewhere(leader, words),
             Outcome::Later(words) => Outcome::Later(words),
+            Outcome::Overloaded(words) => Outcome::Overloaded(words),
             Outcome::Gone(words) => Outcome::Gone(words),
         }
     }
@@ -105,6 +110,9 @@ impl<T> Outcome<T> {
         match E::from_code(error.code).map(ServiceError::retry) {
             Some(Retry::Elsewhere) => {
                 Ok(Outcome::Elsewhere(Some(error.leader).filter(|leader| !leader.is_empty()), words))
+            }
+            Some(Retry::Later) if error.cause() == pb::ErrorCause::Overloaded => {
+                Ok(Outcome::Overloaded(words))
             }
             Some(Retry::Later) => Ok(Outcome::Later(words)),
             _ => Err(error),
@@ -201,12 +209,13 @@ pub async fn ask<T, L: Link, F: Future<Output = Outcome<T>>>(
                 }
                 Outcome::Elsewhere(leader, words) => (Said::Elsewhere(leader.map(Into::into)), words),
                 Outcome::Later(words) => (Said::Later, words),
+                Outcome::Overloaded(words) => (Said::Overloaded, words),
                 Outcome::Gone(words) => (Said::Gone, words),
             };
             let entropy = link.entropy();
             link.leaders(|leaders| asking.said(leaders, &address, said, words, now, entropy));
         }
-        if now >= question.until {
+        if now >= asking.question.until {
             return Err(asking.unanswered(now));
         }
     }
@@ -266,6 +275,9 @@ impl Asking {
             }
             said => said,
         };
+        if said == Said::Overloaded {
+            self.question.until = self.question.until.max(now.saturating_add(self.question.renewal));
+        }
         leaders.said(self.question.target.group(), address, &said, now);
         if self.worst.as_ref().is_none_or(|(_, is_gone)| !is_gone) {
             self.worst = Some((Arc::clone(address), said == Said::Gone));

@@ -237,7 +237,7 @@ impl Leaders {
                 self.learn(group, leader, now);
             }
             Said::Elsewhere(_) => self.forget(group, address),
-            Said::Later | Said::Gone => {}
+            Said::Later | Said::Overloaded | Said::Gone => {}
         }
     }
 

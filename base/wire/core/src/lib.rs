@@ -19,6 +19,8 @@
 //! - **CL-18** An asker that reaches one follower of a leader gets the leader's answers: the follower passes the requests on, by one hop
 //!   at most. The asker wishes that only after an attempt has failed, and until a probe reaches that address again. Meanwhile no
 //!   request waits for the address before the other replicas were asked.
+//! - **CL-35** A leader that says that it is overloaded is asked again, and no other replica. Unless the request has a hard deadline, its
+//!   time limit begins again with each such answer. So overload slows a writer and does not make it fail.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

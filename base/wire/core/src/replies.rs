@@ -157,6 +157,13 @@ mod tests {
     }
 
     #[test]
+    fn only_a_busy_refusal_can_mean_overload() {
+        let outcome = |error: ShardError| refused::<ShardError>(error.bare().overloaded());
+        assert!(matches!(outcome(ShardError::Busy), Outcome::Overloaded(_)));
+        assert!(matches!(outcome(ShardError::NotLeader), Outcome::Elsewhere(..)));
+    }
+
+    #[test]
     fn what_is_said_of_the_shard_is_no_answer() {
         let mut clock = ClientClock::default();
         let elsewhere = shard(ShardError::NotLeader, 5, &mut clock);

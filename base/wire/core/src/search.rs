@@ -43,6 +43,8 @@ pub enum Said {
     Elsewhere(Option<Arc<str>>),
     /// It leads, but cannot answer now: queues are full, or work is in progress.
     Later,
+    /// It leads and makes progress, so no other replica would do better.
+    Overloaded,
     /// It could not be reached, or the connection broke.
     Gone,
 }
@@ -211,6 +213,11 @@ impl Search {
                 if !self.later.is_multiple_of(LATER_ROUND) {
                     self.round.remove(address);
                 }
+                self.wake = now + self.backoff.pause(entropy);
+            }
+            Said::Overloaded => {
+                self.begin_round();
+                self.hint = Some(address.into());
                 self.wake = now + self.backoff.pause(entropy);
             }
             Said::Gone => self.wake = now,

@@ -231,7 +231,12 @@ impl Calls {
             }
         };
         let strategy = Strategy::Hedged(ANOTHER_AFTER + kept);
-        let question = Question { target, manner: strategy, until: Duration::from_nanos(until) };
+        let question = Question {
+            target,
+            manner: strategy,
+            until: Duration::from_nanos(until),
+            renewal: Duration::ZERO,
+        };
         let mut asking = pin!(ask(&self.port, question, renew, attempt));
         let answer = poll_fn(|context| {
             let answer = asking.as_mut().poll(context);

@@ -504,7 +504,12 @@ async fn step(
 ) -> (Received<ShardAnswer>, Time) {
     let (lost, time) = (Cell::new(is_lost), Cell::new(Time::ZERO));
     let until = Duration::from_nanos(port.now()) + STEP_TIMEOUT;
-    let question = Question { target: Target::Leader(shard.into()), manner: Strategy::Once, until };
+    let question = Question {
+        target: Target::Leader(shard.into()),
+        manner: Strategy::Once,
+        until,
+        renewal: Duration::ZERO,
+    };
     let attempt = |address: Arc<str>, pass_on| {
         let node = node_at(&address).filter(|_| !lost.replace(false));
         let (request, time) = (wishing(&request, pass_on), &time);

@@ -327,7 +327,12 @@ pub(crate) const BEGUN: u64 = 0;
 /// Asks each replica of the registry at most once. `None`: no answer.
 async fn ask_registry(port: &Port, request: pb::RegistryRequest) -> Option<(Time, RegistryAnswer)> {
     let until = Duration::from_nanos(port.now()) + ROUND_MAX;
-    let question = Question { target: Target::Leader(GroupId::SHUCKLE), manner: Strategy::Once, until };
+    let question = Question {
+        target: Target::Leader(GroupId::SHUCKLE),
+        manner: Strategy::Once,
+        until,
+        renewal: Duration::ZERO,
+    };
     let attempt = |address: Arc<str>, pass_on| {
         let (parts, node) = (vec![wishing(&request, pass_on)], node_at(&address));
         let asked = node.filter(|&node| node != REMOVED);

@@ -21,6 +21,8 @@ enum Reply {
     Answers(u32),
     /// It leads, and can answer from this instant on.
     AnswersFrom(Duration, u32),
+    /// It leads, and says that it is overloaded until this instant. Then it answers, or is silent.
+    OverloadedUntil(Duration, Option<u32>),
     /// It answers after this long.
     AnswersAfter(Duration, u32),
     /// It is elected at this instant. Before, it knows of no leader.
@@ -115,6 +117,9 @@ async fn attempt(world: Rc<World>, address: Arc<str>, pass_on: bool) -> Outcome<
         Some(Reply::Answers(answer)) => Outcome::Done(answer),
         Some(Reply::AnswersFrom(at, answer)) if world.now.get() >= at => Outcome::Done(answer),
         Some(Reply::AnswersFrom(..)) => Outcome::Later("busy".to_owned()),
+        Some(Reply::OverloadedUntil(at, _)) if world.now.get() < at => Outcome::Overloaded("wait".to_owned()),
+        Some(Reply::OverloadedUntil(_, Some(answer))) => Outcome::Done(answer),
+        Some(Reply::OverloadedUntil(_, None)) => std::future::pending().await,
         Some(Reply::AnswersAfter(pause, answer)) => {
             world.sleep(pause).await;
             Outcome::Done(answer)
@@ -140,8 +145,17 @@ fn run(world: &Rc<World>, patience: Duration) -> Result<u32, Unanswered> {
 }
 
 fn run_in(world: &Rc<World>, strategy: Strategy, patience: Duration) -> Result<u32, Unanswered> {
+    run_renewed(world, strategy, patience, Duration::ZERO)
+}
+
+fn run_renewed(
+    world: &Rc<World>,
+    strategy: Strategy,
+    patience: Duration,
+    renewal: Duration,
+) -> Result<u32, Unanswered> {
     let target = Target::Leader(GroupId::SHUCKLE);
-    let question = Question { target, manner: strategy, until: world.now.get() + patience };
+    let question = Question { target, manner: strategy, until: world.now.get() + patience, renewal };
     let renew = || world.renewals.set(world.renewals.get() + 1);
     let attempt = |address, pass_on| attempt(Rc::clone(world), address, pass_on);
     let mut asking = pin!(ask(world, question, renew, attempt));
@@ -156,6 +170,29 @@ fn run_in(world: &Rc<World>, strategy: Strategy, patience: Duration) -> Result<u
 
 fn asked(world: &Rc<World>) -> Vec<String> {
     world.asked.take()
+}
+
+#[test]
+fn an_overloaded_leader_is_waited_for_beyond_the_timeout() {
+    let (timeout, over) = (Duration::from_secs(2), Duration::from_secs(60));
+    let ask_with = |answer, renewal| {
+        let world =
+            world(&[("a:1", Reply::OverloadedUntil(over, answer)), ("b:1", Reply::Names(Some("a:1")))]);
+        (run_renewed(&world, Strategy::Hedged(ANOTHER_AFTER), timeout, renewal).ok(), world)
+    };
+    let (answer, slowed) = ask_with(Some(7), timeout);
+    assert_eq!(answer, Some(7));
+    assert!(asked(&slowed).iter().all(|address| address == "a:1"));
+    assert_eq!(slowed.renewals.get(), 0, "the map is not in doubt");
+    assert!(slowed.leaders.borrow().is_trusted("a:1"));
+
+    let (answer, hard) = ask_with(Some(7), Duration::ZERO);
+    assert_eq!(answer, None);
+    assert!(hard.now.get() <= timeout + PAUSE_MAX);
+
+    let (answer, silent) = ask_with(None, timeout);
+    assert_eq!(answer, None);
+    assert!((over..=over + timeout).contains(&silent.now.get()), "silence counts as ever");
 }
 
 #[test]
