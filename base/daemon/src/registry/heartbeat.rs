@@ -75,6 +75,7 @@ impl Registry {
         let mut registered = Some(registered);
         let started = Instant::now();
         loop {
+            let began = Instant::now();
             // A report describes the present, so after a failure a new one is made.
             let op = report().await;
             // A round waits for each replica that is silent.
@@ -119,7 +120,8 @@ impl Registry {
             }
             let pause = match registered {
                 Some(_) => jittered(RETRY),
-                None if unhurried => HEARTBEAT_INTERVAL,
+                // On a busy host the report and its answer take time, and the registry counts that as silence.
+                None if unhurried => HEARTBEAT_INTERVAL.saturating_sub(began.elapsed()).max(EAGER),
                 // There is no leader, and the next one will not know yet which daemons run.
                 None => jittered(EAGER),
             };
