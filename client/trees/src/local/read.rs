@@ -104,9 +104,21 @@ pub(crate) fn read_some(local: &Path, rest: Option<ReadDir>) -> std::io::Result<
 pub(crate) fn read_small(path: &Path, limit: u64) -> std::io::Result<Option<Bytes>> {
     let file = File::open(path)?;
     let before = file.metadata()?;
-    let mut contents = Vec::new();
-    let read = (&file).take(limit + 1).read_to_end(&mut contents)?;
-    let whole = read as u64 <= limit && !is_changed(&before, &file.metadata()?);
+    if before.len() > limit {
+        return Ok(None);
+    }
+    // One byte more shows the end of the file, so one call reads nearly every file.
+    let mut contents = vec![0; before.len() as usize + 1];
+    let first = match (&file).read(&mut contents) {
+        Err(error) if error.kind() == std::io::ErrorKind::Interrupted => 0,
+        read => read?,
+    };
+    contents.truncate(first);
+    // Files of /proc and the like have other contents than their length says.
+    if first == 0 || first as u64 != before.len() {
+        (&file).take(limit + 1).read_to_end(&mut contents)?;
+    }
+    let whole = contents.len() as u64 <= limit && !is_changed(&before, &file.metadata()?);
     Ok(whole.then(|| contents.into()))
 }
 
@@ -135,6 +147,19 @@ mod tests {
         let contents = read_some(directory.path(), None).unwrap();
         let found: Vec<&[u8]> = contents.found.iter().map(|file| &file.name[..]).collect();
         assert_eq!(found, [&b".eggsctl.partial"[..], b"file"]);
+    }
+
+    #[test]
+    fn a_small_file_is_read_whole_whatever_its_length_says() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        for length in [0, 1, 99, 100, 101] {
+            std::fs::write(&path, vec![7; length]).unwrap();
+            let expected = (length <= 100).then(|| Bytes::from(vec![7; length]));
+            assert_eq!(read_small(&path, 100).unwrap(), expected);
+        }
+        let unsized_file = Path::new("/proc/version");
+        assert_eq!(read_small(unsized_file, 4096).unwrap().unwrap(), std::fs::read(unsized_file).unwrap());
     }
 
     /// Some programs keep the modification time of files that they change.
