@@ -136,7 +136,8 @@ impl Cluster {
         Ok(Cluster::spawn(&mut command, data, 1))
     }
 
-    fn start_up(
+    /// Starts a cluster with a command that `change` has completed.
+    pub fn start_up(
         eggsctl: &Path,
         data: &Path,
         replicas: u16,

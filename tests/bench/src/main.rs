@@ -7,7 +7,7 @@
 //!
 //! Reading order: this file, `builds` and `turn` (whose turn it is), `cluster` (what is measured),
 //! `measure` (CPU, medians), `report` (rows, table), `bounds` (on what is counted), `load` (clients at work), `counted` (what the cluster did for them),
-//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `mount`, `jobs`, `tiers` and `s3`.
+//! then the suites `start`, `meta`, `crossdir`, `data`, `replicated`, `hosts`, `time`, `growth`, `mount`, `jobs`, `tiers` and `s3`.
 
 mod bounds;
 mod builds;
@@ -15,6 +15,7 @@ mod cluster;
 mod counted;
 mod crossdir;
 mod data;
+mod growth;
 mod hosts;
 mod jobs;
 mod load;
@@ -73,10 +74,10 @@ struct Bench {
     /// Measure the programs in DIR; if repeated, these builds take turns (not for mount, jobs, tiers and s3)
     ///
     /// Each build is compared with the first one, and what it cannot do is left out. The clusters of all builds run at the same time
-    /// and are loaded in turn. Only in replicated and time, each build measures the whole suite on new clusters, once in every run.
+    /// and are loaded in turn. Only in replicated, time and growth, each build measures the whole suite on new clusters, once in every run.
     #[arg(long, value_name = "NAME=DIR", value_parser = Build::parse, conflicts_with_all = ["addr", "eggsctl"])]
     programs: Vec<Build>,
-    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, jobs, tiers and s3); repeatable
+    /// Measure only rows whose names begin with NAME, and what belongs to them (start, meta, crossdir, data, time, growth, jobs, tiers and s3); repeatable
     #[arg(long, value_name = "NAME")]
     row: Vec<String>,
     /// The program that is the cluster [default: the eggsctl beside this program]
@@ -86,6 +87,8 @@ struct Bench {
     sizes: tiers::Sizes,
     #[command(flatten)]
     jobs: jobs::JobOptions,
+    #[command(flatten)]
+    growth: growth::GrowthOptions,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -104,6 +107,8 @@ enum Suite {
     Hosts,
     /// The past: reading it, bringing it back, snapshots, collection
     Time,
+    /// Millions of small files: their costs, the waits of a neighbour, starts, one large directory, collection
+    Growth,
     /// A mount, beside the disk, the client library, and others that are mounted (needs root)
     Mount,
     /// Everyday programs on a real tree in a mount, beside the disk and others that are mounted (needs root)
@@ -133,6 +138,7 @@ impl Suite {
             Suite::Replicated => replicated::run(setup, report).await,
             Suite::Hosts => hosts::run(setup, report).await,
             Suite::Time => time::run(setup, report).await,
+            Suite::Growth => growth::run(setup, report).await,
             Suite::Mount => mount::run(setup, report).await,
             Suite::Jobs => jobs::run(setup, report).await,
             Suite::Tiers => tiers::run(setup, report).await,
@@ -159,6 +165,7 @@ struct Setup {
     rows: Vec<String>,
     sizes: tiers::Sizes,
     jobs: jobs::JobOptions,
+    growth: growth::GrowthOptions,
 }
 
 impl Setup {
@@ -214,6 +221,7 @@ impl Bench {
             Suite::Start
                 | Suite::Replicated
                 | Suite::Hosts
+                | Suite::Growth
                 | Suite::Time
                 | Suite::Jobs
                 | Suite::Tiers
@@ -235,13 +243,14 @@ impl Bench {
                 | Suite::Meta
                 | Suite::Crossdir
                 | Suite::Data
+                | Suite::Growth
                 | Suite::Time
                 | Suite::Jobs
                 | Suite::Tiers
                 | Suite::S3
         );
         if !has_choice && !self.row.is_empty() {
-            bail!("--row is for the suites start, meta, crossdir, data, time, jobs, tiers and s3");
+            bail!("--row is for the suites start, meta, crossdir, data, time, growth, jobs, tiers and s3");
         }
         if !(self.seconds.is_finite() && self.seconds > 0.0 && self.seconds <= 3600.0) {
             bail!("--seconds: more than 0, at most 3600");
@@ -297,6 +306,7 @@ impl Bench {
             rows: self.row.clone(),
             sizes: self.sizes,
             jobs: self.jobs.clone(),
+            growth: self.growth.clone(),
         };
         setup.turn.pass().await;
         self.suite.measure(&Arc::new(setup), &mut report).await?;

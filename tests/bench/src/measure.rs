@@ -1,5 +1,6 @@
 //! Counting: CPU seconds, resident memory, load, medians.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -21,6 +22,22 @@ pub fn cpu_seconds(process: &str) -> Result<f64> {
     let ticks = |at: usize| -> Result<u64> { Ok(fields.get(at).context("short line")?.parse()?) };
     let ticks = ticks(11)? + ticks(12)? + ticks(13)? + ticks(14)?;
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+}
+
+/// CPU seconds of the living threads of a process, by their names. Threads that differ only in a number at the end count together.
+pub fn thread_cpu_seconds(pid: u32) -> Result<BTreeMap<String, f64>> {
+    let mut threads = BTreeMap::new();
+    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        // The thread may have ended.
+        let Ok(stat) = std::fs::read_to_string(task?.path().join("stat")) else { continue };
+        let named = stat.split_once('(').and_then(|(_, rest)| rest.rsplit_once(')'));
+        let Some((name, fields)) = named else { continue };
+        let ticks = fields.split_ascii_whitespace().skip(11).take(2).map(str::parse::<u64>);
+        let seconds = ticks.sum::<Result<u64, _>>()? as f64 / rustix::param::clock_ticks_per_second() as f64;
+        let name = name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '-');
+        *threads.entry(name.to_owned()).or_insert(0.0) += seconds;
+    }
+    Ok(threads)
 }
 
 /// CPU seconds that all programs of this machine, and its kernel, have used so far.
@@ -119,6 +136,7 @@ mod tests {
     #[test]
     fn this_process_uses_cpu_and_memory() {
         assert!(cpu_seconds("self").unwrap() >= 0.0);
+        assert!(!thread_cpu_seconds(std::process::id()).unwrap().is_empty());
         assert!(machine_cpu_seconds().unwrap() > 0.0);
         assert!(resident_mib(std::process::id()).unwrap() > 0.5);
         assert!(load1().unwrap() >= 0.0);

@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
+use super::growth::restart::until_all_serve;
 use super::report::{Report, Sample};
 use super::{Setup, measure, start};
 
@@ -21,7 +22,7 @@ const LAST_FILES: u32 = 250;
 /// What a start leaves for later belongs to it.
 const AFTER: Duration = Duration::from_secs(3);
 
-/// What a start took from running the program until shortly after its "ready".
+/// What a start took from running the program until shortly after all shards serve.
 struct Costs {
     cpu_seconds: f64,
     peak_mib: f64,
@@ -57,9 +58,8 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
         started.crash();
         let (after_kill, started) = costs(setup, &directory).await?;
         started.stop();
-        for name in ["shard/state", "shard/state.clean"] {
-            remove(&directory.join(name))?;
-        }
+        let state = directory.join("shard/state");
+        std::fs::remove_dir_all(&state).with_context(|| state.display().to_string())?;
         let (rebuild, started) = costs(setup, &directory).await?;
         started.stop();
         killed.push(after_kill.cpu_seconds.into());
@@ -82,6 +82,7 @@ pub async fn run(setup: &Setup, report: &mut Report) -> Result<()> {
 async fn costs(setup: &Setup, directory: &Path) -> Result<(Costs, Cluster)> {
     setup.turn.pass().await;
     let cluster = Cluster::start(&setup.eggsctl, directory)?;
+    until_all_serve(&cluster).await?;
     tokio::time::sleep(AFTER).await;
     let pid = cluster.pid().context("not our cluster")?;
     let cpu_seconds = measure::cpu_seconds(&pid.to_string())?;
@@ -105,9 +106,4 @@ pub async fn put(cluster: &Cluster, name: &str, directories: u32, files: u32) ->
         worker??;
     }
     Ok(())
-}
-
-fn remove(path: &Path) -> Result<()> {
-    let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-    removed.with_context(|| path.display().to_string())
 }

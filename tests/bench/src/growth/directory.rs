@@ -1,0 +1,74 @@
+//! One directory with very many names. They come in no order, which is the worst case for a sorted store.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use eggs_client::{Directory, ListOptions};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::import::Used;
+use super::restart::{End, again};
+use super::{Run, small_files};
+use crate::cluster::Cluster;
+use crate::load::{new_directory, put_many};
+
+const MILLION: u64 = 1_000_000;
+const FILES_IN_CALL: u64 = 500;
+const CALLS_AT_ONCE: usize = 8;
+const LOOKUPS: u64 = 5000;
+
+pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
+    let names = run.setup.growth.names;
+    let (cluster, client) = run.new_cluster(|_| {}).await?;
+    let directory = new_directory(&client, "/large").await?;
+    fill(run, &cluster, &directory).await?;
+
+    let began = Instant::now();
+    for lookup in 0..LOOKUPS {
+        directory.lookup(scattered_name(lookup * names / LOOKUPS)).await?;
+    }
+    run.row("directory_lookup", "ms", began.elapsed().as_secs_f64() * 1e3 / LOOKUPS as f64);
+
+    let (began, mut listed) = (Instant::now(), 0);
+    let mut listing = directory.list(ListOptions::default());
+    while let Some(page) = listing.next_page().await? {
+        listed += page.len() as u64;
+    }
+    ensure!(listed == names, "{listed} of {names} names are listed");
+    run.row("directory_list", "entries/s", names as f64 / began.elapsed().as_secs_f64());
+    run.row("directory_rss_mib", "MiB", Used::now(&cluster)?.peak_mib);
+
+    client.close().await;
+    let path = format!("/large/{}", scattered_name(names / 2));
+    again(run, cluster, End::PowerCut, "directory_cut", &path).await?.stop();
+    Ok(())
+}
+
+async fn fill(run: &mut Run<'_>, cluster: &Cluster, directory: &Directory) -> Result<()> {
+    let names = run.setup.growth.names;
+    let first = Used::now(cluster)?;
+    let mut before = Used::now(cluster)?;
+    for from in (0..names).step_by(MILLION as usize) {
+        let to = names.min(from + MILLION);
+        let put = |first: u64| async move {
+            put_many(directory, small_files(first, FILES_IN_CALL.min(to - first), scattered_name))
+                .await
+                .map(drop)
+        };
+        let calls = stream::iter((from..to).step_by(FILES_IN_CALL as usize)).map(put);
+        calls.buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
+        let used = Used::now(cluster)?;
+        used.say(&before, to - from, to, &run.data)?;
+        before = used;
+    }
+    let costs = before.since(&first, names);
+    run.row("directory_import", "files/s", costs.files_per_second);
+    run.row("directory_cpu", "µs/file", costs.cpu_microseconds);
+    run.row("directory_written", "B/file", costs.written_bytes);
+    Ok(())
+}
+
+/// Each number has another name, since the factor is odd. Neighbouring numbers are far apart in the order of names.
+fn scattered_name(number: u64) -> String {
+    format!("{:016x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
