@@ -32,6 +32,7 @@ const SIZES: &[(&str, (&str, &str))] = &[
     ("hosts::backups::", ("EGGS_TEST_ROUNDS", "20")),
     ("hosts::crash::", ("EGGS_TEST_ROUNDS", "20")),
     ("hosts::deep::", ("EGGS_TEST_DEPTH", "1250")),
+    ("hosts::overload::", ("EGGS_TEST_FILES", "1000000")),
     ("root::heavy_crash::", ("EGGS_TEST_ROUNDS", "3")),
     ("root::mount::kills::", ("EGGS_TEST_ROUNDS", "5")),
     ("root::partition::", ("EGGS_TEST_SECONDS", "60")),

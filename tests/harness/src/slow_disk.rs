@@ -1,11 +1,13 @@
 //! A disk that is slow: a file system of its own that is frozen most of the time. What writes to it waits in the
 //! kernel until it thaws, as for a device that does not keep up; nothing of ours knows.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 
 /// Freezes and thaws for as long as the test lives: a killed test must not leave it frozen.
 const CYCLE: &str = r#"
@@ -14,6 +16,10 @@ while kill -0 "$1" 2>/dev/null; do
     fsfreeze --unfreeze "$2"
     sleep "$4"
 done"#;
+
+/// `EXT4_IOC_SHUTDOWN`, and its flag that neither data nor the journal is written first.
+const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
+const NO_LOG_FLUSH: u32 = 2;
 
 /// Made by this process.
 static DISKS: AtomicU32 = AtomicU32::new(0);
@@ -84,6 +90,26 @@ impl SlowDisk {
     /// When the device cannot be changed.
     pub fn kill(&self) {
         let script = r#"truncate -s 0 "$1" && losetup --set-capacity "$(findmnt -no SOURCE -M "$2")""#;
+        must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
+    }
+
+    /// Loses what has not reached the device, as a power cut does, and mounts what is left. Its users must have ended.
+    ///
+    /// # Panics
+    /// When it is not mounted any more, or cannot be mounted again.
+    pub fn cut_power(&self) {
+        let root = std::fs::File::open(&self.at).expect("its root");
+        let above = std::fs::metadata(self.at.join("..")).expect("the folder above");
+        assert_ne!(
+            root.metadata().expect("its root").dev(),
+            above.dev(),
+            "only this file system may be shut down"
+        );
+        // SAFETY: this request reads one `u32`, and writes nothing.
+        unsafe { ioctl(&root, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH)) }.expect("a shutdown");
+        drop(root);
+        // A mount namespace of another test may keep the dead file system, and with it the image. So a copy is mounted.
+        let script = r#"umount -l "$2" && cp --sparse=always "$1" "$1.cut" && mv "$1.cut" "$1" && mount -o loop "$1" "$2""#;
         must_succeed(Command::new("sh").args(["-c", script, "sh"]).arg(&self.image).arg(&self.at));
     }
 

@@ -1,4 +1,4 @@
-//! SIGKILL of everything after a load so heavy that the log was purged: the cluster starts again, and everything
+//! SIGKILL of everything, or a power cut, after a load so heavy that the log was purged: the cluster starts again, and everything
 //! acknowledged is there.
 //!
 //! A short run belongs to every test run, on a small disk: logs are short there. `EGGS_TEST_ROUNDS=30` is the long one, for a
@@ -20,6 +20,8 @@ use tokio::task::JoinHandle;
 
 /// The largest that is stored within the metadata: all of it goes through the log.
 const FILE_BYTES: usize = 4000;
+/// Before a power cut: many of these share a page of the state.
+const SMALL_FILE_BYTES: usize = 1000;
 const FILES_PER_BATCH: u64 = 256;
 const WRITERS: u64 = 4;
 /// With so many files each, directories are on many shards …
@@ -42,11 +44,20 @@ const LOAD_MAX: Duration = Duration::from_secs(600);
 /// … nor looking at hundreds of thousands of files.
 const VERIFY_MAX: Duration = Duration::from_secs(600);
 
+/// How the cluster ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Kill,
+    /// The file system also loses all that was not synced.
+    PowerCut,
+}
+
 /// Files acknowledged to one writer in its directories: numbers from 0.
 #[derive(Debug, Default)]
 struct Written {
     writer: String,
     per_directory: u64,
+    file_bytes: usize,
     acknowledged: AtomicU64,
 }
 
@@ -59,17 +70,27 @@ impl Written {
 
 #[test]
 fn one_replica_starts_after_a_kill_under_heavy_load() {
-    rounds(&[], "one replica", SPREAD);
+    rounds(&[], "one replica", SPREAD, End::Kill);
 }
 
 #[test]
 fn three_replicas_start_after_a_kill_under_heavy_load() {
-    rounds(&["--replicas", "3"], "three replicas", SPREAD);
+    rounds(&["--replicas", "3"], "three replicas", SPREAD, End::Kill);
 }
 
 #[test]
 fn large_directories_are_there_after_a_kill_and_leave_the_log_short() {
-    rounds(&[], "large directories", TOGETHER);
+    rounds(&[], "large directories", TOGETHER, End::Kill);
+}
+
+#[test]
+fn one_replica_loses_nothing_in_a_power_cut() {
+    rounds(&[], "one replica without power", SPREAD, End::PowerCut);
+}
+
+#[test]
+fn three_replicas_lose_nothing_in_a_power_cut() {
+    rounds(&["--replicas", "3"], "three replicas without power", SPREAD, End::PowerCut);
 }
 
 /// All shards write in the same turns, and each must find its entries without reading those of the others.
@@ -87,7 +108,7 @@ fn a_start_after_a_kill_reads_each_file_a_few_times() {
             client.mkdir(format!("/{writer}"), None).await.unwrap();
             let directory = client.directory(format!("/{writer}")).await.unwrap();
             for first in (writer * BATCH..files).step_by(256 * BATCH as usize) {
-                let batch = (first..first + BATCH).map(small_file).collect();
+                let batch = (first..first + BATCH).map(|number| small_file(number, FILE_BYTES)).collect();
                 assert!(directory.put_many(batch).await.iter().all(Result::is_ok));
             }
         })
@@ -111,16 +132,18 @@ fn a_start_after_a_kill_reads_each_file_a_few_times() {
     up.stop();
 }
 
-fn small_file(number: u64) -> SmallFile {
-    let (name, contents) = (format!("{number:08}").into(), bytes(FILE_BYTES, number).into());
+fn small_file(number: u64, length: usize) -> SmallFile {
+    let (name, contents) = (format!("{number:08}").into(), bytes(length, number).into());
     SmallFile { name, contents, ..SmallFile::default() }
 }
 
-fn rounds(options: &[&str], name: &str, per_directory: u64) {
+fn rounds(options: &[&str], name: &str, per_directory: u64, end: End) {
     let asked = std::env::var("EGGS_TEST_ROUNDS").ok().and_then(|text| text.parse().ok());
     let rounds = asked.unwrap_or(1);
+    let is_small_disk = asked.is_none() || end == End::PowerCut;
+    let file_bytes = if end == End::PowerCut { SMALL_FILE_BYTES } else { FILE_BYTES };
     // Only the log beside large directories needs a second purge to show that it stays short.
-    let purges = if asked.is_some() || per_directory == TOGETHER { PURGES } else { 1 };
+    let purges = if !is_small_disk || per_directory == TOGETHER { PURGES } else { 1 };
     seed();
     let mut chance = rng(name);
     let mut cluster = None;
@@ -130,17 +153,17 @@ fn rounds(options: &[&str], name: &str, per_directory: u64) {
             drop(cluster.take());
             let folder = scratch();
             let disk = folder.path().join("disk");
-            let mounted = asked.is_none().then(|| SlowDisk::mount(&disk, DISK_BYTES));
+            let mounted = is_small_disk.then(|| SlowDisk::mount(&disk, DISK_BYTES));
             cluster = Some((mounted, folder, Vec::new()));
         }
-        let (_, folder, written) = cluster.as_mut().expect("a cluster");
+        let (disk, folder, written) = cluster.as_mut().expect("a cluster");
         let data = folder.path().join("disk/data");
         let up = Up::start_with(&data, options);
         let (started, runtime) = (Instant::now(), runtime());
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let writer = format!("/round-{round}-writer-{writer}");
-                let mine = Arc::new(Written { writer, per_directory, ..Written::default() });
+                let mine = Arc::new(Written { writer, per_directory, file_bytes, ..Written::default() });
                 written.push(Arc::clone(&mine));
                 let client = runtime.block_on(up.client());
                 runtime.spawn(write(client, mine))
@@ -150,6 +173,9 @@ fn rounds(options: &[&str], name: &str, per_directory: u64) {
         let moment = Duration::from_millis(chance.random_range(0..2000));
         std::thread::sleep(moment);
         up.kill();
+        if let (End::PowerCut, Some(disk)) = (end, disk) {
+            cut_power(disk, &data);
+        }
         let load = started.elapsed();
         for writer in writers {
             writer.abort();
@@ -178,8 +204,20 @@ fn rounds(options: &[&str], name: &str, per_directory: u64) {
         println!(
             "{name}, round {round}: killed after {load:.1?}, ready in {ready:.2?}, {files} files, log up to {log} MiB"
         );
-        let limit = if asked.is_none() { LOG_BYTES.min(DISK_BYTES / LOG_SHARE) } else { LOG_BYTES };
+        let limit = if is_small_disk { LOG_BYTES.min(DISK_BYTES / LOG_SHARE) } else { LOG_BYTES };
         assert!(log_bytes <= LOG_TIMES_MAX * limit, "a log of {log} MiB, {} is its limit", limit >> 20);
+    }
+}
+
+/// A kill syncs nothing, so a cut right after it loses what a cut at that instant would have lost.
+fn cut_power(disk: &SlowDisk, data: &Path) {
+    let files = files_below(data);
+    disk.cut_power();
+    for part in ["shard/snapshots/", "shard/state/pages/"] {
+        assert!(
+            files.iter().any(|path| path.to_string_lossy().contains(part)),
+            "the load has left nothing in {part}"
+        );
     }
 }
 
@@ -192,7 +230,7 @@ async fn write(client: Client, written: Arc<Written>) {
             return;
         }
         let Ok(directory) = client.directory(&path).await else { return };
-        let files = (first..first + FILES_PER_BATCH).map(small_file);
+        let files = (first..first + FILES_PER_BATCH).map(|number| small_file(number, written.file_bytes));
         let answers = directory.put_many(files.collect()).await;
         // Those that were acknowledged when the others were not may be there; they do not count.
         if answers.iter().any(Result::is_err) {
@@ -219,7 +257,7 @@ async fn look(client: &Client, written: &Written) {
     for number in acknowledged.saturating_sub(FILES_PER_BATCH)..acknowledged {
         let path = format!("{}/{number:08}", written.directory(number));
         let read = client.open(&path).await.unwrap().read_all(1 << 20).await;
-        assert!(read.unwrap() == bytes(FILE_BYTES, number), "{path} is not what was written");
+        assert!(read.unwrap() == bytes(written.file_bytes, number), "{path} is not what was written");
     }
 }
 
