@@ -29,6 +29,28 @@ pub struct BlockdArgs {
     pub host: HostArgs,
     #[command(flatten)]
     pub disks: DisksArgs,
+    #[command(flatten)]
+    pub index: IndexArgs,
+}
+
+/// The memory of the disks' indexes.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct IndexArgs {
+    /// Memory for the indexes of all disks, as in 32G. It sets how many blocks they take: 8 million for each GiB, divided among the disks
+    /// [default: half of the host's memory, and at least 2G for each disk]
+    #[arg(long, value_name = "SIZE", value_parser = eggs_daemon::memory::size)]
+    pub index_memory: Option<u64>,
+}
+
+impl IndexArgs {
+    /// Sets the limit of blocks of `disks`, which are among the `all` disks of this process.
+    pub fn limit(self, mut disks: Vec<DiskConfig>, all: usize) -> Vec<DiskConfig> {
+        let blocks_max = crate::limits::blocks_max(self.index_memory, all);
+        for disk in &mut disks {
+            disk.options.blocks_max = Some(blocks_max);
+        }
+        disks
+    }
 }
 
 /// Lists the blocks of disks and names damaged and missing ones, without a cluster

@@ -12,8 +12,7 @@
 //! - files of backups: [`BACKUPS_RECEIVED_MAX`] of 4 MiB, three times while they are encrypted or compared;
 //! - a bucket: [`BUCKET_UPLOADS_BYTES_MAX`], and about a megabyte for each of [`BUCKET_REQUESTS_MAX`];
 //! - compaction: [`COMPACTION_BATCH_BYTES`] for each disk, twice;
-//! - the index: at most 56 bytes for each block and 16 M blocks for each disk (`eggs_blockd_core::index`), and the same
-//!   again while a journal is rewritten.
+//! - the index: at most 56 bytes for each block, and 128 while a journal is read or rewritten. [`blocks_max`] limits the blocks.
 //!
 //! `tests/system/tests/root/limits.rs` checks the sum, with a quarter more for memory that the allocator has not returned. With four
 //! disks and 41 clients it has measured 0.8 of 1.7 GiB. Transparent huge pages double that, so `eggs-blockd` turns them off.
@@ -76,6 +75,11 @@ const OPEN_SEGMENTS_MIN: usize = 4;
 /// disks together use a quarter of the files; connections may use half.
 pub fn open_segments_max(disks: usize, descriptors: usize) -> usize {
     (descriptors / 4 / disks.max(1)).clamp(OPEN_SEGMENTS_MIN, OPEN_SEGMENTS_MAX)
+}
+
+/// How many blocks each disk takes, in a process with this many disks. `budget` is the setting `--index-memory`.
+pub fn blocks_max(budget: Option<u64>, disks: usize) -> usize {
+    eggs_blockd_core::index::blocks_max(budget, eggs_daemon::memory::of_host(), disks)
 }
 
 /// How many bytes compaction moves at once, in addition to one larger block …

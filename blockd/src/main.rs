@@ -51,6 +51,8 @@ async fn serve_cluster(
 ) -> anyhow::Result<()> {
     let stop = stop.child_token();
     let disks = args.disks.configs(&args.host).map_err(anyhow::Error::msg)?;
+    let count = disks.len();
+    let disks = args.index.limit(disks, count);
     let buckets = args.disks.buckets().map_err(anyhow::Error::msg)?;
     let secret = Secret::load(&args.cluster.secret_file)?;
     let shuckle = &args.cluster.shuckle;

@@ -9,7 +9,7 @@ use eggs_daemon::descriptors;
 use eggs_proto::{ClusterId, pb};
 
 use crate::disk::{Disk, DiskConfig, Ids};
-use crate::limits::{CHECK_MAX, OPEN_MAX, open_segments_max};
+use crate::limits::{CHECK_MAX, OPEN_MAX, blocks_max, open_segments_max};
 use crate::store::{OpenError, OpenProblem, check_owner, owned_identity};
 
 /// What each path has; `None` where there is no disk, or none that answers.
@@ -82,7 +82,9 @@ fn refuse_same_paths(disks: &[DiskConfig]) -> Result<(), OpenError> {
 pub(crate) fn prepare(disks: Vec<DiskConfig>, cluster: ClusterId) -> Result<Vec<Arc<Disk>>, OpenError> {
     refuse_same_paths(&disks)?;
     let (ids, open_segments) = (Ids::default(), open_segments_max(disks.len(), descriptors::limit()));
+    let blocks = blocks_max(None, disks.len());
     let disk = |mut disk: DiskConfig| {
+        disk.options.blocks_max.get_or_insert(blocks);
         disk.options.open_segments_max.get_or_insert(open_segments);
         disk.path = std::path::absolute(&disk.path).unwrap_or(disk.path);
         Arc::new(Disk::new(disk, cluster, Arc::clone(&ids)))

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use eggs_blockd_core::index::offered_bytes;
 use eggs_daemon::registry::{Registry, RegistryCallError};
 use eggs_daemon::{BoxFuture, CancellationToken, Secret};
 use eggs_proto::limits::LEVEL;
@@ -159,6 +160,8 @@ impl Service {
         let told = reports.into_iter().filter_map(|(disk, report)| {
             let (id, key) = report.known?;
             let share = report.device.and_then(|device| sharing.get(&device)).copied().unwrap_or(1);
+            let blocks_max = disk.config().options.block_limit() as u64;
+            let available_bytes = report.space.available_bytes() / share;
             Some(pb::BlockServiceReport {
                 id: id.0,
                 key: key.to_vec().into(),
@@ -166,7 +169,7 @@ impl Service {
                 failure_domain: disk.config().failure_domain.clone(),
                 path: disk.path().display().to_string(),
                 capacity_bytes: report.space.capacity_bytes / share,
-                available_bytes: report.space.available_bytes() / share,
+                available_bytes: offered_bytes(available_bytes, report.totals.blocks, blocks_max),
                 used_bytes: report.totals.used_bytes + report.backup_bytes,
                 blocks: report.totals.blocks,
                 io_errors: report.io_errors,
@@ -178,6 +181,7 @@ impl Service {
                 erased_blocks: pb::ErasedBlocks::Freed.into(),
                 backup_bytes: report.backup_bytes,
                 is_encrypted: false,
+                blocks_max,
             })
         });
         told.chain(self.buckets().iter().filter_map(|bucket| bucket.report())).collect()

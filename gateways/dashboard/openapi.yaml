@@ -1535,6 +1535,7 @@ components:
         available_bytes: {type: integer}
         used_bytes: {type: integer}
         blocks: {type: integer}
+        blocks_max: {type: [integer, 'null']}
         last_seen_ns: {type: integer}
         last_seen_ms: {type: integer}
         last_seen: {type: [string, 'null']}

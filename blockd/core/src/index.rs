@@ -9,14 +9,37 @@ use eggs_proto::BlockId;
 
 use crate::record::Extent;
 
-/// Most blocks on one disk: their index takes less than a GiB of memory.
-pub const BLOCKS_PER_DISK_MAX: usize = 1 << 24;
+/// The most blocks on one disk, however much memory there is. Compaction goes through the whole index for each segment.
+pub const BLOCKS_PER_DISK_MAX: usize = 1 << 28;
+/// The limit of a disk is at least this by default, as it was up to 0.3.0 …
+pub const BLOCKS_PER_DISK_DEFAULT: usize = 1 << 24;
+/// … and at least this with any setting.
+const BLOCKS_PER_DISK_MIN: usize = 1 << 10;
+/// The memory for one block at the worst moment: its place in the index, and two entries of the journal while that is read.
+const PEAK_BYTES_PER_BLOCK: u64 = 128;
+/// By default the indexes may take one part in this many of the host's memory at that moment.
+const MEMORY_PARTS: u64 = 2;
 /// A sealed segment is compacted when at least this share of it is dead …
 const DEAD_SHARE: u64 = 2;
 /// … or this share when room is short …
 const DEAD_SHARE_PRESSED: u64 = 8;
 /// … and at least this many bytes.
 const DEAD_BYTES_MIN: u64 = 1 << 20;
+
+/// The most blocks on each of `disks` disks whose indexes share `budget` bytes, or else a part of the host's memory.
+pub fn blocks_max(budget: Option<u64>, host_bytes: u64, disks: usize) -> usize {
+    let bytes = budget.unwrap_or(host_bytes / MEMORY_PARTS) / disks.max(1) as u64;
+    let least = if budget.is_some() { BLOCKS_PER_DISK_MIN } else { BLOCKS_PER_DISK_DEFAULT };
+    usize::try_from(bytes / PEAK_BYTES_PER_BLOCK).unwrap_or(usize::MAX).clamp(least, BLOCKS_PER_DISK_MAX)
+}
+
+/// The free bytes that a disk reports. They fall to none over the last tenth of its limit of blocks, so placement avoids the disk as
+/// it does a full one. A sudden fall would make the janitor move blocks away and back forever.
+pub fn offered_bytes(available_bytes: u64, blocks: u64, blocks_max: u64) -> u64 {
+    let tenth = (blocks_max / 10).max(1);
+    let left = blocks_max.saturating_sub(blocks).min(tenth);
+    (u128::from(available_bytes) * u128::from(left) / u128::from(tenth)) as u64
+}
 
 /// Where a block lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,6 +180,11 @@ impl Index {
         self.blocks.iter().map(|(&block, &place)| (block, place))
     }
 
+    /// The blocks from `first` on, by id.
+    pub fn blocks_from(&self, first: BlockId) -> impl Iterator<Item = (BlockId, Location)> + '_ {
+        self.blocks.range(first..).map(|(&block, &place)| (block, place))
+    }
+
     pub fn len(&self) -> usize {
         self.blocks.len()
     }
@@ -205,6 +233,22 @@ mod tests {
 
     fn place(segment: u32, offset: u32, size: u32) -> Location {
         Location { segment, offset, size, crc: 1 }
+    }
+
+    #[test]
+    fn the_limit_of_blocks_follows_memory() {
+        assert_eq!(blocks_max(None, 256 << 30, 8), 128 << 20);
+        assert_eq!(blocks_max(None, 4 << 30, 8), BLOCKS_PER_DISK_DEFAULT);
+        assert_eq!(blocks_max(None, u64::MAX, 0), BLOCKS_PER_DISK_MAX);
+        assert_eq!(blocks_max(Some(1 << 30), 256 << 30, 8), 1 << 20);
+        assert_eq!(blocks_max(Some(0), 256 << 30, 8), BLOCKS_PER_DISK_MIN);
+    }
+
+    #[test]
+    fn a_disk_offers_less_room_in_the_last_tenth_of_its_blocks() {
+        let offered = [0, 900, 950, 1000, 5000].map(|blocks| offered_bytes(600, blocks, 1000));
+        assert_eq!(offered, [600, 600, 300, 0, 0]);
+        assert_eq!(offered_bytes(u64::MAX, 0, u64::MAX), u64::MAX);
     }
 
     #[test]

@@ -25,6 +25,9 @@ const SPARE_ENTRIES: u64 = 64 << 10;
 /// The journal allocates room in steps of this many bytes, so that blocks can still be erased from a full disk.
 const ROOM_BYTES: u64 = 1 << 20;
 
+/// A whole journal is read and written in pieces of this many entries, so that no single step looks like a hung disk.
+pub(super) const PIECE_ENTRIES: usize = 2 << 20;
+
 /// While the last entries are written to a new journal, all others wait. So there are at most this many: a few pages …
 const LAST_ENTRIES_MAX: usize = 1024;
 /// … unless new ones arrive as fast as they are written, for this many rounds.
@@ -198,13 +201,7 @@ impl Store {
         let fd = rfs::openat(&self.root, JOURNAL_NEW, flags, Mode::from_raw_mode(0o600))
             .map_err(io_error("make a journal"))?;
         let journal = JournalFile::new(self.file(fd, JOURNAL_NEW));
-        let mut bytes = head(self.identity.service).to_vec();
-        bytes.extend(encoded(&told, 1));
-        let mut next = 1 + told.len() as u64;
-        drop(told);
-        journal.file.write_all(&bytes, 0).map_err(io_error("write a journal"))?;
-        drop(bytes);
-        journal.sync(self)?;
+        let mut next = self.fill_journal(&journal, told)?;
         // Adds the entries that were made meanwhile, until few are left. Those are written under the lock, because
         // later entries go to the new journal.
         let mut append = |since: Vec<Entry>| {
@@ -232,5 +229,21 @@ impl Store {
         (books.journal, books.next, books.room, books.since) = (Some(journal), next, 0, None);
         books.marked.extend(failed);
         Ok(())
+    }
+
+    /// Writes the head and `entries` durably, and returns the number of the next entry.
+    fn fill_journal(&self, journal: &JournalFile, entries: Vec<Entry>) -> Result<u64, StoreError> {
+        let mut pieces = entries.chunks(PIECE_ENTRIES);
+        let mut bytes = head(self.identity.service).to_vec();
+        bytes.extend(encoded(pieces.next().unwrap_or_default(), 1));
+        let mut next = 0;
+        loop {
+            journal.file.write_all(&bytes, next * ENTRY_BYTES as u64).map_err(io_error("write a journal"))?;
+            journal.sync(self)?;
+            self.options.progress.answered();
+            next += (bytes.len() / ENTRY_BYTES) as u64;
+            let Some(piece) = pieces.next() else { return Ok(next) };
+            bytes = encoded(piece, next);
+        }
     }
 }

@@ -80,10 +80,26 @@ impl Store {
         Ok(true)
     }
 
+    /// The live blocks of a sealed segment. It gets no new ones, so the lock can be given up between the steps of the search.
+    fn live_in(&self, number: u32) -> Vec<(BlockId, Location)> {
+        /// Reads and writes of the disk wait for one step: about a millisecond.
+        const STEP_BLOCKS: usize = 64 << 10;
+        let mut live = Vec::new();
+        let mut next = Some(BlockId(0));
+        while let Some(first) = next {
+            let books = self.books.lock();
+            let mut blocks = books.index.blocks_from(first);
+            live.extend(blocks.by_ref().take(STEP_BLOCKS).filter(|(_, place)| place.segment == number));
+            next = blocks.next().map(|(block, _)| block);
+            drop(blocks);
+            parking_lot::MutexGuard::unlock_fair(books);
+        }
+        live
+    }
+
     /// The live blocks of a segment in the order of their places, in groups that are moved at once.
     fn batches(&self, number: u32) -> Vec<Vec<(BlockId, Location)>> {
-        let mut live: Vec<(BlockId, Location)> =
-            self.books.lock().index.blocks().filter(|(_, place)| place.segment == number).collect();
+        let mut live = self.live_in(number);
         live.sort_unstable_by_key(|(_, place)| place.offset);
         let mut batches = vec![Vec::new()];
         let mut bytes = 0;

@@ -37,7 +37,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use eggs_blockd_core::admission::Space;
-use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
 use eggs_blockd_core::record::{Record, Seal};
 use eggs_blockd_core::{Identity, Location};
 use eggs_proto::{BlockError, BlockId};
@@ -577,7 +576,7 @@ struct Promise {
 impl Promise {
     /// BL-10: for blocks that need this many bytes together.
     fn take(store: &Arc<Store>, bytes: u64, blocks: usize) -> Result<Promise, StoreError> {
-        if store.books.lock().index.len() + blocks > BLOCKS_PER_DISK_MAX {
+        if store.books.lock().index.len() + blocks > store.options.block_limit() {
             return Err(BlockError::NoSpace.into());
         }
         let promised = store.promised.fetch_add(bytes, Ordering::Relaxed);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use eggs_blockd_core::index::BLOCKS_PER_DISK_MAX;
+use eggs_blockd_core::index::{BLOCKS_PER_DISK_DEFAULT, BLOCKS_PER_DISK_MAX};
 use eggs_blockd_core::journal::{self, ENTRY_BYTES, End, Entry};
 use eggs_blockd_core::record::{Kind, Record, SEGMENT_BYTES_MAX};
 use eggs_blockd_core::recovery::{self, Recovery, ToErase, Walk, walk};
@@ -20,7 +20,7 @@ use rustix::fs::{self as rfs, Dir, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::backups::Backups;
-use super::books::{Books, JOURNAL, JournalFile};
+use super::books::{Books, JOURNAL, JournalFile, PIECE_ENTRIES};
 use super::files::{DiskFile, Faults};
 use super::format::{
     DIRECTORY, OpenError, OpenProblem, check_owner, identity, lock as lock_folder, open_root,
@@ -60,6 +60,14 @@ pub struct Options {
     pub open_segments_max: Option<usize>,
     /// The progress of opening it; for the service.
     pub progress: Progress,
+    /// It takes no more blocks than this, but serves all that it has. The service gives each disk its share of the memory.
+    pub blocks_max: Option<usize>,
+}
+
+impl Options {
+    pub(crate) fn block_limit(&self) -> usize {
+        self.blocks_max.unwrap_or(BLOCKS_PER_DISK_DEFAULT)
+    }
 }
 
 impl Store {
@@ -294,7 +302,7 @@ impl Store {
             Err(error) => return Err(OpenProblem::io("open its journal")(error)),
         };
         let read = file.lengths().and_then(|(length, _)| match length {
-            0..=JOURNAL_BYTES_MAX => file.read(0, length as usize),
+            0..=JOURNAL_BYTES_MAX => self.read_in_pieces(&file, length as usize),
             _ => Err(io::Error::other("it is too long to be one")),
         });
         let bytes = match read {
@@ -305,13 +313,33 @@ impl Store {
             }
         };
         let mut recovery = Recovery::default();
-        match journal::read(&bytes, self.identity.service, |entry| recovery.apply(entry)) {
+        let mut applied = 0usize;
+        let apply = |entry| {
+            recovery.apply(entry);
+            applied += 1;
+            if applied.is_multiple_of(PIECE_ENTRIES) {
+                self.options.progress.answered();
+            }
+        };
+        match journal::read(&bytes, self.identity.service, apply) {
             Some(End::At(end)) => Ok(Some((recovery, JournalFile::new(file), end / ENTRY_BYTES as u64))),
             Some(End::Damaged) | None => {
                 tracing::warn!(path = %self.path.display(), "the journal is damaged: all segments are looked through");
                 Ok(None)
             }
         }
+    }
+
+    /// A journal may have gigabytes, and a disk that is silent for as long as these take would count as lost.
+    fn read_in_pieces(&self, file: &DiskFile, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(length).map_err(io::Error::other)?;
+        while bytes.len() < length {
+            let piece = (length - bytes.len()).min(PIECE_ENTRIES * ENTRY_BYTES);
+            bytes.append(&mut file.read(bytes.len() as u64, piece)?);
+            self.options.progress.answered();
+        }
+        Ok(bytes)
     }
 
     /// Asks the file system for the sizes of the segments, and logs segments that are shorter than their known blocks

@@ -605,6 +605,8 @@ pub enum ErrorCause {
     UnknownOperation = 1,
     /// This host of the registry is in no cluster yet.
     NoCluster = 2,
+    /// With BUSY: the leader makes progress, but other bulk writes are ahead. This try has done nothing. Ask the same host again.
+    Overloaded = 390,
 }
 impl ErrorCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -616,6 +618,7 @@ impl ErrorCause {
             Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
             Self::UnknownOperation => "ERROR_CAUSE_UNKNOWN_OPERATION",
             Self::NoCluster => "ERROR_CAUSE_NO_CLUSTER",
+            Self::Overloaded => "ERROR_CAUSE_OVERLOADED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -624,6 +627,7 @@ impl ErrorCause {
             "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
             "ERROR_CAUSE_UNKNOWN_OPERATION" => Some(Self::UnknownOperation),
             "ERROR_CAUSE_NO_CLUSTER" => Some(Self::NoCluster),
+            "ERROR_CAUSE_OVERLOADED" => Some(Self::Overloaded),
             _ => None,
         }
     }
@@ -1724,6 +1728,11 @@ pub struct ListDue {
     pub after_directory: u64,
     #[prost(fixed64, tag = "4")]
     pub after_visit: u64,
+    /// Only shards whose number leaves this remainder when divided by `share_count`; 0 of 0: all. Hosts of 0.3.0 ignore both.
+    #[prost(uint32, tag = "360")]
+    pub share_index: u32,
+    #[prost(uint32, tag = "361")]
+    pub share_count: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListDueReply {
@@ -6247,6 +6256,9 @@ pub struct StoreInfo {
     /// As in RegisterStore.
     #[prost(fixed64, tag = "281")]
     pub device: u64,
+    /// As in RegisterStore.
+    #[prost(uint32, tag = "380")]
+    pub unchecked: u32,
 }
 /// A replicated group: 0 to 255 the shards, 256 the coordinator, 257 the registry.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6289,6 +6301,12 @@ pub struct GroupPlace {
     /// What a shard has, as its leader says: `eggs_proto::balance`.
     #[prost(uint64, tag = "15")]
     pub weight: u64,
+    /// The requests of users that a shard has had in each of the last two minutes, at least. 0 if they are few.
+    #[prost(uint64, tag = "380")]
+    pub requests_per_second: u64,
+    /// As in LedGroup. 0 if the requests are few.
+    #[prost(fixed64, tag = "381")]
+    pub busiest_directory: u64,
 }
 /// Both hosts run, but the first does not reach the second.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6372,6 +6390,8 @@ pub struct BlockServiceInfo {
     pub device: u64,
     #[prost(bool, tag = "282")]
     pub is_encrypted: bool,
+    #[prost(uint64, tag = "380")]
+    pub blocks_max: u64,
 }
 /// When the janitor gives up a disk that is away, so that its blocks are rebuilt, or why it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6521,6 +6541,9 @@ pub struct RegisterStore {
     /// Of its data directory, as in BlockServiceReport.
     #[prost(fixed64, tag = "281")]
     pub device: u64,
+    /// Its replicas that do not serve yet, because they are being checked or rebuilt after a start.
+    #[prost(uint32, tag = "380")]
+    pub unchecked: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedGroup {
@@ -6549,6 +6572,12 @@ pub struct LedGroup {
     /// The disks that `spans` goes by, and on which the leader places new blocks (`eggs_proto::spread::disks_hash`).
     #[prost(fixed64, tag = "21")]
     pub disks_hash: u64,
+    /// Of a shard: the requests of users that this store has got since `boot`.
+    #[prost(uint64, tag = "380")]
+    pub requests: u64,
+    /// The directory that most of the recent ones were about. 0: none stands out.
+    #[prost(fixed64, tag = "381")]
+    pub busiest_directory: u64,
 }
 /// Sets the voters a group is to have. Needs the cluster secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6642,6 +6671,9 @@ pub struct BlockServiceReport {
     /// Of a bucket.
     #[prost(bool, tag = "282")]
     pub is_encrypted: bool,
+    /// It takes no more blocks than this, since its index is in memory. 0: there is no limit, or it is not known.
+    #[prost(uint64, tag = "380")]
+    pub blocks_max: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Registered {
@@ -6719,6 +6751,19 @@ pub struct RegisterJanitor {
     /// Of the chosen janitor.
     #[prost(message, optional, tag = "280")]
     pub backups: ::core::option::Option<BackupReport>,
+    /// Set by a janitor that can share collection, tiering, totals and exports. One of 0.3.0 does them only if it is chosen.
+    #[prost(message, optional, tag = "360")]
+    pub upkeep: ::core::option::Option<JanitorUpkeep>,
+    #[prost(message, optional, tag = "370")]
+    pub totals: ::core::option::Option<TotalsProgress>,
+}
+/// Every change up to `current_to` in the shards of this share of upkeep has reached the totals of the root.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TotalsProgress {
+    #[prost(message, optional, tag = "1")]
+    pub share: ::core::option::Option<JanitorShare>,
+    #[prost(fixed64, tag = "2")]
+    pub current_to: u64,
 }
 /// Published files, deleted ones too, that can lose no other block because disks are away or lost.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6738,7 +6783,7 @@ pub struct JanitorShare {
     pub count: u32,
 }
 /// A janitor that is alive.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JanitorMember {
     #[prost(fixed64, tag = "1")]
     pub boot: u64,
@@ -6753,6 +6798,42 @@ pub struct JanitorMember {
     pub stuck: bool,
     #[prost(uint64, tag = "6")]
     pub bytes_moved: u64,
+    /// Its share of collection, tiering, totals and exports. If no member has one, the chosen janitor does all of them.
+    #[prost(message, optional, tag = "360")]
+    pub upkeep_share: ::core::option::Option<JanitorShare>,
+    #[prost(message, optional, tag = "361")]
+    pub upkeep: ::core::option::Option<JanitorUpkeep>,
+}
+/// What janitors that share upkeep tell each other.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JanitorUpkeep {
+    /// What it has sent to buckets on one day, counted since 1970 (UTC).
+    #[prost(uint64, tag = "1")]
+    pub day: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes_sent: u64,
+    #[prost(uint64, tag = "3")]
+    pub requests_sent: u64,
+    /// Rises whenever it has left blocks for the chosen janitor to erase.
+    #[prost(uint64, tag = "4")]
+    pub garbage_made: u64,
+    /// Its finished parts of open collection jobs.
+    #[prost(message, repeated, tag = "5")]
+    pub parts: ::prost::alloc::vec::Vec<JobPart>,
+}
+/// What a janitor has removed for a job in the shards of one share.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobPart {
+    #[prost(uint64, tag = "1")]
+    pub job: u64,
+    #[prost(uint32, tag = "2")]
+    pub index: u32,
+    #[prost(uint32, tag = "3")]
+    pub count: u32,
+    #[prost(uint64, tag = "4")]
+    pub files: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
 }
 /// The chosen janitor, with the tasks of all janitors added up.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6774,6 +6855,9 @@ pub struct JanitorInfo {
     /// By host. A registry of 0.2.0 lists none: the chosen janitor does everything.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<JanitorMember>,
+    /// All stored totals have every change up to this instant. 0: not known. It is no part of the map's version.
+    #[prost(fixed64, tag = "370")]
+    pub totals_current_to: u64,
     #[prost(message, optional, tag = "240")]
     pub lost_directories: ::core::option::Option<LostDirectories>,
     #[prost(message, optional, tag = "280")]

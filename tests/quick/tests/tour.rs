@@ -113,6 +113,7 @@ fn the_tour() {
     let df = ctl.ok("df --json").json();
     assert_eq!(df["disks"].as_array().unwrap().len(), 8, "{df}");
     assert_eq!(df["classes"][0]["class"], "FLASH", "{df}");
+    assert!(df["disks"][0]["blocks_max"].as_u64().unwrap() >= (1 << 24), "{df}");
     assert!(ctl.ok("df").text().contains("FLASH"));
     let status = ctl.ok("status --json --check").json();
     assert_eq!(status["health"], "healthy", "{status}");
@@ -363,4 +364,15 @@ fn completions_and_manuals() {
     ctl.ok("man man");
     assert!(folder.path().join("man/eggsctl.1").exists());
     assert!(folder.path().join("man/eggsctl-put.1").exists());
+}
+
+#[test]
+fn the_limit_of_blocks_follows_the_setting_and_shows_in_df() {
+    let folder = scratch();
+    let options = ["--index-memory", "8M", "--metadata-memory", "64M"];
+    let up = Up::start_with(&folder.path().join("data"), &options);
+    let ctl = up.ctl();
+    assert_eq!(ctl.ok("df --json").json()["disks"][0]["blocks_max"], 8192);
+    let text = ctl.ok("df").text();
+    assert!(text.contains(" LIMIT ") && text.contains(" 8192 "), "{text}");
 }

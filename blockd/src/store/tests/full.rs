@@ -97,3 +97,23 @@ fn a_disk_mounted_read_only_has_no_room_but_reads() {
     assert!(remount("remount,rw").unwrap().success());
     assert!(store.check().unwrap_err().to_string().contains("opened again"));
 }
+
+#[test]
+fn a_disk_beyond_its_limit_of_blocks_opens_and_serves() {
+    let folder = closed_disk();
+    let limited =
+        |blocks| open_with(folder.path(), Options { blocks_max: Some(blocks), ..Options::default() });
+    let bytes = contents(1, 100);
+    let store = limited(3);
+    for number in 1..=3 {
+        write(&store, block(number), &bytes).unwrap();
+    }
+    assert_eq!(code(write(&store, block(4), &bytes)), Some(BlockError::NoSpace));
+    drop(store);
+    let store = limited(2);
+    assert_eq!(read(&store, block(3)).unwrap(), bytes);
+    store.erase(block(1)).unwrap();
+    assert_eq!(code(write(&store, block(4), &bytes)), Some(BlockError::NoSpace));
+    store.erase(block(2)).unwrap();
+    write(&store, block(4), &bytes).unwrap();
+}

@@ -51,6 +51,8 @@ pub struct Disk {
     pub available_bytes: u64,
     pub used_bytes: u64,
     pub blocks: u64,
+    /// It takes no more blocks than this. Null for a bucket, and if its host has not said it.
+    pub blocks_max: Option<u64>,
     pub last_seen_ns: u64,
     pub last_seen_ms: u64,
     pub last_seen: Option<String>,
@@ -98,6 +100,7 @@ impl Disk {
             available_bytes: disk.available_bytes,
             used_bytes: disk.used_bytes,
             blocks: disk.blocks,
+            blocks_max: (disk.blocks_max > 0).then_some(disk.blocks_max),
             last_seen_ns: disk.last_seen,
             last_seen_ms: disk.last_seen / MILLISECOND,
             last_seen: time_text(disk.last_seen),
