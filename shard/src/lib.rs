@@ -10,6 +10,7 @@ mod changes;
 mod grpc;
 mod handler;
 mod leases;
+mod load;
 mod readers;
 mod service;
 

@@ -63,6 +63,7 @@ impl StoreService for Service {
             leases,
             readers,
             registry: Arc::default(),
+            loads: Arc::clone(store.loads()),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }

@@ -107,6 +107,9 @@ impl Known {
         ] {
             metrics::gauge!("eggs_shuckle_shards", "state" => state).set(count as f64);
         }
+        let stores = self.map.stores.iter().filter(|store| store.alive);
+        let unchecked: f64 = stores.map(|store| f64::from(store.unchecked)).fold(0.0, |sum, more| sum + more);
+        metrics::gauge!("eggs_shuckle_unchecked_replicas").set(unchecked);
         let disks = summary.block_service_counts;
         for (state, count) in [
             ("ok", disks.ok),

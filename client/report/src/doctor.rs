@@ -22,7 +22,7 @@ use eggs_proto::pb::{ClusterMapReply, Policies};
 use eggs_proto::policy::defaults;
 use eggs_shuckle_core::findings;
 use eggs_trees::path::escape;
-use eggs_trees::{Trees, times};
+use eggs_trees::{DirectoryPaths, Trees, times};
 pub use finding::Finding;
 use finding::{note, problem};
 use futures_util::future::BoxFuture;
@@ -113,6 +113,7 @@ impl<'a> Doctor<'a> {
         let begun = unfinished::named(begun, UNFINISHED_BYTES_MIN, times::now());
         found.extend(begun.map(|what| note(Kind::UnfinishedFiles, what, unfinished::ADVICE)));
         found.extend(mounts(client).await);
+        name_hot_directories(client, &map, &mut found).await;
         let (problems, notes): (Vec<_>, Vec<_>) =
             found.into_iter().map(Finding::of).partition(|finding| !finding.is_note);
         Ok(Diagnosis { closed: is_closed(&map), problems, notes, answered: probed.versions.len(), written })
@@ -149,6 +150,18 @@ fn find(
     // Missing replicas come after their cause.
     found.sort_by_key(|finding| (finding.severity, finding.kind == Kind::UnderReplicated));
     found
+}
+
+/// Replaces the inodes of busy directories by their paths, if these are found in time.
+async fn name_hot_directories(client: &Client, map: &ClusterMapReply, found: &mut [findings::Finding]) {
+    for finding in found.iter_mut().filter(|finding| finding.kind == Kind::HotShard) {
+        let mut busiest = map.groups.iter().map(|place| InodeId(place.busiest_directory));
+        let Some(inode) = busiest.find(|inode| finding.text.contains(&inode.to_string())) else { continue };
+        let mut paths = DirectoryPaths::new(client);
+        if let Ok(Ok(path)) = tokio::time::timeout(ANSWER_MAX, paths.directory(inode)).await {
+            finding.text = finding.text.replace(&inode.to_string(), &escape(&path));
+        }
+    }
 }
 
 /// Notes on mounts. A registry that does not list them is named by other findings.

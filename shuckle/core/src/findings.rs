@@ -8,6 +8,7 @@ mod disks;
 mod exports;
 mod groups;
 mod hosts;
+mod hot_shards;
 pub(crate) mod janitor;
 mod lost_directories;
 mod network;
@@ -74,6 +75,9 @@ pub const KINDS: &[Kind] = &[
     Kind::BackupIncomplete,
     Kind::DrillFailed,
     Kind::Restored,
+    Kind::CheckingShards,
+    Kind::HotShard,
+    Kind::BlockLimit,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -199,6 +203,7 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     found.extend(hosts::find(&view, &hosts));
     found.extend(disks::find(map));
     found.extend(space::find(map));
+    found.extend(hot_shards::find(map));
     found.extend(groups::slow_transaction(map));
     found.extend(network::local_addresses(map));
     found.extend(network::cut(map));

@@ -91,6 +91,12 @@ pub enum Kind {
     DrillFailed,
     /// The cluster was restored, and waits for an admin to resume collection.
     Restored,
+    /// A host is checking its replicas after a start.
+    CheckingShards,
+    /// A shard has far more requests or names than the others.
+    HotShard,
+    /// A disk has nearly as many blocks as the memory of its host allows.
+    BlockLimit,
 }
 
 impl Kind {

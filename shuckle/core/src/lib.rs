@@ -116,6 +116,7 @@ mod janitor;
 mod kind;
 mod level;
 pub mod limited;
+mod load;
 pub mod locked;
 pub mod machine;
 mod map;

@@ -106,6 +106,7 @@ impl Health {
             birthmark: heard.map_or(0, |heard| heard.birthmark),
             device: heard.map_or(0, |heard| heard.device),
             full: heard.is_some_and(|heard| heard.full),
+            unchecked: heard.map_or(0, |heard| heard.unchecked),
             problem: heard.map(|heard| heard.problem.clone()).unwrap_or_default(),
             replicas: 0,
             leaders: 0,
@@ -120,6 +121,7 @@ impl Health {
             Some(_) => leader.is_some(),
             None => self.patient(now) && membership.is_some(),
         };
+        let busy = leader.filter(|lead| lead.load.per_second() > 0);
         let membership = membership.unwrap_or_default();
         let wanted = row.wanted.unwrap_or_default();
         // RG-11. The row forgets them, too, once the heartbeat is logged.
@@ -133,6 +135,8 @@ impl Health {
             applied_index: last.map_or(0, |lead| lead.applied_index),
             log_bytes: last.map_or(0, |lead| lead.log_bytes),
             weight: last.map_or(0, |lead| lead.weight),
+            requests_per_second: busy.map_or(0, |lead| lead.load.per_second()),
+            busiest_directory: busy.map_or(0, |lead| lead.load.directory),
             voters: membership.voters,
             learners: membership.learners,
             conf_index: membership.index,
@@ -200,6 +204,7 @@ impl Health {
             backup_bytes: health.map_or(0, |health| health.report.backup_bytes),
             device: health.map_or(0, |health| health.report.device),
             is_encrypted: health.is_some_and(|health| health.report.is_encrypted),
+            blocks_max: health.map_or(0, |health| health.report.blocks_max),
             repair: None,
         }
     }

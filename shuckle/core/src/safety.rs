@@ -247,7 +247,8 @@ fn spare_places(group: &pb::GroupPlace, voters: impl Iterator<Item = usize>) -> 
 
 /// How many hosts can fail so that every group keeps a majority of its voters.
 fn metadata_hosts(map: &pb::ClusterMapReply) -> u32 {
-    let alive = map.stores.iter().filter(|store| store.alive);
+    // A store that is still checking its replicas cannot stand in for another.
+    let alive = map.stores.iter().filter(|store| store.alive && store.unchecked == 0);
     let hosts: BTreeMap<u64, &str> = alive.map(|store| (store.id, &store.host[..])).collect();
     let spare = |place: &pb::GroupPlace| {
         let mut on_host: BTreeMap<&str, usize> = BTreeMap::new();

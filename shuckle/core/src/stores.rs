@@ -10,6 +10,7 @@ use pb::registry_command::Command;
 use crate::claims::Taken;
 use crate::cuts::Hearing;
 use crate::health::{Health, Step, log, registered};
+use crate::load::Load;
 use crate::machine::{Stop, conflict};
 use crate::schema::kind_name;
 use crate::spans::Counted;
@@ -32,6 +33,7 @@ pub(crate) struct StoreHealth {
     pub(crate) birthmark: u64,
     pub(crate) device: u64,
     pub(crate) full: bool,
+    pub(crate) unchecked: u32,
     pub(crate) problem: String,
     pub(crate) hearing: Hearing,
 }
@@ -47,6 +49,7 @@ pub(crate) struct Lead {
     pub(crate) applied_index: u64,
     pub(crate) log_bytes: u64,
     pub(crate) weight: u64,
+    pub(crate) load: Load,
     pub(crate) spans: Option<Counted>,
     membership: pb::Membership,
     pub(crate) progress: Vec<pb::ReplicaProgress>,
@@ -187,6 +190,7 @@ impl Health {
             birthmark: op.birthmark,
             device: op.device,
             full: op.full,
+            unchecked: op.unchecked,
             problem: op.problem.clone(),
         };
         self.stores.insert(id, health);
@@ -204,7 +208,9 @@ impl Health {
                 self.slow_transactions.clone_from(&op.slow_transactions);
             }
             let spans = Counted::of(led, self.leads.get(&group));
-            self.leads.insert(group, Lead { spans, ..Lead::of(id, led, now) });
+            let same = self.leads.get(&group).filter(|lead| lead.store == id && lead.term == led.term);
+            let load = same.map_or_else(|| Load::new(led, now), |lead| lead.load.next(led, now));
+            self.leads.insert(group, Lead { spans, load, ..Lead::of(id, led, now) });
         }
     }
 
@@ -295,6 +301,7 @@ impl Lead {
             applied_index: led.applied_index,
             log_bytes: led.log_bytes,
             weight: led.weight,
+            load: Load::new(led, now),
             spans: None,
             membership: pb::Membership {
                 voters: sorted(&led.voters),

@@ -15,6 +15,7 @@
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod load;
 mod others;
 mod program;
 mod quorum;
@@ -23,6 +24,7 @@ mod shell;
 mod start;
 mod store;
 
+pub use load::Loads;
 pub use program::{StoreArgs, StoreService};
 pub use quorum::Quorum;
 pub use relay::{Call, Relay};

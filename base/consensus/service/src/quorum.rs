@@ -81,6 +81,7 @@ impl Quorum {
         }
         let why = match self.voters(group, &self.map()).await[..] {
             [] => "no replicas of it are known here",
+            _ if self.handle.unchecked() > 0 => "this host is checking its replicas after a start",
             _ => "enough replicas answer, but none leads yet",
         };
         Some(why.to_owned())

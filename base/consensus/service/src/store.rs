@@ -17,6 +17,7 @@ use eggs_proto::{ClusterId, level, pb};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::load::Loads;
 use crate::others;
 use crate::quorum::Quorum;
 use crate::relay::Relay;
@@ -101,6 +102,7 @@ pub struct Store {
     runner: Runner,
     quorum: Arc<Quorum>,
     meter: Arc<Meter>,
+    loads: Arc<Loads>,
     /// Distinguishes this run of the process from earlier ones.
     boot: u64,
     /// Triggers a heartbeat, because the leader or the members of a group have changed.
@@ -178,6 +180,7 @@ impl Store {
             cluster: Arc::new(known),
             quorum: Arc::new(Quorum::new(handle.clone())),
             meter: Arc::default(),
+            loads: Arc::default(),
             handle,
             runner,
             boot,
@@ -200,6 +203,11 @@ impl Store {
         &self.quorum
     }
 
+    /// Counts the requests of each shard for the heartbeats.
+    pub fn loads(&self) -> &Arc<Loads> {
+        &self.loads
+    }
+
     /// For the handler of its service.
     pub fn shell(&self, options: ShellOptions) -> Shell {
         let relay = Relay::new(self.handle.clone(), self.secret.clone(), self.name);
@@ -215,6 +223,10 @@ impl Store {
     pub fn health(&self) -> Result<(), String> {
         if self.cluster.get().is_none() {
             return Err("not joined a cluster yet".to_owned());
+        }
+        let unchecked = self.handle.unchecked();
+        if unchecked > 0 {
+            return Err(format!("checking its replicas after a start: {unchecked} left"));
         }
         clock_problem(self.handle.clock_offset()).map_or(Ok(()), Err)
     }
@@ -335,7 +347,9 @@ impl Store {
         let weight = |group: GroupId| reported.weights.get(&group).copied().unwrap_or(0);
         let led = status.into_iter().filter(|status| status.leader).map(|status| {
             let (weight, spans) = (weight(status.group), reported.spans.remove(&status.group));
-            pb::LedGroup { spans, disks_hash: reported.disks_hash, ..led(status, weight) }
+            let (requests, busiest_directory) = self.loads.report(status.group);
+            let disks_hash = reported.disks_hash;
+            pb::LedGroup { spans, disks_hash, requests, busiest_directory, ..led(status, weight) }
         });
         let led: Vec<pb::LedGroup> = led.collect();
         // Until the members are the wanted ones, others wait for each step, so the next heartbeat follows at
@@ -369,6 +383,7 @@ impl Store {
             device: self.device,
             unheard: self.handle.unheard().iter().map(|store| store.0).collect(),
             traffic: Some(self.meter.traffic()),
+            unchecked: u32::try_from(self.handle.unchecked()).unwrap_or(u32::MAX),
         })
     }
 

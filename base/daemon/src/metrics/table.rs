@@ -125,6 +125,8 @@ sections! {
             "Pieces of files that are spread well, crowded (several blocks in one failure domain, whose loss they survive) or exposed (they do not)";
         Gauge "eggs_shuckle_shards" ["state"] "shards":
             "Shards that are alive, degraded (served, with fewer replicas or while replicas move), stale (without a leader) or missing (not created)";
+        Gauge "eggs_shuckle_unchecked_replicas" [] "replicas":
+            "Replicas that hosts are still checking after a start";
         Gauge "eggs_shuckle_crossdir_alive" [] "0 or 1":
             "1 while the coordinator has a leader";
         Gauge "eggs_shuckle_transactions" [] "transactions":
@@ -253,6 +255,8 @@ sections! {
             "Bytes of spans that have left the disks, and are only in a bucket now";
         Counter "eggs_janitor_bucket_failures_total" [] "tries":
             "Tries to move a span to a bucket that have failed, or that the daily budget has refused";
+        Counter "eggs_janitor_totals_inodes_total" [] "inodes":
+            "Changed inodes whose totals this janitor has sent towards the root";
         Counter "eggs_janitor_exported_bytes_total" [] "bytes":
             "Bytes of files that exports have sent";
         Counter "eggs_janitor_export_failures_total" [] "rounds":

@@ -52,6 +52,8 @@ fn about(kind: Kind) -> &'static str {
         DisksDown | DisksLost | HostReplaced | DiskErrors | DisksReadOnly | BadBlocks => "disks",
         DataLost | NoRedundancy | DrainingDisk | DrainedDisk | TooFewDisks | ErasedBlocksKept => "disks",
         MetadataFull | NearlyFull | CollectionBehind | CollectionPaused | UnfinishedFiles => "space",
+        CheckingShards | HotShard => "metadata",
+        BlockLimit => "space",
         NetworkCut | NotReached => "network",
         ClockOff | ClockAhead => "clocks",
         Exposed | TooFewDomains => "domains",

@@ -25,6 +25,7 @@ pub(super) fn find(view: &View<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(not_created(view, StoreKind::StoreShard));
     found.extend(not_created(view, StoreKind::StoreCrossdir));
+    found.extend(view.map.stores.iter().filter_map(checking));
     found.extend(replicas(view));
     found.extend(single_replica(view.map));
     found
@@ -58,6 +59,28 @@ fn not_created(view: &View<'_>, kind: StoreKind) -> Option<Finding> {
     Some(Finding::critical(Kind::NotCreated, state, format!("{waits}: {effect}"), advice))
 }
 
+/// It degrades the cluster, so that whoever restarts hosts in turn waits for it.
+fn checking(store: &pb::StoreInfo) -> Option<Finding> {
+    if !store.alive || store.unchecked == 0 {
+        return None;
+    }
+    let what = match store.kind() {
+        StoreKind::StoreCrossdir => "its coordinator",
+        StoreKind::StoreShuckle => "its registry",
+        StoreKind::StoreShard | StoreKind::StoreUnspecified => "its shards",
+    };
+    let title = format!("host {} is checking {what} after a start", store.host);
+    let text = format!("{title}: {} of {} left", store.unchecked, store.replicas.max(store.unchecked));
+    let command = "eggsctl status --wait";
+    let advice = format!("do not stop another host until `{command}` has ended");
+    let finding = Finding::degraded(Kind::CheckingShards, text, advice).with_command(command);
+    Some(
+        finding
+            .with_next("each shard serves as soon as it is checked, the wanted ones first")
+            .on_hosts([&store.host]),
+    )
+}
+
 /// One finding for all groups with the same problem and the same missing hosts.
 fn replicas(view: &View<'_>) -> Vec<Finding> {
     let mut lost: BTreeMap<Missing<'_>, Vec<GroupId>> = BTreeMap::new();
@@ -71,7 +94,10 @@ fn replicas(view: &View<'_>) -> Vec<Finding> {
             lost.entry(Missing::among(view, voters)).or_default().push(group);
             continue;
         }
-        if !place.alive {
+        // A group whose majority is still being checked cannot have a leader yet, and `checking` says so.
+        let is_checked = |id: u64| view.store(id).is_some_and(|store| store.alive && store.unchecked == 0);
+        let checked = voters.iter().filter(|&&id| is_checked(id)).count();
+        if !place.alive && checked > voters.len() / 2 {
             leaderless.push(group);
         }
         if alive < view.map.replicas as usize {

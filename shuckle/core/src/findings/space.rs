@@ -2,18 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use eggs_proto::pb;
 use eggs_proto::policy::class_name;
+use eggs_proto::text::thousands;
+use eggs_proto::{flags, pb};
 
-use super::{Finding, Severity, names};
-use crate::{Capacity, Kind};
+use super::{Finding, Severity, disks, names};
+use crate::{Capacity, Kind, away};
 
 /// A class of disks with less than one part in this many free is nearly full.
 const NEARLY_FULL_PARTS: u64 = 10;
 
 pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
     let classes = Capacity::by_class(map);
-    classes.iter().filter_map(|(&class, space)| nearly_full(class, space)).chain(metadata_full(map)).collect()
+    let full = classes.iter().filter_map(|(&class, space)| nearly_full(class, space));
+    // Disks near their limit report less room, so that finding comes first.
+    block_limit(map).into_iter().chain(full).chain(metadata_full(map)).collect()
+}
+
+fn block_limit(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let left = |info: &pb::BlockServiceInfo| info.blocks_max.saturating_sub(info.blocks);
+    let is_near = |info: &&pb::BlockServiceInfo| {
+        flags::writable(info.flags) && left(info) < info.blocks_max / NEARLY_FULL_PARTS
+    };
+    let near = Vec::from_iter(map.block_services.iter().filter(is_near));
+    let fullest = near.iter().min_by_key(|info| left(info))?;
+    let title = disks::title(&near, "near the limit of blocks");
+    let (blocks, most) = (thousands(fullest.blocks), thousands(fullest.blocks_max));
+    let text = format!("{title}: {} has {blocks} of {most}", away::place(fullest));
+    let advice = "the limit follows memory: raise the setting `index-memory` of that host, by 1G for 8 million more blocks, \
+                  and restart its block service. Or add disks";
+    let finding = Finding::degraded(Kind::BlockLimit, text, advice).with_title(title);
+    Some(finding.with_next("new blocks go to other disks while these have room").on_disks(&near))
 }
 
 fn nearly_full(class: u32, space: &Capacity) -> Option<Finding> {

@@ -233,6 +233,16 @@ const FAULTS: &[Fault] = &[
     (Kind::Restored, Healthy, "until `eggsctl gc run`", |map| {
         map.backup_settings.get_or_insert_default().unreviewed = Some(Default::default());
     }),
+    (Kind::CheckingShards, Degraded, "host a is checking its shards after a start: 9 of 256 left", |map| {
+        map.stores[0].unchecked = 9;
+    }),
+    (Kind::HotShard, Healthy, "shard 7 is hot: it gets 100 %", |map| {
+        map.groups[7].requests_per_second = 1000;
+    }),
+    (Kind::HotShard, Healthy, "shard 7 is heavy: it has 256 times", |map| map.groups[7].weight = 1 << 20),
+    (Kind::BlockLimit, Degraded, "b:/disks/01 has 950 of 1,000", |map| {
+        (map.block_services[0].blocks, map.block_services[0].blocks_max) = (950, 1000);
+    }),
 ];
 
 fn assert_found(mut map: Map, &(kind, state, text, plant): &Fault) {
@@ -358,4 +368,48 @@ fn a_host_counts_as_replaced_only_if_all_of_its_own_disks_are_lost() {
         map.block_services.iter_mut().for_each(|disk| disk.address = shared.into());
         assert_eq!(found(&map, Kind::HostReplaced), None, "all hosts are on one machine");
     }
+}
+
+#[test]
+fn shards_that_are_being_checked_raise_no_alarm() {
+    let mut map = Map { spans: Some(pb::ClusterSpans::default()), ..healthy() };
+    let spare_hosts = |map: &Map| crate::safety::Safety::of(map).spare.unwrap().metadata_hosts;
+    assert_eq!(spare_hosts(&map), 1);
+    map.stores[0].unchecked = 9;
+    assert_eq!(spare_hosts(&map), 0);
+    map.groups[7].alive = false;
+    assert!(found(&map, Kind::NoLeader).is_some(), "the other two could elect one");
+    map.stores[1].unchecked = 9;
+    assert_eq!(found(&map, Kind::NoLeader), None);
+    assert_eq!(summarize(&map).state, Degraded);
+}
+
+#[test]
+fn an_even_or_small_load_is_no_finding() {
+    let mut map = healthy();
+    (map.groups[7].requests_per_second, map.groups[7].weight) = (999, 400_000);
+    (map.block_services[0].blocks, map.block_services[0].blocks_max) = (900, 1000);
+    assert_eq!(findings::of(&map), []);
+    for place in &mut map.groups {
+        (place.requests_per_second, place.weight) = (50_000, 1 << 30);
+    }
+    assert_eq!(findings::of(&map), []);
+}
+
+#[test]
+fn a_shard_is_hot_after_two_busy_minutes_and_logs_nothing() {
+    let mut registry = Registry::three(Duration::ZERO);
+    let mut beat = Beat::new(11, StoreShard, "a").led(&Vec::from_iter(0..256), 1, &[11, 12, 13]);
+    beat.0.led[7].busiest_directory = 0x2a;
+    let mut after_a_minute = |requests: u64| {
+        registry.pass(Duration::from_secs(60));
+        beat.0.led[7].requests += requests;
+        registry.ok(&beat.clone().op());
+        assert_eq!(registry.logged, 0);
+        found(&registry.map(), Kind::HotShard).map(|finding| finding.text)
+    };
+    assert_eq!(after_a_minute(6_000_000), None, "one burst");
+    let text = "shard 7 is hot: it gets 100 % of all requests, 2,000 a second, mostly for directory 0x000000000000002a";
+    assert_eq!(after_a_minute(120_000).as_deref(), Some(text));
+    assert_eq!(after_a_minute(0), None);
 }

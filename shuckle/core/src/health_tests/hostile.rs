@@ -33,6 +33,7 @@ fn hostile_report() -> impl Strategy<Value = pb::BlockServiceReport> {
             backup_bytes: b,
             device: c,
             is_encrypted: byte % 2 == 0,
+            blocks_max: c,
         },
     )
 }

@@ -110,7 +110,7 @@ pub(super) fn find(map: &pb::ClusterMapReply, open: &Problems) -> Problems {
     for finding in findings::of(map) {
         let disks = Vec::from_iter(finding.disks.iter().filter_map(|id| by_id.get(&id.0).copied()));
         match finding.reason_kind {
-            Kind::NewLeader => continue,
+            Kind::NewLeader | Kind::CheckingShards => continue,
             Kind::HostDown => found.of_hosts(&finding, Warning),
             Kind::DrainingHost | Kind::DrainedHost => found.of_hosts(&finding, Info),
             Kind::DisksLost | Kind::DisksDown => found.of_missing_disks(finding.kind, &disks),

@@ -137,7 +137,7 @@ fn spare<'a>(shape: &pb::Shape, devices: impl IntoIterator<Item = &'a Device<'a>
 
 /// How many devices can fail so that every group keeps a majority of its voters.
 fn metadata_spare(map: &pb::ClusterMapReply) -> u32 {
-    let alive = map.stores.iter().filter(|store| store.alive);
+    let alive = map.stores.iter().filter(|store| store.alive && store.unchecked == 0);
     let devices: BTreeMap<u64, Result<u64, u64>> = alive
         .map(|store| (store.id, if store.device == 0 { Err(store.id) } else { Ok(store.device) }))
         .collect();

@@ -1,0 +1,67 @@
+//! Notes about a shard that has far more than its share of the requests or of the names (ADR 0068).
+
+use eggs_proto::limits::SHARDS;
+use eggs_proto::text::thousands;
+use eggs_proto::{InodeId, balance, pb};
+
+use super::{Finding, Severity};
+use crate::Kind;
+
+/// One leader answers fewer requests than this without effort, whatever their share.
+const REQUESTS_PER_SECOND_MIN: u64 = 1000;
+/// A hot shard has at least this share of all requests: 64 times its due.
+const REQUESTS_PERCENT_MIN: u64 = 25;
+/// A heavy shard weighs as much as 8 million files …
+const WEIGHT_MIN: u64 = 500_000;
+/// … and this many times the mean.
+const WEIGHT_TIMES_MIN: u64 = 8;
+
+const SPREAD: &str = "eggsctl mkdir -p --spread DIR";
+
+pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    busiest(map).into_iter().chain(heaviest(map)).collect()
+}
+
+fn shards(map: &pb::ClusterMapReply) -> impl Iterator<Item = &pb::GroupPlace> {
+    map.groups.iter().filter(|place| place.group < u32::from(SHARDS))
+}
+
+fn busiest(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let place = shards(map).max_by_key(|place| place.requests_per_second)?;
+    let all = shards(map).map(|place| place.requests_per_second).fold(0, u64::saturating_add);
+    let percent = place.requests_per_second.saturating_mul(100).checked_div(all)?;
+    if place.requests_per_second < REQUESTS_PER_SECOND_MIN || percent < REQUESTS_PERCENT_MIN {
+        return None;
+    }
+    let rate = thousands(place.requests_per_second);
+    let mut text =
+        format!("shard {} is hot: it gets {percent} % of all requests, {rate} a second", place.group);
+    if place.busiest_directory != 0 {
+        text.push_str(&format!(", mostly for directory {}", InodeId(place.busiest_directory)));
+    }
+    Some(note(text, "`eggsctl top` shows who sends them"))
+}
+
+fn heaviest(map: &pb::ClusterMapReply) -> Option<Finding> {
+    let place = shards(map).max_by_key(|place| place.weight)?;
+    // The mean leaves out shards without a leader.
+    if shards(map).any(|place| place.leader == 0) {
+        return None;
+    }
+    let times = place.weight.checked_div(balance::mean(map))?;
+    if place.weight < WEIGHT_MIN || times < WEIGHT_TIMES_MIN {
+        return None;
+    }
+    let text = format!("shard {} is heavy: it has {times} times as many names as the mean", place.group);
+    Some(note(text, "`eggsctl du --json DIR` counts files; deleted ones weigh until they are collected"))
+}
+
+fn note(text: String, search: &str) -> Finding {
+    let advice = format!(
+        "{search}. `eggsctl stat DIR` prints a directory's shard\n\
+         after `{SPREAD}`, each new directory in DIR goes to another shard, with all below it. \
+         Existing ones stay, also with `mv`: copy them there with `eggsctl cp -r`, and remove the originals\n\
+         the files of one directory are always on one shard: divide them among such new directories"
+    );
+    Finding::new(Kind::HotShard, Severity::Note, text, advice).with_command(SPREAD)
+}

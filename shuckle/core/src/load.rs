@@ -1,0 +1,43 @@
+//! Turns the count of a shard's requests, which its leader reports, into a rate that ignores bursts.
+
+use std::time::Duration;
+
+use eggs_proto::{Time, pb};
+
+/// The rate is the lower one of the last two periods of this length.
+const PERIOD: Duration = Duration::from_secs(60);
+/// Lower rates count as none, so that the map of a quiet cluster stays the same.
+const RATE_MIN: u64 = 10;
+
+/// The requests that one leader has had in one term.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Load {
+    /// When the present period began, and the count then.
+    began: Time,
+    requests: u64,
+    /// Per second, in the last two periods.
+    rates: [u64; 2],
+    /// The busiest directory when the last period ended, or 0.
+    pub(crate) directory: u64,
+}
+
+impl Load {
+    pub(crate) fn new(led: &pb::LedGroup, now: Time) -> Load {
+        Load { began: now, requests: led.requests, rates: [0; 2], directory: 0 }
+    }
+
+    /// Takes in a later report of the same leader.
+    pub(crate) fn next(self, led: &pb::LedGroup, now: Time) -> Load {
+        let passed = now.since(self.began);
+        if passed < PERIOD {
+            return self;
+        }
+        let rate = led.requests.saturating_sub(self.requests) / passed.as_secs();
+        Load { rates: [self.rates[1], rate], directory: led.busiest_directory, ..Load::new(led, now) }
+    }
+
+    pub(crate) fn per_second(&self) -> u64 {
+        let rate = self.rates[0].min(self.rates[1]);
+        if rate < RATE_MIN { 0 } else { rate }
+    }
+}
