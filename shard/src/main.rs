@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use eggs_daemon::memory::MetadataArgs;
 use eggs_replica::StoreArgs;
 use eggs_shard::Service;
 
@@ -13,11 +14,19 @@ use eggs_shard::Service;
 struct Args {
     #[command(flatten)]
     store: StoreArgs,
+    #[command(flatten)]
+    memory: MetadataArgs,
 }
 
 #[global_allocator]
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
 
 fn main() -> ExitCode {
-    eggs_daemon::run(|args: &Args| &args.store.common, |args, stop| args.store.serve::<Service>(stop))
+    let serve = |args: Args, stop| {
+        if let Some(bytes) = args.memory.metadata_memory {
+            eggs_consensus::set_memory(bytes);
+        }
+        args.store.serve::<Service>(stop)
+    };
+    eggs_daemon::run(|args: &Args| &args.store.common, serve)
 }

@@ -21,10 +21,12 @@ use crate::manifest::DISKS_MAX;
 use crate::named::{DiskPath, Named, State};
 use crate::{copies, loss, mend, plan};
 
-/// All of it must be serving by then.
+/// All of it must be serving by then, counted from when the shards are checked.
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// Between two looks at whether it is ready. A whole start takes about a tenth of a second.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
+/// Between two looks at whether the shards are checked, which may take minutes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A registry that does not answer by then does not hold up a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
 /// Each shard, the coordinator, the registry.
@@ -65,6 +67,12 @@ pub struct More {
     pub disks: Vec<DiskPath>,
     /// Such disks that are dead: a new one is made in the place of each, if that is empty and mounted.
     pub replaced: Vec<BlockServiceId>,
+    /// Bytes of memory for the rows of the shards, which the hosts share. It holds for all clusters that this process starts later, too.
+    pub metadata_memory: Option<u64>,
+    /// The memory for the indexes of all disks.
+    pub index: eggs_blockd::args::IndexArgs,
+    /// The start returns while shards are still being checked. Requests wait for their shards, and [`Cluster::ready`] for all.
+    pub returns_unchecked: bool,
 }
 
 /// A running cluster. Stop it with [`Cluster::stop`]; dropped, it ends as in a crash (nothing
@@ -73,6 +81,7 @@ pub struct More {
 pub struct Cluster {
     id: ClusterId,
     is_new: bool,
+    is_ready: bool,
     took: Duration,
     common: Hosts,
     /// `None`: stopped by [`Cluster::stop_host`].
@@ -116,6 +125,9 @@ impl Cluster {
                 (DataDirectory::open(&data, "embedded")?, listeners, layout)
             };
             layout.check(directory.cluster())?;
+            if let Some(bytes) = more.metadata_memory {
+                eggs_consensus::set_memory(bytes / u64::from(layout.hosts.max(1)));
+            }
             let secret = Secret::load_or_create(&data.join("secret"))?;
             let io_error = |error| StartError::Io { path: data.clone(), error };
             let addresses: Result<Vec<SocketAddr>, _> =
@@ -180,8 +192,16 @@ impl Cluster {
             }
         }
         let stop = CancellationToken::new();
-        let cluster =
-            Cluster { id, is_new, took: Duration::ZERO, common, hosts, stop, _directory: directory };
+        let cluster = Cluster {
+            id,
+            is_new,
+            is_ready: false,
+            took: Duration::ZERO,
+            common,
+            hosts,
+            stop,
+            _directory: directory,
+        };
         match failure {
             None => Ok(cluster),
             Some(error) => {
@@ -203,7 +223,34 @@ impl Cluster {
         written.map_err(|error| StartError::Io { path: layout.data.clone(), error })?;
         copies::refresh(layout);
         layout.leave_notes();
-        self.wait_until_ready().await
+        if self.common.more.returns_unchecked && self.unchecked() > 0 {
+            return Ok(());
+        }
+        self.ready().await
+    }
+
+    /// How many replicas of shards are still being checked after the start.
+    pub fn unchecked(&self) -> usize {
+        self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
+    }
+
+    /// Waits until the shards are checked, however long that takes, and everything serves. It can be cancelled and called again.
+    ///
+    /// # Errors
+    /// If a part of the cluster ends, or is not there in time.
+    pub fn ready(&mut self) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            while self.unchecked() > 0 {
+                if let Ok(failure) = tokio::time::timeout(CHECK_INTERVAL, self.failed()).await {
+                    return Err(failure);
+                }
+            }
+            if !self.is_ready {
+                self.wait_until_ready().await?;
+                self.is_ready = true;
+            }
+            Ok(())
+        })
     }
 
     async fn map(&self, limit: Duration) -> Option<pb::ClusterMapReply> {
@@ -488,6 +535,9 @@ fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Optio
     let groups = map.groups.iter().filter(ready).count();
     if groups < GROUPS {
         return Some(format!("{groups} of {GROUPS} replicated groups are complete"));
+    }
+    if let Some(store) = map.stores.iter().find(|store| store.alive && store.unchecked > 0) {
+        return Some(format!("host {} is checking its metadata", store.host));
     }
     let is_heard_of = |bucket: &String| {
         map.block_services.iter().any(|service| service.path == *bucket && service.last_seen != 0)

@@ -148,6 +148,11 @@ impl RunningHost {
         self.tasks.spawn(async move { Ok(janitor.run(stop).await?) });
     }
 
+    /// How many of its replicas of shards are still being checked after its start.
+    pub fn unchecked(&self) -> usize {
+        self.shard.store().handle().unchecked()
+    }
+
     /// How many disks it has that are well, or were since its start.
     pub fn disks(&self) -> usize {
         // Disks that wait to be taken over are opened and registered together, or refused.

@@ -46,7 +46,7 @@ impl Hosts {
             secret: self.secret.clone(),
             read_lease: self.read_lease,
             snapshot_bytes_per_second: SNAPSHOT_BYTES_PER_SECOND,
-            disks: self.layout.disks_of(host),
+            disks: self.more.index.limit(self.layout.disks_of(host), self.layout.disks),
             buckets: self.more.buckets.clone(),
             janitor: self.janitor.clone(),
         }

@@ -48,7 +48,7 @@ mod stores;
 mod survey;
 
 pub use cluster::{Cluster, Config, More};
-pub use eggs_blockd::args::{bucket, open_buckets};
+pub use eggs_blockd::args::{IndexArgs, bucket, open_buckets};
 pub use eggs_janitor::Settings as JanitorSettings;
 pub use error::StartError;
 pub use last_host::{Fates, LastHost, LastHostError};

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use eggs_blockd::args::{DiskSpec, DisksArgs};
+use eggs_blockd::args::{DiskSpec, DisksArgs, IndexArgs};
 use eggs_client::{Client, ClusterSecret};
 use eggs_daemon::args::{CommonArgs, DataArgs, HostArgs, ReplicaArgs};
+use eggs_daemon::memory::MetadataArgs;
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
@@ -55,6 +56,10 @@ pub struct HostSettings {
     /// The id of a disk that is permanently lost, so that a new one can take its place at once. Can be repeated
     #[arg(long, value_name = "ID")]
     replaced: Vec<BlockServiceId>,
+    #[command(flatten)]
+    memory: MetadataArgs,
+    #[command(flatten)]
+    index: IndexArgs,
     /// Also serve S3, on this address and port
     #[arg(long, value_name = "ADDR:PORT", value_parser = eggs_daemon::args::listen_address, help_heading = "S3")]
     s3: Option<SocketAddr>,
@@ -70,6 +75,9 @@ impl HostSettings {
     /// # Errors
     /// Those that no retry solves.
     pub async fn serve(self, stop: CancellationToken) -> anyhow::Result<()> {
+        if let Some(bytes) = self.memory.metadata_memory {
+            eggs_consensus::set_memory(bytes);
+        }
         let listener = server::bind(self.common.listen).await?;
         let gateway = eggs_s3::Gateway::bind_if(self.s3, &self.gateway).await?;
         let Some(parts) = stop.run_until_cancelled(self.parts(&listener)).await.transpose()? else {
@@ -120,6 +128,8 @@ impl HostSettings {
         let name = self.host.name().map_err(anyhow::Error::msg)?;
         self.founding.check(&folder.join("shuckle"), &name, &advertised).map_err(anyhow::Error::msg)?;
         let buckets = disks.buckets().map_err(anyhow::Error::msg)?;
+        let disks = disks.configs(&self.host).map_err(anyhow::Error::msg)?;
+        let disk_count = disks.len();
         std::fs::create_dir_all(&folder).map_err(io_error)?;
         let path = self.secret_file.clone().unwrap_or_else(|| folder.join("secret"));
         let makes_secret = peers.first().is_none_or(|first| *first == advertised) && !self.founding.founded;
@@ -137,7 +147,7 @@ impl HostSettings {
             secret: Secret::load_or_create(&path)?,
             read_lease: self.replica.read_lease,
             snapshot_bytes_per_second: self.replica.snapshot_bytes_per_second(),
-            disks: disks.configs(&self.host).map_err(anyhow::Error::msg)?,
+            disks: self.index.limit(disks, disk_count),
             buckets,
             janitor: Some(self.janitor.clone()),
             folder,

@@ -6,11 +6,12 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use eggs_embedded::{Cluster, Config, DiskPath, JanitorSettings, PidFile};
+use eggs_daemon::memory::MetadataArgs;
+use eggs_embedded::{Cluster, Config, DiskPath, IndexArgs, JanitorSettings, PidFile};
 use eggs_proto::BlockServiceId;
 use eggs_s3::Gateway;
 use eggs_trees::About;
@@ -24,6 +25,9 @@ use crate::failure::{Failure, Outcome};
 use crate::global::{DEFAULT_DATA, data_directory};
 use crate::logs;
 use crate::output::count;
+
+/// How often a start says how many shards are left to check.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Start a whole cluster in one process
 ///
@@ -91,6 +95,12 @@ pub struct Up {
     config: Option<PathBuf>,
 
     #[command(flatten)]
+    memory: MetadataArgs,
+
+    #[command(flatten)]
+    index: IndexArgs,
+
+    #[command(flatten)]
     certificate: eggs_dashboard::CertificateArgs,
 
     /// Also serve S3, on this address and port; `eggsctl s3 key add` makes access keys
@@ -147,20 +157,28 @@ impl Up {
         held.go_on_in(&log).about(data.display())?;
         let pid_file = PidFile::create(&data).about(data.display())?;
         warn_of_disks(&cluster);
+        let s3 = gateway
+            .as_ref()
+            .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
+        let gateway = gateway.map(|gateway| gateway.spawn(cluster.client()));
+        let checked = stop.run_until_cancelled(await_checks(&mut cluster)).await;
+        if let Err(failure) = checked.unwrap_or_else(|| Err(interrupted(&data))) {
+            if let Some(gateway) = gateway {
+                gateway.stop().await;
+            }
+            cluster.stop().await;
+            return Err(failure);
+        }
         let seconds = started.elapsed().as_secs_f64();
-        let usual = context.global.shuckle();
         let is_open = cluster.is_open();
         let hosts = cluster.hosts().filter(|_| cluster.replicas() > 1);
         let hosts: Vec<_> = hosts.map(|(name, address)| (name, reachable(address).to_string())).collect();
         if !is_open && let Err(error) = cluster.own_root().await {
             tracing::warn!(%error, "the root directory still belongs to root");
         }
-        let s3 = gateway
-            .as_ref()
-            .map(|gateway| format!("{}://{}/", gateway.scheme(), reachable(gateway.address())));
-        let gateway = gateway.map(|gateway| gateway.spawn(cluster.client()));
         let state = State { is_new: cluster.is_new(), is_open, is_background: self.background };
-        let text = ready(seconds, (&data, &log), (cluster.address(), s3), &usual, &hosts, state);
+        let text =
+            ready(seconds, (&data, &log), (cluster.address(), s3), &context.global.shuckle(), &hosts, state);
         let out = &context.out;
         // A running cluster must not stop because the reader of its output has ended.
         let _ = out.line(text).and_then(|()| out.flush());
@@ -198,6 +216,9 @@ impl Up {
         (more.closed, more.advertise) = (self.closed, self.advertise.clone());
         more.certificate = self.certificate.clone();
         more.replaced = self.replaced.clone();
+        more.metadata_memory = self.memory.metadata_memory;
+        more.index = self.index;
+        more.returns_unchecked = true;
         let mut buckets = Vec::new();
         for disk in self.disk.iter().cloned() {
             match disk {
@@ -207,7 +228,12 @@ impl Up {
         }
         more.buckets = eggs_embedded::open_buckets(&buckets, &self.janitor.cloud)
             .map_err(|why| Failure::refused("", why))?;
-        let cluster = Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
+        let mut cluster =
+            Cluster::start_with(config, more).await.map_err(|error| Failure::refused("", error))?;
+        if self.closed && cluster.is_open() {
+            // The hosts may not have heard yet that it is closed.
+            await_checks(&mut cluster).await?;
+        }
         if self.closed && cluster.is_open() {
             cluster.stop().await;
             let why = "this cluster was created open: start it without --closed, and run `eggsctl close`";
@@ -262,6 +288,10 @@ impl Up {
             });
         }
         command.args(self.replaced.iter().map(|id| format!("--replaced={id}")));
+        let memory = [("metadata", self.memory.metadata_memory), ("index", self.index.index_memory)];
+        command.args(
+            memory.iter().filter_map(|&(name, bytes)| Some(format!("--{name}-memory={}K", bytes? >> 10))),
+        );
         command.args(self.read_lease.then_some("--read-lease")).args(self.closed.then_some("--closed"));
         if let Some((host, port)) = &self.advertise {
             command.arg(format!(
@@ -277,6 +307,23 @@ impl Up {
         command.current_dir("/").env(PROGRAM, program());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn()
     }
+}
+
+/// Waits until all shards serve, and says how many are left. The cluster answers requests meanwhile.
+async fn await_checks(cluster: &mut Cluster) -> Outcome {
+    if cluster.unchecked() > 0 {
+        // The checks may take longer than systemd waits for a start.
+        eggs_daemon::systemd::ready();
+    }
+    let all = u32::from(eggs_proto::limits::SHARDS) * cluster.replicas();
+    while cluster.unchecked() > 0 {
+        if let Ok(ready) = tokio::time::timeout(PROGRESS_INTERVAL, cluster.ready()).await {
+            return ready.map_err(|error| Failure::refused("", error));
+        }
+        let left = cluster.unchecked();
+        eprintln!("eggsctl: up: checking the shards, and serving meanwhile: {left} of {all} left");
+    }
+    cluster.ready().await.map_err(|error| Failure::refused("", error))
 }
 
 fn disk(text: &str) -> Result<Disk, String> {

@@ -169,12 +169,17 @@ fn help_names_every_key() {
     let keys: [(&str, Vec<&str>); 5] = [
         ("eggs-s3", [&common[..], &gateway, &["shuckle", "secret-file"]].concat()),
         ("eggs-shuckle", [&common[..], &replica, &founding, &dashboard].concat()),
-        ("eggs-shard", [&common[..], &member, &replica].concat()),
+        ("eggs-shard", [&common[..], &member, &replica, &["metadata-memory"]].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),
         (
             "eggs-blockd",
-            [&common[..], &member, &cloud, &["host", "disk", "failure-domain", "replaced", "no-format"]]
-                .concat(),
+            [
+                &common[..],
+                &member,
+                &cloud,
+                &["host", "disk", "failure-domain", "replaced", "no-format", "index-memory"],
+            ]
+            .concat(),
         ),
     ];
     for (name, keys) in keys {
