@@ -9,9 +9,12 @@ use eggs_client::{Client, ClientError};
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
-use eggs_janitor_core::effort::Lateness;
+use eggs_janitor_core::effort::{Lateness, Momentum};
+use eggs_janitor_core::parts::Parts;
+use eggs_janitor_core::settled::Settled;
 use eggs_janitor_core::share::Headway;
 use eggs_janitor_core::tiers::{Spent, Step};
+use eggs_janitor_core::totals::Propagated;
 use eggs_janitor_core::{Disks, Share};
 use eggs_proto::limits::{GRACE, LEVEL_LOANS, LEVEL_MOVES_IN_WRITING, LEVEL_PAST, NOTHING_AT_RISK};
 use eggs_proto::pb::JanitorTaskKind::{JanitorTaskCollect, JanitorTaskRepair};
@@ -47,6 +50,8 @@ pub(crate) struct Context {
     spent: Mutex<Spent>,
     /// Signals that there is garbage, because blocks were replaced.
     pub garbage: Notify,
+    /// How often collection and tiering have left garbage, for the chosen janitor.
+    garbage_made: AtomicU64,
     /// Signals that there may be something to repair.
     pub damage: Notify,
     /// Signals that a shard may have lost loans.
@@ -70,8 +75,14 @@ pub(crate) struct Context {
     pub backlog: Mutex<Backlog>,
     /// How long that has waited.
     pub lateness: Mutex<Lateness>,
+    pub momentum: Mutex<Momentum>,
+    pub settled: Mutex<Settled>,
+    /// What this janitor has finished of collection jobs that it shares.
+    pub parts: Mutex<Parts>,
     /// The progress of jobs, until the registry has it.
     pub jobs: Mutex<Vec<pb::JobProgress>>,
+    /// Up to when totals are propagated.
+    pub propagated: Mutex<Propagated>,
 }
 
 impl Context {
@@ -90,6 +101,7 @@ impl Context {
             backups: Backups::default(),
             spent: Mutex::default(),
             garbage: Notify::new(),
+            garbage_made: AtomicU64::new(0),
             damage: Notify::new(),
             unsure: Notify::new(),
             marked: watch::Sender::default(),
@@ -102,7 +114,11 @@ impl Context {
             pinned: Mutex::default(),
             backlog: Mutex::default(),
             lateness: Mutex::default(),
+            momentum: Mutex::default(),
+            settled: Mutex::default(),
+            parts: Mutex::default(),
             jobs: Mutex::default(),
+            propagated: Mutex::default(),
         }
     }
 
@@ -165,6 +181,11 @@ impl Context {
         self.share()
     }
 
+    /// This janitor's part of collection, tiering, totals and exports now. While shares change, two janitors may have the same part.
+    pub fn upkeep_share(&self) -> Share {
+        Share::of_upkeep(&self.map.get(), self.boot)
+    }
+
     /// Waits for a map of which this is true.
     pub async fn until(&self, holds: impl Fn(&pb::ClusterMapReply) -> bool) {
         let mut maps = self.map.receiver();
@@ -200,11 +221,25 @@ impl Context {
     /// Counts a step towards what may be sent to buckets in a day.
     pub fn spend(&self, step: Step, span: &pb::Span) -> Result<(), ClientError> {
         let bytes_max = self.settings.cloud_daily_gb.saturating_mul(1_000_000_000);
-        if self.spent.lock().take(step, span, (bytes_max, self.settings.cloud_daily_requests), self.now()) {
+        let (limits, now) = ((bytes_max, self.settings.cloud_daily_requests), self.now());
+        let by_others = Spent::of_others(others(&self.map.get(), self.boot), now);
+        if self.spent.lock().take(step, span, limits, by_others, now) {
             return Ok(());
         }
         let why = "today's budget is used up (--cloud-daily-gb, --cloud-daily-requests)";
         Err(ClientError::Invalid(why.to_owned()))
+    }
+
+    /// Wakes the eraser, in whichever janitor it runs.
+    pub fn made_garbage(&self) {
+        self.garbage_made.fetch_add(1, Ordering::Relaxed);
+        self.garbage.notify_one();
+    }
+
+    fn upkeep_report(&self) -> pb::JanitorUpkeep {
+        let spent = self.spent.lock().report();
+        let garbage_made = self.garbage_made.load(Ordering::Relaxed);
+        pb::JanitorUpkeep { garbage_made, parts: self.parts.lock().report(), ..spent }
     }
 
     /// The time between two rounds of the collector.
@@ -237,6 +272,8 @@ impl Context {
         let mut tasks = if works || share != Share::NONE { self.board.tasks(self.now()) } else { Vec::new() };
         let mut collecting = tasks.iter_mut().filter(|task| task.kind() == JanitorTaskCollect);
         if let Some(task) = collecting.find(|task| task.about == 0) {
+            let pinned = self.pinned.lock().total();
+            (task.files_pinned, task.bytes_pinned) = (pinned.entries, pinned.bytes);
             self.backlog.lock().report(task, self.now());
             self.lateness.lock().report(task, self.collect_interval(), self.now());
         }
@@ -252,10 +289,18 @@ impl Context {
             lost_directories: works.then(|| self.lost_directories.lock().clone()),
             backups: works.then(|| self.backups.report(self.now())),
             share: Some(share.into()),
+            totals: Some(self.propagated.lock().report(self.upkeep_share(), &self.map.get())),
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
+            upkeep: Some(self.upkeep_report()),
         })
     }
+}
+
+/// What the janitors other than the one with this `boot` have reported.
+pub(crate) fn others(map: &pb::ClusterMapReply, boot: u64) -> impl Iterator<Item = &pb::JanitorUpkeep> {
+    let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
+    members.filter(move |member| member.boot != boot).filter_map(|member| member.upkeep.as_ref())
 }
 
 /// The progress of all janitors together on each disk that should be emptied.

@@ -1,42 +1,115 @@
 //! Carries the totals of directories that have changed up to the root, and counts what was stored before there were totals.
+//!
+//! Each janitor lists the shards of its share. Two janitors that list one shard do the work twice, and nothing else (TO-3).
 
 use std::time::{Duration, Instant};
 
+use eggs_client::upkeep::Unpropagated;
+use eggs_janitor_core::Share;
 use eggs_janitor_core::totals::Climb;
-use eggs_proto::limits::LEVEL_TOTALS;
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL_TOTALS};
+use eggs_proto::{ShardId, Time, pb};
+use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::context::Context;
 
 /// The pause between rounds. It grows to [`AT_REST`] while nothing changes. Readers do not wait for a round: they add what is unpropagated.
 const INTERVAL: Duration = Duration::from_secs(2);
 const AT_REST: Duration = Duration::from_secs(8);
+/// A long round may have waited for a shard that was away. Its totals are old, so the next round must come soon.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// When a shard has not answered for this long, the remaining shards are listed side by side, so that it does not hold them up.
+const PATIENCE: Duration = Duration::from_secs(3);
+const SHARDS_IN_FLIGHT: usize = 64;
+const CLIMBS_IN_FLIGHT: usize = 8;
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Outcome {
+    has_worked: bool,
+    has_counted: bool,
+    /// Some change from before the round may not have reached the root.
+    is_incomplete: bool,
+}
+
+struct Round<'a> {
+    context: &'a Context,
+    share: Share,
+    climbs: Semaphore,
+    outcome: Mutex<Outcome>,
+}
 
 pub(crate) async fn run(context: &Context) {
     let mut pause = INTERVAL;
     loop {
-        context.until(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
-        let (began, mut pages) = (Instant::now(), context.upkeep.unpropagated());
-        let (mut has_worked, mut has_counted) = (false, false);
-        while context.works()
-            && let Some(page) = pages.next().await.transpose()
-        {
-            let page =
-                page.inspect_err(|error| tracing::debug!(%error, "cannot list pending totals of a shard"));
-            let mut climb = Climb::new(page.unwrap_or_default());
-            while let wave = climb.next_wave()
-                && !wave.is_empty()
-            {
-                has_worked = true;
-                context.upkeep.write_all(wave).await.into_iter().for_each(|answer| climb.answered(answer));
-            }
-            has_counted |= climb.has_counted();
-        }
-        // This takes at most half of the time.
-        pause = match (has_counted, has_worked) {
-            (true, _) => began.elapsed(),
-            (false, true) => INTERVAL.max(began.elapsed()),
+        let has_share = |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot) != Share::NONE;
+        context.until(|map| has_share(map) && map.level >= LEVEL_TOTALS).await;
+        let began = Instant::now();
+        let outcome = round(context, context.upkeep_share()).await;
+        let took = began.elapsed().min(PAUSE_MAX);
+        // Short rounds take at most half of the time.
+        pause = match (outcome.has_counted, outcome.has_worked) {
+            (true, _) => took,
+            (false, true) => INTERVAL.max(took),
             (false, false) => (pause * 2).clamp(INTERVAL, AT_REST),
         };
         tokio::time::sleep(pause).await;
+    }
+}
+
+async fn round(context: &Context, share: Share) -> Outcome {
+    // The clock of a shard may be behind this one.
+    let margin_ns = u64::try_from(2 * CLOCK_OFFSET_MAX.as_nanos()).unwrap_or(u64::MAX);
+    let current_to = Time(context.now().0.saturating_sub(margin_ns));
+    let round = Round { context, share, climbs: Semaphore::new(CLIMBS_IN_FLIGHT), outcome: Mutex::default() };
+    let shards = Vec::from_iter(ShardId::all().filter(|&shard| share.owns(shard)));
+    if let Some(rest) = round.list(context.upkeep.unpropagated_of(&shards), PATIENCE).await {
+        let listings = Vec::from_iter(rest.split().into_iter().map(|pages| round.list(pages, Duration::MAX)));
+        stream::iter(listings).buffer_unordered(SHARDS_IN_FLIGHT).count().await;
+    }
+    let outcome = *round.outcome.lock();
+    if !outcome.is_incomplete {
+        context.propagated.lock().finished(share, current_to);
+    }
+    outcome
+}
+
+impl Round<'_> {
+    /// Propagates what the pages list. Returns those that are left when one has taken longer than `patience`.
+    async fn list(&self, mut pages: Unpropagated, patience: Duration) -> Option<Unpropagated> {
+        while self.context.upkeep_share() == self.share {
+            let Ok(page) = timeout(patience, pages.next()).await else { return Some(pages) };
+            match page {
+                Ok(Some(page)) => self.climb(page).await,
+                Ok(None) => return None,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot list pending totals of a shard");
+                    self.outcome.lock().is_incomplete = true;
+                }
+            }
+        }
+        self.outcome.lock().is_incomplete = true;
+        None
+    }
+
+    async fn climb(&self, page: pb::ListUntoldReply) {
+        let listed = page.untold.len() + page.awaited.len();
+        if listed == 0 {
+            return;
+        }
+        let _turn = self.climbs.acquire().await;
+        let mut climb = Climb::new(page);
+        while let wave = climb.next_wave()
+            && !wave.is_empty()
+        {
+            self.context.upkeep.write_all(wave).await.into_iter().for_each(|answer| climb.answered(answer));
+        }
+        metrics::counter!("eggs_janitor_totals_inodes_total").increment(listed as u64);
+        let mut outcome = self.outcome.lock();
+        outcome.has_worked = true;
+        outcome.has_counted |= climb.has_counted();
+        outcome.is_incomplete |= !climb.is_complete();
     }
 }

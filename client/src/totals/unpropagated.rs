@@ -29,6 +29,24 @@ impl Unpropagated {
         }
     }
 
+    pub(crate) fn only(mut self, shards: &[ShardId]) -> Unpropagated {
+        self.op.shards = shards.iter().map(|shard| shard.0.into()).collect();
+        self
+    }
+
+    /// The pages that are left, for each shard separately.
+    #[doc(hidden)]
+    pub fn split(self) -> Vec<Unpropagated> {
+        let Unpropagated { client, mut op } = self;
+        let shards = std::mem::take(&mut op.shards);
+        // Only the first shard has a cursor.
+        let of = |shard| {
+            let cursor = std::mem::take(&mut op.cursor);
+            Unpropagated { client: client.clone(), op: pb::ListUntold { shards: vec![shard], cursor, ..op } }
+        };
+        shards.into_iter().map(of).collect()
+    }
+
     /// `None` at the end. After an error, this continues without the shard that was asked.
     pub async fn next(&mut self) -> Result<Option<pb::ListUntoldReply>> {
         let Some(&first) = self.op.shards.first() else { return Ok(None) };

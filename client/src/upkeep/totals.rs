@@ -19,6 +19,12 @@ impl Upkeep {
         Unpropagated::new(&self.client, Time::ZERO, true)
     }
 
+    /// As [`Upkeep::unpropagated`], of these shards only.
+    #[doc(hidden)]
+    pub fn unpropagated_of(&self, shards: &[ShardId]) -> Unpropagated {
+        self.unpropagated().only(shards)
+    }
+
     /// The name of [`Upkeep::unpropagated`] in 0.3.0.
     pub fn untold(&self) -> Unpropagated {
         self.unpropagated()

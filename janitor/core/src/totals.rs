@@ -3,17 +3,45 @@
 //! First, awaited children learn where they are counted, and old directories are counted a little further. Then each report goes to its
 //! directory, which answers with its own, until the root has answered. Only then the inodes stop being unpropagated. So a janitor that ends at
 //! any point leaves nothing that the next one would not find.
+//!
+//! Each janitor lists the marks of its own shards, and climbs through any shard. Reports have versions, so climbs may overlap (TO-3).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Answer;
-use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+
+use crate::Share;
 
 /// Steps that one climb counts in a directory. Its totals are propagated after each climb.
 const COUNTING_STEPS: u32 = 16;
 /// More than any tree has levels. While directories are moved, their reports can lead in a circle.
 const WAVES_MAX: u32 = 1 << 16;
+
+/// Up to when changes have reached the root. Readers of stored totals learn their age from this.
+#[derive(Debug, Default)]
+pub struct Propagated {
+    /// The share of the last complete round, and the instant up to which that round has found all changes.
+    own: Option<(Share, Time)>,
+    /// Of all shards, as a map has said. A new leader of the registry learns it again from the heartbeats.
+    all: Time,
+}
+
+impl Propagated {
+    /// Notes a round that has listed all shards of `share`, and whose climbs were all [complete](Climb::is_complete).
+    pub fn finished(&mut self, share: Share, current_to: Time) {
+        self.own = Some((share, current_to));
+    }
+
+    /// The part of a heartbeat. A round says nothing about the shards of another share.
+    pub fn report(&mut self, share: Share, map: &pb::ClusterMapReply) -> pb::TotalsProgress {
+        let in_map = map.janitor.as_ref().map_or(0, |janitor| janitor.totals_current_to);
+        self.all = self.all.max(Time(in_map));
+        let own = self.own.filter(|&(of, _)| of == share).map_or(Time::ZERO, |(_, current_to)| current_to);
+        pb::TotalsProgress { share: Some(share.into()), current_to: own.max(self.all).0 }
+    }
+}
 
 /// The work on one page of `ListUntold`.
 #[derive(Debug, Default)]
@@ -83,6 +111,11 @@ impl Climb {
     /// Whether it has counted old entries, so that the next climb probably has more of them.
     pub fn has_counted(&self) -> bool {
         self.has_counted && !self.has_failed
+    }
+
+    /// After the last wave: whether the root has all that the page has listed.
+    pub fn is_complete(&self) -> bool {
+        !self.has_counted && !self.has_failed
     }
 
     fn count(&mut self) -> Vec<(InodeId, Op)> {
@@ -159,6 +192,18 @@ mod tests {
     #[test]
     fn nothing_counts_as_propagated_that_has_not_reached_the_root() {
         assert_eq!(run(5..=5, |inode| inode - 1, 2), ["TellTotals"; 3]);
+    }
+
+    #[test]
+    fn a_round_vouches_only_for_its_own_share() {
+        let map = |totals_current_to| pb::ClusterMapReply {
+            janitor: Some(pb::JanitorInfo { totals_current_to, ..Default::default() }),
+            ..Default::default()
+        };
+        let mut propagated = Propagated::default();
+        propagated.finished(Share::new(0, 2), Time(30));
+        assert_eq!(propagated.report(Share::new(0, 2), &map(20)).current_to, 30);
+        assert_eq!(propagated.report(Share::ALL, &map(0)).current_to, 20);
     }
 
     #[test]

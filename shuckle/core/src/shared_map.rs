@@ -200,7 +200,7 @@ fn without_times(mut map: pb::ClusterMapReply) -> pb::ClusterMapReply {
         disk.repair.iter_mut().for_each(|outlook| outlook.seconds_left = 0);
     }
     map.groups.iter_mut().for_each(|group| group.last_seen = 0);
-    map.janitor.iter_mut().for_each(|janitor| janitor.last_seen = 0);
+    map.janitor.iter_mut().for_each(|janitor| (janitor.last_seen, janitor.totals_current_to) = (0, 0));
     map.spans.iter_mut().for_each(|spans| spans.counted_at = 0);
     map
 }

@@ -4,13 +4,18 @@ use std::collections::BTreeMap;
 
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{Time, pb};
-use pb::JanitorTaskKind::{JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub, JanitorTaskSpread};
+use pb::JanitorTaskKind::{
+    JanitorTaskCollect, JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub, JanitorTaskSpread,
+    JanitorTaskTier,
+};
 
 use crate::backups::reports;
 use crate::health::Health;
 
 /// The most janitors that are remembered. Further ones stand by.
 const JANITORS_MAX: usize = 1024;
+/// The most janitors whose words a task has. No more than these share tiering.
+const SPEAKERS_MAX: usize = 8;
 
 /// Host and address. Both are needed, since every host has its own 127.0.0.1.
 type Endpoint = (String, String);
@@ -20,6 +25,8 @@ type Endpoint = (String, String);
 pub(crate) struct Janitors {
     all: BTreeMap<Endpoint, Janitor>,
     chosen: Endpoint,
+    /// It stays true when janitors leave or shares change, so it never falls.
+    totals_current_to: u64,
 }
 
 #[derive(Debug)]
@@ -54,7 +61,23 @@ impl Janitors {
             let report = pb::RegisterJanitor { jobs: Vec::new(), ..report.clone() };
             self.all.insert(endpoint, Janitor { report, last_seen: now });
         }
+        if is_chosen {
+            self.totals_current_to = self.totals_current_to.max(self.reported_totals(now).unwrap_or(0));
+        }
         is_chosen
+    }
+
+    /// Up to when all shards' changes have reached the root. `None` unless every janitor has reported on the share that it has now.
+    fn reported_totals(&self, now: Time) -> Option<u64> {
+        let chosen = self.chosen()?;
+        let sharing = sharing_upkeep(&chosen.report, &self.sharing(chosen, now));
+        let shares = numbered(&sharing);
+        let mut oldest = u64::MAX;
+        for report in &sharing {
+            let totals = report.totals.filter(|totals| totals.share.as_ref() == shares.get(&report.boot))?;
+            oldest = oldest.min(totals.current_to);
+        }
+        (!sharing.is_empty()).then_some(oldest)
     }
 
     pub(crate) fn chosen(&self) -> Option<&Janitor> {
@@ -64,11 +87,8 @@ impl Janitors {
     pub(crate) fn info(&self, now: Time) -> Option<pb::JanitorInfo> {
         let chosen = self.chosen()?;
         let sharing = self.sharing(chosen, now);
-        let count = sharing.len() as u32;
-        let shares: BTreeMap<u64, pb::JanitorShare> = (0..count)
-            .zip(&sharing)
-            .map(|(index, report)| (report.boot, pb::JanitorShare { index, count }))
-            .collect();
+        let shares = numbered(&sharing);
+        let upkeep_shares = numbered(&sharing_upkeep(&chosen.report, &sharing));
         let member = |Janitor { report, .. }: &Janitor| pb::JanitorMember {
             boot: report.boot,
             host: report.host.clone(),
@@ -76,6 +96,8 @@ impl Janitors {
             share: shares.get(&report.boot).copied(),
             stuck: report.stuck,
             bytes_moved: report.bytes_moved,
+            upkeep_share: upkeep_shares.get(&report.boot).copied(),
+            upkeep: report.upkeep.clone(),
         };
         let silent = now.since(chosen.last_seen);
         Some(pb::JanitorInfo {
@@ -86,6 +108,7 @@ impl Janitors {
             last_seen: chosen.last_seen.0,
             tasks: merged(&chosen.report, &sharing),
             at_risk: chosen.report.at_risk,
+            totals_current_to: self.totals_current_to,
             lost_directories: chosen.report.lost_directories.clone(),
             backups: chosen.report.backups.as_ref().map(|report| reports::shown(report, silent)),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
@@ -107,6 +130,20 @@ impl Janitors {
         able.sort_by_key(|report| report.boot != chosen.report.boot);
         able
     }
+}
+
+/// The share of each janitor, by its boot.
+fn numbered(sharing: &[&pb::RegisterJanitor]) -> BTreeMap<u64, pb::JanitorShare> {
+    let count = sharing.len() as u32;
+    (0..count).zip(sharing).map(|(index, report)| (report.boot, pb::JanitorShare { index, count })).collect()
+}
+
+/// The janitors that share collection, tiering, totals and exports. There are none while the chosen one is of 0.3.0, since it does them all.
+fn sharing_upkeep<'a>(
+    chosen: &pb::RegisterJanitor,
+    sharing: &[&'a pb::RegisterJanitor],
+) -> Vec<&'a pb::RegisterJanitor> {
+    sharing.iter().copied().filter(|report| chosen.upkeep.is_some() && report.upkeep.is_some()).collect()
 }
 
 /// The tasks of all janitors as those of one, the most urgent first.
@@ -136,10 +173,62 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     if let Some((task, trouble)) = spread.zip(others.find_map(|report| spread_trouble(report))) {
         task.state = format!("{}; {trouble}", task.state);
     }
+    add_upkeep(&mut tasks, chosen, &sharing_upkeep(chosen, sharing));
     let whole = parts.values().filter_map(|parts| whole(parts, sharing.len()));
     let mut tasks: Vec<pb::JanitorTask> = tasks.into_values().chain(whole).collect();
     tasks.sort_by_key(|task| (task.kind, task.least_redundancy, task.about));
     tasks
+}
+
+/// Adds what the other janitors report of collection and tiering to the tasks of the chosen one.
+fn add_upkeep(
+    tasks: &mut BTreeMap<(i32, u64), pb::JanitorTask>,
+    chosen: &pb::RegisterJanitor,
+    sharing: &[&pb::RegisterJanitor],
+) {
+    let others = Vec::from_iter(sharing.iter().copied().filter(|report| report.boot != chosen.boot));
+    if others.is_empty() {
+        return;
+    }
+    let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
+    for (index, report) in [chosen].into_iter().chain(others.iter().copied()).enumerate() {
+        for task in
+            report.tasks.iter().filter(|task| matches!(task.kind(), JanitorTaskCollect | JanitorTaskTier))
+        {
+            parts.entry((task.kind, task.about)).or_default().push(Part { index, host: &report.host, task });
+        }
+    }
+    for ((kind, about), parts) in parts {
+        let mut sum = pb::JanitorTask { kind, about, started_at: u64::MAX, ..Default::default() };
+        // Only the chosen janitor makes snapshots. What the others say of them is left from when they were chosen.
+        if let Some(own) = tasks.remove(&(kind, about)) {
+            (sum.old_policies, sum.old_policies_total) = (own.old_policies, own.old_policies_total);
+            sum.snapshots_missing = own.snapshots_missing;
+        }
+        for Part { task, .. } in &parts {
+            add(&mut sum, task);
+            sum.files_pinned = sum.files_pinned.saturating_add(task.files_pinned);
+            sum.bytes_pinned = sum.bytes_pinned.saturating_add(task.bytes_pinned);
+            sum.seconds_left = sum.seconds_left.max(task.seconds_left);
+            sum.seconds_late = sum.seconds_late.max(task.seconds_late);
+            sum.falls_behind |= task.falls_behind;
+        }
+        // People rely on a pause, so it counts only when every janitor has reported it.
+        sum.paused = parts.iter().filter(|part| part.task.paused).count() > others.len();
+        sum.state = upkeep_state(&parts, sum.paused);
+        tasks.insert((kind, about), sum);
+    }
+}
+
+/// What the janitors say, each with its host. The words of a pause are the same for all.
+fn upkeep_state(parts: &[Part<'_>], is_paused: bool) -> String {
+    let mut speakers =
+        parts.iter().filter(|part| !part.task.state.is_empty() && part.task.paused == is_paused);
+    if is_paused {
+        return speakers.next().map(|part| part.task.state.clone()).unwrap_or_default();
+    }
+    let states = speakers.take(SPEAKERS_MAX).map(|part| format!("{}: {}", part.host, part.task.state));
+    Vec::from_iter(states).join("; ")
 }
 
 /// Why a janitor that is not chosen could not spread its share. A state with a count of spans is left from when it was chosen.

@@ -1,7 +1,6 @@
 //! Tests who gets a share, and how the reports of several janitors add up.
 
 use eggs_proto::limits::STALE_AFTER;
-use pb::JanitorTaskKind::JanitorTaskCollect;
 
 use super::*;
 
@@ -122,4 +121,70 @@ fn an_error_in_spreading_is_shown_whichever_janitor_has_it() {
     let others = [spread("b", 0, ""), spread("c", 8, "old count"), spread("d", 0, "no answer")];
     let janitors = heard([spread("a", 9, "2 exposed")].into_iter().chain(others));
     assert_eq!(janitors.info(NOW).unwrap().tasks[0].state, "2 exposed; d: no answer");
+}
+
+#[test]
+fn totals_are_as_current_as_those_of_the_slowest_share() {
+    let report = |host, index, count, current_to| pb::RegisterJanitor {
+        upkeep: Some(pb::JanitorUpkeep::default()),
+        totals: Some(pb::TotalsProgress { share: Some(pb::JanitorShare { index, count }), current_to }),
+        ..janitor(host, vec![])
+    };
+    let mut janitors = Janitors::default();
+    for (case, heartbeat, expected) in [
+        ("alone", report("a", 0, 1, 10), 10),
+        ("another one joins", report("b", 0, 0, 90), 10),
+        ("it has no share yet", report("a", 0, 2, 30), 10),
+        ("only the chosen one's heartbeat counts", report("b", 1, 2, 20), 10),
+        ("both have reported", report("a", 0, 2, 40), 20),
+        ("a restart", report("a", 0, 2, 0), 20),
+    ] {
+        janitors.hear(&heartbeat, NOW);
+        assert_eq!(janitors.info(NOW).unwrap().totals_current_to, expected, "{case}");
+    }
+}
+
+fn with_upkeep(host: &str, tasks: Vec<pb::JanitorTask>) -> pb::RegisterJanitor {
+    pb::RegisterJanitor { upkeep: Some(pb::JanitorUpkeep::default()), ..janitor(host, tasks) }
+}
+
+#[test]
+fn janitors_of_0_3_0_get_no_share_of_upkeep() {
+    let shares = |reports: [pb::RegisterJanitor; 3]| {
+        let members = heard(reports).info(NOW).unwrap().members;
+        Vec::from_iter(
+            members.iter().map(|member| member.upkeep_share.map(|share| (share.index, share.count))),
+        )
+    };
+    let (old, new) = (|host| janitor(host, vec![]), |host| with_upkeep(host, vec![]));
+    assert_eq!(shares([new("a"), old("b"), new("c")]), [Some((0, 2)), None, Some((1, 2))]);
+    assert_eq!(shares([old("a"), new("b"), new("c")]), [None; 3], "the chosen one does all of it");
+}
+
+#[test]
+fn collection_adds_up_and_is_paused_only_when_all_janitors_are() {
+    let collects = |host, seconds_late: u64, paused, state: &str| {
+        let task = pb::JanitorTask {
+            kind: JanitorTaskCollect.into(),
+            spans_done: 5,
+            files_pinned: 2,
+            snapshots_missing: seconds_late,
+            seconds_late,
+            falls_behind: seconds_late > 600,
+            paused,
+            state: state.into(),
+            ..Default::default()
+        };
+        with_upkeep(host, vec![task])
+    };
+    let merged = |reports: [pb::RegisterJanitor; 2]| heard(reports).info(NOW).unwrap().tasks.remove(0);
+    let task = merged([collects("a", 1, true, "paused"), collects("b", 700, false, "waits")]);
+    assert_eq!(
+        (task.spans_done, task.files_pinned, task.seconds_late, task.snapshots_missing),
+        (10, 4, 700, 1)
+    );
+    assert_eq!((task.falls_behind, task.paused, &*task.state), (true, false, "b: waits"));
+    assert!(!merged([collects("a", 0, true, "paused"), with_upkeep("b", vec![])]).paused);
+    let task = merged([collects("a", 0, true, "paused"), collects("b", 0, true, "paused")]);
+    assert_eq!((task.paused, &*task.state), (true, "paused"));
 }

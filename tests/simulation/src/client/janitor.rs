@@ -184,11 +184,11 @@ impl Janitor {
                 Ok(gone) => found.collected = gone,
                 Err(GaveUp) => found.silent += 1,
             }
-            let until = self.until();
-            match self.propagator.round(&self.calls, until).await {
-                Ok(unpropagated) => found.unpropagated = unpropagated,
-                Err(GaveUp) => found.silent += 1,
-            }
+        }
+        let until = self.until();
+        match self.propagator.round(&self.calls, self.share.get(), until).await {
+            Ok(unpropagated) => found.unpropagated = unpropagated,
+            Err(GaveUp) => found.silent += 1,
         }
         let mut queue = Queue::default();
         let mut living = BTreeSet::new();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use eggs_janitor_core::Share;
 use eggs_janitor_core::totals::Climb;
 use eggs_proto::pb::shard_reply::Result as ShardAnswer;
 use eggs_proto::pb::shard_request::Op as Read;
@@ -23,9 +24,11 @@ pub(super) struct Propagator {
 }
 
 impl Propagator {
-    /// Returns how much was unpropagated.
-    pub async fn round(&mut self, calls: &Calls, until: u64) -> Result<usize, GaveUp> {
-        let (mut left, mut found) = (BTreeSet::from_iter(calls.port.cluster.shards()), 0);
+    /// Returns how much was unpropagated in the shards of `share`.
+    pub async fn round(&mut self, calls: &Calls, share: Share, until: u64) -> Result<usize, GaveUp> {
+        let mut left = BTreeSet::from_iter(calls.port.cluster.shards());
+        left.retain(|&shard| share.owns(shard));
+        let mut found = 0;
 
         while let Some(first) = left.first().copied() {
             let shards = left.iter().map(|shard| shard.0.into()).collect();
