@@ -10,7 +10,7 @@ use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use eggs_client::Metadata;
+use eggs_client::{Metadata, Usage};
 pub use eggs_proto::text::{count, size};
 use eggs_proto::{InodeId, InodeType, SpecialFile, Time};
 use eggs_trees::path::escape;
@@ -289,6 +289,33 @@ pub fn json_crc(crc: u32) -> String {
 /// RFC 3339 for JSON; nothing for a time that is unset.
 pub fn json_time(time: Time) -> Option<String> {
     (!time.is_unset()).then(|| times::rfc3339(time))
+}
+
+/// The fields that mark stored totals. Exact ones do not have them.
+#[derive(Debug, Serialize)]
+pub struct JsonStored {
+    stored: bool,
+    /// Null if that is not known.
+    current_to: Option<String>,
+}
+
+impl JsonStored {
+    pub fn of(usage: &Usage) -> Option<JsonStored> {
+        usage.is_stored.then(|| JsonStored { stored: true, current_to: json_time(usage.current_to) })
+    }
+}
+
+/// Says how old totals may be. `None`: they are exact.
+pub fn stored_remark(usage: &Usage) -> Option<String> {
+    let lacks = if usage.current_to.is_unset() {
+        "recent changes; their age is not known".to_owned()
+    } else {
+        let seconds = times::now().since(usage.current_to).as_secs() + 1;
+        format!("changes of the last {}", eggs_proto::text::duration(seconds))
+    };
+    usage.is_stored.then(|| {
+        format!("a shard is slow or much has changed, so these are stored totals, which may lack {lacks}")
+    })
 }
 
 /// `1 directory, 3 files`, of numbers with their singulars and plurals. Zeros are left out; `None` if all are.

@@ -1,6 +1,9 @@
 //! Exact totals at the cost of the last few seconds' changes: the stored ones, corrected where the janitor has not come yet.
+//!
+//! The corrections need every shard. Without them, a census reads every directory, or gives the stored totals with their age.
 
 use std::collections::{HashMap, HashSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use eggs_proto::limits::LEVEL_TOTALS;
@@ -9,12 +12,19 @@ use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep};
 
 use super::level::{self, Child, Level};
 use super::stale::{self, Freshness, REQUESTS_IN_FLIGHT};
+use super::stored;
 use super::usage::{ChildUsage, Usage};
 use crate::Client;
 use crate::error::{Result, if_found};
+
+/// How long [`Client::patient_census`] tries, and its pause between tries. A shard that stays away must not stop its caller for good.
+const TRIES_FOR: Duration = Duration::from_secs(60);
+const TRY_EVERY: Duration = Duration::from_secs(5);
 
 /// Answers how much is below directories, and where something has changed. Its answers include every change that was acknowledged before
 /// it was taken ([`Client::census`]). Later ones may be missing, so take a new one for each question.
@@ -26,6 +36,10 @@ pub struct Census {
     freshness: Freshness,
     /// Of the directories whose stored totals were not believed.
     sums: Mutex<HashMap<InodeId, Totals>>,
+    /// How long an exact answer may take. `None`: any time.
+    patience: Option<Duration>,
+    /// Set once an exact answer has taken too long: up to when the stored totals have all changes.
+    current_to: OnceCell<Time>,
 }
 
 /// Where a directory has changed since an instant. It may name too much, but never too little.
@@ -56,6 +70,43 @@ impl Client {
     /// Prepares questions about totals. This asks each host once, however large the tree is.
     pub fn census(&self) -> BoxFuture<'_, Result<Census>> {
         self.census_after(Time::ZERO)
+    }
+
+    /// As [`Client::census`], but it does not read the whole tree when a shard is slow or away, or when very much has changed. Once this call
+    /// or an answer has taken longer than `patience`, all answers are the [stored totals](Usage::is_stored). With no patience, they always are.
+    pub fn census_within(&self, patience: Duration) -> BoxFuture<'_, Result<Census>> {
+        Box::pin(async move {
+            if !self.has_totals().await? {
+                return Ok(Census::new(self, Freshness::Nothing, None));
+            }
+            let mut found = None;
+            if !patience.is_zero() {
+                found = stored::unless_slow(patience, stale::find(self, Time::ZERO)).await?;
+            }
+            if let Some(Freshness::AllBut(stale)) = found {
+                // What is not counted yet has no stored totals.
+                let patience = (!stale.is_counting()).then_some(patience);
+                return Ok(Census::new(self, Freshness::AllBut(stale), patience));
+            }
+            let census = Census::new(self, Freshness::Own, Some(patience));
+            census.turn_to_stored().await;
+            Ok(census)
+        })
+    }
+
+    /// As [`Client::census_after`], for work in the background. It waits a while for slow shards before it resorts to reading whole trees.
+    #[doc(hidden)]
+    pub fn patient_census(&self, at: Time) -> BoxFuture<'_, Result<Census>> {
+        Box::pin(async move {
+            let began = Instant::now();
+            loop {
+                let census = self.census_after(at).await?;
+                if !matches!(census.freshness, Freshness::Own) || began.elapsed() >= TRIES_FOR {
+                    return Ok(census);
+                }
+                sleep(TRY_EVERY).await;
+            }
+        })
     }
 
     /// Those of these directories whose stored totals have no living file. What is below their subdirectories may be seconds old.
@@ -91,14 +142,65 @@ impl Client {
         Box::pin(async move {
             let has_totals = self.has_totals().await?;
             let freshness = if has_totals { stale::find(self, at).await? } else { Freshness::Nothing };
-            Ok(Census { client: self.clone(), freshness, sums: Mutex::default() })
+            Ok(Census::new(self, freshness, None))
         })
     }
 }
 
 impl Census {
+    /// The usual patience for [`Client::census_within`]. An election takes less.
+    pub const PATIENCE: Duration = Duration::from_secs(3);
+
+    fn new(client: &Client, freshness: Freshness, patience: Option<Duration>) -> Census {
+        Census {
+            client: client.clone(),
+            freshness,
+            sums: Mutex::default(),
+            patience,
+            current_to: OnceCell::new(),
+        }
+    }
+
     /// What is in a directory, living or deleted, and below it.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
+        Box::pin(async move {
+            if let Some(usage) = self.in_time(self.exact_usage(directory)).await? {
+                return Ok(usage);
+            }
+            match stored::usage(&self.client, directory, self.turn_to_stored().await).await? {
+                Some(usage) => Ok(usage),
+                None => self.exact_usage(directory).await,
+            }
+        })
+    }
+
+    /// The same of each directory in a directory, in the order of their names. This reads no entries of files.
+    pub fn children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
+        Box::pin(async move {
+            if let Some(children) = self.in_time(self.exact_children(directory)).await? {
+                return Ok(children);
+            }
+            match stored::children(&self.client, directory, self.turn_to_stored().await).await? {
+                Some(children) => Ok(children),
+                None => self.exact_children(directory).await,
+            }
+        })
+    }
+
+    /// `None`: the stored totals must do.
+    async fn in_time<T>(&self, exact: BoxFuture<'_, Result<T>>) -> Result<Option<T>> {
+        match self.patience {
+            None => exact.await.map(Some),
+            Some(_) if self.current_to.initialized() => Ok(None),
+            Some(patience) => stored::unless_slow(patience, exact).await,
+        }
+    }
+
+    async fn turn_to_stored(&self) -> Time {
+        *self.current_to.get_or_init(|| stored::current_to(&self.client)).await
+    }
+
+    fn exact_usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {
             if let Freshness::AllBut(stale) = &self.freshness
                 && let [report] = stale::reports(&self.client, vec![directory]).await?[..]
@@ -114,8 +216,7 @@ impl Census {
         })
     }
 
-    /// The same of each directory in a directory, in the order of their names. This reads no entries of files.
-    pub fn children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
+    fn exact_children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
         Box::pin(async move {
             let mut children = self.complete_level(directory).await?.directories;
             children.sort_by(|one, other| (&one.name, one.since).cmp(&(&other.name, other.since)));

@@ -4,5 +4,6 @@ pub(crate) mod census;
 mod level;
 pub(crate) mod quota;
 mod stale;
+mod stored;
 pub(crate) mod unpropagated;
 pub(crate) mod usage;

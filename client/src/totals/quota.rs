@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::stale;
 use super::usage::Quota;
 use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
-use crate::{Client, Directory};
+use crate::{Census, Client, Directory};
 
 /// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -218,9 +218,9 @@ impl Directory {
             }
             for directory in self.quotas() {
                 // Parts come and go during the count.
-                let (_, before) = self.client.exact_usage(parts).await?;
-                let (quota, all) = self.client.exact_usage(directory).await?;
-                let (_, after) = self.client.exact_usage(parts).await?;
+                let (_, before) = self.client.present_usage(parts).await?;
+                let (quota, all) = self.client.present_usage(directory).await?;
+                let (_, after) = self.client.present_usage(parts).await?;
                 let used = all.minus(bytes(before.bytes.max(after.bytes)));
                 if let Some(limit) = Limit::exceeded(&quota, used, bytes(more_bytes)) {
                     let path = self.client.quota_path(directory).await;
@@ -307,7 +307,7 @@ impl Client {
 
     /// Refuses a directory that would take the place of `old`, and exceed its quota by more than that does.
     pub(crate) async fn check_successor(&self, new: InodeId, old: InodeId, path: &str) -> Result<()> {
-        let ((_, wanted), (quota, used)) = (self.exact_usage(new).await?, self.exact_usage(old).await?);
+        let ((_, wanted), (quota, used)) = (self.present_usage(new).await?, self.present_usage(old).await?);
         let more = wanted.minus(used);
         Limit::exceeded(&quota, used, more)
             .map_or(Ok(()), |limit| Err(refusal(path, limit, used, more, path)))
@@ -337,16 +337,17 @@ impl Client {
     /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.
     async fn amount_of(&self, inode: InodeId) -> Result<Amount> {
         let found = match inode.is_directory() {
-            true => self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
+            true => self.present_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
             false => self.stat_inode(inode).await.map(|file| amount(inode, file.size)),
         };
         Ok(if_found(found)?.unwrap_or_default())
     }
 
-    async fn exact_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
+    /// Exact, unless a shard is slow. Then it is what is stored.
+    async fn present_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
         // Changes in the queues of held directories were answered, so they count.
         self.sync().await?;
-        let usage = self.census().await?.usage(directory).await?;
+        let usage = self.census_within(Census::PATIENCE).await?.usage(directory).await?;
         let Quota { bytes, files } = usage.quota;
         let used = Amount { bytes: usage.bytes, entries: usage.entries() };
         Ok((pb::Quota { directory: directory.0, bytes, files }, used))
@@ -367,7 +368,7 @@ impl Client {
         if !self.shared.budgets.lock().begin_count(directory, since) {
             return;
         }
-        let found = match timeout(COUNT_TIMEOUT, self.exact_usage(directory)).await {
+        let found = match timeout(COUNT_TIMEOUT, self.present_usage(directory)).await {
             Ok(Ok(found)) => Some(found),
             _ => self.stored_usage(directory).await,
         };

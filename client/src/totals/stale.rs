@@ -11,11 +11,13 @@ use super::unpropagated::Unpropagated;
 use crate::Client;
 use crate::error::{ClientError, Result, if_found};
 
-/// With more stale inodes than this, as when no janitor runs, every directory is read.
+/// With more stale inodes than this, as when no janitor runs, an exact census reads every directory.
 const STALE_MAX: usize = 1 << 17;
 /// A directory that is moved during a search may have been below another one when its contents changed. That one is unpropagated then, so the
 /// search is repeated, at most this often.
 const SEARCHES_MAX: usize = 4;
+/// Of the directories that have got their place during a search, this many are asked whether they are new. More count as a move.
+const NEW_MAX: usize = 1024;
 /// Longer than an election takes.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub(super) const REQUESTS_IN_FLIGHT: usize = 16;
@@ -53,6 +55,11 @@ impl Stale {
         totals.changed_at < self.began.0
     }
 
+    /// Whether the janitor is still counting what an earlier version has stored.
+    pub fn is_counting(&self) -> bool {
+        self.reports.values().any(|report| report.is_counting)
+    }
+
     fn add_child(&mut self, directory: u64, child: u64) {
         if directory != 0 {
             self.parents.entry(InodeId(directory)).or_default().insert(InodeId(child));
@@ -84,20 +91,38 @@ impl Stale {
 
     /// Reads these directories and all above a stale child. Returns whether one of them was moved after `began`.
     async fn climb(&mut self, client: &Client, mut next: Vec<InodeId>, began: Time) -> Result<bool> {
-        let (mut asked, mut was_moved) = (HashSet::new(), false);
+        let (mut asked, mut placed) = (HashSet::new(), Vec::new());
         next.extend(self.parents.keys());
         loop {
             next.retain(|inode| !self.reports.contains_key(inode) && asked.insert(*inode));
             if next.is_empty() {
-                return Ok(was_moved);
+                return Ok(!are_new(client, placed, began).await);
             }
             for report in in_time(reports(client, std::mem::take(&mut next))).await? {
-                was_moved |= report.counted_since > began.0;
+                if report.counted_since > began.0 {
+                    placed.push(InodeId(report.inode));
+                }
                 next.extend(Some(InodeId(report.counted_in)).filter(|above| !above.is_null()));
                 self.add(report);
             }
         }
     }
+}
+
+/// Whether all these directories were made after `began`. They were below no other directory before, so an import does not repeat a search.
+async fn are_new(client: &Client, directories: Vec<InodeId>, began: Time) -> bool {
+    if directories.len() > NEW_MAX {
+        return false;
+    }
+    let stats =
+        Vec::from_iter(directories.into_iter().map(|directory| in_time(client.stat_inode(directory))));
+    let mut stats = stream::iter(stats).buffer_unordered(REQUESTS_IN_FLIGHT);
+    while let Some(found) = stats.next().await {
+        if !found.is_ok_and(|found| found.created_at > began) {
+            return false;
+        }
+    }
+    true
 }
 
 /// A shard that is down must not stop readers of trees that have nothing on it.

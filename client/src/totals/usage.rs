@@ -28,6 +28,10 @@ pub struct Usage {
     pub quota: Quota,
     /// How many directories have one, this one included.
     pub quotas: u64,
+    /// These are the stored totals, which may lack recent changes ([`Client::census_within`]).
+    pub is_stored: bool,
+    /// Stored totals have every change up to this instant. Unset if that is not known, or if they are exact.
+    pub current_to: Time,
 }
 
 /// Limits what lives in a directory and below it. `None` is no limit.
@@ -65,6 +69,8 @@ impl Usage {
             changed_at: Time(totals.changed_at),
             quota: Quota { bytes: quota.bytes, files: quota.files },
             quotas,
+            is_stored: false,
+            current_to: Time::ZERO,
         }
     }
 

@@ -1,8 +1,9 @@
 //! The sizes of directories. The cluster knows those of the present, and those of the past are added up from listings.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use eggs_client::{Census, Entry, Usage, View};
+use eggs_client::{Census, Client, ClientError, Entry, Usage, View};
 use parking_lot::Mutex;
 
 use crate::options::options;
@@ -19,6 +20,19 @@ options! {
         report_depth: u32,
         /// Also reports deleted directories in which something is kept. A view of the past ignores this.
         with_deleted: bool,
+        /// Reads every directory if a shard is slow. The default is to give the [stored totals](Usage::is_stored) then.
+        exact: bool,
+        /// Gives the stored totals without asking all shards first. `exact` overrides this.
+        stored: bool,
+    }
+}
+
+impl TotalsOptions {
+    async fn census(&self, client: &Client) -> Result<Census, ClientError> {
+        if self.exact {
+            return client.census().await;
+        }
+        client.census_within(if self.stored { Duration::ZERO } else { Census::PATIENCE }).await
     }
 }
 
@@ -41,7 +55,7 @@ impl Trees {
                     return run.report(Event::Summed { path: &path, totals: *totals.lock() });
                 }
                 if view.time().is_unset() {
-                    let census = view.client().census().await.about(&path)?;
+                    let census = options.census(view.client()).await.about(&path)?;
                     let usage = census.usage(found.inode).await.about(&path)?;
                     *totals.lock() = Totals::of(usage);
                     let visitor = ReadTree { run: run.clone(), census, options: options.clone() };

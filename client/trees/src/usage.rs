@@ -1,6 +1,6 @@
 //! Where the space is: what lives below a directory, what its past takes, and when that is freed.
 
-use eggs_client::Usage;
+use eggs_client::{Census, Usage};
 use eggs_proto::limits::GRACE;
 use eggs_proto::retention::{ALL_TIME, Word};
 use eggs_proto::{InodeId, Time};
@@ -20,13 +20,16 @@ pub struct DirectoryUsage {
 }
 
 impl Trees {
-    /// The totals of the directory at `path`, at once however large it is.
+    /// The totals of the directory at `path`, at once however large it is. While a shard is slow, they are the [stored ones](Usage::is_stored).
     pub fn usage<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<DirectoryUsage>> {
         Box::pin(async move {
             let client = &self.client;
-            let (directory, census, map) =
-                tokio::try_join!(client.directory(path), client.census(), client.cluster_map())
-                    .about(path)?;
+            let (directory, census, map) = tokio::try_join!(
+                client.directory(path),
+                client.census_within(Census::PATIENCE),
+                client.cluster_map()
+            )
+            .about(path)?;
             let usage = census.usage(directory.inode()).await.about(path)?;
             let kept = directory.policies().retention.as_ref().and_then(|retention| retention.kept);
             let keep_ns = Word::Keep.of(&kept.unwrap_or_default()).filter(|&keep_ns| keep_ns != ALL_TIME);
@@ -42,7 +45,8 @@ impl Trees {
     pub fn quotas<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<(TreePath, Usage)>>> {
         Box::pin(async move {
             let (top, census) =
-                tokio::try_join!(self.client.directory(path), self.client.census()).about(path)?;
+                tokio::try_join!(self.client.directory(path), self.client.census_within(Census::PATIENCE))
+                    .about(path)?;
             let usage = census.usage(top.inode()).await.about(path)?;
             let (mut waiting, mut found) = (vec![(TreePath::from(path), top.inode(), usage)], Vec::new());
             while let Some((path, inode, usage)) = waiting.pop() {

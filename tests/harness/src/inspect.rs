@@ -47,7 +47,7 @@ pub fn assert_totals_are_right(ctl: &Ctl) {
         let Value::Array(rows) = ctl.ok(command).json() else { panic!("no array") };
         BTreeMap::from_iter(rows.into_iter().map(|row| (format!("{}{}", row["path"], row["path_hex"]), row)))
     };
-    assert_eq!(by_path("du --json /"), by_path("du --json --at now /"));
+    assert_eq!(by_path("du --json --exact /"), by_path("du --json --at now /"));
 }
 
 /// Waits until a new cluster has its policies.

@@ -1,6 +1,7 @@
 //! Totals, `diff`, and who has deleted a name.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use eggs_client::{Client, InodeId, ListOptions, Replace, Time};
 use eggs_proto::limits::CLOCK_OFFSET_MAX;
@@ -261,6 +262,35 @@ fn totals_are_exact_without_a_janitor() {
     up.kill();
     let up = Up::start_with(folder.path(), &["--no-janitor"]);
     assert_totals_are_right(&up.ctl());
+}
+
+#[test]
+fn stored_totals_have_every_change_up_to_their_age() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let runtime = runtime();
+    let client = runtime.block_on(up.client());
+    runtime.block_on(until_upgraded(&client));
+    runtime.block_on(async {
+        for n in 0..40 {
+            client.mkdir_all(format!("/{}/{n}", n % 2)).await.unwrap();
+            client.make(format!("/{}/{n}/f", n % 2)).file(vec![0; 10]).await.unwrap();
+        }
+    });
+    let written = client.now();
+    let (census, usage) = until("stored totals that are later than the files", TOO_LONG, || {
+        let census = runtime.block_on(client.census_within(Duration::ZERO)).unwrap();
+        let usage = runtime.block_on(census.usage(InodeId::ROOT)).unwrap();
+        (usage.current_to >= written).then_some((census, usage))
+    });
+    assert_eq!((usage.is_stored, usage.files, usage.directories, usage.bytes), (true, 40, 42, 400));
+
+    let requests = || client.metrics().requests.iter().map(|kind| kind.count).sum::<u64>();
+    let before = requests();
+    let children = runtime.block_on(census.children(InodeId::ROOT)).unwrap();
+    assert_eq!(Vec::from_iter(children.iter().map(|child| child.usage.bytes)), [200, 200]);
+    assert!(requests() - before < 5);
+    up.stop();
 }
 
 /// Such a child is counted with no bytes until the janitor comes, and the census has not heard that it is awaited.

@@ -13,12 +13,12 @@ use serde::Serialize;
 use crate::args::{HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{count, json_time, percent, size, table};
+use crate::output::{JsonStored, count, json_time, percent, size, stored_remark, table};
 use crate::stderr::warn;
 use crate::tables::{collection_line, disk_table, sort_disks};
 
-/// `df` is run when shards are down, too. It waits this long for the totals.
-const TOTALS_MAX: Duration = Duration::from_secs(3);
+/// `df` is run when shards are down, too. It waits this long for the totals, which leaves time for the stored ones.
+const TOTALS_MAX: Duration = Duration::from_secs(6);
 
 /// Print space used and free, by storage class and by disk
 ///
@@ -55,13 +55,25 @@ struct JsonTotals {
     past_bytes: u64,
     snapshot_bytes: u64,
     past_freed_by: Option<String>,
+    #[serde(flatten)]
+    stored: Option<JsonStored>,
 }
 
 impl JsonTotals {
     fn of(root: DirectoryUsage) -> JsonTotals {
         let Usage { files, directories, bytes, past_files, past_bytes, snapshot_bytes, .. } = root.usage;
         let past_freed_by = root.freed_by.and_then(json_time);
-        JsonTotals { files, directories, bytes, past_files, past_bytes, snapshot_bytes, past_freed_by }
+        let stored = JsonStored::of(&root.usage);
+        JsonTotals {
+            files,
+            directories,
+            bytes,
+            past_files,
+            past_bytes,
+            snapshot_bytes,
+            past_freed_by,
+            stored,
+        }
     }
 }
 
@@ -74,6 +86,9 @@ impl Df {
         let classes = ClassSpace::all(&map.block_services);
         let (out, trees, root) = (&context.out, context.trees().await?, ClusterPath::root());
         let root = tokio::time::timeout(TOTALS_MAX, trees.usage(&root)).await.ok().and_then(Result::ok);
+        if let Some(remark) = root.and_then(|root| stored_remark(&root.usage)) {
+            warn(&remark);
+        }
         if root.is_none() {
             warn(
                 "the totals of files are left out: a shard does not answer, or they are still being counted",
@@ -169,6 +184,7 @@ mod tests {
             available_bytes: 3 << 38,
             used_bytes: 1 << 38,
             blocks: 12,
+            blocks_max: 2048,
             last_seen: 1_000_000_000,
             ..BlockServiceInfo::default()
         }
@@ -195,8 +211,8 @@ mod tests {
         );
         assert_eq!(
             disk_table(&[BlockServiceInfo { last_seen: 0, ..disk(3, flags::STALE) }]),
-            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  STATE  PATH\n\
-             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12  down   127.0.0.1:5000 /disks/00"
+            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  LIMIT  STATE  PATH\n\
+             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12   2048  down   127.0.0.1:5000 /disks/00"
                 .replace("0x0000000000000007", &BlockServiceId(7).to_string())
         );
         assert!(disk_table(&[disk(3, flags::STALE)]).contains("  unreachable since 19"));

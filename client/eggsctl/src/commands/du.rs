@@ -1,5 +1,7 @@
 //! `du`: the sizes of directories.
 
+use std::sync::{Arc, OnceLock};
+
 use clap::Args;
 use eggs_client::Usage;
 use eggs_trees::{ClusterPath, Event, Totals, TotalsOptions, glob};
@@ -8,7 +10,7 @@ use serde::Serialize;
 use crate::args::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{JsonPath, size};
+use crate::output::{JsonPath, JsonStored, size, stored_remark};
 
 /// Print the sizes of directories
 ///
@@ -16,6 +18,8 @@ use crate::output::{JsonPath, size};
 /// how much is left. A directory is printed after those in it.
 ///
 /// The cluster knows these sums, so they come at once for a tree of any size. With --at, the tree is listed.
+///
+/// If a shard is slow, the sums may lack recent changes, and a message says how old they may be.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Du {
@@ -29,6 +33,9 @@ pub struct Du {
     /// directories are printed, too
     #[arg(short, long, conflicts_with = "at")]
     past: bool,
+    /// If a shard is slow, read every directory instead of printing sums that may be old
+    #[arg(long)]
+    exact: bool,
     #[command(flatten)]
     at: AtArg,
     #[command(flatten)]
@@ -52,6 +59,8 @@ struct JsonSum {
     directories: u64,
     #[serde(flatten)]
     past: Option<JsonPast>,
+    #[serde(flatten)]
+    stored: Option<JsonStored>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,11 +75,11 @@ impl Du {
     pub async fn run(self, context: &Context) -> Outcome {
         let view = self.at.view(context, &self.paths).await?;
         let depth = if self.summarize { 0 } else { self.max_depth.unwrap_or(u32::MAX) };
-        let (options, json, human) = (
-            TotalsOptions::new().report_depth(depth).with_deleted(self.past),
-            self.json.json,
-            self.human.human,
-        );
+        let options = TotalsOptions::new().report_depth(depth).with_deleted(self.past).exact(self.exact);
+        let (json, human) = (self.json.json, self.human.human);
+        // The first stored totals are the oldest ones.
+        let first_stored = Arc::new(OnceLock::new());
+        let noted = Arc::clone(&first_stored);
         let with_past = self.past;
         if with_past && !json {
             context.out.line("LIVING\tPAST\tSNAPSHOTS\tPATH")?;
@@ -78,7 +87,11 @@ impl Du {
         let trees = context.printing(view.client(), move |out, event| {
             let Event::Summed { path, totals } = event else { return Ok(()) };
             let (path, Totals { bytes, files, links, directories, .. }) = (path.to_bytes(), totals);
-            let Usage { past_files, past_bytes, snapshot_bytes, .. } = totals.usage.unwrap_or_default();
+            let usage = totals.usage.unwrap_or_default();
+            let Usage { past_files, past_bytes, snapshot_bytes, .. } = usage;
+            if usage.is_stored {
+                noted.get_or_init(|| usage);
+            }
             if json {
                 let (path, past) = (
                     JsonPath::of(&path),
@@ -89,7 +102,17 @@ impl Du {
                         deleted: totals.is_deleted,
                     }),
                 );
-                return out.json_row(&JsonSum { path, bytes, size: bytes, files, links, directories, past });
+                let stored = JsonStored::of(&usage);
+                return out.json_row(&JsonSum {
+                    path,
+                    bytes,
+                    size: bytes,
+                    files,
+                    links,
+                    directories,
+                    past,
+                    stored,
+                });
             }
             let sizes = [bytes, past_bytes, snapshot_bytes].into_iter().take(if with_past { 3 } else { 1 });
             let columns: String =
@@ -97,7 +120,12 @@ impl Du {
             out.named_line(&columns, &path, None, if totals.is_deleted { b" (deleted)" } else { b"" })
         });
         for path in &glob::expand(&view, &self.paths).await? {
+            // Otherwise each path would wait for the slow shard again.
+            let options = options.clone().stored(first_stored.get().is_some());
             context.out.summary(trees.totals(&view, path, &options).await)?;
+        }
+        if let Some(remark) = first_stored.get().and_then(stored_remark) {
+            context.out.remark(remark);
         }
         if json { context.out.json_end() } else { Ok(()) }
     }

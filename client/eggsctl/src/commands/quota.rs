@@ -1,7 +1,7 @@
 //! `quota`: limits on what lives below directories.
 
 use clap::{ArgGroup, Args, Subcommand};
-use eggs_client::{Quota as Limits, Usage};
+use eggs_client::{Census, Quota as Limits, Usage};
 use eggs_trees::path::escape;
 use eggs_trees::{About as _, ClusterPath, sizes};
 use serde::Serialize;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::args::{self, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::{JsonPath, percent, size, table};
+use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
 
 /// Limit the bytes and files in a directory
 ///
@@ -91,6 +91,8 @@ struct JsonQuota {
     limit_bytes: Option<u64>,
     used_files: u64,
     limit_files: Option<u64>,
+    #[serde(flatten)]
+    stored: Option<JsonStored>,
     /// Only of one directory: the quotas above it, the nearest first.
     #[serde(skip_serializing_if = "Option::is_none")]
     above: Option<Vec<JsonQuota>>,
@@ -106,11 +108,15 @@ fn json_quota((path, usage): &Row) -> JsonQuota {
         limit_bytes: usage.quota.bytes,
         used_files: usage.entries(),
         limit_files: usage.quota.files,
+        stored: JsonStored::of(usage),
         above: None,
     }
 }
 
 fn print(context: &Context, rows: &[Row]) -> Outcome {
+    if let Some(remark) = rows.iter().find_map(|(_, usage)| stored_remark(usage)) {
+        context.out.remark(remark);
+    }
     let cells = |used: u64, limit: Option<u64>, text: fn(u64) -> String| {
         [text(used), limit.map_or_else(|| "none".to_owned(), text), percent(used, limit.unwrap_or(0))]
     };
@@ -165,8 +171,12 @@ async fn set(
 
 async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
     let client = context.client().await?;
-    let (directory, census, mut real) =
-        tokio::try_join!(client.directory(path), client.census(), client.real_path(path)).about(path)?;
+    let (directory, census, mut real) = tokio::try_join!(
+        client.directory(path),
+        client.census_within(Census::PATIENCE),
+        client.real_path(path)
+    )
+    .about(path)?;
     let mut rows = vec![(real.clone(), census.usage(directory.inode()).await.about(path)?)];
     let quotas = eggs_proto::totals::quotas(directory.policies());
     while real.len() > 1 && quotas.iter().any(|quota| quota.directory != directory.inode().0) {

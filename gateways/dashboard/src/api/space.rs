@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use axum::Json;
 use axum::routing::{get, put};
-use eggs_client::{ChildUsage, Quota, Usage};
+use eggs_client::{Census, ChildUsage, Quota, Usage};
 use eggs_proto::Time;
 use eggs_proto::access::Role;
 use eggs_shuckle_core::repairs;
@@ -47,7 +47,10 @@ async fn space(
     let client = &caller.client;
     let began = caller.client.now();
     let own = Trees::new(client).usage(&path).await?;
-    let mut children = client.census().await?.children(own.inode).await?;
+    let mut children = client.census_within(Census::PATIENCE).await?.children(own.inode).await?;
+    let stored =
+        children.iter().map(|child| &child.usage).chain([&own.usage]).filter(|usage| usage.is_stored);
+    let current_to = stored.map(|usage| usage.current_to).min().unwrap_or(began);
     children.retain(|child| !child.is_deleted || child.usage.past_files > 0);
     // Deleted directories with one name become one row. Those are next to each other.
     children.dedup_by(|later, first| {
@@ -68,7 +71,7 @@ async fn space(
         "directory": json_usage(path.clone(), own.usage, false, own.freed_by),
         "children": Value::from_iter(children.iter().take(limit).map(row)),
         "more": children.len().saturating_sub(limit),
-        "current_to": Instant(began),
+        "current_to": (!current_to.is_unset()).then_some(Instant(current_to)),
     })))
 }
 

@@ -1,0 +1,96 @@
+//! Totals while a shard stands still, and with several janitors.
+
+use std::time::Duration;
+
+use eggs_client::{Client, InodeId, Options};
+use eggs_proto::pb;
+use eggs_tests::{Daemons, Hosts, HostsConfig, TOO_LONG, get, runtime, scratch, until, until_upgraded};
+use rustix::process::Signal;
+use serde_json::json;
+
+const JANITORS: [&str; 3] = ["janitor-a", "janitor-b", "janitor-c"];
+/// Directories in the root get the shards in turn.
+const DIRECTORIES: u64 = 12;
+
+/// Puts a file of ten bytes into each directory.
+async fn add_files(client: &Client, name: u64) {
+    for directory in 0..DIRECTORIES {
+        client.mkdir_all(format!("/{directory}")).await.unwrap();
+        client.make(format!("/{directory}/{name}")).file(vec![0; 10]).await.unwrap();
+    }
+}
+
+/// A host that alone has some shard, but not that of the root.
+fn host_without_the_root(map: &pb::ClusterMapReply) -> Option<String> {
+    let is_settled = |place: &&pb::GroupPlace| place.voters.len() == 1 && place.voters == place.wanted;
+    let shards = Vec::from_iter(map.groups.iter().filter(|place| place.group < 256).filter(is_settled));
+    let root = shards.iter().find(|place| place.group == u32::from(InodeId::ROOT.shard().0))?;
+    let other = shards.iter().find(|place| place.voters != root.voters)?;
+    map.stores.iter().find(|store| store.id == other.voters[0]).map(|store| store.host.clone())
+}
+
+#[test]
+fn du_gives_stored_totals_while_a_host_stands_still() {
+    let folder = scratch();
+    let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
+    let runtime = runtime();
+    let client = runtime.block_on(hosts.client());
+    runtime.block_on(until_upgraded(&client));
+    runtime.block_on(add_files(&client, 0));
+    runtime.block_on(async { client.make("/top").file(vec![0; 700]).await.unwrap() });
+    let name = until("both hosts have shards", TOO_LONG, || {
+        host_without_the_root(&runtime.block_on(client.cluster_map()).ok()?)
+    });
+    let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
+    hosts.process(host, "shard").hold();
+
+    // Without a janitor, the root has stored only its own files. A walk would find the others, or fail.
+    let outcome = hosts.ctl().run(["du", "-d", "1", "--json", "/"]).code(0);
+    outcome.says(&["stored totals", "their age is not known"]);
+    let rows = outcome.json();
+    let rows = rows.as_array().unwrap();
+    assert_eq!(rows.len() as u64, DIRECTORIES + 1);
+    let root = rows.last().unwrap();
+    assert_eq!(json!([root["size"], root["stored"], root["current_to"]]), json!([700, true, null]));
+
+    hosts.process(host, "shard").signal(Signal::CONT);
+    until("exact totals", TOO_LONG, || {
+        let rows = hosts.ctl().run(["du", "-s", "--json", "/"]).code(0).json();
+        (rows[0]["size"] == 700 + 10 * DIRECTORIES && rows[0]["stored"].is_null()).then_some(())
+    });
+}
+
+#[test]
+fn janitors_share_totals_and_take_over_from_one_that_is_killed() {
+    let folder = scratch();
+    let mut daemons = Daemons::start(folder.path());
+    for janitor in JANITORS {
+        daemons.launch(janitor);
+    }
+    let runtime = runtime();
+    let options = Options { shuckle: vec![daemons.shuckle().to_string()], ..Options::default() };
+    let client = runtime.block_on(Client::connect(options)).unwrap();
+    runtime.block_on(until_upgraded(&client));
+    let has_propagated = |janitor: &&str| {
+        let page = get(daemons.address(janitor), "/metrics").body;
+        let count =
+            |line: &str| line.strip_prefix("eggs_janitor_totals_inodes_total")?.trim().parse::<u64>().ok();
+        page.lines().find_map(count).is_some_and(|count| count > 0)
+    };
+    let mut batches = 0;
+    until("each janitor has propagated totals", TOO_LONG, || {
+        runtime.block_on(add_files(&client, batches));
+        batches += 1;
+        JANITORS.iter().all(has_propagated).then_some(())
+    });
+
+    daemons.kill(JANITORS[0]);
+    runtime.block_on(add_files(&client, batches));
+    let written = client.now();
+    let usage = until("stored totals that are later than the files", TOO_LONG, || {
+        let census = runtime.block_on(client.census_within(Duration::ZERO)).unwrap();
+        let usage = runtime.block_on(census.usage(InodeId::ROOT)).unwrap();
+        (usage.current_to >= written).then_some(usage)
+    });
+    assert_eq!(usage.files, (batches + 1) * DIRECTORIES);
+}
