@@ -5,14 +5,21 @@
 //!
 //! A round waits while its directory is being removed, and fails if that is gone or has lost all its files. The bucket then stays as it is.
 //! When another directory has taken the export over, the round compares that with the bucket.
+//!
+//! Each export has one janitor (`tenure`). All state is in the registry, so its successor continues with the same snapshots.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod tenure;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use eggs_client::{ClientError, RemovalState, Usage};
 use eggs_cloud::Bucket;
-use eggs_janitor_core::exports::{Entries, WAIT_MAX, WATCHED_FOR, is_foreign, is_in_transition, watched_for};
+use eggs_janitor_core::Share;
+use eggs_janitor_core::exports::{
+    Entries, WAIT_MAX, WATCHED_FOR, is_assigned, is_foreign, is_in_transition, watched_for,
+};
 use eggs_proto::backups;
 use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TIERS, PATH_BYTES_MAX};
 use eggs_proto::pb::ExportOutcome;
@@ -22,6 +29,7 @@ use eggs_trees::{DirectoryPaths, ErrorKind, Event, Observer, Trees, has_file};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use self::tenure::Tenures;
 use crate::context::Context;
 
 /// The pause between looks at the list of exports.
@@ -71,9 +79,10 @@ enum Unfinished {
     Other(String),
 }
 
-/// Ends a round when another janitor was chosen.
+/// Ends a round when another janitor has got the export.
 struct Watcher {
     context: Arc<Context>,
+    export: u64,
 }
 
 impl Observer for Watcher {
@@ -87,7 +96,7 @@ impl Observer for Watcher {
     }
 
     fn has_stopped(&self) -> bool {
-        !self.context.works()
+        !is_own(&self.context, self.export)
     }
 }
 
@@ -99,42 +108,73 @@ fn one_line(mut problem: String) -> String {
 
 /// Each export has rounds of its own, so a long one does not hold up the others.
 pub(crate) async fn run(context: &Arc<Context>) {
-    let (mut running, mut ids) = (FuturesUnordered::new(), BTreeSet::new());
-    let mut buckets = BTreeMap::new();
-    let mut look = Instant::now();
+    let tenures = Tenures::new(context);
+    tokio::join!(tenures.confirm(), take_up(context, &tenures));
+}
+
+/// Begins the rounds of each export that this janitor gets.
+async fn take_up(context: &Arc<Context>, tenures: &Tenures<'_>) {
+    let mut running = FuturesUnordered::new();
+    let mut ids = BTreeSet::new();
+    let mut look = Box::pin(own_exports_after(context, Duration::ZERO));
     loop {
         tokio::select! {
-            Some((id, bucket)) = running.next() => {
+            Some(id) = running.next() => {
                 ids.remove(&id);
-                buckets.insert(id, bucket);
             }
-            () = sleep_until(look) => {
-                look = Instant::now() + LOOK.max(context.settings.export_interval / 12);
-                let map = context.map.get();
-                // After a restore, the bucket may have the only copy of newer files (RG-39).
-                let is_due = context.works() && map.level >= LEVEL_TIERS && !backups::awaits_review(&map);
-                let exports = if is_due { context.upkeep.exports().await.unwrap_or_default() } else { Vec::new() };
-                let new = exports.into_iter().filter(|export| ids.insert(export.id));
-                for export in new {
-                    let id = export.id;
-                    let kept = buckets.remove(&id).flatten();
+            exports = &mut look => {
+                look = Box::pin(own_exports_after(context, look_interval(context)));
+                for id in exports.into_iter().map(|export| export.id).filter(|&id| ids.insert(id)) {
                     running.push(async move {
                         tokio::select! {
-                            bucket = attend(context, export, kept) => (id, bucket),
-                            () = until_removed(context, id) => (id, None),
+                            () = tenures.hold(id, Box::pin(rounds(context, id))) => id,
+                            () = until_removed(context, id) => id,
                         }
                     });
                 }
-                buckets.clear();
             }
         }
     }
 }
 
+fn look_interval(context: &Context) -> Duration {
+    LOOK.max(context.settings.export_interval / 12)
+}
+
+fn is_own(context: &Context, id: u64) -> bool {
+    is_assigned(&context.map.get(), context.boot, id)
+}
+
+/// The exports on which this janitor should work after a pause. There are none while the registry does not answer.
+async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
+    sleep(pause).await;
+    let map = context.map.get();
+    // After a restore, the bucket may have the only copy of newer files (RG-39).
+    if context.upkeep_share() == Share::NONE || map.level < LEVEL_TIERS || backups::awaits_review(&map) {
+        return Vec::new();
+    }
+    let mut exports = context.upkeep.exports().await.unwrap_or_default();
+    exports.retain(|export| is_own(context, export.id));
+    exports
+}
+
 async fn until_removed(context: &Context, id: u64) {
     while context.upkeep.exports().await.map_or(true, |exports| exports.iter().any(|export| export.id == id))
     {
-        sleep(LOOK.max(context.settings.export_interval / 12)).await;
+        sleep(look_interval(context)).await;
+    }
+}
+
+/// Runs one round after another. Each reads the export again, since another janitor may have worked on it.
+async fn rounds(context: &Arc<Context>, id: u64) {
+    let mut kept = None;
+    loop {
+        let next_look = Instant::now() + look_interval(context);
+        let exports = own_exports_after(context, Duration::ZERO).await;
+        if let Some(export) = exports.into_iter().find(|export| export.id == id) {
+            kept = attend(context, export, kept.take()).await;
+        }
+        sleep_until(next_look).await;
     }
 }
 
@@ -195,7 +235,7 @@ async fn report_failure(context: &Context, export: pb::Export, why: &Unfinished)
         Unfinished::Foreign => ExportOutcome::Foreign,
         _ => ExportOutcome::Unspecified,
     };
-    if (problem != export.problem || outcome != export.outcome()) && context.works() {
+    if (problem != export.problem || outcome != export.outcome()) && is_own(context, export.id) {
         tracing::warn!(
             path = export.path,
             bucket = export.bucket,
@@ -231,7 +271,8 @@ async fn round(
         // Otherwise each round would list the whole tree, for a count that is not kept.
         export.left_out = Some(pb::LeftOut::default());
     }
-    let trees = Trees::new(&context.client).observer(Watcher { context: Arc::clone(context) });
+    let trees =
+        Trees::new(&context.client).observer(Watcher { context: Arc::clone(context), export: export.id });
     let sent = trees.export_round(&mut export, (since, Time(at)), &open.bucket).await;
     metrics::counter!("eggs_janitor_exported_bytes_total")
         .increment(sent.as_ref().unwrap_or_else(|failed| failed.summary()).copied.bytes);
@@ -321,7 +362,7 @@ async fn settled_instant(context: &Context, export: &pb::Export) -> Result<(Time
     loop {
         // The instant comes first, so that both checks see all that happened up to it.
         let instant = context.now();
-        let usage = context.client.census_after(instant).await?.usage(directory).await?;
+        let usage = context.client.patient_census(instant).await?.usage(directory).await?;
         // The directory is not lost yet: the removal may be refused.
         let is_marked = check_not_removed(context, directory).await? == RemovalState::Begun;
         // `undelete` without `-r` brings the directory back empty.

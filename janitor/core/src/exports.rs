@@ -4,11 +4,20 @@
 //! A round in the middle of either would delete objects of a directory that was only lost. So a round waits while one may be running.
 //!
 //! A copy of a cluster has the exports of its original, and must leave their buckets alone.
+//!
+//! Each export has one janitor. An upload cannot be fenced, so janitors take turns by time (TI-5).
 
 use std::time::Duration;
 
 use eggs_proto::pb::{self, StoreBirthmark};
 
+use crate::Share;
+use crate::share::mix;
+
+/// A janitor ends its round when the registry has not confirmed for this long that the export is still its own.
+pub const TENURE: Duration = Duration::from_secs(10);
+/// A janitor waits this long after it has got an export. The rest beyond [`TENURE`] is for requests that are under way.
+pub const HANDOVER: Duration = Duration::from_secs(15);
 /// The time over which a tree that has just changed is watched.
 pub const WATCHED_FOR: Duration = Duration::from_secs(2);
 /// A tree may shrink for days, as a queue does. Its new files wait no longer than this.
@@ -16,6 +25,23 @@ pub const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The longest time over which a tree is watched after a deletion.
 const WATCHED_FOR_MAX: Duration = Duration::from_secs(60);
+
+/// Whether the janitor with this `boot` has the export with this `id`.
+///
+/// The highest hash wins, so a janitor that comes or goes moves only its own exports. A first copy can take days.
+pub fn is_assigned(map: &pb::ClusterMapReply, boot: u64, id: u64) -> bool {
+    let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
+    let sharing = members.filter(|member| member.upkeep_share.is_some());
+    match sharing.max_by_key(|member| mix(mix(id) ^ member.boot)) {
+        Some(member) => member.boot == boot,
+        None => Share::of_upkeep(map, boot) != Share::NONE,
+    }
+}
+
+/// Whether the map names several janitors. A janitor that has never seen that does not wait for a [`HANDOVER`].
+pub fn has_company(map: &pb::ClusterMapReply) -> bool {
+    map.janitor.as_ref().is_some_and(|janitor| janitor.members.len() > 1)
+}
 
 /// How long a tree is watched whose last deletion was `since_deletion` ago. A removal pauses while a shard elects a leader, so it
 /// gets a quarter of the `interval` between rounds to continue.
@@ -52,6 +78,34 @@ pub fn is_foreign(export: &pb::Export, ours: &[StoreBirthmark]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The janitors of sixty exports. The janitor 1 is chosen, and those in `sharing` share upkeep.
+    fn assigned(sharing: &[u64]) -> Vec<u64> {
+        let member = |boot| pb::JanitorMember {
+            boot,
+            upkeep_share: sharing.contains(&boot).then_some(Share::ALL.into()),
+            ..Default::default()
+        };
+        let members = (1..=3).map(member).collect();
+        let janitor = Some(pb::JanitorInfo { boot: 1, alive: true, members, ..Default::default() });
+        let map = pb::ClusterMapReply { janitor, ..Default::default() };
+        let janitor_of = |id| {
+            let boots = Vec::from_iter((1..=3).filter(|&boot| is_assigned(&map, boot, id)));
+            assert_eq!(boots.len(), 1, "TI-5");
+            boots[0]
+        };
+        (100..160).map(janitor_of).collect()
+    }
+
+    #[test]
+    fn each_export_has_one_janitor_and_moves_only_when_that_leaves() {
+        let before = assigned(&[1, 2, 3]);
+        assert!((1..=3).all(|boot| before.contains(&boot)));
+        for (before, after) in before.into_iter().zip(assigned(&[1, 2])) {
+            assert!(after != 3 && (after == before || before == 3));
+        }
+        assert_eq!(assigned(&[]), [1; 60], "beside 0.3.0 the chosen janitor has all");
+    }
 
     #[test]
     fn a_recent_deletion_is_watched_for_a_part_of_the_interval() {

@@ -40,12 +40,16 @@
 //! - **JA-13** The janitor restripes a marked version that is dead only if others borrow from it and it is the last marked one of its file.
 //! - **JA-14** A restripe takes no redundancy from a version that the present policies of one of its needs ask for, and tiering drops
 //!   none from the disks that a need other than an old name wants there. A need whose place is unknown asks for all that the version has.
+//! - **JA-15** Each shard is collected by one janitor, and each file is tiered by one. While shares change, work may wait or be done twice,
+//!   and nothing else. A collection job ends only when janitors have been through all shards since it began.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
 //! - **TI-1** A span loses its blocks on disks only after its object was proven, and never loses its last set of blocks.
 //! - **TI-2** An object of a block service is erased only with a certificate, and never while a span names it.
 //! - **TI-4** A finished round of an export leaves the bucket with the tree as it was at the round's instant.
+//! - **TI-5** A janitor works on an export only within `TENURE` of a map that gives it the export. Its successor waits for longer than that.
+//! - **TI-6** In a large directory, a round examines only files that are new, unfinished or have come of age. The others follow at a bounded rate.
 //!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!
@@ -69,13 +73,15 @@
 //! - **GC-9** A snapshot keeps its way from the root: the names through which its directory was reached at its instant, wherever that
 //!   directory and those above it are now.
 //! - **GC-10** The collector's effort doubles with every interval by which it is late, until it has caught up or works as hard as
-//!   it can. If it stays late, health says so.
+//!   it can. It keeps that effort while its rounds need it. If it stays late, health says so.
 //! - **GC-11** The round that finds the name of a deleted directory due also removes all that is due below it, from the bottom up, and
 //!   then that name if the directory is empty.
 //! - **GC-12** Neither a purge nor the collector removes a file that a client has reported as open, until the client releases it
 //!   or has been silent for `IN_USE`.
 //! - **GC-13** A purge spares what a snapshot, a hard link outside its path, or a former name outside the grants needs. For a user with grants
 //!   the servers check this, and name nothing that the user cannot see. The client also spares what `publish` has replaced outside the path.
+//! - **GC-15** A regular look does not read a large directory again unless a name or a policy has changed, an entry is due, or a snapshot
+//!   that kept one is gone.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -87,15 +93,18 @@ pub mod disks;
 pub mod effort;
 pub mod exports;
 pub mod garbage;
+pub mod glance;
 pub mod lost;
 pub mod marked;
 pub mod need;
+pub mod parts;
 pub mod passes;
 pub mod queue;
 pub mod rebalance;
 pub mod risk;
 pub mod rounds;
 pub mod scrub;
+pub mod settled;
 pub mod share;
 pub mod snapshots;
 pub mod spread;

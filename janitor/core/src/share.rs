@@ -52,6 +52,30 @@ impl Share {
             .map_or(Share::NONE, |share| Share::new(share.index, share.count))
     }
 
+    /// The share of collection, tiering, totals and exports that the janitor with this `boot` has (JA-15).
+    pub fn of_upkeep(map: &pb::ClusterMapReply, boot: u64) -> Share {
+        let Some(janitor) = &map.janitor else { return Share::NONE };
+        // The registry or the chosen janitor is of 0.3.0 or earlier.
+        if janitor.members.iter().all(|member| member.upkeep_share.is_none()) {
+            return if janitor.alive && janitor.boot == boot { Share::ALL } else { Share::NONE };
+        }
+        let member = janitor.members.iter().find(|member| member.boot == boot);
+        member
+            .and_then(|member| member.upkeep_share)
+            .map_or(Share::NONE, |share| Share::new(share.index, share.count))
+    }
+
+    /// For work that is divided by whole shards: each shard is in exactly one share. `ListDue` divides in the same way.
+    pub fn owns(self, shard: ShardId) -> bool {
+        u32::from(shard.0).checked_rem(self.count) == Some(self.index)
+    }
+
+    /// For work in which every janitor must list everything: only the first few janitors take part.
+    #[must_use]
+    pub fn among_few(self) -> Share {
+        Share::new(self.index, self.per_shard())
+    }
+
     /// The number of janitors that have a share; at least 1.
     pub fn count(self) -> u32 {
         self.count.max(1)
@@ -118,7 +142,7 @@ impl From<Share> for pb::JanitorShare {
 }
 
 /// The finalizer of SplitMix64. Janitors of all versions must agree on it.
-fn mix(number: u64) -> u64 {
+pub(crate) fn mix(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)

@@ -56,7 +56,7 @@ pub(super) async fn run(
     }
     job.summary.lock().has_started = true;
     let earlier = match earlier {
-        Some(earlier) => Some((earlier, view.client().census_after(view.time()).await.about(&path)?)),
+        Some(earlier) => Some((earlier, view.client().patient_census(view.time()).await.about(&path)?)),
         None => None,
     };
     let export = export.map(|id| id.to_string());
