@@ -112,12 +112,15 @@ impl Round {
     }
 }
 
-/// Wakes [`run`] when other janitors have replaced blocks. Balancing must see soon that a disk has become emptier.
+/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk has become emptier.
 pub(crate) async fn follow_others(context: &Context) {
     let moved = |map: &pb::ClusterMapReply| {
         let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
         let others = members.filter(|member| member.boot != context.boot);
-        others.fold(0, |sum: u64, member| sum.wrapping_add(member.bytes_moved))
+        others.fold(0, |sum: u64, member| {
+            let made = member.upkeep.as_ref().map_or(0, |upkeep| upkeep.garbage_made);
+            sum.wrapping_add(member.bytes_moved).wrapping_add(made)
+        })
     };
     loop {
         let before = moved(&context.map.get());

@@ -3,12 +3,16 @@
 //! The first round walks the trees that have such policies, with their deleted files and the nameless files that they borrow from. Later
 //! ones list only the directories that have changed, and those in which a file has come of age. Nothing of that is stored: every step can
 //! be repeated, and a walk that begins again only looks at what is done.
+//!
+//! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So they divide one large directory, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Need, kept_on_disks_for};
 use eggs_client::{Census, ClientError, Directory, Entry, ListOptions, Refusal, Span};
+use eggs_janitor_core::Share;
+use eggs_janitor_core::glance::{Glance, Sight, UNFINISHED_MAX};
 use eggs_janitor_core::tiers::{Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
@@ -32,6 +36,8 @@ const WHOLE_INTERVALS: u32 = 1440;
 const PIECES_INTERVALS: u32 = 10;
 /// With more directories that have something to do later (JA-5), each round walks the whole tree.
 const DUE_MAX: usize = 1 << 16;
+/// The most large directories of a tree that get glances (JA-5).
+const GLANCES_MAX: usize = 1 << 12;
 
 /// What the last round has left of a tree.
 struct Walked {
@@ -41,10 +47,12 @@ struct Walked {
     /// The settings under which `due` was computed.
     grounds: Grounds,
     due: BTreeMap<InodeId, Time>,
+    glances: BTreeMap<InodeId, Glance>,
 }
 
 #[derive(PartialEq)]
 struct Grounds {
+    share: Share,
     tiers: pb::Tiers,
     tops: BTreeSet<InodeId>,
     full: BTreeSet<u32>,
@@ -66,6 +74,9 @@ struct Round<'a> {
     context: &'a Context,
     /// When the directory that is being listed has something to do next.
     next: Mutex<Option<Time>>,
+    /// Its files that need another look for a reason other than their age.
+    unfinished: Mutex<BTreeSet<InodeId>>,
+    share: Share,
     counted: Mutex<Counted>,
     claims: RecentClaims,
     /// The full classes when the present page was listed. All decisions about a file go by the same.
@@ -90,17 +101,22 @@ pub(crate) async fn run(context: &Context) {
     let mut shown_for = 0u32;
     loop {
         tokio::time::sleep(pause.max(Duration::from_millis(100))).await;
-        context.until(|map| context.is_chosen(map) && has_bucket(map)).await;
-        let (round, began) = (
-            Round {
-                context,
-                next: Mutex::default(),
-                counted: Mutex::default(),
-                claims: RecentClaims::default(),
-                full: Mutex::default(),
-            },
-            Instant::now(),
-        );
+        if context.upkeep_share().among_few() == Share::NONE {
+            context.board.retain(Tier, |_| false);
+        }
+        let has_share =
+            |map: &pb::ClusterMapReply| Share::of_upkeep(map, context.boot).among_few() != Share::NONE;
+        context.until(|map| has_share(map) && has_bucket(map)).await;
+        let round = Round {
+            context,
+            next: Mutex::default(),
+            unfinished: Mutex::default(),
+            share: context.upkeep_share().among_few(),
+            counted: Mutex::default(),
+            claims: RecentClaims::default(),
+            full: Mutex::default(),
+        };
+        let began = Instant::now();
         if let Err(error) = round.all(&mut walked).await {
             round.waits(&error);
         }
@@ -169,6 +185,7 @@ impl Round<'_> {
         let buckets = map.block_services.iter().filter(|info| flags::is_bucket(info.flags));
 
         Grounds {
+            share: self.share,
             tiers,
             tops: tops.clone(),
             full: full_classes(&self.context.disks()),
@@ -194,8 +211,10 @@ impl Round<'_> {
         let before = before.filter(|before| before.grounds == grounds && before.whole_at.elapsed() < lasts);
         let mut waiting =
             vec![(top, before.as_ref().map_or(Extent::Whole, |before| Extent::ChangedSince(before.at)))];
-        let (whole_at, mut due) =
-            before.map_or((Instant::now(), BTreeMap::new()), |before| (before.whole_at, before.due));
+        let (whole_at, mut due, mut glances) = match before {
+            Some(before) => (before.whole_at, before.due, before.glances),
+            None => (Instant::now(), BTreeMap::new(), BTreeMap::new()),
+        };
         waiting
             .extend(due.extract_if(.., |_, due| *due <= at).map(|(directory, _)| (directory, Extent::Due)));
         let mut is_complete = true;
@@ -217,7 +236,10 @@ impl Round<'_> {
             if extent == Extent::Due && !self.has_tiers(directory, tiers).await? {
                 continue;
             }
-            let below = self.directory(directory, &policies).await?;
+            let glance = glances.remove(&directory).filter(|_| extent != Extent::Whole);
+            let (below, glance) = self.directory(directory, &policies, glance).await?;
+            let has_room = glances.len() < GLANCES_MAX;
+            glances.extend(glance.filter(|_| has_room).map(|glance| (directory, glance)));
             let below = below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor());
             waiting.extend(below.filter(|below| !tops.contains(below)).map(|below| (below, Extent::Whole)));
             let next = self.next.lock().take();
@@ -225,7 +247,7 @@ impl Round<'_> {
             due.remove(&directory);
             due.extend(next.filter(|_| is_complete).map(|next| (directory, next)));
         }
-        Ok(is_complete.then_some(Walked { at, whole_at, grounds, due }))
+        Ok(is_complete.then_some(Walked { at, whole_at, grounds, due, glances }))
     }
 
     /// A deleted directory has no policies, and stays where it was.
@@ -237,14 +259,24 @@ impl Round<'_> {
     }
 
     fn goes_on(&self) -> bool {
-        self.context.works() && has_bucket(&self.context.map.get())
+        self.context.upkeep_share().among_few() == self.share && has_bucket(&self.context.map.get())
     }
 
-    /// Does what is due for the files of a directory. Returns the directories in it, and the anchors of its hard links.
-    async fn directory(&self, directory: InodeId, policies: &Directory) -> Result<Vec<InodeId>, ClientError> {
-        let mut below = Vec::new();
+    /// Does what is due for the files of a directory. Returns the directories in it, the anchors of its hard links, and what the next
+    /// look can leave out.
+    async fn directory(
+        &self,
+        directory: InodeId,
+        policies: &Directory,
+        glance: Option<Glance>,
+    ) -> Result<(Vec<InodeId>, Option<Glance>), ClientError> {
+        let (began, tiers) = (self.context.now(), pb::Tiers::of(policies.policies()));
+        let glance = glance.filter(|glance| began < glance.thorough_at);
+        let (mut below, mut listed) = (Vec::new(), 0);
+        self.unfinished.lock().clear();
         for dead in [false, true] {
-            let options = ListOptions { dead, page: PAGE, ..ListOptions::default() };
+            let options =
+                ListOptions { dead, page: PAGE, attributes: glance.is_some(), ..ListOptions::default() };
             let mut listing = self.context.client.list_inode(directory, options);
             while self.goes_on() {
                 let page = listing
@@ -253,13 +285,16 @@ impl Round<'_> {
                     .or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })?;
                 let Some(page) = page else { break };
                 *self.full.lock() = full_classes(&self.context.disks());
+                listed += page.len() as u64;
                 let owned = page.iter().filter(|entry: &&Entry| !dead || entry.owned);
                 let directories = Vec::from_iter(
                     owned.clone().map(|entry| entry.target).filter(|target| target.is_directory()),
                 );
                 let files = Vec::from_iter(
                     owned
-                        .filter(|entry| entry.target.is_file())
+                        .filter(|entry| {
+                            entry.target.is_file() && self.examines(entry, glance.as_ref(), &tiers)
+                        })
                         .map(|entry| self.file(directory, entry, policies)),
                 );
                 let anchors: Vec<_> =
@@ -267,7 +302,39 @@ impl Round<'_> {
                 below.extend(directories.into_iter().chain(anchors.into_iter().flatten()));
             }
         }
-        Ok(below)
+        if let Some(glance) = &glance {
+            self.again_in(glance.thorough_at.since(self.context.now()));
+        }
+        let glance =
+            glance.or_else(|| Glance::after_thorough(began, listed, self.context.settings.tier_interval));
+        let unfinished = std::mem::take(&mut *self.unfinished.lock());
+        Ok((below, glance.and_then(|glance| glance.looked(began, unfinished))))
+    }
+
+    /// Whether this janitor asks for the spans of a listed file now. All janitors follow hard links, to find the anchors.
+    fn examines(&self, entry: &Entry, glance: Option<&Glance>, tiers: &pb::Tiers) -> bool {
+        if entry.target.is_link() {
+            return true;
+        }
+        if !self.share.has(entry.target) {
+            return false;
+        }
+        let (Some(glance), Some(file)) = (glance, &entry.metadata) else { return true };
+        let (named_at, now) = (entry.died_at.unwrap_or(entry.created_at), self.context.now());
+        let sight = glance.at(entry.target, file.created_at, named_at, tiers, now);
+        if let Sight::Later(at) = sight {
+            self.again_in(at.since(now));
+        }
+        sight == Sight::Examine
+    }
+
+    /// A listed file needs another look after this time, whatever its age.
+    fn leave_unfinished(&self, file: InodeId, time: Duration) {
+        self.again_in(time);
+        let mut unfinished = self.unfinished.lock();
+        if unfinished.len() < UNFINISHED_MAX {
+            unfinished.insert(file);
+        }
     }
 
     /// The directory that is being listed has something to do after this time.
@@ -295,6 +362,9 @@ impl Round<'_> {
             if let Some(linked) = found.linked.filter(|linked| linked.version != next.0 && next.is_link()) {
                 return Ok(Some(InodeId(linked.anchor)));
             }
+            if !self.share.has(file) {
+                return Ok(None);
+            }
             let (age, spans) = (
                 self.context.now().since(Time(found.created_at)),
                 present(self.context.client.spans(next).await)?,
@@ -305,9 +375,15 @@ impl Round<'_> {
             }
             let moves =
                 Vec::from_iter(spans.into_iter().map(|span| self.span(next, span, age, tiers, policies)));
-            stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect::<()>().await;
+            let waits: Vec<Option<Duration>> =
+                stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
+            match waits.into_iter().flatten().min() {
+                Some(Duration::ZERO) => self.leave_unfinished(file, Duration::ZERO),
+                Some(wait) => self.again_in(wait),
+                None => {}
+            }
             if found.own_size.is_some() {
-                self.again_in(self.context.settings.tier_interval * PIECES_INTERVALS);
+                self.leave_unfinished(file, self.context.settings.tier_interval * PIECES_INTERVALS);
                 let lenders = upkeep
                     .lenders(next)
                     .await
@@ -337,10 +413,11 @@ impl Round<'_> {
         let claims = self.claims.on(self.context, file, Some(listed)).await?;
         let Some(need) = kept_on_disks_for(&claims, leaves) else { return Ok(false) };
         self.count(0, |counted| *counted.spared.entry(need).or_default() += 1);
-        self.again_in(self.context.settings.tier_interval * PIECES_INTERVALS);
+        self.leave_unfinished(listed.1.target, self.context.settings.tier_interval * PIECES_INTERVALS);
         Ok(true)
     }
 
+    /// Takes the steps that are due. Returns the time until the next one.
     async fn span(
         &self,
         file: InodeId,
@@ -348,7 +425,7 @@ impl Round<'_> {
         age: Duration,
         tiers: pb::Tiers,
         policies: &Directory,
-    ) {
+    ) -> Option<Duration> {
         let context = self.context;
         let full = self.full.lock().clone();
         let moved = async {
@@ -367,7 +444,7 @@ impl Round<'_> {
                 } else if context.upkeep.drop_from_disks(file, &span, has_damage(&context.map.get())).await? {
                     metrics::counter!("eggs_janitor_dropped_from_disks_bytes_total").increment(bytes);
                     self.count(0, |counted| counted.dropped += 1);
-                    context.garbage.notify_one();
+                    context.made_garbage();
                 }
             }
             Ok::<(), ClientError>(())
@@ -380,7 +457,7 @@ impl Round<'_> {
         let ages = [tiers.copies_at(), tiers.drops_at()].into_iter().flatten().map(Duration::from_nanos);
         let due =
             ages.chain([age]).filter(|&then| next_step(&span, then.max(age), &tiers, &full).is_some()).min();
-        due.inspect(|due| self.again_in(due.saturating_sub(age)));
+        due.map(|due| due.saturating_sub(age))
     }
 
     fn waits(&self, error: &ClientError) {

@@ -226,6 +226,13 @@ impl Upkeep {
         Ok(if_found(reply)?.and_then(|reply| reply.attributes))
     }
 
+    /// The totals that a directory has stored, or `None` if it does not exist.
+    pub async fn stored_totals(&self, directory: InodeId) -> Result<Option<pb::TotalsReport>> {
+        let reply =
+            self.client.shared.ask_about(directory, pb::GetTotals { inodes: vec![directory.0] }).await;
+        Ok(if_found(reply)?.and_then(|reply| reply.reports.into_iter().next()))
+    }
+
     /// Removes dead entries of one directory that nothing keeps any more. The reply names those that the shard has
     /// left. With `next`, the same request does what [`Upkeep::visited`] does where no snapshot keeps anything.
     pub async fn collect(&self, op: pb::Collect, next: Option<Time>) -> Result<pb::CollectReply> {

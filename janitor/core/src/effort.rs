@@ -4,6 +4,9 @@
 //! pauses, which clients do not notice. Writers do not pause, and one of them can make dead entries much faster than that. So
 //! for every interval by which the collector is late, it doubles its effort: first its share of the time and the length of
 //! its steps, then the number of steps that are under way together.
+//!
+//! Lateness alone would let the effort fall to the least whenever the collector has caught up, and the writer would get ahead again. So
+//! [`Momentum`] keeps the effort that the last rounds needed.
 
 use std::time::Duration;
 
@@ -20,8 +23,10 @@ const DOUBLINGS_OF_STEPS: u32 = (BATCH_OPS_MAX / STEP_ENTRIES_MIN).ilog2();
 const DOUBLINGS_MAX: u32 = DOUBLINGS_OF_STEPS + 4;
 /// Health warns when the collector is this many intervals late. It has long worked as hard as it can by then.
 const BEHIND_INTERVALS: u32 = 60;
+/// The effort that is kept is halved after this many intervals in which no round has needed it.
+const EASE_INTERVALS: u32 = 3;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Effort {
     doublings: u32,
 }
@@ -58,6 +63,43 @@ impl Effort {
         let steps = (self.steps() / directories.max(1)).max(1);
         u32::try_from(steps * self.step_entries()).unwrap_or(u32::MAX)
     }
+}
+
+/// The effort with which the collector removes in one interval what becomes due in one.
+#[derive(Debug, Default)]
+pub struct Momentum {
+    kept: Effort,
+    /// When work has last needed that effort.
+    needed_at: Time,
+    /// Since when rounds have followed each other without a pause.
+    began: Option<Time>,
+}
+
+impl Momentum {
+    /// A round begins.
+    pub fn begin(&mut self, now: Time) {
+        self.began.get_or_insert(now);
+    }
+
+    /// A round has ended, and the next one does not follow at once.
+    pub fn end(&mut self, interval: Duration, now: Time) {
+        if self.began.is_some_and(|began| now.since(began) >= interval / 2) {
+            (self.kept, self.needed_at) = (self.effort(interval, now), now);
+        }
+        self.began = None;
+    }
+
+    /// Doubles with every interval for which the work lasts.
+    pub fn effort(&self, interval: Duration, now: Time) -> Effort {
+        let began = self.began.unwrap_or(now);
+        let halvings = intervals_in(began.since(self.needed_at), interval) / EASE_INTERVALS;
+        let eased = Effort { doublings: self.kept.doublings.saturating_sub(halvings) };
+        eased.doubled(intervals_in(now.since(began), interval))
+    }
+}
+
+fn intervals_in(time: Duration, interval: Duration) -> u32 {
+    u32::try_from(time.as_nanos() / interval.as_nanos().max(1)).unwrap_or(u32::MAX)
 }
 
 /// How long directories have waited for the collector.
@@ -99,7 +141,7 @@ impl Lateness {
 
     fn intervals(&self, interval: Duration, now: Time) -> u32 {
         let since = self.waiting.map_or(now, |waiting| waiting.due_at.max(waiting.busy_since));
-        u32::try_from(now.since(since).as_nanos() / interval.as_nanos().max(1)).unwrap_or(u32::MAX)
+        intervals_in(now.since(since), interval)
     }
 
     /// Adds to a task how late the collector is.
@@ -183,5 +225,38 @@ mod tests {
         }
         assert!(day_beside_writer(10).0 <= 2 * INTERVAL.as_secs(), "a slow writer needs the least effort");
         assert!(day_beside_writer(20_000).1);
+    }
+
+    /// The most seconds for which an entry waits after the fifth minute, and the effort an hour after the writer has stopped.
+    fn hour_beside_writer(rate: u64) -> (u64, Effort) {
+        let (mut momentum, mut longest) = (Momentum::default(), 0);
+        let (mut round_began, mut oldest, mut left) = (0, 0, 0);
+        for now in 1..3600 {
+            if left == 0 && now >= round_began + INTERVAL.as_secs() {
+                momentum.begin(second(now));
+                (left, oldest, round_began) = (rate * (now - round_began), round_began, now);
+            }
+            let effort = momentum.effort(INTERVAL, second(now));
+            let entries = u64::from(effort.page_entries(1));
+            let busy_micros = u64::from(effort.busy_percent()) * 10_000;
+            left = left.saturating_sub(entries * busy_micros / (50_000 + 50 * entries));
+            if left == 0 {
+                momentum.end(INTERVAL, second(now + 1));
+            } else if now > 300 {
+                longest = longest.max(now - oldest);
+            }
+        }
+        momentum.end(INTERVAL, second(3600));
+        (longest, momentum.effort(INTERVAL, second(7200)))
+    }
+
+    /// GC-10
+    #[test]
+    fn the_effort_that_a_steady_writer_needs_is_kept() {
+        for rate in [100, 1000, 4000, 10_000] {
+            let (longest, afterwards) = hour_beside_writer(rate);
+            assert!(longest <= 3 * INTERVAL.as_secs(), "{longest} s at {rate} entries a second");
+            assert_eq!(afterwards, Effort::LEAST);
+        }
     }
 }

@@ -139,3 +139,29 @@ proptest! {
         prop_assert_eq!(taken, needed);
     }
 }
+
+/// JA-15
+#[test]
+fn each_shard_and_each_tiered_file_has_one_janitor() {
+    for count in [1, 2, 3, 8, 9, 300] {
+        for shard in ShardId::all() {
+            let file = InodeId(listed(shard.0, 77, 1).file);
+            assert_eq!(shares(count).filter(|share| share.owns(shard)).count(), 1);
+            assert_eq!(shares(count).filter(|share| share.among_few().has(file)).count(), 1);
+            assert!(!Share::NONE.owns(shard));
+        }
+    }
+}
+
+#[test]
+fn the_chosen_janitor_does_all_upkeep_unless_the_registry_divides_it() {
+    let of = |upkeep_share: Option<pb::JanitorShare>| {
+        let share = Some(pb::JanitorShare { index: 1, count: 2 });
+        let members = vec![pb::JanitorMember { boot: 8, share, upkeep_share, ..Default::default() }];
+        let janitor = Some(pb::JanitorInfo { boot: 7, alive: true, members, ..Default::default() });
+        let map = pb::ClusterMapReply { janitor, ..Default::default() };
+        [7, 8].map(|boot| Share::of_upkeep(&map, boot))
+    };
+    assert_eq!(of(None), [Share::ALL, Share::NONE]);
+    assert_eq!(of(Some(Share::ALL.into())), [Share::NONE, Share::ALL]);
+}

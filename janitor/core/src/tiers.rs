@@ -105,12 +105,32 @@ pub struct Spent {
 }
 
 impl Spent {
-    /// Counts a step, unless the day's bytes or requests are used up. A limit of 0 is none.
+    /// What the other janitors have reported for today.
+    pub fn of_others<'a>(others: impl Iterator<Item = &'a pb::JanitorUpkeep>, now: Time) -> Spent {
+        let mut sum = Spent { day: day(now), ..Spent::default() };
+        for other in others.filter(|other| other.day == day(now)) {
+            sum.bytes = sum.bytes.saturating_add(other.bytes_sent);
+            sum.requests = sum.requests.saturating_add(other.requests_sent);
+        }
+        sum
+    }
+
+    pub fn report(&self) -> pb::JanitorUpkeep {
+        pb::JanitorUpkeep {
+            day: self.day,
+            bytes_sent: self.bytes,
+            requests_sent: self.requests,
+            ..Default::default()
+        }
+    }
+
+    /// Counts a step, unless all janitors together have used up the day's bytes or requests. A limit of 0 is none.
     pub fn take(
         &mut self,
         step: Step,
         span: &pb::Span,
         (bytes_max, requests_max): (u64, u64),
+        others: Spent,
         now: Time,
     ) -> bool {
         if self.day != day(now) {
@@ -118,7 +138,9 @@ impl Spent {
         }
         let is_over = |spent, max| max != 0 && spent >= max;
         let bytes = if step == Step::Copy { u64::from(span.size) } else { 0 };
-        if is_over(self.requests, requests_max) || bytes > 0 && is_over(self.bytes, bytes_max) {
+        let all_requests = self.requests.saturating_add(others.requests);
+        let all_bytes = self.bytes.saturating_add(others.bytes);
+        if is_over(all_requests, requests_max) || bytes > 0 && is_over(all_bytes, bytes_max) {
             return false;
         }
         self.bytes += bytes;
@@ -189,8 +211,19 @@ mod tests {
     fn the_budget_lasts_a_day() {
         let (mut spent, span, now) = (Spent::default(), span(1000, false), Time(1));
         let taken = [Step::Copy, Step::Copy, Step::Copy, Step::DropFromDisks, Step::DropFromDisks]
-            .map(|step| spent.take(step, &span, (1500, 3), now));
+            .map(|step| spent.take(step, &span, (1500, 3), Spent::default(), now));
         assert_eq!(taken, [true, true, false, true, false]);
-        assert!(spent.take(Step::Copy, &span, (1500, 3), now.saturating_add(HOUR * 24)));
+        assert!(spent.take(Step::Copy, &span, (1500, 3), Spent::default(), now.saturating_add(HOUR * 24)));
+    }
+
+    #[test]
+    fn the_budget_is_for_all_janitors_together() {
+        let (mut first, span, now) = (Spent::default(), span(1000, false), Time(1));
+        assert!(first.take(Step::Copy, &span, (1000, 0), Spent::default(), now));
+        let taken = [now, now.saturating_add(HOUR * 24)].map(|now| {
+            let others = Spent::of_others([first.report()].iter(), now);
+            Spent::default().take(Step::Copy, &span, (1000, 0), others, now)
+        });
+        assert_eq!(taken, [false, true]);
     }
 }

@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use eggs_client::ClientError;
+use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{Verdict, Visit, size};
 use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::places::Rule;
@@ -13,7 +14,7 @@ use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
 
 use super::pace::{effort, rest};
 use super::round::{Known, PLACES_TOGETHER, Round};
-use super::{HOSTS_IN_FLIGHT, LOOK, first_due};
+use super::{HOSTS_IN_FLIGHT, LOOK, first_due, goes_on};
 use crate::context::Context;
 use crate::jobs;
 
@@ -21,7 +22,7 @@ pub(crate) async fn run(context: &Context) {
     let mut newest_job = 0;
     loop {
         tokio::time::sleep(LOOK).await;
-        context.until_it_works().await;
+        context.until(|map| Share::of_upkeep(map, context.boot) != Share::NONE).await;
         let jobs = jobs::open(context, Collect);
         if let Some(newer) = jobs.iter().map(|job| job.id).max().filter(|&id| id > newest_job) {
             newest_job = newer;
@@ -48,7 +49,7 @@ enum Ended {
 }
 
 async fn all(context: &Context, jobs: &[pb::Job]) -> Result<(), Ended> {
-    let round = Round::read(context).await?;
+    let round = Round::read(context, context.upkeep_share()).await?;
     let counter = || Counter { round: &round, jobs, known: Known::new() };
     if !jobs.is_empty() {
         counter().of_jobs().await?;
@@ -66,7 +67,8 @@ struct Counter<'a> {
 impl Counter<'_> {
     /// Counts in all directories that are or were below the directory of a job.
     async fn of_jobs(mut self) -> Result<(), Ended> {
-        for shard in ShardId::all() {
+        let share = self.round.share;
+        for shard in ShardId::all().filter(|&shard| share.owns(shard)) {
             let mut after = InodeId::NULL;
             loop {
                 let began = self.begin_request()?;
@@ -88,12 +90,15 @@ impl Counter<'_> {
 
     /// Counts in the other directories of a host that are due.
     async fn of_host(mut self, host: ShardId) -> Result<(), Ended> {
-        let mut op = first_due(self.round.context);
+        let share = self.round.share;
+        let mut op = first_due(self.round.context, share);
         loop {
             let began = self.begin_request()?;
             let listed = self.round.context.upkeep.due_directories(host, op).await?;
             rest(self.effort(), began).await;
-            self.count_all(listed.directories.iter().copied().map(InodeId).collect(), false).await?;
+            // Hosts of 0.3.0 answer for all shares.
+            let own = listed.directories.iter().copied().map(InodeId).filter(|id| share.owns(id.shard()));
+            self.count_all(Vec::from_iter(own), false).await?;
             let last = (listed.last_visit, listed.directories.last().copied().unwrap_or_default());
             if !listed.more || last.0 == 0 || last <= (op.after_visit, op.after_directory) {
                 return Ok(());
@@ -105,8 +110,8 @@ impl Counter<'_> {
     /// Returns the time, unless the count should end.
     fn begin_request(&self) -> Result<Instant, Ended> {
         let context = self.round.context;
-        let goes_on = context.collects() && context.works() && context.backlog.lock().is_counting();
-        goes_on.then(Instant::now).ok_or(Ended::Stopped)
+        let counts = goes_on(context, self.round.share, None) && context.backlog.lock().is_counting();
+        counts.then(Instant::now).ok_or(Ended::Stopped)
     }
 
     fn effort(&self) -> Effort {

@@ -10,6 +10,7 @@ use eggs_janitor_core::descent::Left;
 use eggs_janitor_core::effort::Effort;
 use eggs_janitor_core::needs::{DeadName, Destroyer, Reason, Version, older_name};
 use eggs_janitor_core::places::{Places, Rule};
+use eggs_janitor_core::settled::{LARGE_ENTRIES, Stamp};
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::{FutureExt, join, join_all};
@@ -62,20 +63,20 @@ impl<'a> Look<'a> {
     /// stopped, the directory stays due.
     pub async fn run(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
         let context = self.round.context;
-        if !self.visit.rule().keeps_all(self.round.now) {
+        if !self.visit.rule().keeps_all(self.round.now) && !self.resumes().await {
             match self.all(looks).await {
                 Ok(()) if self.round.is_stopped() => return Ok(()),
-                Ok(()) => {}
+                Ok(()) => self.remember().await,
                 // The directory was purged meanwhile.
                 Err(error) if error.is_not_found() => self.left.is_empty = true,
                 Err(error) => return Err(error),
             }
         }
-        let pinned = context.pinned.lock().set(self.directory, self.visit.pinned);
-        context.board.update(Collect, 0, context.now(), |task| {
-            task.state.clear();
-            (task.files_pinned, task.bytes_pinned) = (pinned.entries, pinned.bytes);
-        });
+        // A deleted tree may lead into the shards of other janitors, which count their directories themselves.
+        let is_own = self.round.share.owns(self.directory.shard());
+        let pinned = if is_own { self.visit.pinned } else { Sum::default() };
+        context.pinned.lock().set(self.directory, pinned, self.visit.next());
+        context.board.update(Collect, 0, context.now(), |task| task.state.clear());
         // The shard plans no look at a directory without dead entries, whatever time it was given.
         let (next, pinned_bytes) = (self.visit.next(), self.visit.pinned.bytes);
         if self.planned.is_some_and(|planned| self.left.is_empty || (planned, 0) == (next, pinned_bytes)) {
@@ -85,6 +86,31 @@ impl<'a> Look<'a> {
         context.upkeep.visited(self.directory, next, Some(pinned_bytes)).await?;
         rest(effort(context), began).await;
         Ok(())
+    }
+
+    /// Whether the outcome of the last look still holds (GC-15). A job reads everything, since people have asked for that.
+    async fn resumes(&mut self) -> bool {
+        let Round { context, keepers, job, .. } = self.round;
+        if !context.settled.lock().knows(self.directory) {
+            return false;
+        }
+        let stamp = if job.is_none() { self.stamp().await } else { None };
+        context.settled.lock().resume(self.directory, stamp, keepers.pins(), &mut self.visit)
+    }
+
+    /// The look at an anchor depends on names elsewhere, so it is always repeated.
+    async fn remember(&self) {
+        if self.seen.saturating_sub(self.gone.entries) >= LARGE_ENTRIES
+            && !self.directory.is_anchor()
+            && let Some(stamp) = self.stamp().await
+        {
+            self.round.context.settled.lock().remember(self.directory, stamp, &self.visit);
+        }
+    }
+
+    /// `None` also if the shard does not answer: the entries are read then.
+    async fn stamp(&self) -> Option<Stamp> {
+        Stamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
     }
 
     async fn all(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
@@ -279,7 +305,7 @@ impl<'a> Look<'a> {
         });
         // The eraser asks all shards. Where a policy gives blocks to smaller files, these wait for its next regular round.
         if has_blocks {
-            context.garbage.notify_one();
+            context.made_garbage();
         }
     }
 }

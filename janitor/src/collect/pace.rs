@@ -15,10 +15,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 pub(super) fn effort(context: &Context) -> Effort {
-    match is_nearly_full(&context.map.get()) {
-        true => Effort::MOST,
-        false => context.lateness.lock().effort(context.collect_interval(), context.now()),
+    if is_nearly_full(&context.map.get()) {
+        return Effort::MOST;
     }
+    let (interval, now) = (context.collect_interval(), context.now());
+    let kept = context.momentum.lock().effort(interval, now);
+    kept.max(context.lateness.lock().effort(interval, now))
 }
 
 /// Pauses after requests, so that clients have the shards for the rest of the time.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use eggs_client::ClientError;
 use eggs_client::upkeep::Keepers;
+use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{self, Sum};
 use eggs_janitor_core::descent::{Descent, Left};
 use eggs_janitor_core::places::{Longest, Places, Rule};
@@ -16,7 +17,6 @@ use tokio::sync::{Mutex, OnceCell};
 use super::look::Look;
 use super::pace::{effort, rest};
 use crate::context::Context;
-use crate::jobs;
 
 /// Policies are read again after this time, because people may have changed them.
 pub(super) const DECIDED_FOR: Duration = Duration::from_secs(10);
@@ -67,7 +67,8 @@ pub(super) struct Round<'a> {
     pub grace_ns: u64,
     /// Of the cluster.
     pub level: u32,
-    job: Option<&'a pb::Job>,
+    pub share: Share,
+    pub job: Option<&'a pb::Job>,
     stopped: AtomicBool,
     /// Read when the first anchor is looked at.
     longest: OnceCell<Longest>,
@@ -75,7 +76,7 @@ pub(super) struct Round<'a> {
 
 impl<'a> Round<'a> {
     /// Reads the snapshots.
-    pub async fn read(context: &'a Context) -> Result<Round<'a>, ClientError> {
+    pub async fn read(context: &'a Context, share: Share) -> Result<Round<'a>, ClientError> {
         let keepers = context.upkeep.keepers().await?;
         let (pinned, now) = (collect::instants(keepers.pins()), keepers.read_at());
         let (grace_ns, level) = (context.grace_ns(), context.map.get().level);
@@ -86,6 +87,7 @@ impl<'a> Round<'a> {
             now,
             grace_ns,
             level,
+            share,
             job: None,
             stopped: AtomicBool::new(false),
             longest: OnceCell::new(),
@@ -96,19 +98,18 @@ impl<'a> Round<'a> {
     /// than their rows say.
     pub async fn begin(
         context: &'a Context,
+        share: Share,
         job: Option<&'a pb::Job>,
     ) -> Result<Option<Round<'a>>, ClientError> {
-        let round = Round { job, ..Round::read(context).await? };
+        let round = Round { job, ..Round::read(context, share).await? };
         let transactions = context.client.transactions().await?;
         Ok((!collect::has_to_wait(&transactions, round.now, round.grace_ns)).then_some(round))
     }
 
-    /// Whether people have paused collection or cancelled the job, or another janitor has taken over. People may pause it because it
+    /// Whether people have paused collection or cancelled the job, or the shares have changed. People may pause it because it
     /// removes what they need, so this is asked before every step. A round that was stopped does not continue.
     pub fn is_stopped(&self) -> bool {
-        let context = self.context;
-        let goes_on =
-            context.collects() && self.job.map_or(context.works(), |job| jobs::goes_on(context, job));
+        let goes_on = super::goes_on(self.context, self.share, self.job);
         self.stopped.fetch_or(!goes_on, Ordering::Relaxed) || !goes_on
     }
 

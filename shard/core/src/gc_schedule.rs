@@ -50,7 +50,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     }
 }
 
-/// The directories to look at of all shards that `views` has, those that wait longest first.
+/// The directories to look at of all shards that `views` has in the janitor's share, those that wait longest first.
 ///
 /// # Errors
 /// The state cannot be read.
@@ -58,6 +58,10 @@ pub fn list_due<'a, T: Table + ?Sized + 'a>(
     views: impl Fn(ShardId) -> Option<&'a T>,
     op: &pb::ListDue,
 ) -> Result<pb::ListDueReply, TableError> {
+    let is_in_share = |shard: ShardId| {
+        u32::from(shard.0).checked_rem(op.share_count).is_none_or(|rest| rest == op.share_index)
+    };
+    let views = |shard: ShardId| if is_in_share(shard) { views(shard) } else { None };
     let limit = page_limit(op.limit);
     let until = Time(op.until);
     let from = after(&schema::visit_key(Time(op.after_visit), InodeId(op.after_directory)));

@@ -263,6 +263,7 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     if let Some(backups) = &op.backups {
         at_most(BACKUP_PLACES_MAX, "places of backups", backups.places.len())?;
     }
+    at_most(JOBS_MAX, "parts of jobs", op.upkeep.as_ref().map_or(0, |upkeep| upkeep.parts.len()))?;
     job_progress(&op.jobs)
 }
 

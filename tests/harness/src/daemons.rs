@@ -28,6 +28,11 @@ impl Daemons {
         Daemons::start_with(root, HostsConfig { closed: true, ..HostsConfig::new(1) })
     }
 
+    /// The same for a cluster that keeps everything for some seconds, and not for an hour.
+    pub fn start_to_collect_after(root: &Path, seconds: u64) -> Daemons {
+        Daemons::start_with(root, HostsConfig { grace_seconds: Some(seconds), ..HostsConfig::new(1) })
+    }
+
     fn start_with(root: &Path, config: HostsConfig) -> Daemons {
         let mut daemons = Daemons(Hosts::prepare(root, HostsConfig { layout: Layout::Single, ..config }));
         for name in SINGLE_PARTS {

@@ -40,6 +40,8 @@ pub struct HostsConfig {
     pub programs: Option<PathBuf>,
     /// Whether the cluster is closed from the beginning. Then the other hosts must be invited, so use [`Hosts::prepare`].
     pub closed: bool,
+    /// How long everything is kept after its death; `None`: an hour.
+    pub grace_seconds: Option<u64>,
     pub layout: Layout,
     pub purpose: Purpose,
 }
@@ -54,6 +56,7 @@ impl HostsConfig {
             replica: Vec::new(),
             programs: None,
             closed: false,
+            grace_seconds: None,
             layout: Layout::Replicated,
             purpose: Purpose::Test,
         }

@@ -383,6 +383,21 @@ fn a_directory_does_not_remember_instants_without_end() {
     shard.verify();
 }
 
+/// JA-15
+#[test]
+fn a_directory_is_due_in_one_share() {
+    let mut shard = Shard::raised();
+    shard.put(ROOT, "f", b"1");
+    shard.ok(unlink(ROOT, "f"));
+    let due = |share_index, share_count| {
+        let views = |other: ShardId| (other == shard.shard).then_some(&shard.table);
+        let due = pb::ListDue { until: u64::MAX, share_index, share_count, ..pb::ListDue::default() };
+        eggs_shard_core::list_due(views, &due).unwrap().directories.len()
+    };
+    let own = u32::from(shard.shard.0) % 3;
+    assert_eq!([due(0, 0), due(own, 3), due((own + 1) % 3, 3), due(3, 3)], [1, 1, 0, 0]);
+}
+
 /// SH-22
 #[test]
 fn the_first_death_calls_the_collector() {

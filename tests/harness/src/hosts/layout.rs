@@ -73,6 +73,8 @@ impl Hosts {
         }
         if program != "shuckle" {
             command.arg("--shuckle").arg(self.shuckles().join(","));
+        } else if let Some(seconds) = self.config.grace_seconds {
+            command.env(crate::command::GRACE_SECONDS, seconds.to_string());
         }
         match program {
             "shuckle" => command.args(self.shuckle_options(host)).args(&self.config.shuckle),

@@ -140,9 +140,14 @@ impl Collector {
         for shard in self.client.calls.port.cluster.shards() {
             let op = match all {
                 true => Read::ListPolicies(pb::ListPolicies { after_directory: 0, with_dead: true }),
-                false => {
-                    Read::ListDue(pb::ListDue { until: due_until, limit: PAGE, ..pb::ListDue::default() })
-                }
+                // It asks as the one of three janitors that has this shard.
+                false => Read::ListDue(pb::ListDue {
+                    until: due_until,
+                    limit: PAGE,
+                    share_index: u32::from(shard.0) % 3,
+                    share_count: 3,
+                    ..pb::ListDue::default()
+                }),
             };
             match self.client.calls.read(shard, op, until).await? {
                 Ok(ShardAnswer::ListDue(reply)) => {

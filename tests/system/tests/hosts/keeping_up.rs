@@ -2,7 +2,7 @@
 //!
 //! The two tests that are ignored measure, and need a release build. `docs/internals/hacking.md` has their commands.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -155,6 +155,65 @@ fn health_says_when_collection_is_behind() {
     until("the registry's metric has it", LIMIT, || (late() > 0.0).then_some(()));
     daemons.launch("crossdir");
     until("it has caught up", LIMIT, || (!ctl.run(["status"]).text().contains(BEHIND)).then_some(()));
+}
+
+/// JA-15
+#[test]
+fn three_janitors_collect_a_share_each_and_take_over_that_of_a_dead_one() {
+    const JANITORS: [&str; 3] = ["janitor-a", "janitor-b", "janitor-c"];
+    const DIRECTORIES: u64 = 24;
+    const FILES: u64 = 5;
+    let (folder, runtime) = (scratch(), runtime());
+    let mut daemons = Daemons::start_to_collect_after(folder.path(), 1);
+    let (ctl, client) = (daemons.ctl(), runtime.block_on(daemons.client()));
+    runtime.block_on(until_upgraded(&client));
+    for janitor in JANITORS {
+        daemons.launch_with(janitor, &["--collect-interval", "200ms"]);
+    }
+    let map = || runtime.block_on(client.cluster_map()).unwrap();
+    // The index of each janitor's share, once `count` of them have one.
+    let shares = |count: usize| {
+        until("the janitors have their shares", LIMIT, || {
+            let members = map().janitor?.members.into_iter();
+            let shares = members.filter_map(|member| Some((member.host, member.upkeep_share?.index)));
+            Some(BTreeMap::from_iter(shares)).filter(|shares| shares.len() == count)
+        })
+    };
+    let indexes = shares(3);
+    ctl.ok("mkdir /d");
+    let paths = Vec::from_iter((0..DIRECTORIES).map(|n| format!("/d/{n}")));
+    ctl.ok(&format!("mkdir --spread {}", paths.join(" ")));
+    let fill_all = || paths.iter().for_each(|path| runtime.block_on(fill(&client, path, FILES)));
+    fill_all();
+    ctl.ok("policy set /d keep=0s --now");
+    until("all have done their parts of the policy's job", LIMIT, || {
+        map().jobs.iter().all(|job| job.progress.as_ref().is_some_and(|progress| progress.done)).then_some(())
+    });
+    let collected = |daemons: &Daemons, janitor: &str| {
+        metric(daemons.address(janitor), "eggs_janitor_collected_entries_total", "") as u64
+    };
+    fill_all();
+    until("the status adds up all shares", LIMIT, || (freed(&ctl) == DIRECTORIES * FILES).then_some(()));
+    let shard = |path: &String| runtime.block_on(client.directory(path.as_str())).unwrap().inode().shard();
+    let shards = Vec::from_iter(paths.iter().map(shard));
+    for janitor in JANITORS {
+        let own = shards.iter().filter(|shard| u32::from(shard.0) % 3 == indexes[janitor]).count() as u64;
+        assert_eq!(collected(&daemons, janitor), own * FILES, "{janitor}");
+    }
+    let of_two = |daemons: &Daemons| collected(daemons, JANITORS[0]) + collected(daemons, JANITORS[1]);
+    let before = of_two(&daemons);
+    daemons.kill(JANITORS[2]);
+    fill_all();
+    shares(2);
+    until("the others have collected all", LIMIT, || {
+        (of_two(&daemons) >= before + DIRECTORIES * FILES).then_some(())
+    });
+    for path in &paths {
+        until("no old version is left", LIMIT, || {
+            (ctl.ok(&format!("ls --dead --json {path}")).json() == Value::Array(vec![])).then_some(())
+        });
+        assert_eq!(ctl.names(path).len() as u64, FILES);
+    }
 }
 
 /// Runs a command for as long as it takes.

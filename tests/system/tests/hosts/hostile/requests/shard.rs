@@ -520,6 +520,8 @@ impl Requests {
                 limit: self.u32(),
                 after_directory: self.u64(),
                 after_visit: self.u64(),
+                share_index: self.u32(),
+                share_count: self.u32(),
             }),
             _ if self.rng.random_bool(0.2) => self.lease_read(),
             18 => Op::GetTotals(pb::GetTotals { inodes: self.many(Self::u64) }),

@@ -1,0 +1,131 @@
+//! Spares the collector a look at a large directory in which nothing has changed or become due (GC-15).
+//!
+//! A directory is looked at regularly even if snapshots or `versions` keep all its dead entries, because more may have died. Its totals say
+//! whether any have. This can only put a removal off, and never causes one.
+
+use std::collections::BTreeMap;
+
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::collect::{Outcome, Visit};
+
+/// With fewer entries, a look costs little more than the question whether it is needed.
+pub const LARGE_ENTRIES: u64 = 1024;
+/// The most directories that are remembered (JA-5). Others are read at every look.
+const DIRECTORIES_MAX: usize = 1024;
+
+/// Differs after every change of a name in the directory, and after a purge of a file there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Stamp {
+    changed_at: Time,
+    past_files: u64,
+}
+
+impl Stamp {
+    /// `None` if the directory's totals do not tell.
+    pub fn of(report: &pb::TotalsReport) -> Option<Stamp> {
+        let own = report.own.filter(|own| own.changed_at != 0 && !report.is_counting)?;
+        Some(Stamp { changed_at: Time(own.changed_at), past_files: own.past_files })
+    }
+}
+
+/// The outcomes of the last looks at large directories.
+#[derive(Debug, Default)]
+pub struct Settled(BTreeMap<InodeId, (Stamp, Outcome)>);
+
+impl Settled {
+    pub fn knows(&self, directory: InodeId) -> bool {
+        self.0.contains_key(&directory)
+    }
+
+    /// Remembers a look that has read to the end. `stamp` was read after it.
+    pub fn remember(&mut self, directory: InodeId, stamp: Stamp, visit: &Visit) {
+        self.0.retain(|_, (_, outcome)| outcome.holds_at(visit.now()));
+        // The look may have missed a change that was under way when it began.
+        let is_quiet = stamp.changed_at.0.saturating_add(visit.rule().grace_ns) <= visit.now().0;
+        if let Some(outcome) = visit.outcome().filter(|_| is_quiet && self.0.len() < DIRECTORIES_MAX) {
+            self.0.insert(directory, (stamp, outcome));
+        }
+    }
+
+    /// Gives a new look the outcome of the last one, if reading the entries would give the same. `pins` are all snapshots.
+    pub fn resume(
+        &mut self,
+        directory: InodeId,
+        stamp: Option<Stamp>,
+        pins: &[pb::Pin],
+        visit: &mut Visit,
+    ) -> bool {
+        let known = self.0.get(&directory).filter(|(before, _)| Some(*before) == stamp);
+        let resumes = known.is_some_and(|(_, outcome)| visit.resume(outcome, pins));
+        if !resumes {
+            self.forget(directory);
+        }
+        resumes
+    }
+
+    pub fn forget(&mut self, directory: InodeId) {
+        self.0.remove(&directory);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_client_core::retention::{Rule, Said};
+    use eggs_proto::retention::ALL_VERSIONS;
+
+    use super::*;
+
+    const HOUR: u64 = 3_600_000_000_000;
+    const DIRECTORY: InodeId = InodeId(1);
+
+    fn stamp(hour: u64) -> Stamp {
+        Stamp { changed_at: Time(hour * HOUR), past_files: 2 }
+    }
+
+    fn pin(hour: u64) -> pb::Pin {
+        pb::Pin { instant: hour * HOUR, ..Default::default() }
+    }
+
+    fn visit(hour: u64, keep_hours: u64, pins: &[pb::Pin]) -> Visit {
+        let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
+        let (keep, versions) = (always(keep_hours * HOUR), always(ALL_VERSIONS.into()));
+        Visit::new(Rule { keep, versions, pins: pins.to_vec(), grace_ns: HOUR }, Time(hour * HOUR))
+    }
+
+    /// A look in hour 100, under `keep=20h`. A snapshot keeps one entry, and the other is due in hour 110.
+    fn looked() -> Visit {
+        let mut visit = visit(100, 20, &[pin(5)]);
+        for (created, died) in [(1, 9), (80, 90)] {
+            visit.entry(pb::Entry { created_at: created * HOUR, died_at: died * HOUR, ..Default::default() });
+        }
+        visit.end();
+        visit
+    }
+
+    fn resumes(before: &Visit, stamps: [Stamp; 2], mut visit: Visit) -> bool {
+        let (mut settled, pins) = (Settled::default(), visit.rule().pins.clone());
+        settled.remember(DIRECTORY, stamps[0], before);
+        let resumes = settled.resume(DIRECTORY, Some(stamps[1]), &pins, &mut visit);
+        assert!(!resumes || (visit.pinned, visit.next()) == (before.pinned, before.next()));
+        resumes
+    }
+
+    #[test]
+    fn entries_are_read_again_only_if_something_has_changed_or_is_due() {
+        let (same, pins) = ([stamp(90); 2], [pin(5)]);
+        assert!(resumes(&looked(), same, visit(105, 20, &pins)));
+        assert!(
+            resumes(&looked(), same, visit(105, 20, &[pin(5), pin(104)])),
+            "a new snapshot frees nothing"
+        );
+        assert!(!resumes(&looked(), same, visit(110, 20, &pins)), "an entry is due");
+        assert!(!resumes(&looked(), same, visit(105, 10, &pins)), "another policy");
+        assert!(!resumes(&looked(), same, visit(105, 20, &[])), "the snapshot is gone");
+        assert!(!resumes(&looked(), [stamp(90), stamp(104)], visit(105, 20, &pins)), "a name has changed");
+        assert!(!resumes(&looked(), [stamp(100); 2], visit(105, 20, &pins)), "one changed during the look");
+        let mut postponed = looked();
+        postponed.postpone();
+        assert!(!resumes(&postponed, same, visit(105, 20, &pins)));
+    }
+}

@@ -1,0 +1,165 @@
+//! A collection job: looks at every directory with dead entries that is or was below the job's directory.
+//!
+//! A janitor that is alone keeps its place in the registry. Several janitors do one part each, and keep their places in memory.
+
+use bytes::Bytes;
+use eggs_client::ClientError;
+use eggs_janitor_core::Share;
+use eggs_janitor_core::collect::Sum;
+use eggs_proto::{InodeId, ShardId, pb};
+use pb::JanitorTaskKind::JanitorTaskCollect as Collect;
+
+use super::WAITS;
+use super::round::{Known, PLACES_TOGETHER, Round};
+use crate::context::{Context, others};
+use crate::jobs;
+
+/// The first job of which this janitor has still to do its part.
+pub(super) fn next(context: &Context) -> Option<pb::Job> {
+    let (share, open) = (context.upkeep_share(), jobs::open(context, Collect));
+    let mut parts = context.parts.lock();
+    parts.retain(&open);
+    open.into_iter().find(|job| share != Share::NONE && !parts.has(job.id, share))
+}
+
+/// The chosen janitor ends the jobs whose parts are all done.
+pub(super) fn end_whole(context: &Context) {
+    if !context.works() {
+        return;
+    }
+    let map = context.map.get();
+    for job in jobs::open(context, Collect) {
+        let whole = context.parts.lock().whole(job.id, others(&map, context.boot));
+        match whole {
+            Some(gone) => end(context, &job, gone),
+            None => context.map.refresh(),
+        }
+    }
+}
+
+/// The progress that the registry has, and what was removed since.
+fn progress(job: &pb::Job, gone: Sum) -> pb::JobProgress {
+    let mut progress = job.progress.clone().unwrap_or(pb::JobProgress { id: job.id, ..Default::default() });
+    progress.files_done = progress.files_done.saturating_add(gone.entries);
+    progress.bytes_done = progress.bytes_done.saturating_add(gone.bytes);
+    progress
+}
+
+fn end(context: &Context, job: &pb::Job, gone: Sum) {
+    let progress = pb::JobProgress { done: true, cursor: Bytes::new(), ..progress(job, gone) };
+    jobs::tell(context, job, &progress, "done");
+    tracing::info!(path = job.path, entries = progress.files_done, bytes = progress.bytes_done, "collected");
+}
+
+/// One attempt at this janitor's part of a job.
+pub(super) struct Part<'a> {
+    context: &'a Context,
+    job: &'a pb::Job,
+    share: Share,
+    /// Whether its progress is that of the whole job.
+    is_alone: bool,
+    /// The last directory that was looked at.
+    last: InodeId,
+    gone: Sum,
+}
+
+/// Where an attempt has ended that could not finish its part.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    job: u64,
+    share: Share,
+    last: InodeId,
+    gone: Sum,
+}
+
+impl<'a> Part<'a> {
+    pub fn new(context: &'a Context, job: &'a pb::Job, before: Option<Place>) -> Part<'a> {
+        let share = context.upkeep_share();
+        let cursor =
+            job.progress.as_ref().and_then(|progress| <[u8; 8]>::try_from(&progress.cursor[..]).ok());
+        // Ids of directories begin with their shard. All shares are done up to the cursor.
+        let last = cursor.map_or(InodeId::NULL, |cursor| InodeId(u64::from_be_bytes(cursor)));
+        let before = before.filter(|before| before.job == job.id);
+        Part {
+            context,
+            job,
+            share,
+            is_alone: share == Share::ALL && context.works(),
+            last: before.filter(|before| before.share == share).map_or(last, |before| before.last),
+            gone: before.map(|before| before.gone).unwrap_or_default(),
+        }
+    }
+
+    /// Returns where the next attempt continues, unless the part is done or the registry knows that.
+    pub async fn run(mut self) -> Option<Place> {
+        let Part { context, job, share, is_alone, .. } = self;
+        if let Err(why) = self.shards().await {
+            self.tell(&why);
+            return (!is_alone).then_some(Place { job: job.id, share, last: self.last, gone: self.gone });
+        }
+        if is_alone {
+            end(context, job, self.gone);
+        } else {
+            self.tell("");
+            context.parts.lock().finish(job.id, share, self.gone);
+        }
+        None
+    }
+
+    /// An error says why the job must continue later.
+    async fn shards(&mut self) -> Result<(), String> {
+        let share = self.share;
+        for shard in ShardId::all().skip(usize::from(self.last.shard().0)).filter(|&shard| share.owns(shard))
+        {
+            while let Some(looked_at) = self.page(shard).await? {
+                self.last = looked_at;
+                self.tell(&format!("below {}, shard {shard} of 256", self.job.path));
+            }
+        }
+        Ok(())
+    }
+
+    fn tell(&self, state: &str) {
+        let Part { context, job, gone, last, .. } = *self;
+        if !self.is_alone {
+            return context.board.update(Collect, job.directory, context.now(), |task| {
+                (task.spans_done, task.bytes_done) = (gone.entries, gone.bytes);
+                state.clone_into(&mut task.state);
+            });
+        }
+        let cursor =
+            if last.is_null() { Bytes::new() } else { Bytes::copy_from_slice(&last.0.to_be_bytes()) };
+        jobs::tell(context, job, &pb::JobProgress { cursor, ..progress(job, gone) }, state);
+    }
+
+    /// Looks at the next directories of a shard. Returns the last one, or `None` if there are no more.
+    async fn page(&mut self, shard: ShardId) -> Result<Option<InodeId>, String> {
+        let Part { context, job, share, .. } = *self;
+        if !super::goes_on(context, share, Some(job)) {
+            return Err("stopped".to_owned());
+        }
+        let why = |error: ClientError| error.to_string();
+        let after = if self.last.shard() == shard { self.last } else { InodeId::NULL };
+        let listed = context.upkeep.directories_of_shard(shard, after, true).await.map_err(why)?;
+        if !listed.directories.is_empty() {
+            let round = Round::begin(context, share, Some(job)).await.map_err(why)?.ok_or(WAITS)?;
+            let directories: Vec<InodeId> =
+                listed.directories.iter().map(|place| InodeId(place.directory)).collect();
+            let (mut known, mut below) = (Known::new(), Vec::new());
+            for together in directories.chunks(PLACES_TOGETHER).take_while(|_| !round.is_stopped()) {
+                for &directory in together {
+                    let places = known.of(&round, directory, together).await.map_err(why)?;
+                    // The names of an anchor may be anywhere.
+                    let is_below =
+                        directory.is_anchor() || places.is_below(directory, InodeId(job.directory));
+                    below.extend(is_below.then_some(directory));
+                }
+            }
+            round.look_at(below, &mut self.gone).await.map_err(why)?;
+            if round.is_stopped() {
+                return Err("stopped".to_owned());
+            }
+        }
+        Ok((listed.looked_at != 0).then_some(InodeId(listed.looked_at)))
+    }
+}
