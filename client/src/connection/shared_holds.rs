@@ -112,9 +112,11 @@ impl Drop for OwnWrite<'_> {
     }
 }
 
-/// Whether a walk has ended at a file, and says nothing of its contents.
-fn lacks_spans(reply: &shard_reply::Result) -> bool {
-    matches!(reply, shard_reply::Result::Walk(walk) if !InodeId(walk.inode).is_directory() && !walk.all_spans)
+/// Whether a walk leaves the attributes or the contents of its inode to another request, which the shard's own answer may save.
+fn is_partial(reply: &shard_reply::Result) -> bool {
+    let shard_reply::Result::Walk(walk) = reply else { return false };
+    let lacks_attributes = walk.stopped.is_none() && walk.attributes.is_none();
+    lacks_attributes || (!InodeId(walk.inode).is_directory() && !walk.all_spans)
 }
 
 impl Shared {
@@ -135,8 +137,8 @@ impl Shared {
         };
         Box::pin(async move {
             let answer = sharing.with(|holds| holds.answer(shard, &op, boot_time()));
-            // An answer that is kept for an outage must be enough to read its file.
-            if let Some(answer) = answer.filter(|answer| self.offline.get().is_none() || !lacks_spans(answer))
+            // In an outage only the requests that were sent before are answered, so no answer may lead to others.
+            if let Some(answer) = answer.filter(|answer| self.offline.get().is_none() || !is_partial(answer))
             {
                 return Ok(Ok(answer));
             }
