@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
+
+/// Up to this length, to copy a row and hash it at once is several times as fast as to hash its parts.
+const SHORT_BYTES: usize = 512;
 
 /// Sum modulo 2^128 of the XXH3-128 hashes of all rows. A batch updates it with only the rows that it
 /// changes, replicas with the same rows have the same hash, and a scan of the table verifies it.
@@ -31,11 +34,18 @@ impl StateHash {
 
 /// The key's length is hashed too, so that no two rows give the same input.
 fn row(key: &[u8], value: &[u8]) -> u128 {
-    let mut hasher = Xxh3::new();
-    hasher.update(&(key.len() as u64).to_le_bytes());
-    hasher.update(key);
-    hasher.update(value);
-    hasher.digest128()
+    let parts = [&(key.len() as u64).to_le_bytes()[..], key, value];
+    if parts.iter().map(|part| part.len()).sum::<usize>() > SHORT_BYTES {
+        let mut hasher = Xxh3::new();
+        parts.iter().for_each(|part| hasher.update(part));
+        return hasher.digest128();
+    }
+    let (mut joined, mut length) = ([0; SHORT_BYTES], 0);
+    for part in parts {
+        joined[length..length + part.len()].copy_from_slice(part);
+        length += part.len();
+    }
+    xxh3_128(&joined[..length])
 }
 
 impl fmt::Debug for StateHash {
@@ -47,5 +57,20 @@ impl fmt::Debug for StateHash {
 impl fmt::Display for StateHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_and_long_rows_have_the_hash_of_their_parts() {
+        for length in 0..2 * SHORT_BYTES {
+            let value: Vec<u8> = (0..length).map(|n| n as u8).collect();
+            let mut hasher = Xxh3::new();
+            [&3_u64.to_le_bytes()[..], b"key", &value].iter().for_each(|part| hasher.update(part));
+            assert_eq!(row(b"key", &value), hasher.digest128(), "{length}");
+        }
     }
 }
