@@ -210,7 +210,8 @@ impl Task {
                 return Err(error.to_string());
             }
             // The quorum did not confirm, or there was another driver since. The next role or the next attempt decides.
-            Ok(Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy)) | Err(_) => None,
+            Ok(Err(ConsensusError::NotLeader { .. } | ConsensusError::Busy | ConsensusError::Overloaded))
+            | Err(_) => None,
         };
         match recovered {
             Some(recovered) => {

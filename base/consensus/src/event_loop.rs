@@ -1,44 +1,44 @@
 //! The consensus thread: takes in what came, runs a turn, sends and answers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use eggs_consensus_core::reads::{Ended, Readable, Reads, Unconfirmed, Waiting};
+use eggs_consensus_core::reads::Reads;
 use eggs_consensus_core::{
-    Answer, Grant, GroupError, GroupId, Now, PeerBatch, Proposal, ProposalId, ProposeError, ReadTicket, Role,
-    Ticks, Turn,
+    Answer, BegunTurn, FinishedJob, GroupError, GroupId, Now, PeerBatch, ProposalId, ReadTicket, Role,
+    StorageError, Ticks, Turn,
 };
 use eggs_daemon::clock::wall;
 use eggs_daemon::watchdog::Pulse;
 use eggs_machine::Machine;
 use eggs_machine::group::{self, Applied as GroupApplied};
-use eggs_proto::{SessionId, StoreId};
+use eggs_proto::StoreId;
 
-use crate::handle::{Applied, Call, ConsensusError, LogReader, Message, Prepare, Views, WriteAnswer};
+use crate::handle::{Applied, Call, ConsensusError, LogReader, Message, Write, WriteAnswer};
 use crate::idle::IdleState;
 use crate::inbox::{Mail, Notices};
 use crate::labels::TurnMetrics;
-use crate::open::{FileReplicas, Opened};
-use crate::reads::{READS_MAX, Reading};
+use crate::open::{FileReplicas, Opened, finish_start};
+use crate::reads::Reading;
 use crate::runner::Event;
 use crate::shared::Shared;
 use crate::space::Space;
-use crate::transport::{COMMAND_BYTES_MAX, Outbox};
+use crate::transport::Outbox;
+use crate::workers::{self, APPLY};
 
+mod bulk;
 mod log_reads;
 mod log_space;
+mod requests;
 
-/// Requests that are taken in before a turn, to bound its length.
-const REQUESTS_PER_TURN: usize = 512;
+/// A longer run of commands is applied by a worker. This one takes about half a millisecond, ten times the way there and back.
+const SHORT_RUN_BYTES: u64 = 8 << 10;
 /// Bytes of commands and of peers' messages that are taken in before a turn. They become one write of the
 /// log, which must stay below 2 GiB in raft-engine.
 const BYTES_PER_TURN: usize = 64 << 20;
-/// Bytes of commands that are proposed and not yet answered, of all groups; further ones are answered `Busy`.
-/// Without a quorum they pile up.
-const PROPOSED_BYTES_MAX: usize = 256 << 20;
-/// How often to check a snapshot that is being synced.
-const SEALING_PAUSE: Duration = Duration::from_millis(1);
+/// How often to look whether a snapshot of another store is installed.
+const INSTALL_PAUSE: Duration = Duration::from_millis(5);
 /// How long a stop waits for others to take over what is led here.
 const HAND_OVER_MAX: Duration = Duration::from_millis(1000);
 /// Time between updates of the metrics that are not updated as they change.
@@ -57,32 +57,19 @@ struct Proposed {
     call: Call,
     bytes: usize,
     answer: WriteAnswer,
+    is_bulk: bool,
 }
 
-/// What became of a write.
-enum Offered {
-    Proposed { proposal: ProposalId, bytes: usize },
-    Answered(Applied),
-}
-
-/// The groups of this store, as reads see them.
-struct Groups<'a, M: Machine> {
-    replicas: &'a mut FileReplicas<M>,
-    shared: &'a Shared,
+/// A turn whose write of the log is due.
+pub(crate) struct HalfTurn {
+    begun: BegunTurn,
     started: Instant,
+    now: Now,
+    answers: usize,
 }
 
-impl<M: Machine> Readable<Box<dyn Reading>> for Groups<'_, M> {
-    fn confirm(&mut self, group: GroupId) -> Result<Grant, ProposeError> {
-        self.replicas.read(group, Now { monotonic: self.started.elapsed(), wall: wall() })
-    }
-
-    fn run(&mut self, reading: &mut Box<dyn Reading>) -> BTreeSet<GroupId> {
-        let views = Views::new(&*self.replicas);
-        reading.run(&views, self.shared.clock.now());
-        views.asked.into_inner()
-    }
-}
+/// The way from the workers back to the thread. `None` stands for a job that has panicked.
+type JobResults<E> = (mpsc::Sender<Option<FinishedJob<E>>>, mpsc::Receiver<Option<FinishedJob<E>>>);
 
 /// What the consensus thread owns.
 pub(crate) struct EventLoop<M: Machine, F> {
@@ -96,6 +83,10 @@ pub(crate) struct EventLoop<M: Machine, F> {
     /// Taken out of the inbox, but not handled yet.
     requests: VecDeque<Message>,
     mail: VecDeque<Mail>,
+    bulk: bulk::Bulk<Write>,
+    /// Requests for groups that do not serve yet.
+    early: Vec<(GroupId, Message)>,
+    job_results: JobResults<M::Effect>,
     waiting: BTreeMap<ProposalId, Proposed>,
     proposed_bytes: usize,
     reads: Reads<Box<dyn Reading>>,
@@ -107,22 +98,26 @@ pub(crate) struct EventLoop<M: Machine, F> {
     space: log_space::LogSpace,
     metrics: TurnMetrics,
     gauges_at: Option<Instant>,
+    wants_rebuild: bool,
+    is_stop_asked: bool,
     /// When the thread ends at the latest. Set when a stop is requested.
     stop_at: Option<Instant>,
 }
 
 impl<M, F> EventLoop<M, F>
 where
-    M: Machine + Send + 'static,
+    M: Machine<Effect: Send> + Send + 'static,
     F: FnMut(Event<M::Effect>),
 {
     pub(crate) fn new(
-        replicas: FileReplicas<M>,
+        mut replicas: FileReplicas<M>,
         space: &Arc<Space>,
         shared: Arc<Shared>,
         runtime: tokio::runtime::Handle,
         on_event: F,
     ) -> Self {
+        replicas.use_jobs(SHORT_RUN_BYTES);
+        shared.set_unchecked(replicas.starting());
         EventLoop {
             name: shared.name,
             replicas,
@@ -133,6 +128,9 @@ where
             ticks: Ticks::new(Duration::ZERO),
             requests: VecDeque::new(),
             mail: VecDeque::new(),
+            bulk: bulk::Bulk::new(workers::cores(), Instant::now()),
+            early: Vec::new(),
+            job_results: mpsc::channel(),
             waiting: BTreeMap::new(),
             proposed_bytes: 0,
             reads: Reads::default(),
@@ -142,6 +140,8 @@ where
             on_event,
             space: log_space::LogSpace::new(Arc::clone(space)),
             gauges_at: None,
+            wants_rebuild: false,
+            is_stop_asked: false,
             stop_at: None,
         }
     }
@@ -169,35 +169,84 @@ where
         Some((event_loop, notices))
     }
 
-    /// Does what there is to do.
-    pub(crate) fn work(&mut self, notices: Notices) -> Result<Next, GroupError> {
-        let stop = notices.stop;
-        self.replicas.log().has_room().map_err(|error| GroupError { group: GroupId(0), error })?;
-        let rebuild = self.space.look(&mut self.replicas, self.name, self.started.elapsed());
+    /// Takes in what came, and begins a turn if there is something to do.
+    pub(crate) fn begin_work(&mut self, notices: Notices) -> Result<Option<HalfTurn>, GroupError> {
+        self.replicas.log().has_room().map_err(of_store)?;
+        self.wants_rebuild = self.space.look(&mut self.replicas, self.name, self.started.elapsed());
         let mut busy = !notices.is_empty();
+        self.is_stop_asked |= notices.stop;
         self.pass_time();
         self.take_notices(notices)?;
+        self.take_results()?;
         busy |= self.take_mail()?;
         busy |= self.tick()?;
         busy |= self.take_requests();
-        if !busy && self.replicas.is_sealing() {
-            // Another thread syncs the snapshot, and there is nothing else to do.
-            std::thread::sleep(SEALING_PAUSE);
+        (busy || self.replicas.has_work()).then(|| self.begin_turn()).transpose()
+    }
+
+    /// Writes the log. Meanwhile callers may read, as during a [wait](EventLoop::wait).
+    pub(crate) fn write_log(
+        self: Box<Self>,
+        turn: &mut HalfTurn,
+        idle: &IdleState<M, F>,
+    ) -> Option<Box<Self>> {
+        if !turn.begun.has_writes() {
+            return Some(self);
         }
-        if busy || self.replicas.has_work() {
-            self.turn()?;
-        }
-        self.write_state()?;
+        let (log, shared) = (Arc::clone(self.replicas.log()), Arc::clone(&self.shared));
+        idle.leave(self);
+        shared.inbox.while_lent(|| turn.begun.write(&*log));
+        idle.take()
+    }
+
+    /// Ends the turn, if one was begun, and does what is due after it.
+    pub(crate) fn end_work(&mut self, turn: Option<HalfTurn>) -> Result<Next, GroupError> {
+        turn.map_or(Ok(()), |turn| self.end_turn(turn))?;
+        self.replicas.state_mut().work(Instant::now()).map_err(of_store)?;
+        self.follow_start();
         self.gauges();
-        if stop && self.stop_at.is_none() {
+        if self.is_stop_asked && self.stop_at.is_none() {
             self.replicas.leave();
             self.stop_at = Some(Instant::now() + HAND_OVER_MAX);
         }
         Ok(match self.stop_at {
             Some(at) if self.may_stop(at) => Next::End,
-            None if rebuild => Next::RebuildState,
+            None if self.wants_rebuild => Next::RebuildState,
             _ => Next::GoOn,
         })
+    }
+
+    /// Takes in what the workers have done.
+    fn take_results(&mut self) -> Result<(), GroupError> {
+        while let Ok(result) = self.job_results.1.try_recv() {
+            let panicked = || of_store(StorageError::new("a worker has panicked while it applied commands"));
+            self.replicas.finish_job(result.ok_or_else(panicked)?);
+        }
+        self.replicas.state_mut().work(Instant::now()).map_err(of_store)
+    }
+
+    fn start_jobs(&mut self) -> Result<(), GroupError> {
+        for job in self.replicas.take_jobs() {
+            let (results, shared) = (self.job_results.0.clone(), Arc::clone(&self.shared));
+            let run = move || {
+                let _ =
+                    results.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| job.run())).ok());
+                shared.wake();
+            };
+            APPLY.run(run).map_err(of_store)?;
+        }
+        Ok(())
+    }
+
+    /// Reports how many groups do not serve yet, and lets the requests for the others go on.
+    fn follow_start(&mut self) {
+        let starting = self.replicas.starting();
+        if self.shared.set_unchecked(starting) > 0 && starting == 0 {
+            finish_start(&self.replicas, self.space.directory(), self.name);
+        }
+        if !self.early.is_empty() {
+            self.release_early();
+        }
     }
 
     /// Drops the replicas as a crash would, and goes on with those that `open` returns (CS-8). Callers that wait ask again.
@@ -208,10 +257,13 @@ where
         self.begin(self.replicas.groups().map(|group| (group, Role::Follower { leader: None })).collect());
         self.refuse_all(&ConsensusError::NotLeader { leader: None });
         self.space.finish();
-        self.replicas.state_mut().db.stop_copying();
         drop(self.replicas);
+        // The results of jobs that still run are of the former replicas.
+        self.job_results = mpsc::channel();
         let roles;
         (self.replicas, roles) = open()?;
+        self.replicas.use_jobs(SHORT_RUN_BYTES);
+        self.shared.set_unchecked(self.replicas.starting());
         self.begin(roles);
         Ok(self)
     }
@@ -220,7 +272,14 @@ where
     pub(crate) fn read_while_idle(&mut self, request: Message) -> bool {
         self.pass_time();
         self.take(request);
-        self.replicas.has_work()
+        self.has_work()
+    }
+
+    fn has_work(&self) -> bool {
+        (self.replicas.has_work() && !self.replicas.awaits_snapshots())
+            || !self.requests.is_empty()
+            || !self.mail.is_empty()
+            || self.bulk.has_next(|group| self.replicas.state().is_behind(group))
     }
 
     /// Lets the ticks pass that went by while the thread was idle.
@@ -230,12 +289,14 @@ where
 
     /// When to wake at the latest. `None`: only for a request, because an idle store must not wake by itself.
     fn wait_until(&mut self) -> Option<Instant> {
-        if self.replicas.has_work() || !self.requests.is_empty() || !self.mail.is_empty() {
+        if self.has_work() {
             return Some(Instant::now());
         }
         self.ticks.plan(self.replicas.rest_ticks());
         let tick = self.replicas.needs_ticks().then(|| self.started + self.ticks.next());
-        [tick, self.stop_at, self.replicas.state().due(), self.space.due(&self.replicas, self.started)]
+        let snapshots = self.replicas.awaits_snapshots().then(|| Instant::now() + INSTALL_PAUSE);
+        let space = self.space.due(&self.replicas, self.started);
+        [tick, snapshots, space, self.stop_at, self.replicas.state().due(), self.bulk.due()]
             .into_iter()
             .flatten()
             .min()
@@ -298,127 +359,24 @@ where
         Ok(true)
     }
 
-    /// Returns whether there were any.
-    fn take_requests(&mut self) -> bool {
-        let (mut taken, mut bytes) = (0, 0);
-        while taken < REQUESTS_PER_TURN
-            && bytes < BYTES_PER_TURN
-            && let Some(request) = self.requests.pop_front()
-        {
-            bytes += self.take(request);
-            taken += 1;
-        }
-        taken > 0
-    }
-
-    /// Handles a request. Returns the bytes that it proposed.
-    fn take(&mut self, message: Message) -> usize {
-        match message {
-            Message::Write { group, call, prepare, answer } => match self.write(group, call, prepare) {
-                Ok(Offered::Proposed { proposal, bytes }) => {
-                    self.proposed_bytes += bytes;
-                    self.waiting.insert(proposal, Proposed { group, call, bytes, answer });
-                    return bytes;
-                }
-                Ok(Offered::Answered(applied)) => drop(answer.send(Ok(applied))),
-                Err(error) => drop(answer.send(Err(error))),
-            },
-            Message::Read { groups, reading } => self.read(groups, reading),
-            Message::ReadLog { group, op, answer } => self.read_log(group, *op, answer),
-            Message::Local(read) => read(&Views::new(&self.replicas), self.shared.clock.now()),
-            Message::Status(answer) => {
-                let _ =
-                    answer.send(self.replicas.groups().filter_map(|id| self.replicas.status(id)).collect());
-            }
-            Message::Snapshot(group) => self.replicas.request_snapshot(group),
-        }
-        0
-    }
-
-    fn not_leader(&self, group: GroupId) -> ConsensusError {
-        ConsensusError::NotLeader { leader: self.shared.leader_address(group) }
-    }
-
-    /// Proposes a write, unless it can be answered at once.
-    fn write(&mut self, id: GroupId, call: Call, prepare: Prepare) -> Result<Offered, ConsensusError> {
-        let view = self.replicas.view(id).ok_or_else(|| self.not_leader(id))?;
-        let (session, sequence) =
-            if call.is_remembered { (call.session, call.sequence) } else { (SessionId(0), 0) };
-        if session.0 != 0 {
-            let first = group::repeated(view, session, sequence);
-            if let Some(reply) = first.map_err(|error| ConsensusError::Storage(error.to_string()))? {
-                return Ok(Offered::Answered(Applied::Reply(reply)));
-            }
-        }
-        if self.proposed_bytes >= PROPOSED_BYTES_MAX {
-            return Err(self.busy());
-        }
-        let time = self.shared.clock.now();
-        let command = match prepare(view, time) {
-            Ok(command) => command,
-            // The result of the first attempt is not known yet.
-            Err(_) if self.is_proposed(id, call) => return Err(ConsensusError::Busy),
-            Err(refusal) => return Ok(Offered::Answered(Applied::Refused(refusal))),
-        };
-        let bytes = command.len();
-        if bytes > COMMAND_BYTES_MAX {
-            let what = format!("a command of {bytes} bytes, {COMMAND_BYTES_MAX} is the longest");
-            return Err(ConsensusError::Storage(what));
-        }
-        match self.replicas.propose(id, Proposal { time, session, sequence, command }) {
-            Ok(proposal) => Ok(Offered::Proposed { proposal, bytes }),
-            Err(ProposeError::Busy) => Err(self.busy()),
-            Err(ProposeError::NotLeader | ProposeError::UnknownGroup) => Err(self.not_leader(id)),
-        }
-    }
-
-    /// Counts a request that is refused because too many wait.
-    fn busy(&self) -> ConsensusError {
-        metrics::counter!("eggs_consensus_busy_total", self.shared.labels.iter()).increment(1);
-        ConsensusError::Busy
-    }
-
-    fn is_proposed(&self, group: GroupId, call: Call) -> bool {
-        call.session.0 != 0
-            && self.waiting.values().any(|proposed| (proposed.group, proposed.call) == (group, call))
-    }
-
-    // ---- reads ----
-
-    fn read(&mut self, groups: Vec<GroupId>, reading: Box<dyn Reading>) {
-        if self.reads.len() >= READS_MAX {
-            return reading.finish(Err(self.busy()));
-        }
-        self.go_on(Waiting::new(reading), groups);
-    }
-
-    /// Answers a read, if it does not have to wait for confirmations.
-    fn go_on(&mut self, waiting: Waiting<Box<dyn Reading>>, groups: Vec<GroupId>) {
-        let mut here = Groups { replicas: &mut self.replicas, shared: &self.shared, started: self.started };
-        if let Some(ended) = self.reads.go_on(waiting, groups, &mut here) {
-            self.finish(ended);
-        }
-    }
-
-    fn finish(&self, ended: Ended<Box<dyn Reading>>) {
-        ended.read.finish(ended.result.map_err(|why| match why {
-            Unconfirmed::Busy => ConsensusError::Busy,
-            Unconfirmed::NotLeader(group) => self.not_leader(group),
-        }));
-    }
-
     // ---- the turn ----
 
-    fn turn(&mut self) -> Result<(), GroupError> {
-        let started = Instant::now();
-        let now = self.now();
-        let (begun, in_turn) =
+    fn begin_turn(&mut self) -> Result<HalfTurn, GroupError> {
+        let (started, now) = (Instant::now(), self.now());
+        let (early, begun) =
             self.replicas.begin_turn(now, &mut sending(&mut self.outbox, &mut self.unsent))?;
-        let early = begun.answers.len();
-        self.catch_up(&begun.answers)?;
+        self.start_jobs()?;
+        let answers = early.answers.len();
+        self.catch_up(&early.answers)?;
         // These answers do not wait for this turn's write, because they were committed before it.
-        self.tell(begun);
-        let turn = self.replicas.end_turn(in_turn, now, &mut sending(&mut self.outbox, &mut self.unsent))?;
+        self.tell(early);
+        Ok(HalfTurn { begun, started, now, answers })
+    }
+
+    fn end_turn(&mut self, half: HalfTurn) -> Result<(), GroupError> {
+        let HalfTurn { begun, started, now, answers: early } = half;
+        let turn = self.replicas.end_turn(begun, now, &mut sending(&mut self.outbox, &mut self.unsent))?;
+        self.start_jobs()?;
         if let Some(error) = self.replicas.take_snapshot_failure() {
             tracing::warn!(host = self.name, %error, "a snapshot could not be taken or installed: it is tried again, and the log keeps growing until then");
         }
@@ -445,8 +403,7 @@ where
             self.answer(answer, tell);
         }
         for proposal in turn.dropped {
-            if let Some(Proposed { group, bytes, answer, .. }) = self.waiting.remove(&proposal) {
-                self.proposed_bytes -= bytes;
+            if let Some(Proposed { group, answer, .. }) = self.take_proposed(proposal) {
                 let _ = answer.send(Err(self.not_leader(group)));
             }
         }
@@ -502,19 +459,21 @@ where
             GroupApplied::Stale => Ok(Applied::Stale),
             GroupApplied::Malformed => Err(ConsensusError::Storage("a malformed entry".to_owned())),
         };
-        if let Some(proposed) = answer.proposal.and_then(|proposal| self.waiting.remove(&proposal)) {
-            self.proposed_bytes -= proposed.bytes;
+        if let Some(proposed) = answer.proposal.and_then(|proposal| self.take_proposed(proposal)) {
             let _ = proposed.answer.send(result);
         }
     }
 
-    // ---- now and then ----
-
-    /// Writes changes of the state that have been in memory long enough, and those of nearly full groups.
-    fn write_state(&mut self) -> Result<(), GroupError> {
-        let written = self.replicas.state_mut().write_due(Instant::now());
-        written.map_err(|error| GroupError { group: GroupId(0), error })
+    fn take_proposed(&mut self, proposal: ProposalId) -> Option<Proposed> {
+        let proposed = self.waiting.remove(&proposal)?;
+        self.proposed_bytes -= proposed.bytes;
+        if proposed.is_bulk {
+            self.bulk.answered(proposed.group, Instant::now());
+        }
+        Some(proposed)
     }
+
+    // ---- now and then ----
 
     fn gauges(&mut self) {
         if self.gauges_at.is_some_and(|at| at.elapsed() < GAUGES_INTERVAL) {
@@ -530,6 +489,8 @@ where
         metrics::gauge!("eggs_consensus_groups_asleep", self.shared.labels.iter()).set(asleep as f64);
         metrics::gauge!("eggs_consensus_proposed_bytes", self.shared.labels.iter())
             .set(self.proposed_bytes as f64);
+        metrics::gauge!("eggs_consensus_state_memory_bytes", self.shared.labels.iter())
+            .set(self.replicas.state().memory() as f64);
         metrics::gauge!("eggs_consensus_clock_offset_seconds", self.shared.labels.iter())
             .set(self.replicas.clock_offset() as f64 / 1e9);
     }
@@ -554,6 +515,7 @@ where
         self.shared.inbox.close();
         self.shared.stopped.cancel();
         self.requests.clear();
+        self.early.clear();
         self.refuse_all(&ConsensusError::Stopped);
     }
 
@@ -561,6 +523,9 @@ where
         self.proposed_bytes = 0;
         for proposed in std::mem::take(&mut self.waiting).into_values() {
             let _ = proposed.answer.send(Err(error.clone()));
+        }
+        for write in self.bulk.take_all() {
+            let _ = write.answer.send(Err(error.clone()));
         }
         for reading in self.reads.take_all() {
             reading.finish(Err(error.clone()));
@@ -572,9 +537,16 @@ where
 
     pub(crate) fn close(mut self) -> Result<(), GroupError> {
         self.space.finish();
-        let (_, state, _) = self.replicas.into_stores();
-        state.close().map_err(|error| GroupError { group: GroupId(0), error })
+        let (_, state, snapshots) = self.replicas.into_stores();
+        // A snapshot that is being taken would keep the changes of its group from being written.
+        drop(snapshots);
+        state.close().map_err(of_store)
     }
+}
+
+/// For an error that is of no particular group.
+fn of_store(error: StorageError) -> GroupError {
+    GroupError { group: GroupId(0), error }
 }
 
 /// Puts messages into the outbox. `unsent` gets the stores that it has no room for.

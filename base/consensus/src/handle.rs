@@ -14,6 +14,7 @@ use eggs_proto::{ClusterId, SessionId, StoreId, Time, pb};
 use tokio::sync::{oneshot, watch};
 
 use crate::idle::ReadWhileIdle;
+use crate::kept::Kept;
 use crate::reads::{self, Reading};
 use crate::shared::{Joined, Shared};
 use crate::space::Space;
@@ -29,6 +30,9 @@ pub enum ConsensusError {
     NotLeader { leader: Option<String> },
     #[error("too many requests are waiting")]
     Busy,
+    /// A bulk write has waited too long for its turn, and was not proposed. The store makes progress.
+    #[error("other bulk writes are ahead")]
+    Overloaded,
     /// It is stopping, or was stopped by a storage error.
     #[error("consensus has stopped")]
     Stopped,
@@ -65,13 +69,45 @@ pub(crate) struct Call {
     pub is_remembered: bool,
 }
 
+pub(crate) struct Write {
+    pub group: GroupId,
+    pub call: Call,
+    pub prepare: Prepare,
+    pub answer: WriteAnswer,
+    pub is_bulk: bool,
+}
+
 pub(crate) enum Message {
-    Write { group: GroupId, call: Call, prepare: Prepare, answer: WriteAnswer },
-    Read { groups: Vec<GroupId>, reading: Box<dyn Reading> },
+    Write(Write),
+    Read { groups: Vec<GroupId>, reading: Box<dyn Reading>, is_urgent: bool },
     ReadLog { group: GroupId, op: Box<pb::ReadLog>, answer: LogReader },
     Local(LocalRead),
     Status(oneshot::Sender<Vec<GroupStatus>>),
     Snapshot(GroupId),
+}
+
+impl Message {
+    /// The group that must serve before the request can be answered.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        match self {
+            Message::Write(write) => Some(write.group),
+            Message::Read { groups, .. } => groups.first().copied(),
+            Message::ReadLog { .. } | Message::Local(_) | Message::Status(_) | Message::Snapshot(_) => None,
+        }
+    }
+
+    /// Whether its group should start before others. Long reads are mostly those of janitors, who ask all groups.
+    pub(crate) fn is_urgent(&self) -> bool {
+        !matches!(self, Message::Read { is_urgent: false, .. })
+    }
+
+    pub(crate) fn is_awaited(&self) -> bool {
+        match self {
+            Message::Write(write) => !write.answer.is_closed(),
+            Message::Read { reading, .. } => reading.is_awaited(),
+            _ => true,
+        }
+    }
 }
 
 /// The tables behind [`Views`].
@@ -79,6 +115,7 @@ pub(crate) trait Look {
     fn led(&self, group: GroupId) -> Option<&dyn Table>;
     fn local(&self, group: GroupId) -> Option<&dyn Table>;
     fn is_idle(&self, group: GroupId) -> bool;
+    fn keep(&self, group: GroupId) -> Option<Kept>;
 }
 
 /// The state of the groups here; valid within one read.
@@ -109,6 +146,11 @@ impl<'a> Views<'a> {
     /// Whether the replica here has applied all entries that it has, also those that it has just proposed.
     pub fn is_idle(&self, group: GroupId) -> bool {
         self.look.is_idle(group)
+    }
+
+    /// The state of a replica as it is now, for a long read on another thread. It is as confirmed as the read that keeps it.
+    pub fn keep(&self, group: GroupId) -> Option<Kept> {
+        self.look.keep(group)
     }
 }
 
@@ -147,7 +189,19 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
-        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare)).await
+        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), false).await
+    }
+
+    /// As [`Handle::write`], for a command with many operations. It waits until the store has room for it, so that it does not delay
+    /// others. After 2 s of that the error is `Overloaded`.
+    pub async fn write_bulk(
+        &self,
+        group: GroupId,
+        session: SessionId,
+        sequence: u64,
+        prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
+    ) -> Result<Applied, ConsensusError> {
+        self.propose(group, Call { session, sequence, is_remembered: true }, Box::new(prepare), true).await
     }
 
     /// As [`Handle::write`], for a machine that keeps the sessions itself. A repetition is prepared and logged again.
@@ -158,12 +212,18 @@ impl Handle {
         sequence: u64,
         prepare: impl FnOnce(&dyn Table, Time) -> Result<Bytes, Bytes> + Send + 'static,
     ) -> Result<Applied, ConsensusError> {
-        self.propose(group, Call { session, sequence, is_remembered: false }, Box::new(prepare)).await
+        self.propose(group, Call { session, sequence, is_remembered: false }, Box::new(prepare), false).await
     }
 
-    async fn propose(&self, group: GroupId, call: Call, prepare: Prepare) -> Result<Applied, ConsensusError> {
+    async fn propose(
+        &self,
+        group: GroupId,
+        call: Call,
+        prepare: Prepare,
+        is_bulk: bool,
+    ) -> Result<Applied, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::Write { group, call, prepare, answer })?;
+        self.ask(Message::Write(Write { group, call, prepare, answer, is_bulk }))?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -180,11 +240,11 @@ impl Handle {
         read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask(Message::Read { groups, reading: reads::reading(read, answer) })?;
+        self.ask(Message::Read { groups, reading: reads::reading(read, answer), is_urgent: false })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
-    /// As [`Handle::read`], for a `read` that takes microseconds. While the consensus thread is idle, it runs on the
+    /// As [`Handle::read`], for a `read` that takes microseconds. While the consensus thread is idle or writes its log, it runs on the
     /// caller's thread, and blocks that.
     pub async fn read_briefly<R: Send + 'static>(
         &self,
@@ -192,7 +252,19 @@ impl Handle {
         read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
     ) -> Result<R, ConsensusError> {
         let (answer, answered) = oneshot::channel();
-        self.ask_if_awake(Message::Read { groups, reading: reads::reading(read, answer) })?;
+        self.ask_if_awake(Message::Read { groups, reading: reads::reading(read, answer), is_urgent: true })?;
+        answered.await.unwrap_or(Err(ConsensusError::Stopped))
+    }
+
+    /// As [`Handle::read_briefly`], for a `read` that only [keeps](Views::keep) a group. It does not make that group start before others.
+    pub async fn read_to_keep<R: Send + 'static>(
+        &self,
+        group: GroupId,
+        read: impl FnMut(&Views<'_>, Time) -> R + Send + 'static,
+    ) -> Result<R, ConsensusError> {
+        let (answer, answered) = oneshot::channel();
+        let reading = reads::reading(read, answer);
+        self.ask_if_awake(Message::Read { groups: vec![group], reading, is_urgent: false })?;
         answered.await.unwrap_or(Err(ConsensusError::Stopped))
     }
 
@@ -230,6 +302,11 @@ impl Handle {
             Ok(()) => answered.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         }
+    }
+
+    /// How many groups do not serve yet, because they are being checked or rebuilt after a start.
+    pub fn unchecked(&self) -> usize {
+        self.shared.unchecked()
     }
 
     /// Whether the store's disk is so full that requests that add data must be refused.
@@ -349,13 +426,13 @@ impl Handle {
     /// Runs a read here if the consensus thread is idle, and otherwise asks that thread.
     fn ask_if_awake(&self, read: Message) -> Result<(), ConsensusError> {
         // A thread that was woken needs its state.
-        if !self.shared.inbox.is_asleep() {
+        if !self.shared.inbox.is_state_free() {
             return self.ask(read);
         }
         match self.idle_state.read(read) {
             Ok(false) => {}
             // A thread that has ended has answered the read.
-            Ok(true) => drop(self.shared.inbox.tell(|notices| notices.work = true)),
+            Ok(true) => self.shared.wake(),
             Err(read) => return self.ask(read),
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Where the state of the consensus thread is while the thread is idle.
+//! Where the state of the consensus thread is while the thread is idle, or waits for the disk of its log.
 //!
 //! A brief read then runs on the thread that asks for it. To wake the consensus thread, and to be woken by it, would
 //! take several times as long as the read.
@@ -37,7 +37,7 @@ pub(crate) trait ReadWhileIdle: Send + Sync {
 
 impl<M, F> ReadWhileIdle for IdleState<M, F>
 where
-    M: Machine + Send + 'static,
+    M: Machine<Effect: Send> + Send + 'static,
     F: FnMut(Event<M::Effect>) + Send,
 {
     fn read(&self, request: Message) -> Result<bool, Message> {

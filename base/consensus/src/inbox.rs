@@ -45,6 +45,8 @@ struct Waiting {
     asleep: bool,
     /// … or until this time.
     until: Option<Instant>,
+    /// The thread writes the log, and does not need its state.
+    is_lending: bool,
     requests: VecDeque<Message>,
     notices: Notices,
 }
@@ -57,7 +59,7 @@ pub(crate) struct Notices {
     pub(crate) unreachable: BTreeSet<StoreId>,
     pub(crate) found: BTreeMap<GroupId, Vec<StoreId>>,
     pub(crate) want: BTreeMap<GroupId, Wanted>,
-    /// A read while the thread was idle has left something to do.
+    /// A worker, or a read while the thread was idle, has left something to do.
     pub(crate) work: bool,
     pub(crate) hand_over: bool,
     pub(crate) stop: bool,
@@ -118,8 +120,22 @@ impl Inbox {
     }
 
     /// Whether the thread waits, and nothing has come that wakes it.
-    pub(crate) fn is_asleep(&self) -> bool {
+    #[cfg(test)]
+    fn is_asleep(&self) -> bool {
         self.waiting.lock().asleep
+    }
+
+    /// Whether the thread can do without its state for now.
+    pub(crate) fn is_state_free(&self) -> bool {
+        let waiting = self.waiting.lock();
+        waiting.asleep || waiting.is_lending
+    }
+
+    /// Runs work of the thread that does not need its state.
+    pub(crate) fn while_lent(&self, work: impl FnOnce()) {
+        self.waiting.lock().is_lending = true;
+        work();
+        self.waiting.lock().is_lending = false;
     }
 
     /// Wakes the thread only if it sleeps, because waking is a system call.

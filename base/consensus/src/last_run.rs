@@ -15,9 +15,6 @@
 //!
 //! The file is never synced: whatever could lose it also makes it worthless.
 
-#[cfg(test)]
-mod killed;
-
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -28,8 +25,6 @@ use eggs_consensus_core::StorageError;
 use parking_lot::Mutex;
 use rustix::fs::{Advice, AtFlags, CWD, StatxFlags, fadvise, statx};
 
-use crate::open::cause::is_refusal;
-
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// `STATX_MNT_ID_UNIQUE` (Linux 6.8): a number that no later mount gets.
 const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
@@ -38,34 +33,9 @@ const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
 static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// Whether everything that was written to the directory before can be read back, synced or not.
-///
-/// # Errors
-/// If the system refuses to open the files. Nothing has changed, so the next start can still trust them.
-pub(crate) fn can_be_read_back(directory: &Path) -> Result<bool, StorageError> {
+pub(crate) fn can_be_read_back(directory: &Path) -> bool {
     IN_USE.lock().insert(directory.to_owned());
-    if !is_of_now(directory) {
-        return Ok(false);
-    }
-    has_reached_the_disk(directory, File::sync_all)
-}
-
-/// The kernel went on writing after the process was gone. If it could not, it tells the next `sync`.
-fn has_reached_the_disk(directory: &Path, sync: fn(&File) -> io::Result<()>) -> Result<bool, StorageError> {
-    let mut is_lost = false;
-    let written = folders(directory, "state").and_then(|mut folders| {
-        let sync = &mut |file: &File| sync(file).inspect_err(|_| is_lost = true);
-        folders.try_for_each(|path| for_each_file(&path, sync))
-    });
-    match written {
-        Ok(()) => Ok(true),
-        // A sync fails also because the disk is full, and then something is lost.
-        Err(error) if !is_lost && is_refusal(&error.to_string()) => Err(StorageError::new(error.to_string())),
-        Err(error) => {
-            tracing::warn!(%error, "what the last run wrote did not reach the disk: everything is verified");
-            write_failed(directory);
-            Ok(false)
-        }
-    }
+    is_of_now(directory)
 }
 
 fn is_of_now(directory: &Path) -> bool {
@@ -85,7 +55,7 @@ pub(crate) fn begin(directory: &Path) {
         file.write_all(text.as_bytes())
     });
     if let Err(error) = written {
-        tracing::info!(path = %path(directory).display(), %error, "cannot be written: the next start after a crash will read all rows");
+        tracing::info!(path = %path(directory).display(), %error, "cannot be written: the next start will read log and snapshots from the disk");
     }
 }
 
@@ -108,22 +78,17 @@ pub(crate) fn panicked() {
     directories.iter().for_each(|directory| write_failed(directory));
 }
 
-/// Makes the kernel forget what it has of state and snapshots in memory, so that the next reads show what is
-/// on the disk. The log does the same for itself.
+/// Makes the kernel forget what it has of the snapshots in memory, so that the next reads show what is on the disk. The log does the same
+/// for itself. Every page of the state has a checksum that is compared at each read.
 ///
 /// # Errors
 /// If something cannot be written, now or since the last run. The kernel reports that only once.
 pub(crate) fn read_from_disk(directory: &Path) -> Result<(), StorageError> {
-    let forget = |name| {
-        folders(directory, name)?.try_for_each(|folder| {
-            for_each_file(&folder, &mut |file| {
-                file.sync_all()?;
-                Ok(fadvise(file, 0, None, Advice::DontNeed)?)
-            })
-        })
-    };
-    forget("snapshots").map_err(|error: io::Error| StorageError::new(error.to_string()))?;
-    forget("state").map_err(|error| StorageError::of_state(error.to_string()))
+    let forgotten = for_each_file(&directory.join("snapshots"), &mut |file| {
+        file.sync_all()?;
+        Ok(fadvise(file, 0, None, Advice::DontNeed)?)
+    });
+    forgotten.map_err(|error| StorageError::new(error.to_string()))
 }
 
 fn path(directory: &Path) -> PathBuf {
@@ -157,17 +122,6 @@ fn mounting(directory: &Path) -> io::Result<u64> {
         ));
     }
     Ok(stat.stx_mnt_id)
-}
-
-/// The folders whose names begin with `name`, except those that were put aside.
-fn folders(directory: &Path, name: &str) -> io::Result<impl Iterator<Item = PathBuf>> {
-    let entries = fs::read_dir(directory).map_err(|error| of(directory, &error))?;
-    let names = entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>()?;
-    let names = names.into_iter().filter(move |found| {
-        let found = found.to_string_lossy();
-        found.starts_with(name) && !found.contains("damaged")
-    });
-    Ok(names.map(|name| directory.join(name)).filter(|path| path.is_dir()))
 }
 
 /// Calls `each` with every file below `folder`, which may be missing.
@@ -210,7 +164,7 @@ pub(crate) mod tests {
         let parent = tempfile::tempdir().unwrap();
         let [directory, copy] = ["directory", "copy"].map(|name| parent.path().join(name));
         fs::create_dir(&directory).unwrap();
-        let is_trusted = |directory: &Path| can_be_read_back(directory).unwrap();
+        let is_trusted = can_be_read_back;
         assert!(!is_trusted(&directory));
         begin(&directory);
         assert!(is_trusted(&directory));
@@ -244,20 +198,11 @@ pub(crate) mod tests {
         let directory = directory.path();
         begin(directory);
         // A link to itself stands for all that the system refuses to open: no rights, too many open files.
-        let [state, log] = ["state/db", "log/0000000000000001.raftlog"].map(|name| directory.join(name));
-        for link in [&state, &log] {
-            fs::create_dir(link.parent().unwrap()).unwrap();
-            symlink(link, link).unwrap();
-        }
-        assert!(can_be_read_back(directory).is_err());
+        let log = directory.join("log/0000000000000001.raftlog");
+        fs::create_dir(log.parent().unwrap()).unwrap();
+        symlink(&log, &log).unwrap();
         assert!(LogFiles::open(directory, Labels::new("test", StoreId(1)), true).is_err());
-        fs::remove_file(&state).unwrap();
-        fs::write(&state, "rows").unwrap();
-        assert!(can_be_read_back(directory).unwrap());
-
-        let full = has_reached_the_disk(directory, |_| Err(Errno::NOSPC.into()));
-        assert!(!full.unwrap(), "rows were lost");
-        assert!(!can_be_read_back(directory).unwrap());
+        assert!(can_be_read_back(directory));
     }
 
     /// Whether the kernel has the beginning of a file in memory.
@@ -293,7 +238,7 @@ pub(crate) mod tests {
     fn the_kernel_is_made_to_forget_what_is_there() {
         let directory = on_disk();
         read_from_disk(directory.path()).unwrap();
-        let paths = ["state/blobs/1", "state.1/db", "snapshots/1"].map(|path| directory.path().join(path));
+        let paths = ["snapshots/1", "snapshots/2"].map(|path| directory.path().join(path));
         for path in &paths {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "written").unwrap();

@@ -4,9 +4,8 @@
 //! ```text
 //! DIR/log/        raft-engine: the logs of all groups
 //! DIR/log.written how far the log was written: shows whether its end was lost
-//! DIR/state/      sled: what follows from snapshots and logs; rebuilt if it and all `state.…` were deleted
-//! DIR/state.clean present only after an orderly stop: the state needs no verification
-//! DIR/written.boot present unless a write failed: after a killed process the state needs no verification
+//! DIR/state/      sled and pages: what follows from snapshots and logs; rebuilt if it was deleted
+//! DIR/written.boot present unless a write failed: after a killed process the kernel's cache can be believed
 //! DIR/snapshots/  GROUP.snap: the newest snapshot of each group; *.incoming: what was received of another's
 //! DIR/ballast     space that the store owns, and gives up when the disk is full
 //! ```
@@ -29,13 +28,15 @@
 //!   dropped (messages to peers), or not read from its stream (messages from peers).
 //! - **CS-5** A store whose groups have no other members sleeps until it gets a request, once its state is
 //!   written. In other stores, a thread that was stalled skips the ticks it missed.
-//! - **CS-6** Rows are trusted without being read only after an orderly stop, or if everything that was
-//!   written can still be read back: same boot, same mount, and no write, sync or read that failed since.
+//! - **CS-6** Log and snapshots are read from the kernel's cache only if everything that was written can still
+//!   be read back: same boot, same mount, and no write, sync or read that failed since.
 //! - **CS-7** Files are put aside only if they are damaged or, in the case of the state, cannot be read. They
 //!   stay if the system only refused something (no space, no rights, too many open files).
 //! - **CS-8** A store that meets a full disk, at a start or while it runs, gives up its ballast and opens again. If that leaves no
 //!   room for its log, it also removes its state and rebuilds it. It ends only if that does not help.
 //! - **CS-9** A state is removed to make room only after every byte of the log and of the snapshots was verified.
+//! - **CS-10** A view of a group keeps its rows, whatever is applied or written after it was taken.
+//! - **CS-11** Bulk writes are proposed only while few others are on their way, and their group's changes fit into memory.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -43,6 +44,7 @@ mod event_loop;
 mod handle;
 mod idle;
 mod inbox;
+mod kept;
 mod labels;
 mod last_run;
 mod log_check;
@@ -51,7 +53,6 @@ mod new_store;
 mod open;
 mod peer_codec;
 mod reads;
-mod recent_rows;
 mod runner;
 mod shared;
 mod sled_state;
@@ -60,12 +61,15 @@ mod space;
 mod state_files;
 mod survivors;
 mod transport;
+mod workers;
 
 pub use eggs_consensus_core::{Fate, GroupId, GroupStatus, Membership, Progress, Role, Survivor};
 pub use handle::{Applied, ConsensusError, Handle, Views};
+pub use kept::Kept;
 pub use log_files::is_log_damaged;
 pub use new_store::{AddedRows, NewStore};
 pub use open::Options;
 pub use runner::{Event, Runner, spawn};
 pub use survivors::{Alone, survivors};
 pub use transport::{PeerHandler, peer_streams};
+pub use workers::set_memory;

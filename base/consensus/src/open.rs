@@ -1,11 +1,12 @@
-//! Opens the replicas in a directory, with their state as new as their log.
+//! Opens the replicas in a directory, and checks their state.
 
 pub(crate) mod cause;
 
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, UnwindSafe};
+use std::panic::UnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, LogStore, Now, Replicas, ReplicasOptions, Role, StorageError};
 use eggs_daemon::clock::wall;
@@ -15,14 +16,23 @@ use parking_lot::Mutex;
 
 use self::cause::{is_full, is_refusal};
 use crate::handle::{ConsensusError, Look};
+use crate::kept::Kept;
 use crate::labels::Labels;
 use crate::last_run;
 use crate::log_files::LogFiles;
 use crate::shared::Shared;
 use crate::sled_state::SledState;
 use crate::snapshot_files::SnapshotFiles;
-use crate::space::Space;
+use crate::space::{Space, bytes_below};
 use crate::state_files;
+use crate::workers::{self, Wake};
+
+/// The groups of a store with fewer bytes of snapshots and log are checked within about a second.
+const SMALL_STORE_BYTES: u64 = 64 << 20;
+/// The pause between looks at the workers, while a start waits for them.
+const WORKERS_PAUSE: Duration = Duration::from_micros(500);
+/// See [`suspect`].
+const SUSPECT: &str = "state.suspect";
 
 pub(crate) type FileReplicas<M> = Replicas<M, LogFiles, SledState, SnapshotFiles>;
 /// The replicas of a store, and the roles that their groups got while they were opened.
@@ -41,6 +51,10 @@ impl<M: Machine> Look for FileReplicas<M> {
 
     fn is_idle(&self, group: GroupId) -> bool {
         self.has_applied_all(group)
+    }
+
+    fn keep(&self, group: GroupId) -> Option<Kept> {
+        Some(Kept::new(group, self.local_view(group)?.clone(), self.view(group).is_some()))
     }
 }
 
@@ -64,83 +78,131 @@ pub(crate) fn machine<M>(machine_of: &MachineOf<M>, group: GroupId) -> Option<M>
     machine_of.lock()(group)
 }
 
-/// Opens every group in the log, and applies what the log has beyond the state. A state that is damaged or
-/// cannot be read is put aside and rebuilt. `rebuild`: the state is removed and rebuilt, to make room.
-pub(crate) fn open<M: Machine + 'static>(
-    options: &Options,
-    machine_of: &MachineOf<M>,
-    space: &Arc<Space>,
-    rebuild: bool,
-) -> Result<Opened<M>, ConsensusError> {
-    let directory = &options.directory;
-    hook_panics();
-    state_files::make_room(space);
-    let readable = last_run::can_be_read_back(directory).map_err(failed)?;
-    let mut opened = open_stores(options, machine_of, space, readable, rebuild);
-    if opened.as_ref().is_err_and(is_full) {
-        space.run_out();
-        last_run::write_failed(directory);
-        opened = open_stores(options, machine_of, space, false, rebuild || !space.look().has_room(0, true));
-    }
-    if let Err(error) = &opened
-        && error.is_of_state()
-        && !is_refusal(&error.to_string())
-    {
-        tracing::warn!(path = %directory.join("state").display(), %error, "state cannot be used: putting it aside and rebuilding it from snapshots and log");
-        last_run::write_failed(directory);
-        state_files::put_aside(directory).map_err(failed)?;
-        state_files::make_room(space);
-        opened = open_stores(options, machine_of, space, false, false);
-    }
-    match &opened {
-        Ok(_) => last_run::begin(directory),
-        // The next start continues where this one was refused.
-        Err(error) if is_refusal(&error.to_string()) => {}
-        Err(_) => last_run::write_failed(directory),
-    }
-    opened.map_err(failed)
+/// What every opening of a store needs.
+pub(crate) struct Opener<M> {
+    pub(crate) options: Options,
+    pub(crate) machine_of: MachineOf<M>,
+    pub(crate) space: Arc<Space>,
+    pub(crate) wake: Wake,
 }
 
-/// `readable`: everything that was written before can be read back ([`last_run`]).
-fn open_stores<M: Machine + 'static>(
-    options: &Options,
-    machine_of: &MachineOf<M>,
-    space: &Arc<Space>,
-    readable: bool,
-    rebuild: bool,
-) -> Result<Opened<M>, StorageError> {
-    let directory = &options.directory;
-    let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
-    let replicas_options = ReplicasOptions {
-        store: options.store,
-        seed,
-        lease: options.lease,
-        snapshot_bytes_per_second: options.snapshot_bytes_per_second,
+impl<M: Machine + 'static> Opener<M> {
+    /// Opens the log and the snapshots. The groups of a small store serve when this returns, and those of a large one start in its
+    /// turns. `rebuild`: the state is removed and rebuilt, to make room.
+    pub(crate) fn open(&self, rebuild: bool) -> Result<Opened<M>, ConsensusError> {
+        let (directory, space) = (&self.options.directory, &self.space);
+        hook_panics();
+        state_files::make_room(space);
+        let mut opened = self.open_stores(last_run::can_be_read_back(directory), rebuild);
+        if opened.as_ref().is_err_and(is_full) {
+            space.run_out();
+            last_run::write_failed(directory);
+            opened = self.open_stores(false, rebuild || !space.look().has_room(0, true));
+        }
+        // Workers deal with damage of a group or a database. This is damage of the directory itself.
+        if let Err(error) = &opened
+            && error.is_of_state()
+            && !is_refusal(&error.to_string())
+        {
+            tracing::warn!(path = %directory.join("state").display(), %error, "state cannot be used: putting it aside and rebuilding it from snapshots and log");
+            last_run::write_failed(directory);
+            state_files::put_aside(space, &directory.join("state")).map_err(failed)?;
+            opened = self.open_stores(false, false);
+        }
+        match &opened {
+            Ok(_) => last_run::begin(directory),
+            // The next start continues where this one was refused.
+            Err(error) if is_refusal(&error.to_string()) => {}
+            Err(_) => last_run::write_failed(directory),
+        }
+        opened.map_err(failed)
+    }
+
+    /// `readable`: everything that was written before can be read back ([`last_run`]).
+    fn open_stores(&self, readable: bool, rebuild: bool) -> Result<Opened<M>, StorageError> {
+        let Options { name, ref directory, store, lease, snapshot_bytes_per_second } = self.options;
+        let seed = getrandom::u64().map_err(|error| StorageError::new(format!("no entropy: {error}")))?;
+        if !readable {
+            last_run::read_from_disk(directory)?;
+        }
+        // The truth is opened first, and on its own: a problem with it must never touch the state, which may be
+        // all that is left of what the truth has lost.
+        let log =
+            LogFiles::open(directory, Labels::new(name, store), readable).map_err(|error| match error {
+                ConsensusError::Damaged(why) => StorageError::damaged(why),
+                ConsensusError::Storage(why) => StorageError::new(why),
+                error => StorageError::new(error.to_string()),
+            })?;
+        let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(&self.space))?;
+        let snapshots = snapshots.waking(Arc::clone(&self.wake));
+        if rebuild && let Err(error) = remove_state(directory, &log, &snapshots) {
+            tracing::error!(%error, "the state cannot be rebuilt to make room");
+        }
+        let state = SledState::open(&self.space, workers::memory(), Arc::clone(&self.wake))?;
+        let machine_of = Arc::clone(&self.machine_of);
+        let options = ReplicasOptions { store, seed, lease, snapshot_bytes_per_second };
+        let mut replicas =
+            Replicas::open(options, move |id| machine(&machine_of, id), log, state, snapshots)?;
+        replicas.start_at_once(workers::cores());
+        let bytes = bytes_below(&directory.join("snapshots")) + bytes_below(&directory.join("log"));
+        if bytes > SMALL_STORE_BYTES && replicas.starting() > 1 && !directory.join(SUSPECT).exists() {
+            tracing::info!(
+                host = name,
+                groups = replicas.starting(),
+                "checking the groups, and serving each when it is checked"
+            );
+            return Ok((replicas, Vec::new()));
+        }
+        let roles = start_all(&mut replicas)?;
+        finish_start(&replicas, directory, name);
+        Ok((replicas, roles))
+    }
+}
+
+/// Runs turns until all groups serve. Returns the roles that they got.
+fn start_all<M: Machine>(replicas: &mut FileReplicas<M>) -> Result<Vec<(GroupId, Role)>, StorageError> {
+    let mut roles = Vec::new();
+    while replicas.starting() > 0 || replicas.has_entries() {
+        replicas.state_mut().work(Instant::now())?;
+        if !replicas.has_work() || replicas.awaits_snapshots() {
+            std::thread::sleep(WORKERS_PAUSE);
+        }
+        // There are no streams yet, so nothing is sent. Raft repeats what is lost.
+        let turn = replicas.turn(Now { wall: wall(), ..Now::default() }, &mut |_, _| {})?;
+        roles.extend(turn.roles);
+    }
+    Ok(roles)
+}
+
+/// Removes the files that were kept until all groups were found to be whole without them.
+pub(crate) fn finish_start<M: Machine>(replicas: &FileReplicas<M>, directory: &Path, name: &str) {
+    if !replicas.rebuilt().is_empty() {
+        tracing::warn!(
+            host = name,
+            groups = replicas.rebuilt().len(),
+            "state rebuilt from snapshots and log"
+        );
+    }
+    let _ = std::fs::remove_file(directory.join(SUSPECT));
+    if let Err(error) = replicas.log().remove_stale() {
+        tracing::warn!(host = name, %error, "files of the log that are not needed cannot be removed: the next start tries again");
+    }
+    // To free a large file takes seconds.
+    let directory = directory.to_owned();
+    let remove = move || match state_files::remove_former_layout(&directory) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "the state of an earlier version cannot be removed: the next start tries again");
+        }
+        _ => {}
     };
-    if !readable {
-        last_run::read_from_disk(directory)?;
+    let _ = workers::UPKEEP.run(remove);
+}
+
+/// Makes the next start wait for all groups. So it finds a damaged log or snapshot before it serves, and can put the store aside.
+pub(crate) fn suspect(directory: &Path) {
+    if let Err(error) = std::fs::write(directory.join(SUSPECT), "") {
+        tracing::warn!(path = %directory.join(SUSPECT).display(), %error, "cannot be written");
     }
-    // The truth is opened first, and on its own: a problem with it must never touch the state, which may be
-    // all that is left of what the truth has lost.
-    let labels = Labels::new(options.name, options.store);
-    let log = LogFiles::open(directory, labels, readable).map_err(|error| match error {
-        ConsensusError::Damaged(why) => StorageError::damaged(why),
-        ConsensusError::Storage(why) => StorageError::new(why),
-        error => StorageError::new(error.to_string()),
-    })?;
-    let snapshots = SnapshotFiles::open(directory.join("snapshots"), Arc::clone(space))?;
-    if rebuild && let Err(error) = remove_state(directory, &log, &snapshots) {
-        tracing::error!(%error, "the state cannot be rebuilt to make room");
-    }
-    let trusted = state_files::take_marker(directory)?.unwrap_or(readable);
-    if trusted {
-        // The marker is gone. The new mark makes sure that a start that is refused or killed from here on
-        // loses nothing.
-        last_run::begin(directory);
-    } else if directory.join("state").exists() {
-        tracing::info!(path = %directory.join("state").display(), "the last run ended with the machine or with an error: every row is read and verified");
-    }
-    open_replicas(replicas_options, machine_of, log, snapshots, open_state(space, trusted)?)
 }
 
 /// Removes the state, if every group has a whole snapshot that its log continues (CS-9).
@@ -161,34 +223,6 @@ pub(crate) fn failed(error: StorageError) -> ConsensusError {
         what.push_str("; nothing is lost: free some space there and start again");
     }
     if error.is_damage() { ConsensusError::Damaged(what) } else { ConsensusError::Storage(what) }
-}
-
-/// Opens the state, and verifies it unless it is trusted. sled can panic on damaged files instead of
-/// returning an error.
-fn open_state(space: &Arc<Space>, trusted: bool) -> Result<SledState, StorageError> {
-    let opened = catch_panic(AssertUnwindSafe(|| SledState::open(space, trusted)));
-    opened.unwrap_or_else(|message| {
-        let state = space.directory.join("state");
-        Err(StorageError::of_state(format!("{}: sled panicked: {message}", state.display())))
-    })
-}
-
-fn open_replicas<M: Machine + 'static>(
-    options: ReplicasOptions,
-    machine_of: &MachineOf<M>,
-    log: LogFiles,
-    snapshots: SnapshotFiles,
-    state: SledState,
-) -> Result<Opened<M>, StorageError> {
-    let machine_of = Arc::clone(machine_of);
-    let mut replicas = Replicas::open(options, move |id| machine(&machine_of, id), log, state, snapshots)?;
-    let mut roles = Vec::new();
-    while replicas.has_entries() {
-        // There are no streams yet, so nothing is sent. Raft repeats what is lost.
-        let turn = replicas.turn(Now { wall: wall(), ..Now::default() }, &mut |_, _| {})?;
-        roles.extend(turn.roles);
-    }
-    Ok((replicas, roles))
 }
 
 /// Sets the process's clock no earlier than that of any group.

@@ -12,6 +12,8 @@ pub(crate) const READS_MAX: usize = 16_384;
 /// A read, and the caller that waits for its answer.
 pub(crate) trait Reading: Send {
     fn run(&mut self, views: &Views<'_>, now: Time);
+    /// Whether its caller still waits.
+    fn is_awaited(&self) -> bool;
     /// Answers with the result of the last run, or with the error.
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>);
 }
@@ -32,6 +34,10 @@ pub(crate) fn reading<R: Send + 'static>(
 impl<R: Send, F: FnMut(&Views<'_>, Time) -> R + Send> Reading for Read<R, F> {
     fn run(&mut self, views: &Views<'_>, now: Time) {
         self.result = Some((self.read)(views, now));
+    }
+
+    fn is_awaited(&self) -> bool {
+        !self.answer.is_closed()
     }
 
     fn finish(self: Box<Self>, result: Result<(), ConsensusError>) {

@@ -16,12 +16,14 @@ use crate::handle::{ConsensusError, Handle};
 use crate::idle::IdleState;
 use crate::last_run;
 use crate::open::cause::is_full;
-use crate::open::{MachineOf, Opened, Options, machine, open, raise_clock};
+use crate::open::{MachineOf, Opened, Opener, Options, machine, raise_clock, suspect};
 use crate::shared::Shared;
 use crate::space::Space;
 
 /// A store whose disk is full again this soon after it was opened again rebuilds its state. If it has just done that, it ends.
 const REOPEN_INTERVAL: Duration = Duration::from_secs(5);
+/// A store whose state is damaged again this soon after it was rebuilt ends.
+const HEAL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The events of a store's groups, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +47,8 @@ impl fmt::Debug for Runner {
     }
 }
 
-/// Opens the groups in the directory, brings their state up to the log, and runs them in a thread of their
-/// own.
+/// Opens the groups in the directory, and runs them in a thread of their own. Those of a large store start after this has returned
+/// ([`Handle::unchecked`]), and requests wait for them.
 ///
 /// `machine_of` makes the machine of a group, or returns `None` if this store never has such groups.
 /// `on_event` is called on that thread, so it must not block. Must be called within a tokio runtime, on which
@@ -61,28 +63,23 @@ pub fn spawn<M>(
     on_event: impl FnMut(Event<M::Effect>) + Send + 'static,
 ) -> Result<(Handle, Runner), ConsensusError>
 where
-    M: Machine + Send + 'static,
+    M: Machine<Effect: Send> + Send + 'static,
 {
     let runtime = tokio::runtime::Handle::current();
     let machine_of: MachineOf<M> = Arc::new(Mutex::new(machine_of));
     let name = options.name;
-    let (space, options, machines) =
-        (Space::new(&options.directory), options.clone(), Arc::clone(&machine_of));
-    space.measure();
-    let (replicas, roles) = open_apart(&options, &machine_of, &space, false)?;
-    if let Err(error) = replicas.log().remove_stale() {
-        tracing::warn!(host = name, %error, "files of the log that are not needed cannot be removed: the next start tries again");
-    }
-    let knows = Box::new(move |group| machine(&machine_of, group).is_some());
+    let space = Space::new(&options.directory);
+    let knows = {
+        let machine_of = Arc::clone(&machine_of);
+        Box::new(move |group| machine(&machine_of, group).is_some())
+    };
     let shared = Arc::new(Shared::new(name, options.store, knows));
+    let woken = Arc::clone(&shared);
+    let wake = Arc::new(move || woken.wake());
+    let opener = Opener { options: options.clone(), machine_of, space: Arc::clone(&space), wake };
+    space.measure();
+    let (replicas, roles) = open_apart(&opener, false)?;
     raise_clock(&replicas, &shared).inspect_err(|_| last_run::write_failed(&options.directory))?;
-    if !replicas.rebuilt().is_empty() {
-        tracing::warn!(
-            host = name,
-            groups = replicas.rebuilt().len(),
-            "state rebuilt from snapshots and log"
-        );
-    }
     let (stopped_sender, stopped) = watch::channel(None);
     let closing = Arc::clone(&shared);
     let theirs = Arc::clone(&space);
@@ -93,9 +90,7 @@ where
         .name(format!("{name}-consensus"))
         .spawn(move || {
             let _closed = CloseAtEnd(closing);
-            let result = run(event_loop, &idle, roles, &theirs, |rebuild| {
-                open_apart(&options, &machines, &theirs, rebuild)
-            });
+            let result = run(event_loop, &idle, roles, &theirs, |rebuild| open_apart(&opener, rebuild));
             if let Err(error) = &result {
                 tracing::error!(host = name, %error, "consensus stopped: storage failed");
             }
@@ -118,28 +113,44 @@ fn run<M, F>(
     open: impl Fn(bool) -> Result<Opened<M>, ConsensusError>,
 ) -> Result<(), GroupError>
 where
-    M: Machine + Send + 'static,
+    M: Machine<Effect: Send> + Send + 'static,
     F: FnMut(Event<M::Effect>) + Send,
 {
-    let distrust = |_: &GroupError| last_run::write_failed(&space.directory);
+    let distrust = |error: &GroupError| {
+        last_run::write_failed(&space.directory);
+        if error.error.is_damage() {
+            suspect(&space.directory);
+        }
+    };
     let failed = |why: String| GroupError { group: GroupId(0), error: StorageError::new(why) };
-    let (mut is_stopping, mut rebuild, mut soon_until) = (false, false, Instant::now());
+    let gone = || failed("the state is gone".to_owned());
+    let (mut is_stopping, mut rebuild) = (false, false);
+    let (mut soon_until, mut healed_until) = (Instant::now(), Instant::now());
     let pulse = Pulse::of_this_thread();
     event_loop.begin(roles);
     let worked = loop {
-        let (awake, notices) =
-            event_loop.wait(idle, &pulse).ok_or_else(|| failed("the state is gone".to_owned()))?;
+        let (awake, notices) = event_loop.wait(idle, &pulse).ok_or_else(gone)?;
         event_loop = awake;
         is_stopping |= notices.stop;
         let is_soon = Instant::now() < soon_until;
-        rebuild = match event_loop.work(notices) {
+        let mut turn = event_loop.begin_work(notices);
+        if let Ok(Some(turn)) = &mut turn {
+            event_loop = event_loop.write_log(turn, idle).ok_or_else(gone)?;
+        }
+        rebuild = match turn.and_then(|turn| event_loop.end_work(turn)) {
             Ok(Next::GoOn) => continue,
             Ok(Next::End) => break Ok(()),
             Ok(Next::RebuildState) => true,
-            Err(error) if is_full(&error) && !is_stopping && !(is_soon && rebuild) => {
+            Err(error) if is_stopping => break Err(error),
+            Err(error) if is_full(&error) && !(is_soon && rebuild) => {
                 tracing::warn!(%error, "the disk is full: opening the store again");
                 space.run_out();
                 is_soon
+            }
+            Err(error) if error.error.is_of_state() && !is_full(&error) && healed_until <= Instant::now() => {
+                tracing::warn!(%error, "the state is damaged: opening the store again, which rebuilds what is wrong");
+                healed_until = Instant::now() + HEAL_INTERVAL;
+                false
             }
             Err(error) => break Err(error),
         };
@@ -150,7 +161,7 @@ where
         soon_until = Instant::now() + REOPEN_INTERVAL;
     };
     let worked = worked.inspect_err(distrust);
-    // Closing reads and syncs the whole state, which may take long.
+    // Closing writes the changes of all groups, which may take long.
     drop(pulse);
     event_loop.end();
     worked.and_then(|()| event_loop.close().inspect_err(distrust))
@@ -158,16 +169,14 @@ where
 
 /// Opens in a thread that reads no other log ([`log_files`](crate::log_files)), because the caller's thread
 /// may open many.
-fn open_apart<M: Machine + Send + 'static>(
-    options: &Options,
-    machine_of: &MachineOf<M>,
-    space: &Arc<Space>,
+fn open_apart<M: Machine<Effect: Send> + Send + 'static>(
+    opener: &Opener<M>,
     rebuild: bool,
 ) -> Result<Opened<M>, ConsensusError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
-            .name(format!("{}-open", options.name))
-            .spawn_scoped(scope, || open(options, machine_of, space, rebuild))
+            .name(format!("{}-open", opener.options.name))
+            .spawn_scoped(scope, || opener.open(rebuild))
             .map_err(no_thread)?;
         opening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use eggs_consensus_core::{GroupId, Membership, Role, Wanted};
@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     greeted: Mutex<BTreeMap<StoreId, String>>,
     leaders: RwLock<Leaders>,
     clock_offset: AtomicI64,
+    /// Groups that do not serve yet.
+    unchecked: AtomicUsize,
     unheard: Mutex<Vec<StoreId>>,
     /// Whether a group like this one can be on this store.
     knows: Mutex<Knows>,
@@ -88,10 +90,25 @@ impl Shared {
             greeted: Mutex::default(),
             leaders: RwLock::default(),
             clock_offset: AtomicI64::new(0),
+            unchecked: AtomicUsize::new(0),
             unheard: Mutex::default(),
             knows: Mutex::new(knows),
             followed: Mutex::default(),
         }
+    }
+
+    /// Makes the consensus thread look for work.
+    pub(crate) fn wake(&self) {
+        self.inbox.tell(|notices| notices.work = true);
+    }
+
+    pub(crate) fn unchecked(&self) -> usize {
+        self.unchecked.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number before.
+    pub(crate) fn set_unchecked(&self, groups: usize) -> usize {
+        self.unchecked.swap(groups, Ordering::Relaxed)
     }
 
     pub(crate) fn address(&self, store: StoreId) -> Option<String> {

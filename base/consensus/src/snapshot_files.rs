@@ -1,5 +1,5 @@
 //! Snapshots as files in `DIR/snapshots`: `GROUP.snap` is the newest of each group,
-//! `GROUP.TERM-INDEX.incoming` is what was received of another store's, and `GROUP.taking` is one that is
+//! `GROUP.TERM-INDEX.incoming` is what was received of another store's, and `GROUP.N.taking` is one that is
 //! being written.
 //!
 //! Layout ([`format`]), integers little-endian:
@@ -15,24 +15,26 @@
 //! The footer is at the end, so that rows can be streamed.
 
 mod format;
-mod sealing;
+mod writing;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use eggs_consensus_core::taking::Taking;
 use eggs_consensus_core::{GroupId, Piece, SnapshotMeta, SnapshotStore, StorageError};
 use eggs_machine::Row;
 use parking_lot::Mutex;
 
-use self::sealing::{Sealing, Whole};
+use self::writing::{SnapshotWriter, Writing};
 use crate::open::cause::is_refusal;
 use crate::space::{Space, bytes_below};
 use crate::state_files::sync_directory;
+use crate::workers::{self, Wake};
 
 /// (index, term)
 type At = (u64, u64);
@@ -40,16 +42,11 @@ type Helper<R> = JoinHandle<Result<R, StorageError>>;
 
 /// Another store's snapshot counts as freeing space up to this size, or that of the one that it replaces.
 const SMALL_BYTES: u64 = 1 << 20;
-/// Snapshots that are made durable at the same time. Each has a file open.
-const SEALING_MAX: usize = 64;
 
 pub(crate) struct SnapshotFiles {
     directory: PathBuf,
     space: Arc<Space>,
-    begun: Option<(GroupId, BufWriter<File>)>,
-    /// The bytes of rows that the snapshot that was begun has, and up to which it frees space.
-    taken: (u64, u64),
-    sealing: Sealing,
+    writing: Writing,
     /// The incoming file that is being appended to.
     receiving: Option<(PathBuf, File)>,
     installing: Option<(GroupId, At, Helper<SnapshotMeta>)>,
@@ -64,9 +61,7 @@ impl SnapshotFiles {
         let files = SnapshotFiles {
             directory,
             space,
-            begun: None,
-            taken: (0, 0),
-            sealing: Sealing::default(),
+            writing: Writing::new(Arc::new(|| {})),
             receiving: None,
             installing: None,
         };
@@ -74,6 +69,17 @@ impl SnapshotFiles {
         // The last run may have been killed before a new snapshot was durable. This one cuts the log behind it.
         sync_directory(&files.directory)?;
         Ok(files)
+    }
+
+    /// `wake` is called when a snapshot was taken.
+    pub(crate) fn waking(mut self, wake: Wake) -> Self {
+        self.writing = Writing::new(wake);
+        self
+    }
+
+    /// Begins the file of a new snapshot. With up to `freeing_bytes` of rows it frees space.
+    pub(crate) fn writer(&self, group: GroupId, freeing_bytes: u64) -> Result<SnapshotWriter, StorageError> {
+        SnapshotWriter::create(&self.directory, &self.space, group, freeing_bytes)
     }
 
     /// Removes what the last run had begun.
@@ -90,19 +96,7 @@ impl SnapshotFiles {
     }
 
     fn path(&self, group: GroupId) -> PathBuf {
-        self.directory.join(format!("{:05}.snap", group.0))
-    }
-
-    /// Drops the snapshot that was begun. Its buffered bytes must not be written any more, because by then
-    /// the file may belong to another one.
-    fn give_up(&mut self) -> Result<(), StorageError> {
-        let Some((group, writer)) = self.begun.take() else { return Ok(()) };
-        let _unwritten = writer.into_parts();
-        remove_file(&self.taking_path(group))
-    }
-
-    fn taking_path(&self, group: GroupId) -> PathBuf {
-        self.directory.join(format!("{:05}.taking", group.0))
+        snapshot_path(&self.directory, group)
     }
 
     fn incoming_path(&self, group: GroupId, (index, term): At) -> PathBuf {
@@ -140,9 +134,12 @@ impl SnapshotFiles {
 impl Drop for SnapshotFiles {
     /// No thread may put a snapshot in place under the next opening.
     fn drop(&mut self) {
-        self.sealing.join();
         let _ = self.installing.take().map(|(.., installing)| joined(installing));
     }
+}
+
+fn snapshot_path(directory: &Path, group: GroupId) -> PathBuf {
+    directory.join(format!("{:05}.snap", group.0))
 }
 
 fn failed(path: &Path, error: &io::Error) -> StorageError {
@@ -195,65 +192,20 @@ impl SnapshotStore for SnapshotFiles {
 
     fn takes_more(&self) -> bool {
         // On a full disk one at a time, since each makes room for the next.
-        self.sealing.count() < if self.space.is_full() { 1 } else { SEALING_MAX }
+        self.writing.count() < if self.space.is_full() { 1 } else { workers::cores() }
     }
 
-    fn begin(&mut self, group: GroupId, freeing_bytes: u64) -> Result<(), StorageError> {
-        self.give_up()?;
-        // One of the same group may be left, of a replica that was opened again since.
-        self.sealing.forget(group)?;
-        let path = self.taking_path(group);
-        let io_error = |error: io::Error| failed(&path, &error);
-        let mut writer = BufWriter::with_capacity(1 << 20, File::create(&path).map_err(io_error)?);
-        writer.write_all(&format::encode_header(group)).map_err(io_error)?;
-        self.begun = Some((group, writer));
-        self.taken = (0, freeing_bytes);
-        Ok(())
+    fn take(&mut self, taking: Taking, freeing_bytes: u64) -> Result<(), StorageError> {
+        let writer = self.writer(taking.group(), freeing_bytes)?;
+        self.writing.begin(taking, writer)
     }
 
-    fn add(&mut self, rows: &[Row]) -> Result<(), StorageError> {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        let group = self.begun.as_ref().map(|(group, _)| *group).ok_or_else(none_begun)?;
-        let path = self.taking_path(group);
-        let page = format::encode_page(rows);
-        self.taken.0 += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
-        let (total, freeing) = self.taken;
-        if !self.space.look().has_room(page.len() as u64, total <= freeing) {
-            self.give_up()?;
-            return Err(StorageError::new("no room for a snapshot"));
-        }
-        let Some((_, writer)) = &mut self.begun else { return Err(none_begun()) };
-        let length =
-            u32::try_from(page.len()).map_err(|_| StorageError::new("a page of a snapshot is too long"))?;
-        let written = writer
-            .write_all(&length.to_le_bytes())
-            .and_then(|()| writer.write_all(&crc32fast::hash(&page).to_le_bytes()))
-            .and_then(|()| writer.write_all(&page));
-        if let Err(error) = written {
-            self.give_up()?;
-            return Err(failed(&path, &error));
-        }
-        Ok(())
+    fn give_up(&mut self, group: GroupId) {
+        self.writing.give_up(group);
     }
 
-    fn seal(&mut self, meta: SnapshotMeta) -> Result<(), StorageError> {
-        let (group, mut writer) = self.begun.take().ok_or_else(none_begun)?;
-        let (from, to) = (self.taking_path(group), self.path(group));
-        let ended = writer.write_all(&format::encode_end(&meta)).and_then(|()| writer.flush());
-        if let Err(error) = ended {
-            self.begun = Some((group, writer));
-            self.give_up()?;
-            return Err(failed(&from, &error));
-        }
-        let (file, _) = writer.into_parts();
-        self.sealing.add(Whole { group, meta, file, from, to }, &self.directory);
-        Ok(())
-    }
-
-    fn sealed(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
-        self.sealing.done(&self.directory)
+    fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
+        self.writing.taken()
     }
 
     fn piece(
@@ -352,18 +304,11 @@ impl SnapshotStore for SnapshotFiles {
             debug_assert_eq!(of, group);
             let _ = joined(installing);
         }
-        self.sealing.forget(group)?;
-        if self.begun.as_ref().is_some_and(|(of, _)| *of == group) {
-            self.give_up()?;
-        }
+        self.writing.forget(group);
         self.remove_incoming(group, None)?;
         remove_file(&self.path(group))?;
         sync_directory(&self.directory)
     }
-}
-
-fn none_begun() -> StorageError {
-    StorageError::new("no snapshot begun")
 }
 
 /// A piece that does not follow the one before. What was received can be fetched again.
@@ -447,7 +392,7 @@ fn whole(group: GroupId, at: At, path: &Path, file: &File) -> Result<SnapshotMet
 /// Makes a durable file the group's newest snapshot, but never in place of a newer one. This is durable once
 /// the directory is synced.
 fn move_into_place(meta: &SnapshotMeta, from: &Path, to: &Path) -> Result<(), StorageError> {
-    /// One that is sealed and one that is installed may come at the same time: the newer has to stay.
+    /// One that is taken here and one that is installed may come at the same time: the newer has to stay.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _moving = ONE_AT_A_TIME.lock();
     if let Some(file) = open_existing(to)?

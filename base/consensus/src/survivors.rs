@@ -38,7 +38,7 @@ pub fn survivors(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Sur
 
 fn read(options: &Options, alone: Option<&Alone<'_>>) -> Result<Vec<Survivor>, ConsensusError> {
     let directory = &options.directory;
-    let readable = last_run::can_be_read_back(directory).map_err(failed)?;
+    let readable = last_run::can_be_read_back(directory);
     if !readable {
         last_run::read_from_disk(directory).map_err(failed)?;
     }

@@ -3,6 +3,7 @@
 mod check;
 mod crash;
 mod faults;
+mod jobs;
 mod log_bugs;
 mod log_reads;
 mod space;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
 use eggs_consensus_core::{
-    Answer, Grant, GroupId, Membership, Now, PeerBatch, Proposal, ProposalId, ProposeError, ReadTicket,
+    Answer, Grant, GroupId, Job, Membership, Now, PeerBatch, Proposal, ProposalId, ProposeError, ReadTicket,
     Replicas, Role, Ticks, Turn, Wanted,
 };
 use eggs_machine::{Machine, MemoryTable, group};
@@ -44,6 +45,9 @@ pub(crate) struct Store<M: Machine> {
     replicas: Option<MemoryReplicas<M>>,
     stores: Option<(MemoryLog, MemoryState, MemorySnapshots)>,
     earlier: Option<MemoryState>,
+    /// Whether this run of the host checks rows and applies long runs beside its turns.
+    has_workers: bool,
+    jobs: Vec<Job<M, MemoryTable>>,
     pub clock: HybridClock,
     waiting: BTreeMap<ProposalId, Waiter>,
     log_readers: BTreeMap<ReadTicket, Waiter>,
@@ -129,6 +133,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
             space: Space::default(),
             stores: Some(new_stores(cluster.bug)),
             earlier: None,
+            has_workers: false,
+            jobs: Vec::new(),
             clock: HybridClock::default(),
             waiting: BTreeMap::new(),
             log_readers: BTreeMap::new(),
@@ -234,7 +240,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     /// What was asked of the host may need a turn, and time.
     pub fn go_on(&mut self, kernel: &mut Kernel, me: &Me) {
         let Some(replicas) = &self.replicas else { return };
-        if (replicas.has_work() || self.ticked) && !self.turn_due {
+        if (replicas.has_work() || self.ticked || self.workers_are_busy()) && !self.turn_due {
             self.turn_due = true;
             let delay = turn_delay(kernel, me.id);
             me.timer(kernel, delay, Timer::Turn);
@@ -413,6 +419,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.rest(me.now(kernel))?;
         self.look_at_disk();
         self.free_space(kernel, me)?;
+        self.run_workers(kernel);
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         if self.bug == Some(Bug::SkipFsync) && kernel.chance(100) {
             replicas.log().sync_now();
@@ -424,6 +431,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         let early = self.turned(kernel, me, turn)?;
         let Some(replicas) = &mut self.replicas else { return Err("is not open".to_owned()) };
         let ended = replicas.end_turn(begun, me.now(kernel), &mut |to, batch| mail.push((to, batch)));
+        self.jobs.extend(replicas.take_jobs());
         let restored = replicas.state_mut().take_restored_rows();
         if restored > MemoryState::RESTORED_ROWS_MAX {
             let what = format!("{} has deleted or restored {restored} rows in one turn (CO-14)", me.id);

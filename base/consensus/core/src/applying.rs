@@ -1,38 +1,149 @@
-//! Applies committed entries to the state: group by group, in commits with a bounded number of rows.
+//! Applies committed entries to the state, group by group: short runs within the turn, and long ones as jobs (CO-17).
+//!
+//! A group with a job is *behind*: what raft commits meanwhile is only counted, and is read from the log when its turn comes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::Machine;
 use raft::eraftpb::Entry;
 
+use crate::jobs::{self, FinishedJob, Job, changes_members};
+use crate::replica::Replica;
 use crate::replicas::{Answer, GroupError, Replicas};
-use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore};
+use crate::storage::{GroupCommit, GroupId, LogStore, SnapshotStore, StateStore, StorageError};
 
-/// Once a commit has this many rows, the entries that follow go into the next one. Until a commit is
-/// complete, the state store keeps every earlier version of the pages it touches: a few KiB of memory for
-/// each row.
+/// Once a commit has this many rows, the entries that follow go into the next one.
 pub(crate) const ROWS_PER_CHANGE: usize = 256;
+/// Bytes of entries that a group which is behind reads from its log at once.
+pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
+/// After a turn has applied this many times the bytes of a short run, all further runs are jobs.
+const SHORT_RUNS_PER_TURN: u64 = 4;
+
+/// The jobs of a store.
+pub(crate) struct Jobs<M: Machine, T> {
+    /// The longest run that is applied within a turn. `None`: all are.
+    short_bytes: Option<u64>,
+    /// Bytes that this turn has applied.
+    turn_bytes: u64,
+    last_number: u64,
+    new: Vec<Job<M, T>>,
+    finished: Vec<FinishedJob<M::Effect>>,
+    /// Groups that have committed entries to apply.
+    behind: BTreeSet<GroupId>,
+}
+
+impl<M: Machine, T> Default for Jobs<M, T> {
+    fn default() -> Self {
+        Jobs {
+            short_bytes: None,
+            turn_bytes: 0,
+            last_number: 0,
+            new: Vec::new(),
+            finished: Vec::new(),
+            behind: BTreeSet::new(),
+        }
+    }
+}
+
+impl<M: Machine, T> Jobs<M, T> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.behind.is_empty()
+    }
+
+    pub(crate) fn is_behind(&self, id: GroupId) -> bool {
+        self.behind.contains(&id)
+    }
+
+    pub(crate) fn forget(&mut self, id: GroupId) {
+        self.behind.remove(&id);
+    }
+
+    fn is_long(&self, bytes: u64) -> bool {
+        let is_long = |short: u64| bytes > short || self.turn_bytes > short * SHORT_RUNS_PER_TURN;
+        self.short_bytes.is_some_and(is_long)
+    }
+}
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    pub(crate) fn apply(
+    /// From now on, runs of more than `short_bytes` become jobs. The host must [take](Replicas::take_jobs) them after each half of a turn.
+    pub fn use_jobs(&mut self, short_bytes: u64) {
+        self.jobs.short_bytes = Some(short_bytes);
+    }
+
+    /// The jobs that were made since the last call. They may run on any thread, and in any order.
+    pub fn take_jobs(&mut self) -> Vec<Job<M, S::Table>> {
+        std::mem::take(&mut self.jobs.new)
+    }
+
+    /// The next turn stores the result and answers its callers. Not between the halves of a turn.
+    pub fn finish_job(&mut self, finished: FinishedJob<M::Effect>) {
+        self.dirty.insert(finished.group);
+        self.jobs.finished.push(finished);
+    }
+
+    /// The groups that are behind and can go on.
+    pub(crate) fn unblocked(&self) -> impl Iterator<Item = GroupId> + '_ {
+        let is_free = |id: &GroupId| self.replicas.get(id).is_none_or(|replica| replica.job.is_none());
+        self.jobs.behind.iter().copied().filter(is_free).filter(|&id| !self.state.is_congested(id))
+    }
+
+    /// The first half of a turn: results of jobs, and entries that change no members, of the groups that are led here.
+    pub(crate) fn apply_led(
         &mut self,
+        committed: &mut Vec<(GroupId, Vec<Entry>)>,
+    ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
+        self.jobs.turn_bytes = 0;
+        let replicas = &self.replicas;
+        let is_led = |id: GroupId| replicas.get(&id).is_some_and(Replica::leads_as_told);
+        let finished = self.jobs.finished.extract_if(.., |job| is_led(job.group)).collect();
+        let is_awaited = |(id, entries): &mut (GroupId, Vec<Entry>)| {
+            is_led(*id) && !entries.is_empty() && !entries.iter().any(changes_members)
+        };
+        let decided: Vec<_> = committed.extract_if(.., is_awaited).collect();
+        self.apply(finished, decided.into_iter().collect())
+    }
+
+    /// The second half of a turn: all that is left of `groups`. Changes of members are durable as committed by now.
+    pub(crate) fn apply_rest(
+        &mut self,
+        groups: &BTreeSet<GroupId>,
         committed: Vec<(GroupId, Vec<Entry>)>,
     ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
-        let mut answers = Vec::new();
+        let finished = std::mem::take(&mut self.jobs.finished);
         let mut by_group: BTreeMap<GroupId, Vec<Entry>> = BTreeMap::new();
-        for (id, entries) in committed {
-            if !entries.is_empty() {
-                by_group.entry(id).or_default().extend(entries);
-            }
+        for (id, entries) in committed.into_iter().filter(|(_, entries)| !entries.is_empty()) {
+            by_group.entry(id).or_default().extend(entries);
+        }
+        let mut answers = self.apply(finished, by_group)?;
+        let mut backlog = BTreeMap::new();
+        for id in self.unblocked().filter(|id| groups.contains(id)) {
+            let Some(replica) = self.replicas.get(&id) else { continue };
+            let entries =
+                replica.unapplied(BACKLOG_BYTES).map_err(|error| GroupError { group: id, error })?;
+            backlog.insert(id, entries);
+        }
+        answers.extend(self.apply(Vec::new(), backlog)?);
+        Ok(answers)
+    }
+
+    fn apply(
+        &mut self,
+        finished: Vec<FinishedJob<M::Effect>>,
+        committed: BTreeMap<GroupId, Vec<Entry>>,
+    ) -> Result<Vec<Answer<M::Effect>>, GroupError> {
+        let mut answers = Vec::new();
+        for job in finished {
+            let group = job.group;
+            self.take_result(job, &mut answers).map_err(|error| GroupError { group, error })?;
+            self.note_applied(group);
         }
         let mut changed = Vec::new();
-        for (id, entries) in by_group {
-            let before = self.replicas.get(&id).map(|replica| replica.membership().index);
-            self.apply_to(id, &entries, &mut answers)?;
-            let Some(replica) = self.replicas.get_mut(&id) else { continue };
-            replica.node.advance_apply();
-            replica.node.mut_store().applied(replica.applied.index);
-            if before != Some(replica.membership().index) {
+        for (id, entries) in committed {
+            let members = |all: &Self| all.replicas.get(&id).map(|replica| replica.membership().index);
+            let before = members(self);
+            self.apply_to(id, &entries, &mut answers).map_err(|error| GroupError { group: id, error })?;
+            self.note_applied(id);
+            if before != members(self) {
                 changed.push(id);
             }
         }
@@ -40,25 +151,76 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(answers)
     }
 
+    /// The result is dropped if the replica has got another state meanwhile.
+    fn take_result(
+        &mut self,
+        job: FinishedJob<M::Effect>,
+        answers: &mut Vec<Answer<M::Effect>>,
+    ) -> Result<(), StorageError> {
+        let Some(replica) = self.replicas.get_mut(&job.group) else { return Ok(()) };
+        if replica.job.take_if(|number| *number == job.number).is_none() {
+            return Ok(());
+        }
+        let commit = replica.take_run(job.run?, answers)?;
+        self.state.commit(vec![commit])
+    }
+
+    /// Applies entries, or makes a job of them, if they are the next ones.
     fn apply_to(
         &mut self,
         id: GroupId,
         entries: &[Entry],
         answers: &mut Vec<Answer<M::Effect>>,
-    ) -> Result<(), GroupError> {
-        let failed = |error| GroupError { group: id, error };
-        let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
+    ) -> Result<(), StorageError> {
+        let (Some(replica), Some(last)) = (self.replicas.get_mut(&id), entries.last()) else { return Ok(()) };
+        replica.committed = replica.committed.max(last.index);
+        let is_next = replica.job.is_none() && entries[0].index <= replica.applied.index + 1;
+        if !is_next || self.state.is_congested(id) {
+            return Ok(());
+        }
         let mut rest = entries;
-        while !rest.is_empty() {
-            let table = self.state.table(id);
-            let (commit, applied) = replica.apply(table, rest, answers).map_err(failed)?;
-            if let Some(taking) = self.taking.as_mut().filter(|taking| taking.group == id) {
-                taking.before_commit(table, &commit.batch).map_err(failed)?;
-            }
-            self.state.commit(vec![commit]).map_err(failed)?;
-            rest = &rest[applied..];
+        while let Some(first) = rest.first() {
+            let applied = &replica.applied;
+            let commit: GroupCommit = if changes_members(first) {
+                replica.change_members(first)?
+            } else if self.jobs.is_long(bytes(rest))
+                && let Some(machine) = (self.machine_of)(id)
+            {
+                self.jobs.last_number += 1;
+                let number = self.jobs.last_number;
+                let (table, entries) = (self.state.table(id).clone(), rest.to_vec());
+                self.jobs.new.push(Job { group: id, number, machine, table, hash: applied.hash, entries });
+                replica.job = Some(number);
+                return Ok(());
+            } else {
+                let table = self.state.table(id);
+                let run = jobs::run(&replica.machine, table, applied.hash, rest, ROWS_PER_CHANGE)?;
+                replica.take_run(run, answers)?
+            };
+            let (done, later) =
+                rest.split_at(rest.partition_point(|entry| entry.index <= commit.applied.index));
+            self.jobs.turn_bytes += bytes(done);
+            self.state.commit(vec![commit])?;
+            rest = later;
         }
         Ok(())
+    }
+
+    /// Tells raft and the waiting reads how far a group is.
+    fn note_applied(&mut self, id: GroupId) {
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let index = replica.applied.index;
+        if index > replica.node.raft.raft_log.applied {
+            replica.node.advance_apply_to(index);
+            replica.node.mut_store().applied(index);
+        }
+        if replica.leads_as_told() {
+            replica.take_readable(&mut self.told.confirmed);
+        }
+        match replica.committed > index {
+            true => self.jobs.behind.insert(id),
+            false => self.jobs.behind.remove(&id),
+        };
     }
 
     /// Reacts to new members of these groups.
@@ -89,4 +251,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.members_changed();
         Ok(())
     }
+}
+
+fn bytes(entries: &[Entry]) -> u64 {
+    entries.iter().map(|entry| entry.data.len() as u64).sum()
 }

@@ -15,6 +15,7 @@ use crate::storage::{GroupId, LogState, LogStore, SnapshotMeta, StorageError};
 /// Entries kept in memory until they are applied. A group that lags further behind reads them from the store
 /// again.
 const CACHE_ENTRIES_MAX: usize = 4096;
+const CACHE_BYTES_MAX: usize = 2 << 20;
 
 pub(crate) struct GroupLog<L> {
     group: GroupId,
@@ -27,6 +28,7 @@ pub(crate) struct GroupLog<L> {
     /// Term of the entry at `last`, kept here because raft panics if reading it fails.
     last_term: u64,
     cache: VecDeque<Entry>,
+    cache_bytes: usize,
     /// The snapshot that can be sent to a follower.
     snapshot: Option<SnapshotMeta>,
     /// Log index of the applied members. A snapshot with older members is not sent: it may be from an earlier
@@ -63,6 +65,7 @@ impl<L: LogStore> GroupLog<L> {
             last,
             last_term,
             cache,
+            cache_bytes: 0,
             snapshot,
             members_index: membership.index,
             snapshot_asked,
@@ -106,6 +109,7 @@ impl<L: LogStore> GroupLog<L> {
     /// All entries were removed; the log continues after (index, term).
     pub(crate) fn restarted(&mut self, index: u64, term: u64) {
         self.cache.clear();
+        self.cache_bytes = 0;
         self.before = (index, term);
         (self.last, self.last_term) = (index, term);
     }
@@ -113,15 +117,22 @@ impl<L: LogStore> GroupLog<L> {
     /// These entries were written durably.
     pub(crate) fn appended(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first().map(|entry| entry.index) else { return };
-        while self.cache.back().is_some_and(|entry| entry.index >= first) {
-            self.cache.pop_back();
+        while let Some(replaced) = self.cache.pop_back_if(|entry| entry.index >= first) {
+            self.cache_bytes -= replaced.data.len();
         }
         let last = &entries[entries.len() - 1];
         (self.last, self.last_term) = (last.index, last.term);
+        self.cache_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.cache.extend(entries);
-        while self.cache.len() > CACHE_ENTRIES_MAX {
-            self.cache.pop_front();
+        while self.cache.len() > CACHE_ENTRIES_MAX
+            || (self.cache_bytes > CACHE_BYTES_MAX && self.cache.len() > 1)
+        {
+            self.forget_first();
         }
+    }
+
+    fn forget_first(&mut self) {
+        self.cache_bytes -= self.cache.pop_front().map_or(0, |entry| entry.data.len());
     }
 
     pub(crate) fn set_hard(&mut self, hard: HardState) {
@@ -131,7 +142,7 @@ impl<L: LogStore> GroupLog<L> {
     /// The entries up to `index` were applied, so they leave the cache.
     pub(crate) fn applied(&mut self, index: u64) {
         while self.cache.front().is_some_and(|entry| entry.index <= index) {
-            self.cache.pop_front();
+            self.forget_first();
         }
         if self.cache.is_empty() {
             // An idle group does not keep the buffer of its busy times.

@@ -14,9 +14,9 @@
 //! - **CO-2** State rows, applied index, members and state hash of a group change together: after a crash, a
 //!   change is there as a whole or not at all.
 //! - **CO-3** A group's log is truncated only up to a durable snapshot whose rows were found to have the
-//!   expected state hash. Rows with another hash stop the host, and the next start rebuilds them.
-//! - **CO-4** If the state store does not vouch for a group's rows, they are used only after they were found
-//!   to have the stored state hash. State is used only if the log continues it; otherwise it is rebuilt from
+//!   expected state hash. Rows with another hash make the host open its store again, which rebuilds them.
+//! - **CO-4** After a start, a group's rows are used only after they were found to have the stored state
+//!   hash. State is used only if the log continues it; otherwise it is rebuilt from
 //!   snapshot and log.
 //! - **CO-5** Idle groups cost nothing: the cost of a turn depends on the groups with work, not on all
 //!   groups. Idle stores send each other one heartbeat, not one for each group. Every ten seconds, the leader
@@ -45,12 +45,16 @@
 //!   They are bounded, go first when the disk is tight, and cause no snapshot.
 //! - **CO-16** A read of a log has only applied entries, which continue the reader's cursor. If it reaches their end, it has all that was
 //!   committed before it came in.
+//! - **CO-17** A turn applies a bounded number of bytes. Longer runs are jobs, which see the state that their entries follow. A job's result
+//!   counts only if the replica still has that state.
+//! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and does not count as missing.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod applying;
 mod group_log;
 pub mod held_logs;
+mod jobs;
 pub mod log_loss;
 pub mod log_reads;
 mod membership;
@@ -67,14 +71,16 @@ mod restoring;
 mod snapshot_reads;
 mod snapshots;
 pub mod space;
+mod starting;
 pub mod storage;
 mod survivor;
-mod taking;
+pub mod taking;
 mod ticks;
 mod transfers;
 mod turn;
 mod wanted;
 
+pub use jobs::{FinishedJob, Job};
 pub use membership::Membership;
 pub use peer::{Now, PeerBatch, PeerMessage};
 pub use raft::eraftpb;

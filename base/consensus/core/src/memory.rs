@@ -2,7 +2,7 @@
 
 mod log_files;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use eggs_machine::hash::StateHash;
 use eggs_machine::{MemoryTable, Row, Table};
@@ -14,6 +14,7 @@ use crate::storage::{
     AppliedRow, GroupCommit, GroupId, LogChange, LogState, LogStore, LogWrite, Piece, SnapshotMeta,
     SnapshotStore, StateStore, StorageError,
 };
+use crate::taking::Taking;
 
 pub use self::log_files::MemoryLogFiles;
 
@@ -312,6 +313,14 @@ pub struct MemoryState {
     /// Rows that were changed for a state of index 0.
     restored_rows: usize,
     deletes_at_once: bool,
+    /// `None`: a check takes no time.
+    checks: Option<Checks>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Checks {
+    running: VecDeque<GroupId>,
+    ended: BTreeSet<GroupId>,
 }
 
 impl MemoryState {
@@ -328,7 +337,23 @@ impl MemoryState {
         self.deletes_at_once = true;
     }
 
-    /// Marks the state as closed in order: it is trusted without verification.
+    /// Forgets all checks. If `are_slow`, each takes until [`MemoryState::end_check`].
+    pub fn reset_checks(&mut self, are_slow: bool) {
+        self.checks = are_slow.then(Checks::default);
+    }
+
+    pub fn is_checking(&self) -> bool {
+        self.checks.as_ref().is_some_and(|checks| !checks.running.is_empty())
+    }
+
+    /// Ends the check that began first.
+    pub fn end_check(&mut self) {
+        if let Some(checks) = &mut self.checks {
+            checks.ended.extend(checks.running.pop_front());
+        }
+    }
+
+    /// Marks the state as compared with its hashes by the store, so that the host does not compare it.
     #[must_use]
     pub fn closed(mut self) -> Self {
         self.closed = true;
@@ -364,8 +389,18 @@ impl MemoryState {
 impl StateStore for MemoryState {
     type Table = MemoryTable;
 
-    fn add(&mut self, _group: GroupId) -> Result<(), StorageError> {
+    fn check(&mut self, group: GroupId) -> Result<(), StorageError> {
+        if let Some(checks) = &mut self.checks
+            && !checks.ended.contains(&group)
+            && !checks.running.contains(&group)
+        {
+            checks.running.push_back(group);
+        }
         Ok(())
+    }
+
+    fn is_checked(&self, group: GroupId) -> bool {
+        self.checks.as_ref().is_none_or(|checks| checks.ended.contains(&group))
     }
 
     fn table(&self, group: GroupId) -> &MemoryTable {
@@ -398,14 +433,14 @@ impl StateStore for MemoryState {
 }
 
 /// Few, so that some wait.
-const SEALING_MAX: usize = 3;
+const TAKING_MAX: usize = 3;
 
-/// Snapshots in memory. Each call of `sealed` makes one sealed snapshot durable, as if each took long.
-#[derive(Debug, Clone, Default)]
+/// Snapshots in memory. Each call of `taken` reads one page of the one that was begun first.
+#[derive(Debug, Default)]
 pub struct MemorySnapshots {
     sealed: BTreeMap<GroupId, (SnapshotMeta, Vec<Row>)>,
-    begun: Option<(GroupId, Vec<Row>)>,
-    sealing: VecDeque<(GroupId, SnapshotMeta, Vec<Row>)>,
+    taking: VecDeque<(Taking, Vec<Row>)>,
+    given_up: Vec<GroupId>,
     incoming: BTreeMap<GroupId, ((u64, u64), Vec<u8>)>,
     fail_next: Option<String>,
     full: bool,
@@ -428,6 +463,32 @@ impl MemorySnapshots {
         if self.full { Err(StorageError::new("no space left on device")) } else { Ok(()) }
     }
 
+    fn forget(&mut self, group: GroupId) {
+        self.taking.retain(|(taking, _)| taking.group() != group);
+        self.given_up.retain(|&of| of != group);
+    }
+
+    /// Reads a page of the first snapshot, and stores that if it is whole.
+    fn step(&mut self) -> Result<Option<SnapshotMeta>, StorageError> {
+        let Some((mut taking, mut rows)) = self.taking.pop_front() else { return Ok(None) };
+        rows.extend(taking.next_page()?);
+        let Some(mut meta) = taking.whole().cloned() else {
+            self.has_room()?;
+            self.taking.push_front((taking, rows));
+            return Ok(None);
+        };
+        if let Some(prefix) = &self.left_out {
+            rows.retain(|(key, _)| !key.starts_with(prefix));
+            meta.hash = hash_of(&rows);
+        }
+        // As with files, a newer one that was installed meanwhile stays.
+        if self.sealed.get(&taking.group()).is_some_and(|(there, _)| there.index > meta.index) {
+            return Err(StorageError::new("a snapshot came after a newer one"));
+        }
+        self.sealed.insert(taking.group(), (meta.clone(), rows));
+        Ok(Some(meta))
+    }
+
     /// The next snapshot cannot be begun.
     pub fn fail_next(&mut self, why: &str) {
         self.fail_next = Some(why.to_owned());
@@ -436,8 +497,8 @@ impl MemorySnapshots {
     /// The snapshots as a crash leaves them.
     #[must_use]
     pub fn crashed(mut self) -> Self {
-        self.begun = None;
-        self.sealing.clear();
+        self.taking.clear();
+        self.given_up.clear();
         self.incoming.clear();
         self.full = false;
         self
@@ -498,45 +559,32 @@ impl SnapshotStore for MemorySnapshots {
     }
 
     fn takes_more(&self) -> bool {
-        self.sealing.len() < SEALING_MAX
+        self.taking.len() < TAKING_MAX
     }
 
-    fn begin(&mut self, group: GroupId, _freeing_bytes: u64) -> Result<(), StorageError> {
+    fn take(&mut self, taking: Taking, _freeing_bytes: u64) -> Result<(), StorageError> {
         if let Some(why) = self.fail_next.take() {
             return Err(StorageError::new(why));
         }
         self.has_room()?;
-        self.begun = Some((group, Vec::new()));
+        self.forget(taking.group());
+        self.taking.push_back((taking, Vec::new()));
         Ok(())
     }
 
-    fn add(&mut self, rows: &[Row]) -> Result<(), StorageError> {
-        let (_, begun) =
-            self.begun.as_mut().ok_or_else(|| StorageError::new("no snapshot begun".to_owned()))?;
-        begun.extend_from_slice(rows);
-        Ok(())
-    }
-
-    fn seal(&mut self, mut meta: SnapshotMeta) -> Result<(), StorageError> {
-        self.has_room()?;
-        let (group, mut rows) =
-            self.begun.take().ok_or_else(|| StorageError::new("no snapshot begun".to_owned()))?;
-        if let Some(prefix) = &self.left_out {
-            rows.retain(|(key, _)| !key.starts_with(prefix));
-            meta.hash = hash_of(&rows);
+    fn give_up(&mut self, group: GroupId) {
+        if self.taking.iter().any(|(taking, _)| taking.group() == group) {
+            self.forget(group);
+            self.given_up.push(group);
         }
-        self.sealing.push_back((group, meta, rows));
-        Ok(())
     }
 
-    fn sealed(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
-        let Some((group, meta, rows)) = self.sealing.pop_front() else { return Vec::new() };
-        // As with files, a newer one that was installed meanwhile stays.
-        if self.sealed.get(&group).is_some_and(|(there, _)| there.index > meta.index) {
-            return vec![(group, Err(StorageError::new("a snapshot came after a newer one")))];
-        }
-        self.sealed.insert(group, (meta.clone(), rows));
-        vec![(group, Ok(meta))]
+    fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)> {
+        let failed = |group| (group, Err(StorageError::new("the snapshot was given up")));
+        let mut taken: Vec<_> = self.given_up.drain(..).map(failed).collect();
+        let first = self.taking.front().map(|(taking, _)| taking.group());
+        taken.extend(first.zip(self.step().transpose()));
+        taken
     }
 
     fn piece(
@@ -596,7 +644,7 @@ impl SnapshotStore for MemorySnapshots {
     }
 
     fn remove(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.sealing.retain(|(of, ..)| *of != group);
+        self.forget(group);
         self.sealed.remove(&group);
         self.incoming.remove(&group);
         Ok(())

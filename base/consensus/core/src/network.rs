@@ -114,6 +114,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // A leader sends a commit index only to a replica that has entries. So this heartbeat was sent before
         // the replica was removed.
         let late = kind == MessageType::MsgHeartbeat && message.commit > 0;
+        let vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
+        if !self.replicas.contains_key(&id) && self.is_starting(id) {
+            // The group has no leader, and may need this replica to elect one.
+            if vote {
+                self.start_first(id);
+            }
+            return Ok(());
+        }
         let known = self.replicas.contains_key(&id) || (of_leader && !late && self.open_waiting(id)?);
         if !known {
             return Ok(());
@@ -122,7 +130,6 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.restoring) else {
             return Ok(());
         };
-        let vote = matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if vote && !replica.has_a_say() {
             // An earlier log of this replica may have acknowledged entries that the candidate lacks.
             return Ok(());

@@ -28,6 +28,14 @@ const ENTRY_BYTES: u64 = 64;
 /// later lacks it, and so gets a snapshot that has the members in it.
 pub(crate) const FOUNDED: (u64, u64) = (1, 1);
 
+/// What is durable of a group.
+struct Truth {
+    log_state: LogState,
+    snapshot: Option<SnapshotMeta>,
+    /// The index and term after which the log begins.
+    before: (u64, u64),
+}
+
 /// Whether the log holds another history than the one that led to the snapshot of this index and term.
 pub(crate) fn is_other_history(
     log: &impl LogStore,
@@ -46,14 +54,13 @@ pub(crate) fn is_other_history(
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Opens a group that the log knows. A replica that was removed stays closed. `is_restored`: its rows were stored a moment
-    /// ago, and need no verification.
+    /// Opens a group that the log knows. A replica that was removed stays closed. `is_restored`: its rows were stored or compared
+    /// a moment ago, and need no verification.
     pub(crate) fn open_group(&mut self, id: GroupId, is_restored: bool) -> Result<(), StorageError> {
         let Some(machine) = (self.machine_of)(id) else {
             return Err(StorageError::new(format!("{id} does not belong in this kind of store")));
         };
         let Some(log_state) = self.log.load(id)? else { return Ok(()) };
-        self.state.add(id)?;
         if log_state.removed {
             self.discard(id);
             return self.snapshots.remove(id);
@@ -62,13 +69,27 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.insert(replica)
     }
 
-    fn open_replica(
-        &mut self,
-        id: GroupId,
-        machine: M,
-        mut log_state: LogState,
-        is_restored: bool,
-    ) -> Result<Replica<M, L>, StorageError> {
+    /// About how many bytes the snapshot and the log of a group have. Fails if they do not fit together.
+    pub(crate) fn stored_bytes(&mut self, id: GroupId) -> Result<u64, StorageError> {
+        let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(0) };
+        let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
+        Ok(snapshot.map_or(0, |meta| meta.bytes) + self.estimate(id, before.0 + 1, log_state.last)?)
+    }
+
+    /// The steps that give a group a state which its log continues. `None` if it has one, or needs no rows for it.
+    pub(crate) fn needed_rebuild(&mut self, id: GroupId) -> Result<Option<Restoring>, StorageError> {
+        let Some(log_state) = self.log.load(id)?.filter(|log| !log.removed) else { return Ok(None) };
+        let Truth { log_state, snapshot, before } = self.truth(id, log_state)?;
+        let has_rows = snapshot.is_some() || self.state.applied(id)?.is_some();
+        if log_state.last == 0 || !has_rows || self.usable_state(id, before.0, &log_state, false)?.is_some() {
+            return Ok(None);
+        }
+        self.rebuilt.push(id);
+        Ok(Some(Restoring::new(snapshot)))
+    }
+
+    /// Checks that a group's log continues its snapshot.
+    fn truth(&mut self, id: GroupId, mut log_state: LogState) -> Result<Truth, StorageError> {
         let snapshot = self.snapshots.latest(id)?;
         let before = match &snapshot {
             Some(meta) => (meta.index, meta.term),
@@ -96,6 +117,17 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         // The entries that a snapshot covers were committed, and the log behind it may be empty.
         log_state.hard.commit = log_state.hard.commit.max(before.0);
         log_state.hard.term = log_state.hard.term.max(before.1);
+        Ok(Truth { log_state, snapshot, before })
+    }
+
+    fn open_replica(
+        &mut self,
+        id: GroupId,
+        machine: M,
+        log_state: LogState,
+        is_restored: bool,
+    ) -> Result<Replica<M, L>, StorageError> {
+        let Truth { mut log_state, snapshot, before } = self.truth(id, log_state)?;
         let usable = if log_state.last == 0 {
             // The replica waits for its first snapshot. Any state here is left from an earlier membership.
             self.discard(id);
@@ -107,7 +139,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             Some(applied) => applied,
             None => {
                 // A group that crashed before any state was stored does not count as rebuilt.
-                if snapshot.is_some() || self.state.applied(id)?.is_some() {
+                if !is_restored && (snapshot.is_some() || self.state.applied(id)?.is_some()) {
                     self.rebuilt.push(id);
                 }
                 self.rebuild(id, &machine, snapshot.clone(), &log_state.founding)?
@@ -279,9 +311,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// promised before it was removed still holds.
     pub(crate) fn open_waiting(&mut self, id: GroupId) -> Result<bool, StorageError> {
         let Some(machine) = (self.machine_of)(id) else { return Ok(false) };
+        self.state.check(id)?;
+        if !self.state.is_checked(id) {
+            // The leader repeats its message.
+            return Ok(false);
+        }
         let LogState { hard, floor, .. } = self.log.load(id)?.unwrap_or_default();
         let hard = HardState { commit: 0, ..hard };
-        self.state.add(id)?;
         self.snapshots.remove(id)?;
         let log_state = LogState { hard, first: 1, floor, ..LogState::default() };
         let mut replica = self.open_replica(id, machine, log_state, false)?;

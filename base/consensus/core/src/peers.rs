@@ -59,6 +59,7 @@ struct Offset {
 pub(crate) struct Peers {
     boot: u64,
     leaving: bool,
+    starting: bool,
     peers: BTreeMap<StoreId, Peer>,
     outbox: BTreeMap<StoreId, Vec<(GroupId, PeerMessage)>>,
 }
@@ -154,6 +155,11 @@ impl Peers {
         self.leaving = true;
     }
 
+    /// While groups start, heartbeats say what they say before a stop, so that no store hands a group over to this one.
+    pub(crate) fn set_starting(&mut self, starting: bool) {
+        self.starting = starting;
+    }
+
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving
     }
@@ -198,8 +204,8 @@ impl Peers {
     pub(crate) fn flush(&mut self, tick: u64, now: Now, send: &mut dyn FnMut(StoreId, PeerBatch)) {
         for (store, messages) in std::mem::take(&mut self.outbox) {
             let heartbeat = match self.peers.get_mut(&store) {
-                Some(peer) => peer.heartbeat((self.boot, self.leaving), tick, now),
-                None => Peer::default().heartbeat((self.boot, self.leaving), tick, now),
+                Some(peer) => peer.heartbeat((self.boot, self.leaving || self.starting), tick, now),
+                None => Peer::default().heartbeat((self.boot, self.leaving || self.starting), tick, now),
             };
             send(store, PeerBatch { heartbeat, messages });
         }
@@ -208,7 +214,7 @@ impl Peers {
         let is_due = self.heartbeat_in(tick) == 0;
         for (&store, peer) in &mut self.peers {
             if is_due && peer.told_at < tick {
-                let heartbeat = peer.heartbeat((self.boot, self.leaving), tick, now);
+                let heartbeat = peer.heartbeat((self.boot, self.leaving || self.starting), tick, now);
                 send(store, PeerBatch { heartbeat, messages: Vec::new() });
             }
         }

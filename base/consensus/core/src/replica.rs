@@ -3,16 +3,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use eggs_machine::group;
 use eggs_machine::hash::StateHash;
-use eggs_machine::{Machine, Table, Tx};
+use eggs_machine::{Batch, Machine};
 use eggs_proto::StoreId;
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeType, ConfChangeV2, Entry, EntryType};
-use raft::{ProgressState, RawNode, StateRole};
+use raft::{ProgressState, RawNode, StateRole, Storage as _};
 
-use crate::applying::ROWS_PER_CHANGE;
 use crate::group_log::GroupLog;
+use crate::jobs::Run;
 use crate::membership::Membership;
 use crate::peers::Peers;
 use crate::replicas::{
@@ -43,6 +42,10 @@ pub(crate) struct Replica<M, L: LogStore> {
     pub(crate) machine: M,
     pub(crate) node: RawNode<GroupLog<L>>,
     pub(crate) applied: AppliedRow,
+    /// The last entry that raft has handed out to be applied.
+    pub(crate) committed: u64,
+    /// The number of the job that applies the next entries.
+    pub(crate) job: Option<u64>,
     pub(crate) snapshot: Option<SnapshotMeta>,
     pub(crate) log_bytes: u64,
     /// Whether `log_bytes` comes from the samples of a start, which may have missed the large entries.
@@ -118,6 +121,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
             machine,
             node,
             applied,
+            committed: 0,
+            job: None,
             snapshot: None,
             log_bytes: 0,
             is_log_estimated: false,
@@ -544,53 +549,52 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.node.propose_conf_change(Vec::new(), change.to_conf()).is_ok()
     }
 
-    /// Applies committed entries as one transaction, up to the one that changes the [`ROWS_PER_CHANGE`]th
-    /// row. Returns how many it applied, at least one.
-    pub(crate) fn apply<T: Table>(
-        &mut self,
-        table: &T,
-        entries: &[Entry],
-        answers: &mut Vec<Answer<M::Effect>>,
-    ) -> Result<(GroupCommit, usize), StorageError> {
-        let mut tx = Tx::new(table, self.applied.hash);
-        let (mut applied, mut count) = (self.applied.clone(), 0);
-        for entry in entries {
-            if tx.changed() >= ROWS_PER_CHANGE {
-                break;
-            }
-            count += 1;
-            // CO-6
-            if entry.index != applied.index + 1 {
-                return Err(StorageError::new(format!("entry {} follows {}", entry.index, applied.index)));
-            }
-            applied.index = entry.index;
-            applied.term = entry.term;
-            let proposal = self.proposal_of(entry);
-            match entry.get_entry_type() {
-                EntryType::EntryNormal if entry.data.is_empty() => {}
-                EntryType::EntryNormal => {
-                    let outcome = group::apply(&self.machine, &mut tx, &entry.data)?;
-                    answers.push(Answer { group: self.id, proposal, applied: outcome });
-                }
-                EntryType::EntryConfChangeV2 => {
-                    let change = ConfChangeV2::parse_from_bytes(&entry.data)
-                        .map_err(|error| StorageError::new(format!("entry {}: {error}", entry.index)))?;
-                    let conf = self.node.apply_conf_change(&change).map_err(raft_failed)?;
-                    applied.membership = Membership::from_conf(&conf, entry.index);
-                    self.node.mut_store().set_members(entry.index);
-                }
-                EntryType::EntryConfChange => {
-                    return Err(StorageError::new(format!("entry {} is of no kind we write", entry.index)));
-                }
-            }
-        }
-        let (batch, hash) = tx.finish();
-        applied.hash = hash;
-        self.applied = applied.clone();
-        Ok((GroupCommit { group: self.id, batch, applied }, count))
+    /// The next committed entries that are not applied: as many as fit `bytes_max`, and at least one.
+    pub(crate) fn unapplied(&self, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
+        let (log, context) = (self.node.store(), raft::GetEntriesContext::empty(false));
+        let entries = log.entries(self.applied.index + 1, self.committed + 1, bytes_max, context);
+        log.take_failure().map_or_else(|| entries.map_err(raft_failed), Err)
     }
 
-    fn proposal_of(&mut self, entry: &Entry) -> Option<ProposalId> {
+    /// Makes a run of the next entries the replica's own. Returns what the state store must get.
+    pub(crate) fn take_run(
+        &mut self,
+        run: Run<M::Effect>,
+        answers: &mut Vec<Answer<M::Effect>>,
+    ) -> Result<GroupCommit, StorageError> {
+        for entry in run.entries {
+            let proposal = self.advance(entry.index, entry.term)?;
+            answers.extend(entry.applied.map(|applied| Answer { group: self.id, proposal, applied }));
+        }
+        self.applied.hash = run.hash;
+        Ok(GroupCommit { group: self.id, batch: run.batch, applied: self.applied.clone() })
+    }
+
+    /// Applies the next entry, which changes the members.
+    pub(crate) fn change_members(&mut self, entry: &Entry) -> Result<GroupCommit, StorageError> {
+        if entry.get_entry_type() != EntryType::EntryConfChangeV2 {
+            return Err(StorageError::new(format!("entry {} is of no kind we write", entry.index)));
+        }
+        self.advance(entry.index, entry.term)?;
+        let change = ConfChangeV2::parse_from_bytes(&entry.data)
+            .map_err(|error| StorageError::new(format!("entry {}: {error}", entry.index)))?;
+        let conf = self.node.apply_conf_change(&change).map_err(raft_failed)?;
+        self.applied.membership = Membership::from_conf(&conf, entry.index);
+        self.node.mut_store().set_members(entry.index);
+        Ok(GroupCommit { group: self.id, batch: Batch::default(), applied: self.applied.clone() })
+    }
+
+    /// Counts the next entry as applied (CO-6). Returns its proposal, if this replica made it.
+    fn advance(&mut self, index: u64, term: u64) -> Result<Option<ProposalId>, StorageError> {
+        if index != self.applied.index + 1 {
+            return Err(StorageError::new(format!("entry {index} follows {}", self.applied.index)));
+        }
+        (self.applied.index, self.applied.term) = (index, term);
+        Ok(self.proposal_of_applied())
+    }
+
+    fn proposal_of_applied(&mut self) -> Option<ProposalId> {
+        let entry = &self.applied;
         while let Some(&(index, term, proposal)) = self.waiting.front() {
             if index > entry.index {
                 return None;

@@ -11,6 +11,7 @@ use eggs_machine::group::Applied;
 use eggs_machine::hash::StateHash;
 use eggs_proto::{Message, SessionId, StoreId, Time, pb};
 
+use crate::applying::Jobs;
 use crate::held_logs::HeldLogs;
 use crate::log_reads::LogReads;
 use crate::membership::Membership;
@@ -20,8 +21,8 @@ use crate::queue::Queue;
 use crate::replica::Replica;
 use crate::restoring::{Restore, Restoring};
 use crate::space::Needs;
+use crate::starting::Starting;
 use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
-use crate::taking::Taking;
 use crate::transfers::Transfers;
 use crate::wanted::Wanted;
 
@@ -196,7 +197,7 @@ pub struct GroupStatus {
 pub(crate) type MachineOf<M> = Box<dyn Fn(GroupId) -> Option<M> + Send>;
 
 /// Runs the replicas of many groups over one log, one state store and one snapshot store.
-pub struct Replicas<M, L: LogStore, S, P> {
+pub struct Replicas<M: Machine, L: LogStore, S: StateStore, P> {
     pub(crate) options: ReplicasOptions,
     pub(crate) machine_of: MachineOf<M>,
     pub(crate) replicas: BTreeMap<GroupId, Replica<M, L>>,
@@ -219,11 +220,10 @@ pub struct Replicas<M, L: LogStore, S, P> {
     pub(crate) restoring: BTreeMap<GroupId, Restore>,
     /// Groups whose rows are being deleted.
     pub(crate) discarding: BTreeMap<GroupId, Restoring>,
-    pub(crate) taking: Option<Taking>,
-    /// Snapshots that are complete but not durable yet: the index of each.
-    pub(crate) sealing: BTreeMap<GroupId, u64>,
-    /// Bytes written to the log since the last step of snapshots.
-    pub(crate) log_bytes: u64,
+    /// Snapshots that are not durable yet: the index of each.
+    pub(crate) taking: BTreeMap<GroupId, u64>,
+    pub(crate) jobs: Jobs<M, S::Table>,
+    pub(crate) starting: Starting,
     pub(crate) rebuilt: Vec<GroupId>,
     /// Index at which a group's state last differed from its leader's and was rebuilt.
     pub(crate) healed: BTreeMap<GroupId, u64>,
@@ -248,15 +248,15 @@ pub(crate) struct Told {
     pub(crate) roles: Vec<(GroupId, Role)>,
 }
 
-impl<M, L: LogStore, S, P> fmt::Debug for Replicas<M, L, S, P> {
+impl<M: Machine, L: LogStore, S: StateStore, P> fmt::Debug for Replicas<M, L, S, P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replicas").field("groups", &self.replicas.len()).finish_non_exhaustive()
     }
 }
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
-    /// Opens every group in the log, and verifies its state or rebuilds it (CO-4). The first turns apply the
-    /// entries that the state lacks.
+    /// Opens the groups in the log whose rows are checked, with that state or a rebuilt one (CO-4). The first turns start the
+    /// others, and apply the entries that the states lack.
     ///
     /// `machine_of` returns the machine of a group, or `None` if this host takes no part in such groups.
     pub fn open(
@@ -283,9 +283,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             outgrown: Queue::default(),
             restoring: BTreeMap::new(),
             discarding: BTreeMap::new(),
-            taking: None,
-            sealing: BTreeMap::new(),
-            log_bytes: 0,
+            taking: BTreeMap::new(),
+            jobs: Jobs::default(),
+            starting: Starting::default(),
             rebuilt: Vec::new(),
             healed: BTreeMap::new(),
             truncations: 0,
@@ -300,7 +300,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         };
         let groups = all.log.groups().map_err(|error| GroupError { group: GroupId(0), error })?;
         for id in groups {
-            all.open_group(id, false).map_err(|error| GroupError { group: id, error })?;
+            all.start(id).map_err(|error| GroupError { group: id, error })?;
         }
         all.members_changed();
         Ok(all)
@@ -346,7 +346,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(&(group, _)) = founded.first() else { return Ok(()) };
         self.write_founding(&founded).map_err(|error| GroupError { group, error })?;
         for (id, _) in founded {
-            self.open_group(id, false).map_err(|error| GroupError { group: id, error })?;
+            let started = self.state.check(id).and_then(|()| self.start(id));
+            started.map_err(|error| GroupError { group: id, error })?;
         }
         self.members_changed();
         Ok(())
@@ -402,35 +403,36 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.replicas.get(&id).map_or(Role::Removed, Replica::role_now)
     }
 
-    /// Whether the next turn has something to do.
+    /// Whether the next turn has something to do, or must look whether the snapshot store has done something.
     pub fn has_work(&self) -> bool {
-        !self.dirty.is_empty()
-            || self.taking.is_some()
-            || !self.sealing.is_empty()
+        self.has_own_work()
+            || !self.taking.is_empty()
             || !self.outgrown.is_empty()
             || self.transfers.has_work()
-            || !self.restoring.is_empty()
-            || !self.discarding.is_empty()
+    }
+
+    /// Whether the only work is that of the snapshot store.
+    pub fn awaits_snapshots(&self) -> bool {
+        !self.has_own_work()
+            && self.next_to_take().is_none()
+            && (!self.taking.is_empty() || self.transfers.is_installing())
+    }
+
+    fn has_own_work(&self) -> bool {
+        let can_store = |&id: &GroupId| !self.state.is_congested(id);
+        !self.dirty.is_empty()
+            || self.restoring.keys().next().is_some_and(can_store)
+            || self.discarding.keys().next().is_some_and(can_store)
             || self.peers.has_mail()
             || !self.told.roles.is_empty()
             || self.log_reads.has_work()
+            || self.unblocked().next().is_some()
+            || self.has_starting_work()
     }
 
-    /// Whether the only work is to make snapshots durable.
-    pub fn is_sealing(&self) -> bool {
-        self.dirty.is_empty()
-            && !self.log_reads.has_work()
-            && self.restoring.is_empty()
-            && self.discarding.is_empty()
-            && !self.peers.has_mail()
-            && self.taking.is_none()
-            && self.next_to_take().is_none()
-            && (!self.sealing.is_empty() || self.transfers.is_installing())
-    }
-
-    /// Whether entries wait to be persisted or applied. Snapshots do not count.
+    /// Whether entries wait to be persisted or applied, here or by a job. Snapshots do not count.
     pub fn has_entries(&self) -> bool {
-        !self.dirty.is_empty()
+        !self.dirty.is_empty() || !self.jobs.is_empty()
     }
 
     /// The state of a group; `None` if it has no replica here.
@@ -586,9 +588,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             log_bytes: all().map(|replica| replica.log_bytes).sum(),
             has_shrunk: all()
                 .any(|replica| !self.transfers.is_sending(replica.id) && replica.may_have_shrunk()),
-            is_taking_snapshots: self.taking.is_some()
-                || !self.sealing.is_empty()
-                || !self.outgrown.is_empty(),
+            is_taking_snapshots: !self.taking.is_empty() || !self.outgrown.is_empty(),
             truncations: self.truncations,
         }
     }
@@ -634,11 +634,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         self.outgrown.remove(id);
         self.restoring.remove(&id);
         self.transfers.forget(id);
-        self.sealing.remove(&id);
+        self.taking.remove(&id);
         self.held.forget(id);
-        if self.taking.as_ref().is_some_and(|taking| taking.group == id) {
-            self.taking = None;
-        }
+        self.jobs.forget(id);
     }
 
     pub(crate) fn raft_config(&self, applied: u64) -> raft::Config {

@@ -96,17 +96,21 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         };
         if replica.node.has_ready() {
-            // Entries that were committed before are applied first.
+            // Raft hands out what was committed before.
             self.dirty.insert(id);
             return Ok(());
         }
-        if restore.announcement.is_none()
-            && (self.sealing.contains_key(&id) || self.transfers.is_fetching(id))
+        if self.state.is_congested(id) {
+            return Ok(());
+        }
+        if restore.announcement.is_none() && (self.taking.contains_key(&id) || self.transfers.is_fetching(id))
         {
             // The snapshot is about to be replaced.
             return Ok(());
         }
         replica.applied.index = 0;
+        (replica.committed, replica.job) = (0, None);
+        self.jobs.forget(id);
         let restoring = restore.restoring.get_or_insert_with(|| Restoring::new(replica.snapshot.clone()));
         let Some(applied) = restoring.step(id, &mut self.state, &self.snapshots)? else { return Ok(()) };
         let Some(announcement) = self.restoring.remove(&id).and_then(|restore| restore.announcement) else {
@@ -130,6 +134,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     /// One step for one of those groups.
     pub(crate) fn step_discard(&mut self, id: GroupId) -> Result<(), StorageError> {
         if let Some(discarding) = self.discarding.get_mut(&id)
+            && !self.state.is_congested(id)
             && discarding.step(id, &mut self.state, &self.snapshots)?.is_some()
         {
             self.discarding.remove(&id);
@@ -148,7 +153,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             )));
         }
         self.rebuilt.push(id);
-        self.taking.take_if(|taking| taking.group == id);
+        self.snapshots.give_up(id);
         self.transfers.forget(id);
         self.restore(id, None);
         Ok(())

@@ -56,14 +56,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         now: Duration,
     ) -> Result<Option<pb::SnapshotPart>, StorageError> {
         // Another thread may replace the file at any moment.
-        if self.sealing.contains_key(&id) || self.transfers.is_fetching(id) {
+        if self.is_taking(id) || self.transfers.is_fetching(id) {
             return Ok(None);
         }
         let read = self.snapshots.latest(id).and_then(|latest| {
             let recent = latest.filter(|meta| meta.index >= cursor.index_min);
             recent.map(|meta| self.read_part(id, &meta, &cursor.position)).transpose()
         });
-        let is_taking = self.is_taking(id);
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(None) };
         match read {
             Ok(Some(part)) => return Ok(Some(part)),
@@ -72,7 +71,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             Ok(None) => {}
             // The state has all that the file had. If the host stopped, the same reader would stop it again after each start.
             Err(error) if error.is_damage() => {
-                replica.is_snapshot_damaged |= !is_taking;
+                replica.is_snapshot_damaged = true;
                 self.snapshot_failed = Some(GroupError { group: id, error });
             }
             Err(error) => return Err(error),

@@ -1,18 +1,11 @@
-//! The host's work on snapshots, a step per turn: it takes those of its own groups, and installs those of other stores.
+//! The host's work on snapshots, which their store does elsewhere: it takes those of its own groups, and installs those of other stores.
 
 use eggs_machine::Machine;
 use raft::Storage;
 
 use crate::replicas::{GroupError, Replicas};
-use crate::storage::{AppliedRow, GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
+use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore, StorageError};
 use crate::taking::Taking;
-
-/// Bytes of snapshots for each byte that the log gets meanwhile. They hold all that is stored, the log only what is new.
-const SNAPSHOT_PACE: u64 = 3;
-/// Keeps a turn short, so that other stores do not conclude that this one is gone.
-const SNAPSHOT_BYTES_PER_TURN: u64 = 32 << 20;
-/// What a snapshot costs besides its rows, because each is a file of its own.
-const SEALING_BYTES: u64 = 4096;
 
 impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
     /// One step of installing a snapshot that was fetched, as the group's own.
@@ -31,8 +24,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         };
         let me = self.options.store;
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
-        // One that is being taken here would come too late, of rows that may change under it.
-        self.taking.take_if(|taking| taking.group == id);
+        // One that is being taken here would come too late.
+        self.snapshots.give_up(id);
         replica.node.mut_store().set_snapshot(meta.clone());
         replica.snapshot = Some(meta.clone());
         if !meta.membership.contains(me) || message.term < replica.node.raft.term {
@@ -49,12 +42,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(())
     }
 
-    /// Continues with snapshots. Meanwhile the log that they will cut grows: the more it got since the last
-    /// call, the more this one does ([`SNAPSHOT_PACE`]), and at least one page.
+    /// Cuts the logs behind the snapshots that have become durable, and begins the next one.
     pub(crate) fn step_snapshots(&mut self) -> Result<(), GroupError> {
-        for (id, sealed) in self.snapshots.sealed() {
+        for (id, taken) in self.snapshots.taken() {
             // If the replica was removed or opened again meanwhile, the snapshot does not concern it.
-            let awaited = match (&sealed, self.sealing.get(&id)) {
+            let awaited = match (&taken, self.taking.get(&id)) {
                 (Ok(meta), Some(&index)) => meta.index == index,
                 (Err(_), index) => index.is_some(),
                 (Ok(_), None) => false,
@@ -62,33 +54,30 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             if !awaited {
                 continue;
             }
-            self.sealing.remove(&id);
-            let cut = sealed.and_then(|meta| self.cut_log(id, meta));
+            self.taking.remove(&id);
+            let cut = taken.and_then(|meta| self.cut_log(id, meta));
             self.tolerate(id, cut)?;
         }
         let (transfers, restoring) = (&self.transfers, &self.restoring);
         self.outgrown.retain(|id| !transfers.is_fetching(id) && !restoring.contains_key(&id));
-        let mut left = (SNAPSHOT_PACE * std::mem::take(&mut self.log_bytes)).min(SNAPSHOT_BYTES_PER_TURN);
-        while let Some(id) = self.taking.as_ref().map(|taking| taking.group).or_else(|| self.next_to_take()) {
-            let step = self.step_snapshot(id);
-            let failed = step.is_err();
-            let bytes = *step.as_ref().unwrap_or(&0);
-            self.tolerate(id, step.map(drop))?;
-            if failed || bytes >= left {
+        while let Some(id) = self.next_to_take() {
+            let begun = self.begin_snapshot(id);
+            let is_needless = matches!(begun, Ok(false));
+            self.tolerate(id, begun.map(drop))?;
+            if !is_needless {
                 break;
             }
-            left -= bytes;
         }
         Ok(())
     }
 
-    /// Whether a snapshot of the group is being taken or made durable.
+    /// Whether a snapshot of the group is being taken.
     pub(crate) fn is_taking(&self, id: GroupId) -> bool {
-        self.taking.as_ref().is_some_and(|taking| taking.group == id) || self.sealing.contains_key(&id)
+        self.taking.contains_key(&id)
     }
 
     pub(crate) fn next_to_take(&self) -> Option<GroupId> {
-        let next = self.outgrown.iter().find(|id| !self.sealing.contains_key(id));
+        let next = self.outgrown.iter().find(|&id| !self.is_taking(id));
         next.filter(|_| self.snapshots.takes_more())
     }
 
@@ -97,7 +86,6 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn tolerate(&mut self, id: GroupId, result: Result<(), StorageError>) -> Result<(), GroupError> {
         match result {
             Err(error) if !error.is_of_state() => {
-                self.taking.take_if(|taking| taking.group == id);
                 self.outgrown.remove(id);
                 if let Some(replica) = self.replicas.get_mut(&id) {
                     replica.failed_at = Some(replica.log_bytes);
@@ -109,28 +97,19 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         }
     }
 
-    /// Takes one page of a group's snapshot, and begins the snapshot if none was begun. Returns the number of
-    /// bytes.
-    fn step_snapshot(&mut self, id: GroupId) -> Result<u64, StorageError> {
-        if self.taking.is_none() {
-            self.outgrown.remove(id);
-            let Some(replica) = self.replicas.get_mut(&id) else { return Ok(0) };
-            let AppliedRow { index, term, hash, membership } = replica.applied.clone();
-            let is_damaged = std::mem::take(&mut replica.is_snapshot_damaged);
-            if replica.snapshot.as_ref().is_some_and(|meta| meta.index >= index + u64::from(is_damaged)) {
-                return Ok(0);
-            }
-            self.snapshots.begin(id, replica.freeing_bytes())?;
-            self.taking = Some(Taking::new(id, SnapshotMeta { index, term, hash, bytes: 0, membership }));
+    /// Returns false if the last snapshot is as new as the state.
+    fn begin_snapshot(&mut self, id: GroupId) -> Result<bool, StorageError> {
+        self.outgrown.remove(id);
+        let Some(replica) = self.replicas.get_mut(&id) else { return Ok(false) };
+        let index = replica.applied.index;
+        let is_damaged = std::mem::take(&mut replica.is_snapshot_damaged);
+        if replica.snapshot.as_ref().is_some_and(|meta| meta.index >= index + u64::from(is_damaged)) {
+            return Ok(false);
         }
-        let Some(taking) = &mut self.taking else { return Ok(0) };
-        let before = taking.bytes();
-        let whole = taking.step(self.state.table(id), &mut self.snapshots)?;
-        let bytes = taking.bytes() - before;
-        let Some(meta) = whole else { return Ok(bytes) };
-        self.taking = None;
-        self.sealing.insert(id, meta.index);
-        Ok(bytes + SEALING_BYTES)
+        let table = Box::new(self.state.table(id).clone());
+        self.snapshots.take(Taking::new(id, replica.applied.clone(), table), replica.freeing_bytes())?;
+        self.taking.insert(id, index);
+        Ok(true)
     }
 
     /// Cuts the log behind a snapshot that is durable. The store keeps the entries that readers lack (CO-15).

@@ -9,6 +9,7 @@ use raft::eraftpb::{Entry, HardState};
 use crate::applying::ROWS_PER_CHANGE;
 use crate::membership::Membership;
 use crate::replicas::GroupError;
+use crate::taking::Taking;
 
 pub use eggs_proto::GroupId;
 
@@ -178,19 +179,26 @@ pub struct GroupCommit {
 /// The state of all groups. It can be rebuilt, so it need not be durable. But what the store holds of a group
 /// must be some earlier state of it, together with the applied row of that state.
 pub trait StateStore {
-    type Table: Table;
+    /// A clone keeps the rows that the table has now.
+    type Table: Table + Clone + Send + 'static;
 
-    /// Prepares the store for a group; must be called before anything else for that group. Calling it again
-    /// does no harm.
-    fn add(&mut self, group: GroupId) -> Result<(), StorageError>;
+    /// Begins to check the rows of a group. Calling it again does no harm.
+    fn check(&mut self, group: GroupId) -> Result<(), StorageError>;
+
+    /// Whether the check of a group has ended. Nothing else may be asked of a group before.
+    fn is_checked(&self, group: GroupId) -> bool;
+
+    /// Whether so many changes of a group wait to be stored that further ones should wait, too.
+    fn is_congested(&self, _group: GroupId) -> bool {
+        false
+    }
 
     fn table(&self, group: GroupId) -> &Self::Table;
 
     /// `None` if there is no state of this group.
     fn applied(&self, group: GroupId) -> Result<Option<AppliedRow>, StorageError>;
 
-    /// Whether the rows of a group are known to match its applied row. If not, the host reads and compares
-    /// them.
+    /// Whether the check has compared the rows of a group with its applied row. If not, the host does.
     fn is_verified(&self, group: GroupId) -> bool;
 
     /// Makes all changes. After a crash, either all changes of a group are there or none (CO-2).
@@ -229,22 +237,18 @@ pub trait SnapshotStore {
     /// last); the first is at 0. Fails if any byte of the page is wrong.
     fn page(&self, group: GroupId, at: u64) -> Result<(Vec<Row>, Option<u64>), StorageError>;
 
-    /// Whether another snapshot can be begun while those that were sealed become durable.
+    /// Whether another snapshot can be begun while others are being taken.
     fn takes_more(&self) -> bool;
 
-    /// Begins a new snapshot. Only one can be open: an unfinished one is dropped. With up to `freeing_bytes` of
-    /// keys and values it frees space, so it is worth taking even on a full disk.
-    fn begin(&mut self, group: GroupId, freeing_bytes: u64) -> Result<(), StorageError>;
+    /// Begins to store a snapshot, in place of an unfinished one of its group. Once it is durable, it replaces the one before. With up to
+    /// `freeing_bytes` of keys and values it frees space, so it is worth taking even on a full disk.
+    fn take(&mut self, taking: Taking, freeing_bytes: u64) -> Result<(), StorageError>;
 
-    /// Adds rows to the open snapshot.
-    fn add(&mut self, rows: &[Row]) -> Result<(), StorageError>;
+    /// Makes the snapshot of a group fail, unless it is in place already.
+    fn give_up(&mut self, group: GroupId);
 
-    /// Completes the open snapshot. The store makes it durable and lets it replace the one before, while
-    /// others may be begun.
-    fn seal(&mut self, meta: SnapshotMeta) -> Result<(), StorageError>;
-
-    /// The results for sealed snapshots since the last call: durable and in place, or failed.
-    fn sealed(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)>;
+    /// The snapshots that have ended since the last call: durable and in place, or failed.
+    fn taken(&mut self) -> Vec<(GroupId, Result<SnapshotMeta, StorageError>)>;
 
     /// At most `max` stored bytes of the newest snapshot, from `offset` on; `None` if the newest is not that
     /// of (index, term).

@@ -7,8 +7,10 @@ use std::fmt;
 use eggs_machine::Machine;
 use eggs_proto::StoreId;
 use raft::Ready;
-use raft::eraftpb::{self, Entry, EntryType, MessageType};
+use raft::eraftpb::{self, Entry, MessageType};
 
+use crate::applying::BACKLOG_BYTES;
+use crate::jobs::changes_members;
 use crate::peer::{Now, PeerBatch, PeerMessage};
 use crate::peers::Peers;
 use crate::replica::Replica;
@@ -19,15 +21,30 @@ use crate::transfers::Transfers;
 /// Bytes of an entry in the log besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 48;
 
+type Appended = Vec<(GroupId, Vec<Entry>)>;
+
 /// A turn between its halves: what it has to write, and what is sent and applied after that.
 #[must_use = "a turn that was begun has to be ended"]
 pub struct BegunTurn {
     dirty: BTreeSet<GroupId>,
     writes: Vec<LogWrite>,
+    /// The entries of each group that the log has got, once it was written.
+    written: Option<Result<Appended, GroupError>>,
     /// Each with the messages that must wait for the write.
     readies: Vec<(GroupId, Ready, Vec<eraftpb::Message>)>,
     committed: Vec<(GroupId, Vec<Entry>)>,
     members_change: bool,
+}
+
+impl BegunTurn {
+    pub fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Writes the log of the replicas ahead of [`Replicas::end_turn`], which reports a failure. They can be read meanwhile.
+    pub fn write(&mut self, log: &impl LogStore) {
+        self.written.get_or_insert_with(|| write_log(log, std::mem::take(&mut self.writes)));
+    }
 }
 
 impl fmt::Debug for BegunTurn {
@@ -61,7 +78,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         now: Now,
         send: &mut dyn FnMut(StoreId, PeerBatch),
     ) -> Result<(Turn<M::Effect>, BegunTurn), GroupError> {
-        let dirty = std::mem::take(&mut self.dirty);
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.extend(self.unblocked());
         for id in &dirty {
             if let Some(replica) = self.replicas.get_mut(id) {
                 replica.begin_reads(now.monotonic);
@@ -71,19 +89,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if !begun.members_change {
             self.peers.flush(self.ticks, now, send);
         }
-        let replicas = &self.replicas;
-        let is_led = |id: &GroupId| replicas.get(id).is_some_and(Replica::leads_as_told);
-        let awaited = |(id, entries): &mut (GroupId, Vec<Entry>)| {
-            is_led(id) && !entries.is_empty() && !entries.iter().any(changes_members)
-        };
-        let decided: Vec<_> = begun.committed.extract_if(.., awaited).collect();
-        let led: Vec<GroupId> = decided.iter().map(|(id, _)| *id).collect();
-        let answers = self.apply(decided)?;
-        for id in led {
-            if let Some(replica) = self.replicas.get_mut(&id) {
-                replica.take_readable(&mut self.told.confirmed);
-            }
-        }
+        let answers = self.apply_led(&mut begun.committed)?;
         let confirmed = std::mem::take(&mut self.told.confirmed);
         self.log_reads.settle(&confirmed, &[]);
         Ok((Turn { answers, confirmed, ..Turn::default() }, begun))
@@ -97,12 +103,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         now: Now,
         send: &mut dyn FnMut(StoreId, PeerBatch),
     ) -> Result<Turn<M::Effect>, GroupError> {
-        let BegunTurn { dirty, writes, readies, mut committed, members_change: _ } = begun;
-        self.persist(writes, readies, &mut committed)?;
+        let BegunTurn { dirty, writes, written, readies, mut committed, members_change: _ } = begun;
+        let written = written.unwrap_or_else(|| write_log(&*self.log, writes))?;
+        self.go_on_after_write(written, readies, &mut committed)?;
         // The others need not wait until the entries are applied here.
         self.peers.flush(self.ticks, now, send);
-        let answers = self.apply(committed)?;
+        let answers = self.apply_rest(&dirty, committed)?;
         self.after_turn(dirty)?;
+        self.step_starting()?;
         self.step_install()?;
         if let Some(&group) = self.restoring.keys().next() {
             self.step_restore(group).map_err(|error| GroupError { group, error })?;
@@ -124,6 +132,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let mut members_change = false;
         let share = APPLY_BYTES_PER_TURN / dirty.len().max(1) as u64;
         for &id in &dirty {
+            // A group that starts reads these entries from the disk.
+            let share = if self.is_starting(id) { share.min(BACKLOG_BYTES) } else { share };
             let Some(replica) = self.replicas.get_mut(&id).filter(|replica| replica.node.has_ready()) else {
                 continue;
             };
@@ -173,17 +183,16 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             committed.push((id, decided));
             readies.push((id, ready, late));
         }
-        Ok(BegunTurn { dirty, writes, readies, committed, members_change })
+        Ok(BegunTurn { dirty, writes, written: None, readies, committed, members_change })
     }
 
-    fn persist(
+    /// Does what had to wait until the write was durable (CO-1).
+    fn go_on_after_write(
         &mut self,
-        writes: Vec<LogWrite>,
+        written: Appended,
         readies: Vec<(GroupId, Ready, Vec<eraftpb::Message>)>,
         committed: &mut Vec<(GroupId, Vec<Entry>)>,
     ) -> Result<(), GroupError> {
-        let written = self.write_log(writes)?;
-        // Everything above is durable from here on (CO-1).
         for (id, ready, _) in &readies {
             let metadata = ready.snapshot().get_metadata();
             if metadata.index > 0 {
@@ -216,23 +225,13 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
             committed.push((id, decided));
         }
-        self.write_log(decided_now).map(drop)
+        write_log(&*self.log, decided_now).map(drop)
     }
 
-    /// Writes to the log. Returns the entries of each group.
-    fn write_log(&mut self, writes: Vec<LogWrite>) -> Result<Vec<(GroupId, Vec<Entry>)>, GroupError> {
-        let Some(first) = writes.first().map(|write| write.group) else { return Ok(Vec::new()) };
-        let written = writes.iter().map(|write| (write.group, write.entries.clone())).collect();
-        self.log.write(writes).map_err(|error| GroupError { group: first, error })?;
-        Ok(written)
-    }
-
-    fn appended(&mut self, written: Vec<(GroupId, Vec<Entry>)>) {
+    fn appended(&mut self, written: Appended) {
         for (id, entries) in written {
             if let Some(replica) = self.replicas.get_mut(&id) {
-                let bytes = entries.iter().map(entry_bytes).sum::<u64>();
-                replica.log_bytes += bytes;
-                self.log_bytes += bytes;
+                replica.log_bytes += entries.iter().map(entry_bytes).sum::<u64>();
                 replica.node.mut_store().appended(entries);
             }
         }
@@ -241,9 +240,11 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     fn after_turn(&mut self, dirty: BTreeSet<GroupId>) -> Result<(), GroupError> {
         let mut diverged = Vec::new();
         for id in dirty {
+            // Raft would hand out the whole log of a group that starts, long before it can be applied.
+            let awaits_job = self.jobs.is_behind(id) && self.is_starting(id);
             let Some(replica) = self.replicas.get_mut(&id) else { continue };
             reading_failed(id, replica)?;
-            if replica.node.has_ready() {
+            if replica.node.has_ready() && !awaits_job {
                 self.dirty.insert(id);
             }
             let role = replica.role_now();
@@ -299,8 +300,11 @@ fn post(peers: &mut Peers, transfers: &mut Transfers, tick: u64, id: GroupId, me
     peers.post(to, id, PeerMessage::Raft(message));
 }
 
-fn changes_members(entry: &Entry) -> bool {
-    entry.get_entry_type() != EntryType::EntryNormal
+fn write_log(log: &impl LogStore, writes: Vec<LogWrite>) -> Result<Appended, GroupError> {
+    let Some(first) = writes.first().map(|write| write.group) else { return Ok(Vec::new()) };
+    let written = writes.iter().map(|write| (write.group, write.entries.clone())).collect();
+    log.write(writes).map_err(|error| GroupError { group: first, error })?;
+    Ok(written)
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {

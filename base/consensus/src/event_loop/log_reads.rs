@@ -14,7 +14,7 @@ const ANSWERS_PER_TURN: usize = 4;
 
 impl<M, F> EventLoop<M, F>
 where
-    M: Machine + Send + 'static,
+    M: Machine<Effect: Send> + Send + 'static,
     F: FnMut(Event<M::Effect>),
 {
     pub(super) fn read_log(&mut self, group: GroupId, op: pb::ReadLog, reader: LogReader) {

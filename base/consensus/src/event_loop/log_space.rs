@@ -9,6 +9,7 @@
 //! Entries that are held for backups come on top of the limit, and have one of their own. Neither a snapshot nor a move would free them,
 //! so they do not count when the log is compared with its limit.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -17,9 +18,12 @@ use eggs_consensus_core::space::{Freeing, Remedy};
 use eggs_machine::Machine;
 
 use crate::open::FileReplicas;
-use crate::space::Space;
+use crate::space::{Space, bytes_below};
 use crate::state_files;
 
+/// The limit is at least this part of the snapshots. The log then has about a quarter of their bytes, and they cost the same for each byte
+/// of it, however large they are.
+const SNAPSHOTS_SHARE: u64 = 16;
 /// Space is given back when `1 / PURGE_EVERY_SHARE` of the log's limit was written since the last time, or
 /// when logs were cut.
 const PURGE_EVERY_SHARE: u64 = 32;
@@ -39,6 +43,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LogSpace {
     space: Arc<Space>,
     freeing: Freeing,
+    /// When the files were last added up.
+    snapshot_bytes: u64,
     looked: Instant,
     /// When the files were last added up, and [`changes`] by then; `None` if there is more to do anyway.
     measured: (Instant, Option<u64>),
@@ -68,6 +74,7 @@ impl LogSpace {
         LogSpace {
             space,
             freeing: Freeing::default(),
+            snapshot_bytes: 0,
             looked: Instant::now(),
             measured: (Instant::now(), None),
             purging: None,
@@ -76,6 +83,10 @@ impl LogSpace {
             started: Instant::now(),
             shortened_at: None,
         }
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        &self.space.directory
     }
 
     /// When [`LogSpace::look`] has something to do without a turn. The monotonic time of the replicas counts from `started`.
@@ -107,9 +118,16 @@ impl LogSpace {
         let disk = if is_due { self.space.measure() } else { self.space.look() };
         if is_due {
             self.measured = (self.looked, Some(changes(replicas)));
+            self.snapshot_bytes = replicas.needs().snapshot_bytes;
+        }
+        if replicas.starting() > 0 {
+            // What the other groups need is not known yet.
+            self.measured.1 = None;
+            return false;
         }
         let is_freeing = disk.is_tight() || self.freeing.goes_on();
-        let limit = replicas.log().limit.max(1);
+        let grown_limit = if is_freeing { 1 } else { self.snapshot_bytes / SNAPSHOTS_SHARE };
+        let limit = replicas.log().limit.max(grown_limit).max(1);
         // This comes before the remedies, which do not expect to move held entries.
         replicas.hold_at_most(if is_freeing { 0 } else { HELD_LIMITS * limit }, now);
         let held = replicas.held_bytes();
@@ -118,11 +136,12 @@ impl LogSpace {
         let (appended, log) = replicas.log().bytes();
         if is_due && self.purging.is_none() {
             state_files::make_room(&self.space);
-            match self.freeing.next(disk, replicas.needs(), log, replicas.state().db.size_on_disk()) {
+            let state = if is_freeing { bytes_below(&self.space.directory.join("state")) } else { 0 };
+            match self.freeing.next(disk, replicas.needs(), log, state) {
                 Some(Remedy::RenewSnapshots) => _ = replicas.renew_snapshots(),
                 Some(Remedy::RetrySnapshots) => replicas.retry_snapshots(),
                 Some(Remedy::RewriteLog) => self.purge(replicas, name, true),
-                Some(Remedy::CopyState) => replicas.state_mut().copy_soon(),
+                Some(Remedy::CopyState) => replicas.state_mut().free_space(),
                 Some(Remedy::RebuildState) => return true,
                 None => {}
             }

@@ -1,62 +1,54 @@
-//! Which of several databases in a directory is the state.
+//! Which of several sled databases in a directory counts.
 //!
-//! sled uses the path it was opened with until it is closed. So while a smaller copy replaces the state
-//! ([`database`](super::database)), each database has a name of its own:
+//! sled uses the path it was opened with until it is closed. So while a smaller copy replaces a database
+//! ([`database`](super::database)), each has a name of its own:
 //!
 //! ```text
-//! state      the state, whenever the process starts or stops in order
-//! state.N    a copy of the one with the next lower number; complete once that one is gone
-//! state.old  a state that was replaced and is being removed
+//! sled      the database, whenever the process starts
+//! sled.N    a copy of the one with the next lower number; complete once that one is gone
+//! sled.old  a database that was replaced and is being removed
 //! ```
 //!
-//! So after a crash at any instant, the lowest number is the right one: the former state is complete as long
+//! So after a crash at any instant, the lowest number is the right one: the former database is complete as long
 //! as it is there.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use eggs_consensus_core::StorageError;
-
-use crate::state_files::sync_directory;
-
 /// The database with this number.
 pub(crate) fn path(directory: &Path, number: u32) -> PathBuf {
-    directory.join(if number == 0 { "state".to_owned() } else { format!("state.{number}") })
+    directory.join(if number == 0 { "sled".to_owned() } else { format!("sled.{number}") })
 }
 
-/// Keeps only the complete one of all databases, under the name `state`. None of them may be open.
-pub(crate) fn settle(directory: &Path) -> Result<(), StorageError> {
-    let settle = || {
-        remove_directory(&directory.join("state.old"))?;
-        let mut numbers = Vec::new();
-        for entry in fs::read_dir(directory)? {
-            let name = entry?.file_name();
-            let number = match name.to_str() {
-                Some("state") => Some(0),
-                Some(name) => name.strip_prefix("state.").and_then(|number| number.parse().ok()),
-                None => None,
-            };
-            numbers.extend(number);
-        }
-        numbers.sort_unstable();
-        let mut numbers = numbers.into_iter();
-        let complete = numbers.next().unwrap_or(0);
-        for copy in numbers {
-            remove_directory(&path(directory, copy))?;
-        }
-        if complete > 0 {
-            fs::rename(path(directory, complete), path(directory, 0))?;
-        }
-        io::Result::Ok(())
-    };
-    settle().map_err(|error| StorageError::new(format!("{}: {error}", directory.display())))?;
-    sync_directory(directory)
+/// Keeps only the complete one of all databases, under the name `sled`. None of them may be open.
+pub(crate) fn settle(directory: &Path) -> io::Result<()> {
+    remove_directory(&directory.join("sled.old"))?;
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let number = match name.to_str() {
+            Some("sled") => Some(0),
+            Some(name) => name.strip_prefix("sled.").and_then(|number| number.parse().ok()),
+            None => None,
+        };
+        numbers.extend(number);
+    }
+    numbers.sort_unstable();
+    let mut numbers = numbers.into_iter();
+    let complete = numbers.next().unwrap_or(0);
+    for copy in numbers {
+        remove_directory(&path(directory, copy))?;
+    }
+    if complete > 0 {
+        fs::rename(path(directory, complete), path(directory, 0))?;
+    }
+    Ok(())
 }
 
 /// Removes a database that was replaced and is closed. The renaming makes the copy count, in one instant.
 pub(crate) fn remove_replaced(directory: &Path, number: u32) -> io::Result<()> {
-    let old = directory.join("state.old");
+    let old = directory.join("sled.old");
     remove_directory(&old)?;
     fs::rename(path(directory, number), &old)?;
     remove_directory(&old)
@@ -89,18 +81,14 @@ mod tests {
 
     /// Everything that a crash can leave.
     #[test]
-    fn the_complete_database_becomes_the_state() {
+    fn the_complete_database_is_kept() {
         // The directories before and after. Each one after is followed by the name it had before.
         let cases = [
             ("", ""),
-            ("state", "state=state"),
-            ("state state.1", "state=state"),
-            ("state.1 state.old", "state=state.1"),
-            ("state.10 state.9", "state=state.9"),
-            (
-                "state.1 state.damaged state.damaged.2",
-                "state.damaged.2=state.damaged.2 state.damaged=state.damaged state=state.1",
-            ),
+            ("sled", "sled=sled"),
+            ("sled sled.1", "sled=sled"),
+            ("sled.1 sled.old", "sled=sled.1"),
+            ("sled.10 sled.9", "sled=sled.9"),
         ];
         for (before, after) in cases {
             let directory = tempfile::tempdir().unwrap();

@@ -1,7 +1,8 @@
-//! Sealing, sending, receiving and installing. Every byte of a file is checked.
+//! Taking, sending, receiving and installing. Every byte of a file is checked.
 
-use eggs_consensus_core::Membership;
+use eggs_consensus_core::{AppliedRow, Membership};
 use eggs_machine::hash::StateHash;
+use eggs_machine::{Batch, MemoryTable};
 use eggs_proto::StoreId;
 
 use super::*;
@@ -25,24 +26,22 @@ fn meta(index: u64, rows: &[Row]) -> SnapshotMeta {
     SnapshotMeta { index, term: 2, hash, bytes: 9, membership }
 }
 
-fn seal(files: &mut SnapshotFiles, meta: &SnapshotMeta) -> Result<(), StorageError> {
-    files.seal(meta.clone())?;
-    loop {
-        if let Some((_, sealed)) = files.sealed().pop() {
-            return sealed.map(drop);
-        }
-        std::thread::yield_now();
-    }
+fn try_take(files: &SnapshotFiles, index: u64, rows: &[Row]) -> Result<SnapshotMeta, StorageError> {
+    let (meta, mut writer) = (meta(index, rows), files.writer(GROUP, 0)?);
+    rows.chunks(200).try_for_each(|page| writer.add(page))?;
+    writer.end(&meta)?;
+    writer.put_in_place(&meta).map(|()| meta)
 }
 
 fn take(files: &mut SnapshotFiles, index: u64, rows: &[Row]) -> SnapshotMeta {
-    let meta = meta(index, rows);
-    files.begin(GROUP, 0).unwrap();
-    for page in rows.chunks(200) {
-        files.add(page).unwrap();
-    }
-    seal(files, &meta).unwrap();
-    meta
+    try_take(files, index, rows).unwrap()
+}
+
+fn taking(group: u16, rows: Vec<Row>) -> Taking {
+    let SnapshotMeta { index, term, hash, membership, .. } = meta(u64::from(group) + 1, &rows);
+    let mut table = MemoryTable::default();
+    table.apply(Batch { changes: rows.into_iter().map(|(key, value)| (key, Some(value))).collect() });
+    Taking::new(GroupId(group), AppliedRow { index, term, hash, membership }, Box::new(table))
 }
 
 fn try_read(files: &SnapshotFiles) -> Result<Vec<Row>, StorageError> {
@@ -71,7 +70,7 @@ fn install(files: &mut SnapshotFiles, at: At) -> Result<SnapshotMeta, StorageErr
 }
 
 #[test]
-fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
+fn a_snapshot_reads_back_and_replaces_the_older() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(&directory.path().join("snapshots"));
     assert_eq!(files.latest(GROUP).unwrap(), None);
@@ -81,9 +80,8 @@ fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
         assert_eq!(files.latest(GROUP).unwrap(), Some(meta));
         assert_eq!(read(&files), rows);
     }
-    // This one took longer to seal than another store's took to arrive.
-    files.begin(GROUP, 0).unwrap();
-    assert!(seal(&mut files, &meta(15, &[])).is_err());
+    // This one took longer to write than another store's took to arrive.
+    assert!(try_take(&files, 15, &[]).is_err());
     assert_eq!(files.latest(GROUP).unwrap().unwrap().index, 20);
     files.remove(GROUP).unwrap();
     assert_eq!(files.latest(GROUP).unwrap(), None);
@@ -91,26 +89,25 @@ fn a_sealed_snapshot_reads_back_and_replaces_the_older() {
 }
 
 #[test]
-fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
+fn many_are_taken_at_once_and_none_of_a_group_that_is_gone() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
-    let meta_of = |group: u16| meta(u64::from(group) + 1, &rows(u32::from(group)));
     for group in 0..100 {
-        files.begin(GroupId(group), 0).unwrap();
-        files.add(&rows(u32::from(group))).unwrap();
-        files.seal(meta_of(group)).unwrap();
+        files.take(taking(group, rows(10 * u32::from(group))), 0).unwrap();
     }
     files.remove(GROUP).unwrap();
-    let mut sealed = Vec::new();
-    while sealed.len() < 99 {
-        sealed.extend(files.sealed().into_iter().map(|(group, meta)| (group.0, meta.unwrap())));
+    let mut taken = Vec::new();
+    while taken.len() < 99 {
+        taken.extend(files.taken());
         std::thread::yield_now();
     }
-    sealed.sort_by_key(|(group, _)| *group);
-    let others = (0..100).filter(|&group| group != GROUP.0);
-    assert_eq!(sealed, others.map(|group| (group, meta_of(group))).collect::<Vec<_>>());
+    for (group, result) in taken {
+        let result = result.unwrap();
+        assert_eq!(result.hash, meta(0, &rows(10 * u32::from(group.0))).hash);
+        assert_eq!(files.verified(group).unwrap(), Some(result));
+    }
     assert_eq!(files.latest(GROUP).unwrap(), None);
-    assert_eq!(files.latest(GroupId(99)).unwrap(), Some(meta_of(99)));
+    drop(files);
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 99);
     fs::write(directory.path().join("00007.taking"), b"half").unwrap();
     open(directory.path());
@@ -122,10 +119,11 @@ fn many_are_sealed_at_once_and_none_of_a_group_that_is_gone() {
 fn what_is_left_of_a_snapshot_that_was_given_up_does_not_get_into_the_next() {
     let directory = tempfile::tempdir().unwrap();
     let mut files = open(directory.path());
-    files.begin(GROUP, 0).unwrap();
-    files.add(&rows(3000)).unwrap();
+    let mut given_up = files.writer(GROUP, 0).unwrap();
+    given_up.add(&rows(3000)).unwrap();
     let few = rows(5);
     let meta = take(&mut files, 10, &few);
+    drop(given_up);
     assert_eq!(files.latest(GROUP).unwrap(), Some(meta));
     assert_eq!(read(&files), few);
 }

@@ -1,7 +1,8 @@
 //! The consensus thread on real files: answers, restarts, damaged state, storage that fails.
 
+mod busy;
+mod damage;
 mod refused;
-mod trust;
 
 use std::fs;
 use std::path::Path;
@@ -114,10 +115,10 @@ async fn in_one_turn<T>(
     (first, second)
 }
 
-/// Leaves the files as a crash would, without the marker of an orderly stop.
+/// Leaves the files as after a restart of the machine.
 fn crash(runner: Runner, directory: &Path) {
     runner.stop();
-    fs::remove_file(directory.join("state.clean")).unwrap();
+    fs::remove_file(directory.join("written.boot")).unwrap();
 }
 
 #[tokio::test]
@@ -212,15 +213,15 @@ async fn state_that_is_gone_or_damaged_is_rebuilt() {
     let damages: [&dyn Fn(); 4] = [
         &|| fs::remove_dir_all(&state).unwrap(),
         &|| {
-            let path = state.join("db");
+            let path = state.join("1/sled/db");
             let mut bytes = fs::read(&path).unwrap();
             let middle = bytes.len() / 3;
-            bytes[middle..middle + 3000].fill(0xa5);
+            bytes[middle..2 * middle].fill(0xa5);
             fs::write(&path, bytes).unwrap();
         },
-        &|| fs::write(state.join("conf"), b"not a configuration").unwrap(),
+        &|| fs::write(state.join("1/sled/conf"), b"not a configuration").unwrap(),
         &|| {
-            let path = state.join("db");
+            let path = state.join("1/sled/db");
             let length = fs::metadata(&path).unwrap().len();
             fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(length / 2).unwrap();
         },

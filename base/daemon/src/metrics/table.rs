@@ -85,6 +85,8 @@ sections! {
             "Bytes written to the log";
         Gauge "eggs_consensus_proposed_bytes" ["host", "kind", "store"] "bytes":
             "Commands that were proposed and are not applied yet";
+        Gauge "eggs_consensus_state_memory_bytes" ["host", "kind", "store"] "bytes":
+            "Memory of cached rows, and of changes that are not written yet";
         Counter "eggs_consensus_busy_total" ["host", "kind", "store"] "requests":
             "Requests that were refused because a queue was full; clients repeat them";
         Counter "eggs_consensus_snapshots_sent_total" ["host", "kind", "store"] "snapshots":

@@ -43,7 +43,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn rebuild_equals(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
         let before = self.hashes();
         self.crash(kernel, me, StateAfter::Lost);
-        self.open(kernel, me)?;
+        self.open_without_workers(kernel, me)?;
         // Alone it commits nothing new: what it had applied was committed, and it knows up to where.
         for _ in 0..before.len() * 4 + 8 {
             let Some(replicas) = &mut self.replicas else { break };

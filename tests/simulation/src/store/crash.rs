@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use eggs_consensus_core::eraftpb::HardState;
 use eggs_consensus_core::memory::{MemoryLog, MemorySnapshots, MemoryState};
+use eggs_consensus_core::taking::Taking;
 use eggs_consensus_core::{
-    GroupId, LogChange, LogStore, LogWrite, Membership, Replicas, ReplicasOptions, SnapshotMeta,
-    SnapshotStore, StorageError, Ticks,
+    AppliedRow, GroupId, LogChange, LogStore, LogWrite, Membership, Replicas, ReplicasOptions, SnapshotStore,
+    StorageError, Ticks,
 };
 use eggs_machine::hash::StateHash;
-use eggs_machine::{Machine, MemoryTable, Row};
+use eggs_machine::{Machine, MemoryTable};
 use eggs_proto::StoreId;
 use eggs_proto::time::HybridClock;
 use rand::{Rng, RngCore};
 
 use super::Store;
+use super::jobs::SHORT_RUN_BYTES;
 use crate::bug::Bug;
 use crate::kernel::Kernel;
 use crate::log_files;
@@ -43,7 +45,21 @@ pub(crate) enum StateAfter {
 impl<M: Machine + Clone + 'static> Store<M> {
     /// Opens what the log holds. A log that is damaged is put aside: the store comes back empty, as another.
     pub fn open(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
-        let Some((log, state, snapshots)) = self.stores.take() else { return Err("is open".to_owned()) };
+        // The recorded seeds of planted bugs are of runs without workers.
+        self.has_workers = self.bug.is_none() && kernel.chance(500);
+        self.open_stores(kernel, me, self.is_of_shards())
+    }
+
+    /// As [`Store::open`], and with all groups at once.
+    pub(super) fn open_without_workers(&mut self, kernel: &mut Kernel, me: &Me) -> Result<(), String> {
+        self.has_workers = false;
+        self.open_stores(kernel, me, false)
+    }
+
+    fn open_stores(&mut self, kernel: &mut Kernel, me: &Me, may_be_large: bool) -> Result<(), String> {
+        let Some((log, mut state, snapshots)) = self.stores.take() else { return Err("is open".to_owned()) };
+        // Damage that a late check finds ends the process, and the next start checks all groups first.
+        state.reset_checks(self.has_workers && may_be_large && !self.spoiled);
         let machine_of = Arc::clone(&self.machine_of);
         let options = ReplicasOptions {
             store: self.id,
@@ -69,6 +85,9 @@ impl<M: Machine + Clone + 'static> Store<M> {
                 if self.bug == Some(Bug::DeleteAtOnce) {
                     replicas.state_mut().delete_at_once();
                 }
+                if self.has_workers {
+                    replicas.use_jobs(SHORT_RUN_BYTES);
+                }
                 kernel.note(format_args!("{} is {}", me.id, self.id));
                 self.replicas = Some(replicas);
             }
@@ -83,11 +102,17 @@ impl<M: Machine + Clone + 'static> Store<M> {
         Ok(())
     }
 
+    /// A store of one group is opened before it serves.
+    fn is_of_shards(&self) -> bool {
+        (self.machine_of)(GroupId(0)).is_some()
+    }
+
     /// Leaves only what is durable, and of the state store what chance leaves.
     pub fn crash(&mut self, kernel: &mut Kernel, me: &Me, state_after: StateAfter) {
         self.waiting.clear();
         self.log_readers.clear();
         kernel.oracle.forget(self.id);
+        let mut jobs = std::mem::take(&mut self.jobs);
         let Some(mut replicas) = self.replicas.take() else { return };
         let mut state_after = state_after;
         if self.bug == Some(Bug::SkipFsync) {
@@ -98,6 +123,8 @@ impl<M: Machine + Clone + 'static> Store<M> {
             state_after = StateAfter::Kept;
         }
         while state_after == StateAfter::Closed && replicas.has_entries() {
+            jobs.extend(replicas.take_jobs());
+            jobs.drain(..).for_each(|job| replicas.finish_job(job.run()));
             // A host whose log fails while it stops has not stopped in order.
             if replicas.turn(me.now(kernel), &mut |_, _| {}).is_err() {
                 state_after = StateAfter::Kept;
@@ -136,6 +163,7 @@ impl<M: Machine + Clone + 'static> Store<M> {
         self.put_aside += 1;
         self.id = StoreId(kernel.rng.next_u64() | 1);
         (self.spoiled, self.earlier, self.replicas) = (false, None, None);
+        self.jobs.clear();
         self.stores = Some(new_stores(self.bug));
     }
 
@@ -143,17 +171,11 @@ impl<M: Machine + Clone + 'static> Store<M> {
     pub fn restore(&mut self, group: GroupId, table: &MemoryTable) -> Result<(), StorageError> {
         let Some((log, _, snapshots)) = &mut self.stores else { return Err(StorageError::new("is open")) };
         let membership = Membership::founding(&[self.id]);
-        let mut meta = SnapshotMeta { index: 2, term: 2, hash: StateHash::default(), bytes: 0, membership };
-        let rows: Vec<Row> = table.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
-        for (key, value) in &rows {
-            meta.hash.insert(key, value);
-            meta.bytes += (key.len() + value.len()) as u64;
-        }
-        let hard = Some(HardState { term: meta.term, commit: meta.index, ..HardState::default() });
-        snapshots.begin(group, 0)?;
-        snapshots.add(&rows)?;
-        snapshots.seal(meta)?;
-        snapshots.sealed();
+        let mut applied = AppliedRow { index: 2, term: 2, hash: StateHash::default(), membership };
+        table.iter().for_each(|(key, value)| applied.hash.insert(key, value));
+        let hard = Some(HardState { term: applied.term, commit: applied.index, ..HardState::default() });
+        snapshots.take(Taking::new(group, applied, Box::new(table.clone())), 0)?;
+        while snapshots.taken().is_empty() {}
         let change = Some(LogChange::Restart { floor: (0, 0) });
         log.write(vec![LogWrite { group, hard, entries: Vec::new(), change }])
     }

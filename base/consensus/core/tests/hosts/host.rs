@@ -406,6 +406,71 @@ fn a_snapshot_is_of_one_instant_while_the_group_goes_on() {
     assert!(host.rebuilt().contains(&GroupId(0)));
 }
 
+/// Runs turns, and the jobs that they make, until nothing is left. Returns the replies.
+fn settle_with_jobs(host: &mut TestReplicas) -> Vec<Bytes> {
+    let mut replies = Vec::new();
+    while host.has_work() {
+        replies.extend(turn(host).answers.iter().map(|answer| reply(&answer.applied)));
+        for job in host.take_jobs() {
+            host.finish_job(job.run());
+        }
+    }
+    replies
+}
+
+#[test]
+fn other_groups_go_on_while_a_job_applies_a_long_run() {
+    let mut host = new();
+    host.use_jobs(100);
+    let long = format!("={}", "x".repeat(200));
+    propose(&mut host, 0, format!("a{long}"), 1);
+    propose(&mut host, 1, "a=1".into(), 1);
+    let groups = |turn: Turn<()>| Vec::from_iter(turn.answers.iter().map(|answer| answer.group.0));
+    assert_eq!(groups(turn(&mut host)), [1]);
+    let job = host.take_jobs().pop().unwrap();
+    propose(&mut host, 0, "a=2".into(), 2);
+    propose(&mut host, 1, "a=2".into(), 2);
+    assert_eq!(groups(turn(&mut host)), [1], "the short entry follows the long one");
+    assert!(!host.has_work() && host.has_entries());
+    assert_eq!(host.view(GroupId(0)).unwrap().get(b"a").unwrap(), None);
+    host.finish_job(job.run());
+    assert_eq!(settle_with_jobs(&mut host), ["", &long]);
+    assert!(!host.has_entries());
+    assert_eq!(host.status(GroupId(0)).unwrap().state_hash, hash_of(&host, 0));
+}
+
+#[test]
+fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
+    let mut host = new();
+    // Each is too large to start beside another.
+    for group in 0..GROUPS {
+        propose(&mut host, group, format!("a={}", "x".repeat(17 << 20)), 1);
+        host.request_snapshot(GroupId(group));
+    }
+    settle_with_jobs(&mut host);
+    let (log, mut state, snapshots) = host.into_stores();
+    state.damage(GroupId(3));
+    state.reset_checks(true);
+    let (log, state) = (log.crashed(), state.crashed());
+    let mut host = Replicas::open(options(), |_| Some(KeyValue), log, state, snapshots).unwrap();
+    host.use_jobs(100);
+    host.start_first(GroupId(3));
+    host.start_first(GroupId(2));
+    let mut order = Vec::new();
+    while host.starting() > 0 {
+        settle_with_jobs(&mut host);
+        assert_eq!(host.groups().count(), order.len());
+        host.state_mut().end_check();
+        settle_with_jobs(&mut host);
+        let new = host.groups().find(|group| !order.contains(&group.0)).unwrap();
+        assert!(host.view(new).is_some() && !host.is_starting(new));
+        assert_eq!(host.status(new).unwrap().state_hash, hash_of(&host, new.0));
+        order.push(new.0);
+    }
+    assert_eq!(order, [3, 2, 0, 1, 4]);
+    assert_eq!(host.rebuilt(), [GroupId(3)]);
+}
+
 /// A state store that refuses commits of many rows.
 #[derive(Default)]
 struct SmallSteps(MemoryState);
@@ -413,8 +478,12 @@ struct SmallSteps(MemoryState);
 impl StateStore for SmallSteps {
     type Table = MemoryTable;
 
-    fn add(&mut self, group: GroupId) -> Result<(), StorageError> {
-        self.0.add(group)
+    fn check(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.0.check(group)
+    }
+
+    fn is_checked(&self, group: GroupId) -> bool {
+        self.0.is_checked(group)
     }
 
     fn table(&self, group: GroupId) -> &MemoryTable {

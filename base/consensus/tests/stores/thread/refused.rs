@@ -76,7 +76,7 @@ async fn used(directory: &Path) -> u64 {
 }
 
 fn inode(directory: &Path) -> u64 {
-    fs::metadata(directory.join("state")).unwrap().ino()
+    fs::metadata(directory.join("state/0")).unwrap().ino()
 }
 
 #[track_caller]
@@ -190,7 +190,7 @@ async fn a_damaged_state_is_not_kept_on_a_disk_it_would_fill() {
     let directory = folder.path().join("store");
     for (bytes, kept) in [(1 << 20, true), (30 << 20, false)] {
         used(&directory).await;
-        fs::write(directory.join("state/conf"), vec![0xa5; bytes]).unwrap();
+        fs::write(directory.join("state/0/sled/conf"), vec![0xa5; bytes]).unwrap();
         let (handle, runner) = start(&directory).await;
         assert!(row(&handle, GROUPS[0]).await.starts_with(b"a"));
         assert_eq!(directory.join("state.damaged").exists(), kept, "{bytes} bytes");
@@ -262,7 +262,7 @@ async fn a_state_that_cannot_be_read_is_made_again() {
     let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", terminal.as_raw_fd())).unwrap();
     let number = info.lines().find_map(|line| line.strip_prefix("tty-index:")).unwrap().trim();
-    let db = directory.path().join("state/db");
+    let db = directory.path().join("state/0/sled/db");
     fs::remove_file(&db).unwrap();
     symlink(format!("/dev/pts/{number}"), &db).unwrap();
     assert_eq!(File::open(&db).unwrap_err().raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));

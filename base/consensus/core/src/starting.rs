@@ -1,0 +1,175 @@
+//! Brings the groups of a store into service, a few at a time, and those first that callers wait for (CO-18).
+//!
+//! The state store checks the rows of a group. If they are wrong or too old, they are rebuilt from the snapshot. Then the replica is
+//! opened, and applies its log. Until it is opened, it has no part in its group.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use eggs_machine::Machine;
+
+use crate::replicas::{GroupError, Replicas};
+use crate::restoring::Restoring;
+use crate::storage::{GroupId, LogStore, SnapshotStore, StateStore, StorageError};
+
+/// Groups begin while those under way have fewer bytes of snapshots and logs than this, so small ones do not wait for each other.
+const SMALL_BYTES: u64 = 16 << 20;
+/// Wanted groups begin until this many times the usual number are under way.
+const WANTED_FACTOR: usize = 2;
+
+enum Stage {
+    Checking,
+    Rebuilding(Restoring),
+    /// The replica is open, and applies its log up to this index.
+    CatchingUp(u64),
+}
+
+#[derive(Clone, Copy)]
+struct Waiting {
+    id: GroupId,
+    bytes: u64,
+    is_wanted: bool,
+}
+
+/// The groups that do not serve yet.
+pub(crate) struct Starting {
+    /// The wanted ones come first.
+    waiting: VecDeque<Waiting>,
+    under_way: BTreeMap<GroupId, (Waiting, Stage)>,
+    /// How many large groups are under way at once.
+    at_once: usize,
+}
+
+impl Default for Starting {
+    fn default() -> Self {
+        Starting { waiting: VecDeque::new(), under_way: BTreeMap::new(), at_once: 1 }
+    }
+}
+
+impl Starting {
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.len() + self.under_way.len()
+    }
+
+    fn may_begin(&self) -> bool {
+        let Some(next) = self.waiting.front() else { return false };
+        let bytes: u64 = self.under_way.values().map(|(group, _)| group.bytes).sum();
+        let most = if next.is_wanted { WANTED_FACTOR * self.at_once } else { self.at_once };
+        self.under_way.len() < most || bytes < SMALL_BYTES
+    }
+}
+
+impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S, P> {
+    /// Sets how many large groups may start at once.
+    pub fn start_at_once(&mut self, groups: usize) {
+        self.starting.at_once = groups.max(1);
+    }
+
+    /// How many groups do not serve yet.
+    pub fn starting(&self) -> usize {
+        self.starting.len()
+    }
+
+    pub fn is_starting(&self, id: GroupId) -> bool {
+        let Starting { waiting, under_way, .. } = &self.starting;
+        under_way.contains_key(&id) || waiting.iter().any(|group| group.id == id)
+    }
+
+    /// A caller waits for a group, so it starts before those that no caller waits for.
+    pub fn start_first(&mut self, id: GroupId) {
+        if let Some((group, _)) = self.starting.under_way.get_mut(&id) {
+            group.is_wanted = true;
+        }
+        let waiting = &mut self.starting.waiting;
+        let wanted = waiting.iter().take_while(|group| group.is_wanted).count();
+        let at = waiting.iter().position(|group| group.id == id && !group.is_wanted);
+        if let Some(group) = at.and_then(|at| waiting.remove(at)) {
+            waiting.insert(wanted, Waiting { is_wanted: true, ..group });
+        }
+    }
+
+    /// Opens a group that the log knows, or has it wait for its turn if its rows are not checked yet.
+    pub(crate) fn start(&mut self, id: GroupId) -> Result<(), StorageError> {
+        if self.state.is_checked(id) {
+            return self.open_group(id, false);
+        }
+        // Damage of the log is found now, before any group has a vote.
+        let bytes = self.stored_bytes(id)?;
+        self.starting.waiting.push_back(Waiting { id, bytes, is_wanted: false });
+        self.peers.set_starting(true);
+        Ok(())
+    }
+
+    pub(crate) fn has_starting_work(&self) -> bool {
+        let can_go_on = |(&id, (_, stage)): (&GroupId, &(Waiting, Stage))| match stage {
+            Stage::Checking => self.state.is_checked(id),
+            Stage::Rebuilding(_) => !self.state.is_congested(id),
+            Stage::CatchingUp(index) => self.has_caught_up(id, *index),
+        };
+        self.starting.may_begin() || self.starting.under_way.iter().any(can_go_on)
+    }
+
+    /// One step for each group that can make one, but at most one page of a snapshot (CO-14).
+    pub(crate) fn step_starting(&mut self) -> Result<(), GroupError> {
+        if self.starting.len() == 0 {
+            return Ok(());
+        }
+        while self.starting.may_begin()
+            && let Some(group) = self.starting.waiting.pop_front()
+        {
+            self.state.check(group.id).map_err(|error| GroupError { group: group.id, error })?;
+            self.starting.under_way.insert(group.id, (group, Stage::Checking));
+        }
+        let mut groups: Vec<Waiting> = self.starting.under_way.values().map(|(group, _)| *group).collect();
+        groups.sort_by_key(|group| !group.is_wanted);
+        let mut may_rebuild = self.restoring.is_empty() && self.discarding.is_empty();
+        let open_before = self.replicas.len();
+        for Waiting { id, .. } in groups {
+            let Some((group, stage)) = self.starting.under_way.remove(&id) else { continue };
+            let next = self.next_stage(id, stage, &mut may_rebuild);
+            let next = next.map_err(|error| GroupError { group: id, error })?;
+            self.starting.under_way.extend(next.map(|stage| (id, (group, stage))));
+        }
+        if self.replicas.len() != open_before {
+            self.members_changed();
+        }
+        self.peers.set_starting(self.starting.len() > 0);
+        Ok(())
+    }
+
+    /// `None`: the group serves.
+    fn next_stage(
+        &mut self,
+        id: GroupId,
+        stage: Stage,
+        may_rebuild: &mut bool,
+    ) -> Result<Option<Stage>, StorageError> {
+        match stage {
+            Stage::Checking if self.state.is_checked(id) => match self.needed_rebuild(id)? {
+                Some(restoring) => Ok(Some(Stage::Rebuilding(restoring))),
+                None => self.open_checked(id),
+            },
+            Stage::Rebuilding(mut restoring) if *may_rebuild && !self.state.is_congested(id) => {
+                *may_rebuild = false;
+                match restoring.step(id, &mut self.state, &self.snapshots)? {
+                    Some(_) => self.open_checked(id),
+                    None => Ok(Some(Stage::Rebuilding(restoring))),
+                }
+            }
+            Stage::CatchingUp(index) if self.has_caught_up(id, index) => Ok(None),
+            stage => Ok(Some(stage)),
+        }
+    }
+
+    fn open_checked(&mut self, id: GroupId) -> Result<Option<Stage>, StorageError> {
+        self.open_group(id, true)?;
+        Ok(self.replicas.get(&id).map(|replica| Stage::CatchingUp(replica.node.raft.raft_log.committed)))
+    }
+
+    /// A replica that is the only voter must also lead, which takes all of its log.
+    fn has_caught_up(&self, id: GroupId, index: u64) -> bool {
+        self.replicas.get(&id).is_none_or(|replica| {
+            let leads_soon = replica.is_alone() && replica.is_raft_leader() && !replica.leads_as_told();
+            replica.applied.index >= index && !leads_soon
+        })
+    }
+}

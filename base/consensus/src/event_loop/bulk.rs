@@ -1,0 +1,115 @@
+//! Bulk writes wait here, in the order in which they came, until the store has room for them (CS-11).
+//!
+//! Only a few are on their way at a time. So a small write finds short queues, and a turn stays short however many callers import.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use eggs_consensus_core::GroupId;
+
+/// Bulk writes that are proposed and not answered: for each core, and for one group. More than one, so that the next is replicated
+/// while one is applied.
+const FLYING_PER_CORE: usize = 4;
+const FLYING_PER_GROUP: usize = 4;
+/// A write that has waited this long is answered, so that its caller does not take the silence for a failure.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// If no bulk write was answered for this long, the store is stuck rather than busy. A long snapshot can hold up its group.
+const STUCK_AFTER: Duration = Duration::from_secs(300);
+/// Further writes are turned away at once.
+const WAITING_MAX: usize = 1024;
+
+pub(super) struct Bulk<W> {
+    flying_max: usize,
+    waiting: VecDeque<(Instant, GroupId, W)>,
+    flying: BTreeMap<GroupId, usize>,
+    /// When a write was last answered, or the first one came.
+    progress_at: Instant,
+}
+
+impl<W> Bulk<W> {
+    pub(super) fn new(cores: usize, now: Instant) -> Self {
+        let flying_max = FLYING_PER_CORE * cores;
+        Bulk { flying_max, waiting: VecDeque::new(), flying: BTreeMap::new(), progress_at: now }
+    }
+
+    /// Returns the write if there is no room for it.
+    pub(super) fn push(&mut self, group: GroupId, write: W, now: Instant) -> Result<(), W> {
+        if self.waiting.len() >= WAITING_MAX {
+            return Err(write);
+        }
+        if self.waiting.is_empty() && self.flying.is_empty() {
+            self.progress_at = now;
+        }
+        self.waiting.push_back((now, group, write));
+        Ok(())
+    }
+
+    /// Where the first write is that may be proposed now. `is_behind`: a group has too many changes in memory.
+    fn position(&self, is_behind: impl Fn(GroupId) -> bool) -> Option<usize> {
+        if self.waiting.is_empty() || self.flying.values().sum::<usize>() >= self.flying_max {
+            return None;
+        }
+        let has_room = |group| self.flying.get(&group).is_none_or(|&flying| flying < FLYING_PER_GROUP);
+        self.waiting.iter().position(|&(_, group, _)| has_room(group) && !is_behind(group))
+    }
+
+    pub(super) fn has_next(&self, is_behind: impl Fn(GroupId) -> bool) -> bool {
+        self.position(is_behind).is_some()
+    }
+
+    pub(super) fn next(&mut self, is_behind: impl Fn(GroupId) -> bool) -> Option<W> {
+        self.waiting.remove(self.position(is_behind)?).map(|(.., write)| write)
+    }
+
+    pub(super) fn proposed(&mut self, group: GroupId) {
+        *self.flying.entry(group).or_default() += 1;
+    }
+
+    pub(super) fn answered(&mut self, group: GroupId, now: Instant) {
+        self.progress_at = now;
+        let flying = self.flying.remove(&group).filter(|&flying| flying > 1);
+        self.flying.extend(flying.map(|flying| (group, flying - 1)));
+    }
+
+    /// When the first write will have waited too long.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.waiting.front().map(|&(since, ..)| since + WAIT_MAX)
+    }
+
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<W> {
+        self.waiting.pop_front_if(|(since, ..)| *since + WAIT_MAX <= now).map(|(.., write)| write)
+    }
+
+    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+        now >= self.progress_at + STUCK_AFTER
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<W> {
+        self.flying.clear();
+        self.waiting.drain(..).map(|(.., write)| write).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_that_is_full_or_behind_does_not_hold_up_others() {
+        let now = Instant::now();
+        let mut bulk = Bulk::new(2, now);
+        for group in [1, 1, 1, 1, 1, 2, 3, 3, 3, 4, 4].map(GroupId) {
+            bulk.push(group, group, now).unwrap();
+        }
+        let take = |bulk: &mut Bulk<GroupId>| {
+            let next = || bulk.next(|group| group == GroupId(2)).inspect(|&group| bulk.proposed(group));
+            Vec::from_iter(std::iter::from_fn(next).map(|group| group.0))
+        };
+        assert_eq!(take(&mut bulk), [1, 1, 1, 1, 3, 3, 3, 4]);
+        bulk.answered(GroupId(1), now);
+        assert_eq!(take(&mut bulk), [1]);
+        assert_eq!(bulk.take_overdue(now + WAIT_MAX / 2), None);
+        assert_eq!(bulk.take_overdue(now + WAIT_MAX), Some(GroupId(2)));
+        assert!(!bulk.is_stuck(now + WAIT_MAX) && bulk.is_stuck(now + STUCK_AFTER));
+    }
+}

@@ -1,0 +1,61 @@
+//! Gives back the space of pages that were replaced: the others are copied to a new file.
+//!
+//! Each page moves by one change of sled, and both files stay until all have moved. So readers go on, and a crash loses nothing.
+
+use std::ops::Bound;
+use std::sync::atomic::Ordering::Relaxed;
+
+use eggs_consensus_core::StorageError;
+
+use super::page_files::{Appender, Place};
+use super::stored::{Change, Kind, Stored};
+
+/// Less than this is not worth a new file, unless the disk is tight.
+const GARBAGE_BYTES_MIN: u64 = 256 << 10;
+/// On a tight disk, a file is replaced if its garbage is this part of its pages.
+const TIGHT_SHARE: u64 = 8;
+/// Pages that are copied before sled learns of them.
+const PAGES_AT_ONCE: usize = 1024;
+
+pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), StorageError> {
+    let needed = stored.page_bytes.load(Relaxed);
+    let garbage = stored.files.read().bytes().map_err(|error| stored.failed(error))?.saturating_sub(needed);
+    let tolerated = if is_tight { needed / TIGHT_SHARE } else { needed.max(GARBAGE_BYTES_MIN) };
+    if garbage <= tolerated || !stored.common.space.look().has_room(needed, true) {
+        return Ok(());
+    }
+    let old: Vec<u32> = stored.files.read().0.keys().copied().collect();
+    if needed > 0 {
+        let mut appender = stored.appender(true).map_err(|error| stored.failed(error))?;
+        let mut from = Bound::Included(stored.key(Kind::Leaf, &[]));
+        while let Some(last) = move_pages(stored, from, &mut appender)? {
+            if stored.common.is_closing() {
+                return Ok(());
+            }
+            from = Bound::Excluded(last);
+        }
+    }
+    stored.database.flush()?;
+    old.into_iter().try_for_each(|number| stored.remove_file(number))
+}
+
+/// Moves the next pages. Returns the key of the last one in sled.
+fn move_pages(
+    stored: &Stored,
+    from: Bound<Vec<u8>>,
+    appender: &mut Appender,
+) -> Result<Option<Vec<u8>>, StorageError> {
+    let range = (from, Bound::Excluded(stored.key(Kind::Loose, &[])));
+    let leaves: Vec<_> = stored.database.read(|tree| tree.range(range).take(PAGES_AT_ONCE).collect())?;
+    let mut changes = Vec::new();
+    for (key, place) in leaves {
+        let place = Place::from_bytes(&place).ok_or_else(|| stored.failed("a leaf has no page"))?;
+        let page = stored.files.read().read_page(place);
+        let moved =
+            page.and_then(|page| appender.add(&page, place.rows)).map_err(|error| stored.failed(error))?;
+        changes.push(Change { key: key.to_vec(), value: Some(moved.to_bytes()) });
+    }
+    appender.sync().map_err(|error| stored.failed(error))?;
+    changes.iter().try_for_each(|change| stored.change(change))?;
+    Ok(changes.pop().map(|change| change.key))
+}

@@ -1,0 +1,134 @@
+//! The changes of one group that are in memory, and how far their write is.
+//!
+//! Rows that change with every command (a directory, a session, the clock) are written once for many commands, and those that come and go
+//! (locks, transactions) never are. A crash loses the changes in memory. They are in the log, and are applied again.
+
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use bytes::Bytes;
+use eggs_consensus_core::{AppliedRow, GroupCommit};
+use eggs_machine::Table as _;
+
+use super::stored::Stored;
+use super::view::{Changes, Generation, View};
+use crate::workers::Wake;
+
+/// What a change costs in memory besides its bytes.
+const ROW_OVERHEAD_BYTES: usize = 160;
+
+pub(super) struct Group {
+    pub(super) view: View,
+    pub(super) stored: Arc<Stored>,
+    /// Includes the changes in memory.
+    pub(super) applied: Option<AppliedRow>,
+    pub(super) recent: Recent,
+    writing: Option<Writing>,
+    /// A worker checks or writes the group.
+    pub(super) is_busy: bool,
+    pub(super) is_checked: bool,
+    /// Its next write frees all the space that it can.
+    pub(super) is_tight: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Recent {
+    pub(super) bytes: usize,
+    pub(super) deletions: usize,
+    /// When the first of them came.
+    pub(super) since: Option<Instant>,
+}
+
+struct Writing {
+    bytes: usize,
+    applied: Option<AppliedRow>,
+    /// Of the views that may lack some of these changes.
+    earlier_views: Weak<Generation>,
+}
+
+/// What a worker needs to write the changes of a group.
+pub(super) struct Write {
+    pub(super) stored: Arc<Stored>,
+    pub(super) changes: Changes,
+    /// `None` if nothing has changed.
+    pub(super) applied: Option<AppliedRow>,
+    pub(super) bytes: usize,
+    pub(super) is_tight: bool,
+}
+
+impl Group {
+    pub(super) fn new(stored: Stored) -> Group {
+        let stored = Arc::new(stored);
+        Group {
+            view: View { stored: Some(Arc::clone(&stored)), ..View::default() },
+            stored,
+            applied: None,
+            recent: Recent::default(),
+            writing: None,
+            is_busy: false,
+            is_checked: false,
+            is_tight: false,
+        }
+    }
+
+    /// Of all changes in memory.
+    pub(super) fn bytes(&self) -> usize {
+        self.recent.bytes + self.writing.as_ref().map_or(0, |writing| writing.bytes)
+    }
+
+    pub(super) fn commit(&mut self, commit: GroupCommit) {
+        for (key, value) in commit.batch.changes {
+            let row_bytes = key.len() + ROW_OVERHEAD_BYTES;
+            let before = if value.is_none() && self.came_and_went(&key) {
+                self.view.recent.remove_cow(&key)
+            } else {
+                self.recent.bytes += row_bytes + value.as_ref().map_or(0, Bytes::len);
+                self.recent.deletions += usize::from(value.is_none());
+                self.view.recent.insert_cow(key, value)
+            };
+            if let Some(before) = before {
+                self.recent.bytes -= row_bytes + before.as_ref().map_or(0, Bytes::len);
+                self.recent.deletions -= usize::from(before.is_none());
+            }
+        }
+        self.applied = Some(commit.applied);
+    }
+
+    /// Whether a row is only among the recent changes.
+    fn came_and_went(&self, key: &[u8]) -> bool {
+        self.view.recent.get(key).is_some() && matches!(self.view.earlier().get(key), Ok(None))
+    }
+
+    /// Whether the last write has not been carried out.
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// Sets the recent changes aside to be written, unless some are already. Returns `None` while a view lacks them: `wake` is called
+    /// when the last such view is gone.
+    pub(super) fn begin_write(&mut self, wake: &Wake) -> Option<Write> {
+        let writing = self.writing.get_or_insert_with(|| {
+            self.view.writing = std::mem::take(&mut self.view.recent);
+            let recent = std::mem::take(&mut self.recent);
+            let generation = std::mem::take(&mut self.view.generation);
+            if Arc::strong_count(&generation) > 1 {
+                generation.awaited_by.get_or_init(|| Arc::clone(wake));
+            }
+            let applied = recent.since.and(self.applied.clone());
+            Writing { bytes: recent.bytes, applied, earlier_views: Arc::downgrade(&generation) }
+        });
+        (writing.earlier_views.strong_count() == 0).then(|| Write {
+            stored: Arc::clone(&self.stored),
+            changes: self.view.writing.clone(),
+            applied: writing.applied.clone(),
+            bytes: writing.bytes,
+            is_tight: self.is_tight,
+        })
+    }
+
+    /// Returns the changes that were written, because to free them takes time.
+    pub(super) fn end_write(&mut self) -> Changes {
+        self.writing = None;
+        std::mem::take(&mut self.view.writing)
+    }
+}

@@ -1,0 +1,159 @@
+//! A leaf: the rows of one range of keys, as they are in memory and in a page.
+//!
+//! ```text
+//! rows   for each, in order: u32 length of the key, u32 length of the value, key, value
+//! page   u32 length of the rows, the rows as an LZ4 block
+//! ```
+//!
+//! Integers are little-endian.
+
+use bytes::Bytes;
+use eggs_machine::Row;
+
+/// What a leaf takes in memory besides its rows and bounds.
+const OVERHEAD_BYTES: usize = 256;
+const ROW_HEADER_BYTES: usize = 8;
+
+/// Rows one after another.
+#[derive(Debug, Default)]
+pub(super) struct Rows {
+    bytes: Vec<u8>,
+    /// Where each row begins.
+    starts: Vec<u32>,
+}
+
+impl Rows {
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
+        // All are far below 4 GiB: messages have at most 8 MiB, and a write of a group is cut into pages.
+        self.starts.push(self.bytes.len() as u32);
+        self.bytes.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(value);
+    }
+
+    /// `None` if the bytes are not whole rows.
+    pub(super) fn parse(bytes: Vec<u8>) -> Option<Rows> {
+        let (mut starts, mut at) = (Vec::new(), 0);
+        while at < bytes.len() {
+            let (key, value) = row_at(&bytes, at)?;
+            starts.push(u32::try_from(at).ok()?);
+            at += stored_bytes(key, value);
+        }
+        Some(Rows { bytes, starts })
+    }
+
+    pub(super) fn from_page(page: &[u8]) -> Option<Rows> {
+        Rows::parse(lz4_flex::block::decompress_size_prepended(page).ok()?)
+    }
+
+    pub(super) fn to_page(&self) -> Vec<u8> {
+        lz4_flex::block::compress_prepend_size(&self.bytes)
+    }
+
+    pub(super) fn count(&self) -> u32 {
+        self.starts.len() as u32
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.after(0)
+    }
+
+    /// The rows whose keys are not less than `key`.
+    pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
+        let is_before = |&at: &u32| row_at(&self.bytes, at as usize).is_some_and(|(found, _)| found < key);
+        self.after(self.starts.partition_point(is_before))
+    }
+
+    fn after(&self, rows: usize) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.starts[rows..].iter().filter_map(|&at| row_at(&self.bytes, at as usize))
+    }
+}
+
+pub(super) fn stored_bytes(key: &[u8], value: &[u8]) -> usize {
+    ROW_HEADER_BYTES + key.len() + value.len()
+}
+
+fn row_at(bytes: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
+    let (key_length, rest) = bytes.get(at..)?.split_first_chunk::<4>()?;
+    let (value_length, rest) = rest.split_first_chunk::<4>()?;
+    let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key_length) as usize)?;
+    Some((key, rest.get(..u32::from_le_bytes(*value_length) as usize)?))
+}
+
+/// The keys from `lower` up to, and without, `upper`.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Bounds {
+    pub(super) lower: Bytes,
+    /// `None` for the last leaf of a group.
+    pub(super) upper: Option<Bytes>,
+}
+
+impl Bounds {
+    pub(super) fn ends_after(&self, key: &[u8]) -> bool {
+        self.upper.as_ref().is_none_or(|upper| key < &upper[..])
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Leaf {
+    pub(super) bounds: Bounds,
+    pub(super) rows: Rows,
+}
+
+impl Leaf {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let (found, value) = self.rows.from(key).next()?;
+        (found == key).then(|| Bytes::copy_from_slice(value))
+    }
+
+    pub(super) fn copy_rows(&self, from: &[u8], to: &[u8], limit: usize, into: &mut Vec<Row>) {
+        let rows = self.rows.from(from).take_while(|(key, _)| to.is_empty() || *key < to).take(limit);
+        into.extend(rows.map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        let bounds = self.bounds.lower.len() + self.bounds.upper.as_ref().map_or(0, Bytes::len);
+        OVERHEAD_BYTES + bounds + self.rows.bytes.capacity() + 4 * self.rows.starts.capacity()
+    }
+}
+
+/// The rows of `below` with `changes` made to them. Both are in order, and `None` deletes a row.
+pub(super) fn merge<'a>(
+    below: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    changes: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+    let (mut below, mut changes) = (below.peekable(), changes.peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let Some(&(key, value)) = changes.peek() else { return below.next() };
+            if let Some(row) = below.next_if(|(found, _)| *found < key) {
+                return Some(row);
+            }
+            below.next_if(|(found, _)| *found == key);
+            changes.next();
+            if let Some(value) = value {
+                return Some((key, value));
+            }
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_rows_and_page() {
+        let mut rows = Rows::default();
+        rows.push(b"k", b"vv");
+        assert_eq!(rows.bytes(), b"\x01\0\0\0\x02\0\0\0kvv");
+        assert_eq!(rows.to_page(), b"\x0b\0\0\0\xb0\x01\0\0\0\x02\0\0\0kvv");
+        assert_eq!(Rows::from_page(&rows.to_page()).unwrap().bytes(), rows.bytes());
+        assert!((1..11).all(|length| Rows::parse(rows.bytes()[..length].to_vec()).is_none()));
+    }
+}

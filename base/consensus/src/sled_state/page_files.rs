@@ -1,0 +1,131 @@
+//! The files with the pages of a group, `state/pages/GROUP.NUMBER`.
+//!
+//! Pages are only appended, and are durable before sled names them. A group has one file, and two while it is compacted.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use eggs_consensus_core::GroupId;
+
+use crate::sled_state::leaf::Rows;
+
+/// Bytes that are written and synced at once. A longer sync would delay that of the log.
+const SYNC_BYTES: usize = 4 << 20;
+
+/// Where a page is. In sled: these five numbers, little-endian.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) file: u32,
+    pub(super) offset: u64,
+    pub(super) length: u32,
+    pub(super) rows: u32,
+    pub(super) crc: u32,
+}
+
+impl Place {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        let rest = [self.length, self.rows, self.crc].map(u32::to_le_bytes);
+        [&self.file.to_le_bytes()[..], &self.offset.to_le_bytes(), rest.as_flattened()].concat()
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Place> {
+        let (file, rest) = bytes.split_first_chunk()?;
+        let (offset, rest) = rest.split_first_chunk()?;
+        let (length, rest) = rest.split_first_chunk()?;
+        let (rows, crc) = rest.split_first_chunk()?;
+        Some(Place {
+            file: u32::from_le_bytes(*file),
+            offset: u64::from_le_bytes(*offset),
+            length: u32::from_le_bytes(*length),
+            rows: u32::from_le_bytes(*rows),
+            crc: u32::from_le_bytes(crc.try_into().ok()?),
+        })
+    }
+}
+
+/// The open files of a group, by number.
+#[derive(Debug, Default)]
+pub(super) struct PageFiles(pub(super) BTreeMap<u32, File>);
+
+impl PageFiles {
+    /// The stored bytes of a page, if they have their checksum.
+    pub(super) fn read_page(&self, place: Place) -> io::Result<Vec<u8>> {
+        let file = self.0.get(&place.file).ok_or_else(|| damaged(place, "has no file"))?;
+        let mut page = vec![0; place.length as usize];
+        file.read_exact_at(&mut page, place.offset)?;
+        (crc32fast::hash(&page) == place.crc).then_some(page).ok_or_else(|| damaged(place, "is damaged"))
+    }
+
+    pub(super) fn read_rows(&self, place: Place) -> io::Result<Rows> {
+        Rows::from_page(&self.read_page(place)?).ok_or_else(|| damaged(place, "has broken rows"))
+    }
+
+    pub(super) fn bytes(&self) -> io::Result<u64> {
+        self.0.values().map(|file| Ok(file.metadata()?.len())).sum()
+    }
+}
+
+fn damaged(place: Place, what: &str) -> io::Error {
+    io::Error::new(
+        ErrorKind::InvalidData,
+        format!("the page at {} of file {} {what}", place.offset, place.file),
+    )
+}
+
+pub(super) fn path(directory: &Path, group: GroupId, number: u32) -> PathBuf {
+    directory.join(format!("{:05}.{number}", group.0))
+}
+
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).open(path)
+}
+
+/// The numbers of the files of each group.
+pub(super) fn list(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<u32>>> {
+    let mut files: BTreeMap<GroupId, Vec<u32>> = BTreeMap::new();
+    let parse = |name: &str| {
+        let (group, number) = name.split_once('.')?;
+        Some((GroupId(group.parse().ok()?), number.parse().ok()?))
+    };
+    for entry in fs::read_dir(directory)? {
+        if let Some((group, number)) = entry?.file_name().to_str().and_then(parse) {
+            files.entry(group).or_default().push(number);
+        }
+    }
+    Ok(files)
+}
+
+/// Adds pages to the end of a file.
+pub(super) struct Appender {
+    file: File,
+    number: u32,
+    /// Where `unwritten` goes.
+    offset: u64,
+    unwritten: Vec<u8>,
+}
+
+impl Appender {
+    pub(super) fn new(file: File, number: u32) -> io::Result<Appender> {
+        Ok(Appender { offset: file.metadata()?.len(), file, number, unwritten: Vec::new() })
+    }
+
+    pub(super) fn add(&mut self, page: &[u8], rows: u32) -> io::Result<Place> {
+        if self.unwritten.len() >= SYNC_BYTES {
+            self.sync()?;
+        }
+        let offset = self.offset + self.unwritten.len() as u64;
+        self.unwritten.extend_from_slice(page);
+        Ok(Place { file: self.number, offset, length: page.len() as u32, rows, crc: crc32fast::hash(page) })
+    }
+
+    /// Makes all pages durable.
+    pub(super) fn sync(&mut self) -> io::Result<()> {
+        self.file.write_all_at(&self.unwritten, self.offset)?;
+        self.offset += self.unwritten.len() as u64;
+        self.unwritten.clear();
+        self.file.sync_data()
+    }
+}

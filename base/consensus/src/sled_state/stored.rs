@@ -1,0 +1,214 @@
+//! The rows of one group in sled and in its pages. Any thread may read them while one writes.
+//!
+//! ```text
+//! group 0         u32 length, the applied row, and the rest of a write that is under way
+//! group 1 key     a leaf begins at this key; its value is the place of its page. The first leaf begins at the empty key
+//! group 2 key     a loose row, which overrides the page of its leaf: 1 and the value, or 0 if the row is deleted
+//! ```
+//!
+//! `group` is two bytes, big-endian. A page may have rows outside the bounds of its leaf, which do not count.
+
+use std::io;
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use eggs_consensus_core::{GroupId, StorageError};
+use eggs_machine::{Row, Table, TableError};
+use parking_lot::RwLock;
+use sled::IVec;
+
+use super::Common;
+use super::cache::GroupCache;
+use super::database::Database;
+use super::leaf::{Bounds, Leaf, Rows, merge};
+use super::page_files::{self, Appender, PageFiles, Place};
+
+/// A scan leaves only its first leaves in the cache, so that a long one does not push out what is in use.
+const CACHED_PER_SCAN: usize = 2;
+const PREFIX_BYTES: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Head = 0,
+    Leaf = 1,
+    Loose = 2,
+}
+
+/// One change of sled. After each, the group has the same rows as before, but for those that the write is about.
+pub(super) struct Change {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Option<Vec<u8>>,
+}
+
+/// What sled has of a leaf.
+pub(super) struct Layout {
+    pub(super) bounds: Bounds,
+    pub(super) page: Option<Place>,
+    loose: Vec<(IVec, IVec)>,
+}
+
+impl Layout {
+    pub(super) fn loose(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.loose.iter().map(|(key, value)| (&key[PREFIX_BYTES..], untagged(value)))
+    }
+}
+
+pub(super) fn tagged(value: Option<&[u8]>) -> Vec<u8> {
+    value.map_or_else(|| vec![0], |value| [&[1], value].concat())
+}
+
+pub(super) fn untagged(value: &[u8]) -> Option<&[u8]> {
+    value.strip_prefix(&[1])
+}
+
+pub(super) struct Stored {
+    pub(super) group: GroupId,
+    pub(super) common: Arc<Common>,
+    pub(super) database: Arc<Database>,
+    /// It is also locked for each change of sled, so that a reader finds the entries of a leaf as they are at one instant.
+    pub(super) files: RwLock<PageFiles>,
+    /// Of the pages that sled names.
+    pub(super) page_bytes: AtomicU64,
+    cache: GroupCache,
+}
+
+impl Stored {
+    pub(super) fn new(group: GroupId, common: &Arc<Common>, database: &Arc<Database>) -> Stored {
+        Stored {
+            group,
+            common: Arc::clone(common),
+            database: Arc::clone(database),
+            files: RwLock::default(),
+            page_bytes: AtomicU64::new(0),
+            cache: common.cache.add_group(),
+        }
+    }
+
+    pub(super) fn key(&self, kind: Kind, key: &[u8]) -> Vec<u8> {
+        [&self.group.0.to_be_bytes()[..], &[kind as u8], key].concat()
+    }
+
+    pub(super) fn path(&self, number: u32) -> PathBuf {
+        page_files::path(&self.common.pages, self.group, number)
+    }
+
+    pub(super) fn failed(&self, error: impl std::fmt::Display) -> StorageError {
+        StorageError::of_state(format!("{}: rows of {}: {error}", self.common.pages.display(), self.group))
+    }
+
+    /// The leaf that a key is in. The caller has locked `files`, or is the writer.
+    pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
+        let (leaves, at) = (self.key(Kind::Leaf, &[]), self.key(Kind::Leaf, key));
+        let loose = self.key(Kind::Loose, &[]);
+        let bound = |key: &IVec| Bytes::copy_from_slice(&key[PREFIX_BYTES..]);
+        let (first, bounds, loose) = self.database.read(|tree| {
+            let first = tree.range(&leaves[..]..=&at[..]).next_back().transpose()?;
+            let later = (Bound::Excluded(&at[..]), Bound::Excluded(&loose[..]));
+            let next = tree.range::<&[u8], _>(later).next().transpose()?;
+            let lower = first.as_ref().map(|(key, _)| bound(key)).unwrap_or_default();
+            let bounds = Bounds { lower, upper: next.map(|(key, _)| bound(&key)) };
+            let mut rows = Vec::new();
+            for row in tree.range(self.key(Kind::Loose, &bounds.lower)..) {
+                let (key, value) = row?;
+                if !key.strip_prefix(&loose[..]).is_some_and(|key| bounds.ends_after(key)) {
+                    break;
+                }
+                rows.push((key, value));
+            }
+            Ok((first, bounds, rows))
+        })?;
+        let page = first
+            .map(|(_, place)| Place::from_bytes(&place).ok_or_else(|| self.failed("a leaf has no page")));
+        Ok(Layout { bounds, page: page.transpose()?, loose })
+    }
+
+    /// The rows of a leaf.
+    pub(super) fn rows(&self, files: &PageFiles, layout: &Layout) -> Result<Rows, StorageError> {
+        let page = layout.page.map(|place| files.read_rows(place)).transpose();
+        let page = page.map_err(|error| self.failed(error))?.unwrap_or_default();
+        let bounds = &layout.bounds;
+        let is_within = |(key, _): &(&[u8], &[u8])| bounds.lower[..] <= **key && bounds.ends_after(key);
+        if layout.loose.is_empty() && page.iter().all(|row| is_within(&row)) {
+            return Ok(page);
+        }
+        let mut rows = Rows::default();
+        merge(page.iter().filter(is_within), layout.loose()).for_each(|(key, value)| rows.push(key, value));
+        Ok(rows)
+    }
+
+    fn leaf(&self, key: &[u8], is_cached: bool) -> Result<Arc<Leaf>, TableError> {
+        if let Some(leaf) = self.cache.get(key) {
+            return Ok(leaf);
+        }
+        let files = self.files.read();
+        let read = self.layout(key).and_then(|layout| Ok((self.rows(&files, &layout)?, layout.bounds)));
+        let (rows, bounds) = read.map_err(|error| self.common.report(&error))?;
+        let leaf = Arc::new(Leaf { bounds, rows });
+        if is_cached {
+            self.cache.insert(&leaf);
+        }
+        Ok(leaf)
+    }
+
+    /// Only the one writer of the group calls this.
+    pub(super) fn change(&self, change: &Change) -> Result<(), StorageError> {
+        // This may wait for long, so it comes before the lock that readers need.
+        let writer = self.database.writer();
+        let _unread = self.files.write();
+        let before = writer.set(&change.key, change.value.as_deref())?;
+        let (prefix, key) = change.key.split_at_checked(PREFIX_BYTES).unwrap_or_default();
+        if prefix.last() == Some(&(Kind::Leaf as u8)) {
+            let length =
+                |place: Option<&[u8]>| place.and_then(Place::from_bytes).map_or(0, |it| it.length.into());
+            self.page_bytes.fetch_add(length(change.value.as_deref()), Relaxed);
+            self.page_bytes.fetch_sub(length(before.as_deref()), Relaxed);
+        }
+        self.cache.forget(key);
+        Ok(())
+    }
+
+    /// For the newest file, or for a new one.
+    pub(super) fn appender(&self, is_new: bool) -> io::Result<Appender> {
+        let newest = self.files.read().0.keys().next_back().copied();
+        let number = newest.map_or(0, |newest| newest + u32::from(is_new));
+        let file = page_files::open(&self.path(number))?;
+        if newest != Some(number) {
+            let for_readers = file.try_clone()?;
+            self.files.write().0.insert(number, for_readers);
+        }
+        Appender::new(file, number)
+    }
+
+    pub(super) fn remove_file(&self, number: u32) -> Result<(), StorageError> {
+        // To close the file frees its blocks, which readers should not wait for.
+        let file = self.files.write().0.remove(&number);
+        drop(file);
+        std::fs::remove_file(self.path(number)).map_err(|error| self.failed(error))
+    }
+}
+
+impl Table for Stored {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        Ok(self.leaf(key, true)?.get(key))
+    }
+
+    fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
+        let (mut rows, mut leaves) = (Vec::new(), 0);
+        let mut next: Option<Bytes> = None;
+        loop {
+            let from = next.as_deref().unwrap_or(from);
+            if rows.len() == limit || (!to.is_empty() && from >= to) {
+                return Ok(rows);
+            }
+            let leaf = self.leaf(from, leaves < CACHED_PER_SCAN)?;
+            leaf.copy_rows(from, to, limit - rows.len(), &mut rows);
+            let Some(upper) = &leaf.bounds.upper else { return Ok(rows) };
+            next = Some(upper.clone());
+            leaves += 1;
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! A group's rows at one instant: those that are stored, and on top of them the changes that are still in memory.
+//!
+//! A copy of a view takes no time, and keeps its rows. The changes in memory are shared between copies. Stored rows are only overwritten
+//! with changes that every view has in memory, so no view notices (CS-10).
+
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use eggs_machine::table::page_under;
+use eggs_machine::{Row, Table, TableError};
+
+use super::stored::Stored;
+use crate::workers::Wake;
+
+/// `None` deletes a row. To change a copy clones one chunk of this many rows.
+pub(super) type Changes = immutable_chunkmap::map::Map<Bytes, Option<Bytes>, 32>;
+
+/// Shared by the views that were copied between the beginnings of two writes.
+#[derive(Default)]
+pub(super) struct Generation {
+    /// Set if a write waits for the last of these views.
+    pub(super) awaited_by: OnceLock<Wake>,
+}
+
+impl Drop for Generation {
+    fn drop(&mut self) {
+        if let Some(wake) = self.awaited_by.get() {
+            wake();
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct View {
+    pub(super) recent: Changes,
+    /// The changes before those, which are being written.
+    pub(super) writing: Changes,
+    /// `None` for a group that the store does not have.
+    pub(super) stored: Option<Arc<Stored>>,
+    pub(super) generation: Arc<Generation>,
+}
+
+impl View {
+    /// The rows without the recent changes.
+    pub(super) fn earlier(&self) -> impl Table + '_ {
+        Changed { changes: &self.writing, below: self.stored.as_deref() }
+    }
+}
+
+impl Table for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        Changed { changes: &self.recent, below: Some(&self.earlier()) }.get(key)
+    }
+
+    fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
+        Changed { changes: &self.recent, below: Some(&self.earlier()) }.page(from, to, limit)
+    }
+}
+
+struct Changed<'a, T> {
+    changes: &'a Changes,
+    below: Option<&'a T>,
+}
+
+impl<T: Table> Table for Changed<'_, T> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        match self.changes.get(key) {
+            Some(value) => Ok(value.clone()),
+            None => self.below.map_or(Ok(None), |below| below.get(key)),
+        }
+    }
+
+    fn page(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Row>, TableError> {
+        let Some(below) = self.below.filter(|_| to.is_empty() || from < to) else { return Ok(Vec::new()) };
+        if self.changes.len() == 0 {
+            return below.page(from, to, limit);
+        }
+        let changes = self.changes.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        let changes = changes.take_while(|(key, _)| to.is_empty() || key[..] < *to);
+        page_under(below, changes.map(|(key, value)| (key, value.as_ref())), from, to, limit)
+    }
+}

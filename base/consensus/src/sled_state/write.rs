@@ -1,0 +1,189 @@
+//! Writes the changes of a group. A few changes of a leaf become loose rows of sled, and many make it new pages.
+//!
+//! A batch of sled would stop all readers in the process. So the changes are made one by one, after all of them were noted in the group's
+//! head. sled recovers its writes in their order, so a start finds either none of them, or the note, and finishes them (CO-2).
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use eggs_consensus_core::{AppliedRow, StorageError};
+
+use super::leaf::{Rows, merge, stored_bytes};
+use super::page_files::{Appender, Place};
+use super::stored::{Change, Kind, Layout, Stored, tagged, untagged};
+use super::view::Changes;
+
+/// Bytes of rows in a page, unless one row is longer. To read a row takes its whole page.
+const PAGE_BYTES: usize = 8 << 10;
+/// A leaf with fewer bytes is joined with the next one when it is written.
+const PAGE_BYTES_MIN: usize = PAGE_BYTES / 8;
+/// A leaf with more loose rows, or bytes of them, gets a new page. sled writes each of its bytes about five times.
+const LOOSE_ROWS_MAX: usize = 16;
+const LOOSE_BYTES_MAX: usize = PAGE_BYTES / 4;
+/// So does a leaf of whose page this part is deleted, because it may have only a few large rows.
+const DELETED_SHARE: usize = 4;
+
+type RowChange<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// What a write will change in sled. Its pages are durable.
+pub(super) struct Plan<'a> {
+    stored: &'a Stored,
+    appender: Option<Appender>,
+    changes: Vec<Change>,
+}
+
+impl<'a> Plan<'a> {
+    /// Appends pages, and changes nothing that readers or a start would see.
+    pub(super) fn new(stored: &'a Stored, changes: &Changes) -> Result<Plan<'a>, StorageError> {
+        let mut plan = Plan { stored, appender: None, changes: Vec::new() };
+        let mut rest = changes.into_iter().map(|(key, value)| (&key[..], value.as_deref())).peekable();
+        while let Some(&(key, _)) = rest.peek() {
+            let layout = stored.layout(key)?;
+            let own = take_within(&layout, &mut rest);
+            if stays_loose(&layout, &own) {
+                let loose = |(key, value): RowChange<'_>| Change {
+                    key: stored.key(Kind::Loose, key),
+                    value: Some(tagged(value)),
+                };
+                plan.changes.extend(own.into_iter().map(loose));
+            } else {
+                plan.pack(layout, own, &mut rest)?;
+            }
+        }
+        plan.appender.as_mut().map(Appender::sync).transpose().map_err(|error| stored.failed(error))?;
+        Ok(plan)
+    }
+
+    /// Replaces a leaf by new pages, together with those after it if little is left of it.
+    fn pack<'c>(
+        &mut self,
+        mut layout: Layout,
+        mut own: Vec<RowChange<'c>>,
+        rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
+    ) -> Result<(), StorageError> {
+        let stored = self.stored;
+        let (mut rows, mut replaced) = (Rows::default(), Vec::new());
+        loop {
+            let before = stored.rows(&stored.files.read(), &layout)?;
+            let changes = own.iter().map(|&(key, value)| (key, value));
+            merge(before.iter(), changes).for_each(|(key, value)| rows.push(key, value));
+            let next = layout.bounds.upper.clone().filter(|_| rows.bytes().len() < PAGE_BYTES_MIN);
+            replaced.push(layout);
+            let Some(next) = next else { break };
+            layout = stored.layout(&next)?;
+            own = take_within(&layout, rest);
+        }
+        let leaves = self.write_pages(&replaced[0].bounds.lower, &rows)?;
+        // From the last to the first, so that each takes its keys from a page that still has all others.
+        let add = |(lower, place): (&Vec<u8>, &Place)| Change {
+            key: stored.key(Kind::Leaf, lower),
+            value: Some(place.to_bytes()),
+        };
+        self.changes.extend(leaves.iter().rev().map(add));
+        let old = replaced.iter().map(|layout| &layout.bounds.lower[..]);
+        let gone =
+            old.filter(|lower| !leaves.contains_key(*lower)).map(|lower| stored.key(Kind::Leaf, lower));
+        let loose = replaced.iter().flat_map(Layout::loose).map(|(key, _)| stored.key(Kind::Loose, key));
+        self.changes.extend(gone.chain(loose).map(|key| Change { key, value: None }));
+        Ok(())
+    }
+
+    /// Cuts rows into pages of about the same length. Returns them by their lower bounds, of which `lower` is the first.
+    fn write_pages(&mut self, lower: &[u8], rows: &Rows) -> Result<BTreeMap<Vec<u8>, Place>, StorageError> {
+        let total = rows.bytes().len();
+        let length = total.div_ceil(total.div_ceil(PAGE_BYTES).max(1));
+        let (mut leaves, mut lower, mut page) = (BTreeMap::new(), lower, Rows::default());
+        for (key, value) in rows.iter() {
+            if !page.bytes().is_empty() && page.bytes().len() + stored_bytes(key, value) / 2 > length {
+                leaves.insert(lower.to_vec(), self.append(&std::mem::take(&mut page))?);
+                lower = key;
+            }
+            page.push(key, value);
+        }
+        if total > 0 {
+            leaves.insert(lower.to_vec(), self.append(&page)?);
+        }
+        Ok(leaves)
+    }
+
+    fn append(&mut self, page: &Rows) -> Result<Place, StorageError> {
+        let failed = |error| self.stored.failed(error);
+        let appender = match &mut self.appender {
+            Some(appender) => appender,
+            none => none.insert(self.stored.appender(false).map_err(failed)?),
+        };
+        appender.add(&page.to_page(), page.count()).map_err(failed)
+    }
+
+    /// Makes the changes. After a failure the group must be checked again.
+    pub(super) fn carry_out(self, applied: &AppliedRow) -> Result<(), StorageError> {
+        let head = Head { applied: applied.clone(), unfinished: self.changes };
+        if !head.unfinished.is_empty() {
+            head.write(self.stored)?;
+        }
+        head.finish(self.stored)?;
+        // A start would have much to apply again if sled kept this in its buffer.
+        self.appender.map_or(Ok(()), |_| self.stored.database.flush())
+    }
+}
+
+fn take_within<'c>(
+    layout: &Layout,
+    rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
+) -> Vec<RowChange<'c>> {
+    std::iter::from_fn(|| rest.next_if(|(key, _)| layout.bounds.ends_after(key))).collect()
+}
+
+fn stays_loose(layout: &Layout, changes: &[RowChange<'_>]) -> bool {
+    if changes.len() > LOOSE_ROWS_MAX {
+        return false;
+    }
+    let loose: BTreeMap<&[u8], Option<&[u8]>> =
+        layout.loose().chain(changes.iter().map(|&(key, value)| (key, value))).collect();
+    let bytes: usize = loose.iter().map(|(key, value)| stored_bytes(key, value.unwrap_or_default())).sum();
+    let deletions = loose.values().filter(|value| value.is_none()).count();
+    let frees_much =
+        |page: Place| DELETED_SHARE * deletions > page.rows as usize || page.length as usize > 2 * PAGE_BYTES;
+    loose.len() <= LOOSE_ROWS_MAX && bytes <= LOOSE_BYTES_MAX && !layout.page.is_some_and(frees_much)
+}
+
+/// The applied row of a group, and the changes that its rows still need to fit it.
+pub(super) struct Head {
+    applied: AppliedRow,
+    unfinished: Vec<Change>,
+}
+
+impl Head {
+    /// `None` if there is none, or it is not valid.
+    pub(super) fn read(stored: &Stored) -> Result<Option<Head>, StorageError> {
+        let bytes = stored.database.read(|tree| tree.get(stored.key(Kind::Head, &[])))?;
+        Ok(bytes.and_then(|bytes| Head::parse(&bytes)))
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Head> {
+        let (length, rest) = bytes.split_first_chunk::<4>()?;
+        let (applied, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let change = |(key, value): (&[u8], &[u8])| Change {
+            key: key.to_vec(),
+            value: untagged(value).map(<[u8]>::to_vec),
+        };
+        let unfinished = Rows::parse(rest.to_vec())?.iter().map(change).collect();
+        Some(Head { applied: AppliedRow::from_bytes(applied)?, unfinished })
+    }
+
+    fn write(&self, stored: &Stored) -> Result<(), StorageError> {
+        let (applied, mut unfinished) = (self.applied.to_bytes(), Rows::default());
+        for change in &self.unfinished {
+            unfinished.push(&change.key, &tagged(change.value.as_deref()));
+        }
+        let value = [&(applied.len() as u32).to_le_bytes()[..], &applied, unfinished.bytes()].concat();
+        stored.database.writer().set(&stored.key(Kind::Head, &[]), Some(&value)).map(drop)
+    }
+
+    /// Makes the changes, also if some of them were made before.
+    pub(super) fn finish(mut self, stored: &Stored) -> Result<AppliedRow, StorageError> {
+        std::mem::take(&mut self.unfinished).iter().try_for_each(|change| stored.change(change))?;
+        self.write(stored)?;
+        Ok(self.applied)
+    }
+}

@@ -1,0 +1,201 @@
+//! Writes snapshots and makes them durable, each on a worker.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
+
+use eggs_consensus_core::taking::Taking;
+use eggs_consensus_core::{GroupId, SnapshotMeta, StorageError};
+use eggs_machine::Row;
+use parking_lot::Mutex;
+
+use super::{failed, format, move_into_place, snapshot_path};
+use crate::space::Space;
+use crate::state_files::sync_directory;
+use crate::workers::{UPKEEP, Wake};
+
+/// Bytes that are written and synced at once. A longer sync would delay that of the log.
+const SYNC_BYTES: usize = 4 << 20;
+
+type Taken = (GroupId, Result<SnapshotMeta, StorageError>);
+/// Set if a snapshot must not be put in place any more. It is locked while that happens.
+type GivenUp = Arc<Mutex<bool>>;
+
+/// The file of a snapshot that is being written. It is removed unless it is finished.
+pub(crate) struct SnapshotWriter {
+    space: Arc<Space>,
+    file: File,
+    path: PathBuf,
+    destination: PathBuf,
+    unwritten: Vec<u8>,
+    row_bytes: u64,
+    /// Up to this many bytes of rows, the snapshot frees space.
+    freeing_bytes: u64,
+}
+
+impl SnapshotWriter {
+    pub(crate) fn create(
+        directory: &Path,
+        space: &Arc<Space>,
+        group: GroupId,
+        freeing_bytes: u64,
+    ) -> Result<Self, StorageError> {
+        /// A snapshot that was given up may still have its file when the next one begins.
+        static FILES: AtomicU64 = AtomicU64::new(0);
+        let path = directory.join(format!("{:05}.{}.taking", group.0, FILES.fetch_add(1, Ordering::Relaxed)));
+        Ok(SnapshotWriter {
+            space: Arc::clone(space),
+            file: File::create(&path).map_err(|error| failed(&path, &error))?,
+            path,
+            destination: snapshot_path(directory, group),
+            unwritten: format::encode_header(group).to_vec(),
+            row_bytes: 0,
+            freeing_bytes,
+        })
+    }
+
+    pub(crate) fn add(&mut self, rows: &[Row]) -> Result<(), StorageError> {
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let page = format::encode_page(rows);
+        self.row_bytes += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+        let more = (self.unwritten.len() + page.len()) as u64;
+        if !self.space.look().has_room(more, self.row_bytes <= self.freeing_bytes) {
+            return Err(StorageError::new("no room for a snapshot"));
+        }
+        let length =
+            u32::try_from(page.len()).map_err(|_| StorageError::new("a page of a snapshot is too long"))?;
+        self.unwritten.extend_from_slice(&length.to_le_bytes());
+        self.unwritten.extend_from_slice(&crc32fast::hash(&page).to_le_bytes());
+        self.unwritten.extend_from_slice(&page);
+        if self.unwritten.len() >= SYNC_BYTES {
+            self.sync().map_err(|error| failed(&self.path, &error))?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.write_all(&self.unwritten)?;
+        self.unwritten.clear();
+        self.file.sync_data()
+    }
+
+    /// Makes the file whole and durable.
+    pub(crate) fn end(&mut self, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        self.unwritten.extend(format::encode_end(meta));
+        self.sync().map_err(|error| failed(&self.path, &error))
+    }
+
+    /// Makes the whole file the group's newest snapshot. That is durable once the directory is synced.
+    pub(crate) fn put_in_place(&self, meta: &SnapshotMeta) -> Result<(), StorageError> {
+        move_into_place(meta, &self.path, &self.destination)
+    }
+}
+
+impl Drop for SnapshotWriter {
+    fn drop(&mut self) {
+        // What stays is removed by the next start.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// The snapshots that workers are taking.
+pub(super) struct Writing {
+    wake: Wake,
+    /// Those whose results are awaited.
+    awaited: BTreeMap<GroupId, GivenUp>,
+    running: usize,
+    reporter: mpsc::Sender<(GivenUp, Taken)>,
+    reports: mpsc::Receiver<(GivenUp, Taken)>,
+}
+
+impl Writing {
+    pub(super) fn new(wake: Wake) -> Writing {
+        let (reporter, reports) = mpsc::channel();
+        Writing { wake, awaited: BTreeMap::new(), running: 0, reporter, reports }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.awaited.len()
+    }
+
+    pub(super) fn begin(&mut self, taking: Taking, writer: SnapshotWriter) -> Result<(), StorageError> {
+        let (group, given_up) = (taking.group(), GivenUp::default());
+        self.forget(group);
+        let (reporter, wake, theirs) = (self.reporter.clone(), Arc::clone(&self.wake), Arc::clone(&given_up));
+        UPKEEP.run(move || {
+            let write = std::panic::AssertUnwindSafe(|| write(taking, writer, &theirs));
+            let panicked = |_| Err(StorageError::new("the worker of a snapshot has panicked"));
+            let written = std::panic::catch_unwind(write).unwrap_or_else(panicked);
+            let _ = reporter.send((theirs, (group, written)));
+            wake();
+        })?;
+        self.running += 1;
+        self.awaited.insert(group, given_up);
+        Ok(())
+    }
+
+    pub(super) fn give_up(&self, group: GroupId) {
+        if let Some(given_up) = self.awaited.get(&group) {
+            *given_up.lock() = true;
+        }
+    }
+
+    /// Gives up the snapshot of a group, and drops its result.
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.give_up(group);
+        self.awaited.remove(&group);
+    }
+
+    /// Removes and returns the results since the last call.
+    pub(super) fn taken(&mut self) -> Vec<Taken> {
+        let mut taken = Vec::new();
+        while let Ok((given_up, (group, result))) = self.reports.try_recv() {
+            self.running -= 1;
+            if self.awaited.get(&group).is_some_and(|awaited| Arc::ptr_eq(awaited, &given_up)) {
+                self.awaited.remove(&group);
+                taken.push((group, result));
+            }
+        }
+        taken
+    }
+}
+
+impl Drop for Writing {
+    /// No worker may put a snapshot in place under the next opening.
+    fn drop(&mut self) {
+        self.awaited.keys().for_each(|&group| self.give_up(group));
+        (0..self.running).for_each(|_| drop(self.reports.recv()));
+    }
+}
+
+fn write(
+    mut taking: Taking,
+    mut writer: SnapshotWriter,
+    given_up: &Mutex<bool>,
+) -> Result<SnapshotMeta, StorageError> {
+    let goes_on = |is_given_up: bool| match is_given_up {
+        true => Err(StorageError::new("the snapshot was given up")),
+        false => Ok(()),
+    };
+    let meta = loop {
+        goes_on(*given_up.lock())?;
+        writer.add(&taking.next_page()?)?;
+        if let Some(meta) = taking.whole() {
+            break meta.clone();
+        }
+    };
+    // The changes of the group cannot be written while its table is kept.
+    drop(taking);
+    writer.end(&meta)?;
+    let is_given_up = given_up.lock();
+    goes_on(*is_given_up)?;
+    writer.put_in_place(&meta)?;
+    drop(is_given_up);
+    writer.destination.parent().map_or(Ok(()), sync_directory)?;
+    Ok(meta)
+}

@@ -1,0 +1,87 @@
+//! Long commands and long reads hold up nothing but what must follow them.
+
+use std::sync::{Arc, Barrier};
+
+use bytes::Bytes;
+use eggs_consensus::{Applied, ConsensusError, Event, GroupId, Handle, Role, Runner, spawn};
+use eggs_machine::{Machine, Outcome, Table, TableError, Tx};
+use eggs_proto::{SessionId, Time};
+use parking_lot::RwLock;
+use tokio::sync::mpsc;
+
+use super::{Append, STORE, options, reply, row, row_briefly, row_of, write};
+
+const LONG: &[u8] = &[b'x'; 20_000];
+
+/// As [`Append`], but a long command waits until the gate can be read.
+struct Gated(Arc<RwLock<()>>);
+
+impl Machine for Gated {
+    type Effect = Bytes;
+
+    fn apply<T: Table + ?Sized>(
+        &self,
+        tx: &mut Tx<'_, T>,
+        time: Time,
+        command: &[u8],
+    ) -> Result<Outcome<Bytes>, TableError> {
+        let _open = (command == LONG).then(|| self.0.read());
+        Append.apply(tx, time, command)
+    }
+}
+
+async fn start_gated(directory: &std::path::Path, gate: &Arc<RwLock<()>>) -> (Handle, Runner) {
+    let (gate, (sender, mut events)) = (Arc::clone(gate), mpsc::unbounded_channel());
+    let machine_of = move |_| Some(Gated(Arc::clone(&gate)));
+    let (handle, runner) =
+        spawn(&options(directory), machine_of, move |event| drop(sender.send(event))).unwrap();
+    handle.found((0..2).map(|group| (GroupId(group), vec![STORE])).collect());
+    for _ in 0..2 {
+        while !matches!(events.recv().await.unwrap(), Event::Role(_, Role::Leader { .. })) {}
+    }
+    (handle, runner)
+}
+
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "only the workers of the store wait for it")]
+async fn bulk_writes_wait_for_each_other_and_small_requests_pass_them() {
+    let (directory, gate) = (tempfile::tempdir().unwrap(), Arc::new(RwLock::new(())));
+    let (handle, runner) = start_gated(directory.path(), &gate).await;
+    let closed = gate.write();
+    let mut writes = tokio::task::JoinSet::new();
+    for _ in 0..5 {
+        let handle = handle.clone();
+        writes.spawn(
+            async move { handle.write_bulk(GroupId(0), SessionId(0), 0, |_, _| Ok(LONG.into())).await },
+        );
+    }
+    assert_eq!(writes.join_next().await.unwrap().unwrap(), Err(ConsensusError::Overloaded));
+    assert_eq!(write(&handle, 1, 1, b"a").await, reply(b"a"));
+    assert_eq!(row_briefly(&handle, 0).await, "");
+    drop(closed);
+    assert!(writes.join_all().await.iter().all(|written| matches!(written, Ok(Applied::Reply(_)))));
+    assert_eq!(row(&handle, 0).await.len(), 4 * LONG.len());
+    runner.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_read_sees_one_instant_while_its_group_goes_on() {
+    let directory = tempfile::tempdir().unwrap();
+    let (handle, runner) = start_gated(directory.path(), &Arc::default()).await;
+    write(&handle, 0, 1, b"a").await;
+    let keep =
+        async || handle.read_to_keep(GroupId(0), |views, _| views.keep(GroupId(0))).await.unwrap().unwrap();
+    let written = Arc::new(Barrier::new(2));
+    let theirs = Arc::clone(&written);
+    let reading = tokio::spawn(keep().await.read(move |views| {
+        theirs.wait();
+        row_of(views, 0)
+    }));
+    // Enough for the group to be due to be written.
+    write(&handle, 0, 2, &[b'b'; 3 << 20]).await;
+    write(&handle, 0, 3, b"c").await;
+    tokio::task::block_in_place(|| written.wait());
+    assert_eq!(reading.await.unwrap(), Ok(Some("a".into())));
+    assert_eq!(keep().await.read(|views| views.get(GroupId(1)).is_some()).await, Ok(None));
+    runner.stop();
+}
