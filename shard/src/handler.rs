@@ -4,31 +4,32 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_consensus::{Applied, GroupId, Views};
+use eggs_consensus::{Applied, GroupId};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{Secret, audit};
-use eggs_machine::{Table, TableError};
+use eggs_machine::Table;
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
 use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
-use eggs_replica::{Measured, Shell, ShellOptions, Unanswered};
-use eggs_shard_core::read_mode::{Next, Present, ReadKind};
+use eggs_replica::{Loads, Measured, Shell, ShellOptions, Unanswered};
+use eggs_shard_core::read_mode::ReadKind;
 use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
-    Admitted, Cluster, admit, check_room, holds, leases, limited_purge, locked, prepare, read_access,
-    settings, totals,
+    Admitted, Cluster, admit, check_room, holds, limited_purge, locked, prepare, settings,
 };
 use tokio::sync::watch;
 
 use crate::changes;
 use crate::leases::Leases;
+use crate::load::Subject;
 use crate::readers::Readers;
 
-/// The most looks at the past for one request. One may have to wait for the instant, one has shards settled, and the next
-/// one is answered, unless the replica here goes away.
-const LOOKS_MAX: usize = 8;
+mod reads;
+
+/// A write with this many operations waits while the store is busy with others like it.
+const BULK_OPS: usize = 32;
 /// How the service answers when consensus does not.
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
@@ -67,6 +68,7 @@ pub(crate) struct Handler {
     pub(crate) readers: Arc<Readers>,
     /// Set once this store has joined.
     pub(crate) registry: Arc<OnceLock<Registry>>,
+    pub(crate) loads: Arc<Loads>,
 }
 
 impl Handler {
@@ -74,12 +76,16 @@ impl Handler {
     pub(crate) async fn call(&self, request: pb::ShardRequest, caller: &Caller) -> pb::ShardReply {
         let measured = Measured::begin("eggs_shard_request_seconds", request.op.as_ref().map(Op::name));
         let is_of_user = |op: &Op| op.needs().role <= Role::Writer && op.kept_for().is_zero();
-        let measured = measured
-            .in_history(&self.shell, !caller.is_daemon() && request.op.as_ref().is_some_and(is_of_user));
+        let is_counted = !caller.is_daemon() && request.op.as_ref().is_some_and(is_of_user);
+        let measured = measured.in_history(&self.shell, is_counted);
+        let subject = Subject::of(&request).filter(|_| is_counted);
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
         let answered = self.answer(request, caller).await;
         let (result, shared) = answered.unwrap_or_else(|error| (Answer::Error(error), None));
+        if let Some(subject) = subject {
+            subject.count(&result, &self.loads);
+        }
         for directory in holds::wanted(&result) {
             self.recall(directory).await;
         }
@@ -157,6 +163,7 @@ impl Handler {
         let cluster = Arc::clone(&self.cluster.borrow());
         let is_full = self.shell.consensus.is_almost_full();
         let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
+        let is_bulk = write.ops.len() >= BULK_OPS;
         let admission = Arc::new(OnceLock::new());
         let prepare = {
             let (cluster, admission) = (Arc::clone(&cluster), Arc::clone(&admission));
@@ -175,8 +182,17 @@ impl Handler {
             }
         };
         let session = SessionId(header.session);
-        let written = self.shell.consensus.write(shard.into(), session, header.sequence, prepare);
-        let applied = self.shell.agreed(shard.into(), written).await?;
+        let (consensus, group) = (&self.shell.consensus, GroupId::from(shard));
+        let applied = match is_bulk {
+            true => {
+                self.shell
+                    .agreed(group, consensus.write_bulk(group, session, header.sequence, prepare))
+                    .await?
+            }
+            false => {
+                self.shell.agreed(group, consensus.write(group, session, header.sequence, prepare)).await?
+            }
+        };
         match admission.get() {
             Some(&Admission::Wait(until)) => return Ok(Attempt::Waits(until)),
             Some(&Admission::Propose(flight)) => self.readers.landed(flight),
@@ -238,93 +254,6 @@ impl Handler {
         let _ = self.shell.agreed(group, self.shell.consensus.write(group, SessionId(0), 0, command)).await;
     }
 
-    /// A read of the present.
-    async fn read(
-        &self,
-        shard: ShardId,
-        op: Op,
-        present: Present,
-        reach: Reach,
-        share: Option<pb::Share>,
-    ) -> Result<Granting, pb::Error> {
-        let cluster = Arc::clone(&self.cluster.borrow());
-        let signer = Arc::clone(&cluster);
-        let readers = Arc::clone(&self.readers);
-        // Only a confirmed leader grants.
-        let share = share.filter(|_| present != Present::Old);
-        let look = move |views: &Views<'_>, now: Time| -> Result<Option<Granting>, TableError> {
-            let reach = reach.as_deref();
-            let shared =
-                share.as_ref().map_or(Ok(None), |share| readers.grant(views, shard, share, reach))?;
-            let found = look_at_present(views, shard, (&op, reach), &cluster, now);
-            let Some(mut answer) = found.transpose()? else { return Ok(None) };
-            readers.add_homes(views, &mut answer)?;
-            Ok(Some((answer, shared)))
-        };
-        let (shell, group) = (&self.shell, GroupId::from(shard));
-        let answer = match present {
-            Present::Old => shell.agreed(group, shell.consensus.local(look)).await?,
-            Present::Brief => shell.agreed(group, shell.consensus.read_briefly(vec![group], look)).await?,
-            Present::Long => shell.agreed(group, shell.consensus.read(vec![group], look)).await?,
-        };
-        let answer = answer.map_err(|error| internal(shard, &error))?;
-        match answer {
-            None => Err(self.shell.not_leader(shard.into()).await),
-            Some((answer, shared)) => Ok((signed(answer, &signer), shared)),
-        }
-    }
-
-    /// While it waits, it takes no place in the queues of consensus, and the group may sleep.
-    async fn await_change(
-        &self,
-        shard: ShardId,
-        op: pb::AwaitChange,
-        reach: Reach,
-    ) -> Result<Answer, pb::Error> {
-        let waiter = self.leases.listen(shard, leases::subject(&op));
-        let (answer, _) =
-            self.read(shard, Op::AwaitChange(op.clone()), Present::Long, reach.clone(), None).await?;
-        let Some((waiter, longest)) = waiter.zip(leases::keeps(&op, &answer)) else { return Ok(answer) };
-        waiter.wait(longest).await;
-        let (answer, _) = self.read(shard, Op::AwaitChange(op), Present::Long, reach, None).await?;
-        Ok(answer)
-    }
-
-    /// A read of the past. Each look says what must happen before the next one.
-    async fn look_back(&self, shard: ShardId, op: Op, reach: Reach) -> Result<Answer, pb::Error> {
-        let at = eggs_shard_core::instant(&op);
-        for _ in 0..LOOKS_MAX {
-            let (op, reach, cluster) = (op.clone(), reach.clone(), Arc::clone(&self.cluster.borrow()));
-            let look = self.shell.consensus.local(move |views, now| {
-                let local = |shard: ShardId| views.local(shard.into());
-                let led = |shard: ShardId| views.get(shard.into());
-                eggs_shard_core::look_back(local, led, shard, (&op, reach.as_deref()), &cluster, now)
-            });
-            match self.shell.agreed(shard.into(), look).await?.map_err(|error| internal(shard, &error))? {
-                Next::Answer(answer) => return Ok(*answer),
-                Next::AskLeader => return Err(self.shell.not_leader(shard.into()).await),
-                Next::Wait(ahead) => {
-                    tokio::time::sleep(ahead).await;
-                    // The cluster's time may have stood still until the clocks of the hosts reached it.
-                    self.shell.consensus.observe(at);
-                }
-                Next::Settle(open) => {
-                    for shard in open {
-                        self.settle(shard).await?;
-                    }
-                }
-            }
-        }
-        Err(ShardError::Busy.with(format_args!("shard {shard}")))
-    }
-
-    /// Moves the shard's own clock to now with an empty command.
-    async fn settle(&self, shard: ShardId) -> Result<(), pb::Error> {
-        let empty = Bytes::from(pb::ShardCommand::default().encode_to_vec());
-        let written = self.shell.consensus.write(shard.into(), SessionId(0), 0, move |_, _| Ok(empty));
-        self.shell.agreed(shard.into(), written).await.map(drop)
-    }
-
     async fn status(&self, shard: ShardId) -> Result<Answer, pb::Error> {
         let all = self.shell.consensus.status().await;
         let led = all.into_iter().find(|status| status.group == GroupId::from(shard) && status.leader);
@@ -363,33 +292,6 @@ impl Writer {
     }
 }
 
-/// `None`: the shard is not led here.
-fn look_at_present(
-    views: &Views<'_>,
-    shard: ShardId,
-    (op, reach): (&Op, Option<&pb::Reach>),
-    cluster: &Cluster,
-    now: Time,
-) -> Option<Result<Answer, TableError>> {
-    let led = |shard: ShardId| views.get(shard.into());
-    let Op::ListUntold(untold) = op else {
-        return eggs_shard_core::look(led, shard, (op, reach), cluster, now);
-    };
-    let is_idle = |shard: ShardId| views.is_idle(shard.into());
-    let list = || totals::read::list_unpropagated(led, is_idle, untold, now).map(Answer::ListUntold);
-    read_access::within(reach, led, shard, op, list)
-}
-
-/// `cluster` is the one that the read has seen, so an object gets leave only if it was known to be one (BK-2).
-fn signed(mut answer: Answer, cluster: &Cluster) -> Answer {
-    match &mut answer {
-        Answer::ListGarbage(garbage) => eggs_shard_core::sign_garbage(garbage, cluster),
-        Answer::StatEden(eden) => eggs_shard_core::sign_blocks(&mut eden.blocks, cluster),
-        _ => {}
-    }
-    answer
-}
-
 pub(crate) fn entropy() -> u64 {
     // The system's source of entropy worked at the start, and does not fail afterwards. A cookie made from the clock
     // could be guessed, so the only safe reaction is to stop.
@@ -410,6 +312,9 @@ fn unanswered(group: GroupId, why: Unanswered) -> pb::Error {
         }
         Unanswered::NotAgreed(why) => ShardError::Busy.with(format_args!("{group}: {why}")),
         Unanswered::Busy => ShardError::Busy.with(group),
+        Unanswered::Overloaded => {
+            ShardError::Busy.with(format_args!("{group}: other bulk writes are ahead")).overloaded()
+        }
         Unanswered::Stopping => ShardError::Busy.with(format_args!("{group}: the daemon is stopping")),
         Unanswered::Storage(error) => internal(group, &error),
     }

@@ -11,7 +11,7 @@ use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::{Message, ServiceError, SessionId, ShardError, ShardId, pb};
 use eggs_replica::Shell;
 use eggs_shard_core::leases::Effect;
-use eggs_shard_core::shared_holds::{Admission, Flight, SharedHolds, Wake};
+use eggs_shard_core::shared_holds::{Admission, Flight, Homes, SharedHolds, Wake};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -112,10 +112,10 @@ impl Readers {
         &self,
         views: &Views<'_>,
         shard: ShardId,
-        share: &pb::Share,
+        share: Option<&pb::Share>,
         reach: Option<&pb::Reach>,
     ) -> Result<Option<pb::Shared>, TableError> {
-        let Some(view) = views.get(shard.into()) else { return Ok(None) };
+        let Some((share, view)) = share.zip(views.get(shard.into())) else { return Ok(None) };
         self.with(|state, now| {
             state.catch_up(views, shard, now)?;
             state.holds.grant(shard, view, share, reach, now)
@@ -124,6 +124,11 @@ impl Readers {
 
     pub fn add_homes(&self, views: &Views<'_>, answer: &mut Answer) -> Result<(), TableError> {
         self.state.lock().holds.add_homes(|shard: ShardId| views.get(shard.into()), answer)
+    }
+
+    /// As [`Readers::add_homes`], for a read that goes on after this instant.
+    pub fn homes(&self, shard: ShardId) -> Option<Homes> {
+        self.state.lock().holds.homes(shard)
     }
 
     /// Call this while the command is prepared.

@@ -33,7 +33,7 @@ use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::{InodeId, ShardError, ShardId, pb};
 use flights::Flights;
-pub use homes::home;
+pub use homes::{Homes, home};
 use readers::Readers;
 
 use crate::context::local_directory;
@@ -200,12 +200,17 @@ impl SharedHolds {
             let Some(led) = self.led.get(&inode.shard()).filter(|led| !led.readers.is_empty()) else {
                 continue;
             };
-            let may_change = attributes.linked.is_some_and(|linked| led.flights.may_change_file(linked));
-            if !may_change && let Some(view) = views(inode.shard()) {
-                attributes.home = home(view, inode)?.map_or(0, |home| home.0);
+            if let Some(view) = views(inode.shard()) {
+                homes::set(view, attributes, |file| led.flights.may_change_file(file))?;
             }
         }
         Ok(())
+    }
+
+    /// What [`SharedHolds::add_homes`] would do now to an answer about one shard. `None`: nothing.
+    pub fn homes(&self, shard: ShardId) -> Option<Homes> {
+        let led = self.led.get(&shard).filter(|led| !led.readers.is_empty())?;
+        Some(Homes { shard, changing: led.flights.changing_files() })
     }
 
     /// Renews a lease and takes in what the request acknowledges. Consensus must have confirmed the leader since the request came.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use eggs_proto::{InodeId, pb};
+use eggs_proto::InodeId;
 
 use super::changes::Changes;
 
@@ -88,8 +88,12 @@ impl Flights {
     }
 
     /// A flight has recalled only the home that the file had when it was prepared. The file may have had none then, or no anchor.
-    pub fn may_change_file(&self, linked: pb::Linked) -> bool {
-        [linked.anchor, linked.version].into_iter().any(|id| self.files.contains_key(&InodeId(id)))
+    pub fn may_change_file(&self, file: InodeId) -> bool {
+        self.files.contains_key(&file)
+    }
+
+    pub fn changing_files(&self) -> BTreeSet<InodeId> {
+        self.files.keys().copied().collect()
     }
 }
 

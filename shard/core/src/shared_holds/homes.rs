@@ -5,14 +5,47 @@
 //! A file with hard links changes through names in any directory. So a link has a home only while it is the file's one name, as after
 //! git has linked a new object and removed its first name. Versions in anchors have none.
 
+use std::collections::BTreeSet;
+
 use eggs_machine::{Table, TableError};
 use eggs_proto::pb::shard_reply::Result as Reply;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{InodeId, ShardId, pb};
 
 use crate::schema::{self, Key, ShardTable};
 
 /// The links of an anchor among which its one name is looked for. Dead names have links too, until they are purged.
 const LINKS_MAX: usize = 8;
+
+/// Adds homes to an answer about the state that a shard had at one instant.
+#[derive(Debug)]
+pub struct Homes {
+    pub(super) shard: ShardId,
+    /// The anchors and versions that writes on their way at that instant may change.
+    pub(super) changing: BTreeSet<InodeId>,
+}
+
+impl Homes {
+    /// # Errors
+    /// The state cannot be read.
+    pub fn add<T: Table + ?Sized>(&self, view: &T, reply: &mut Reply) -> Result<(), TableError> {
+        let own = |attributes: &&mut pb::Attributes| InodeId(attributes.inode).shard() == self.shard;
+        let mut all = attributes_in(reply).into_iter().filter(own);
+        all.try_for_each(|attributes| set(view, attributes, |file| self.changing.contains(&file)))
+    }
+}
+
+/// Sets `attributes.home`, unless they are of a file with hard links that `may_change`.
+pub(super) fn set<T: Table + ?Sized>(
+    view: &T,
+    attributes: &mut pb::Attributes,
+    may_change: impl Fn(InodeId) -> bool,
+) -> Result<(), TableError> {
+    let mut parts = attributes.linked.iter().flat_map(|linked| [linked.anchor, linked.version]);
+    if !parts.any(|id| may_change(InodeId(id))) {
+        attributes.home = home(view, InodeId(attributes.inode))?.map_or(0, |home| home.0);
+    }
+    Ok(())
+}
 
 /// The home of an inode of the view's shard.
 ///
