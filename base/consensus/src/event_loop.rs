@@ -422,7 +422,7 @@ where
         };
         // A state from a snapshot, or from opening the store again, came without answers. No reply may be earlier than what it shows
         // (BK-1). If the row cannot be read, the next command fails.
-        if let Some(Ok(time)) = self.replicas.view(group).map(group::clock) {
+        if let Some(Ok(time)) = self.replicas.local_view(group).map(group::clock) {
             self.shared.clock.raise(time);
         }
         if matches!(role, Role::Leader { .. } | Role::Follower { leader: Some(_) }) {

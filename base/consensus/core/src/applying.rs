@@ -229,10 +229,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             return Ok(());
         }
         for &id in groups {
-            let gone = self
-                .replicas
-                .get(&id)
-                .is_some_and(|replica| !replica.is_member() && replica.is_known_to_be_gone());
+            // A replica that is behind may have been added again, and then the others count on its log.
+            let gone = self.replicas.get(&id).is_some_and(|replica| {
+                !replica.is_member()
+                    && replica.is_known_to_be_gone()
+                    && !replica.may_be_added_after(replica.membership().index)
+            });
             if let Some(replica) = self.replicas.get_mut(&id)
                 && replica.is_alone()
                 && !replica.is_raft_leader()

@@ -222,12 +222,14 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
 
     fn tick_one(&mut self, id: GroupId, may_lead: bool) -> Result<(), StorageError> {
         let (me, may_have_promised) = (self.options.store, self.may_have_promised());
+        // It could not serve before it has applied its log, and another replica may be further.
+        let may_lead = may_lead && !self.jobs.is_behind(id) && !self.is_starting(id);
         let Some(replica) = self.replicas.get_mut(&id) else {
             self.awake.remove(&id);
             return Ok(());
         };
         let may_lead = may_lead && !(may_have_promised && replica.last_index() > 1);
-        if replica.restoring {
+        if replica.restoring || replica.is_falling_asleep() {
             return Ok(());
         }
         if replica.is_raft_leader() && !replica.is_member() && replica.is_known_to_be_gone() {

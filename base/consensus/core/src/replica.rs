@@ -227,6 +227,13 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         self.log_bytes > enough.max(self.failed_at.map_or(0, |at| at + SNAPSHOT_LOG_BYTES_MIN))
     }
 
+    /// Whether most committed entries of the log are not applied, so that a snapshot would leave most of it.
+    pub(crate) fn is_mostly_unapplied(&self) -> bool {
+        let applied = self.applied.index;
+        let unapplied = self.node.raft.raft_log.committed.saturating_sub(applied);
+        unapplied > applied.saturating_sub(self.node.store().before())
+    }
+
     /// Whether the log since the last snapshot may have removed much of what the snapshot holds. Removing a
     /// file takes some dozen bytes of log; the file takes up to some thousand bytes of the snapshot. After a
     /// snapshot that found no room, the log since then counts: what is left may fit now.
@@ -367,6 +374,14 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
         }
         self.asleep = true;
         Some((self.node.raft.term, last, self.applied.hash))
+    }
+
+    /// Whether this follower will sleep once it has applied what is committed. Its leader sends no heartbeats meanwhile.
+    pub(crate) fn is_falling_asleep(&self) -> bool {
+        let (raft, last) = (&self.node.raft, self.last_index());
+        self.sleep_offer.is_some_and(|(term, index, _)| (term, index) == (raft.term, last))
+            && raft.state == StateRole::Follower
+            && raft.raft_log.committed == last
     }
 
     /// Puts this follower to sleep if its leader sleeps and it has come as far. `Err`: it has the same

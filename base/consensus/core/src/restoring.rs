@@ -147,6 +147,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     pub(crate) fn heal(&mut self, id: GroupId) -> Result<(), StorageError> {
         let Some(replica) = self.replicas.get_mut(&id) else { return Ok(()) };
         let index = std::mem::take(&mut replica.applied.index);
+        replica.committed = 0;
         if self.healed.insert(id, index) == Some(index) {
             return Err(StorageError::new(format!(
                 "the state at index {index} is not the leader's, also when rebuilt from snapshot and log"

@@ -274,7 +274,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
                 self.awake.remove(&id);
             }
             let outgrown = replica.outgrown(SNAPSHOT_LOG_BYTES_MIN, 1, self.transfers.is_sending(id));
-            let wants = outgrown || replica.store_wants_snapshot();
+            let wants = (outgrown && !replica.is_mostly_unapplied()) || replica.store_wants_snapshot();
             if wants && !self.is_taking(id) {
                 self.outgrown.insert(id);
             }

@@ -440,6 +440,24 @@ fn other_groups_go_on_while_a_job_applies_a_long_run() {
 }
 
 #[test]
+fn a_log_that_is_mostly_unapplied_causes_no_snapshot() {
+    let mut host = new();
+    host.use_jobs(100);
+    let value = "x".repeat(1 << 20);
+    for n in 0..7 {
+        propose(&mut host, 0, format!("k{n}={value}"), n + 1);
+        while host.has_work() {
+            turn(&mut host);
+        }
+    }
+    assert_eq!(host.truncations(), 0);
+    let job = host.take_jobs().pop().unwrap();
+    host.finish_job(job.run());
+    assert_eq!(settle_with_jobs(&mut host).len(), 7);
+    assert!(host.truncations() > 0);
+}
+
+#[test]
 fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
     let mut host = new();
     // Each is too large to start beside another.

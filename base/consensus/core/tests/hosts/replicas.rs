@@ -1,5 +1,6 @@
 //! Several hosts and a network between them. The files beside this one have the tests.
 
+mod behind;
 mod elections;
 mod logs;
 mod members;
