@@ -313,18 +313,18 @@ impl Write {
     /// `may_wait`: it writes nothing to a full disk, because sled does not recover from a write that finds no room.
     fn run(self, may_wait: bool) -> Result<Done, StorageError> {
         let Write { stored, changes, applied, bytes, is_tight } = self;
-        let has_room = || stored.common.space.look().has_room(bytes as u64, is_tight);
+        let has_room = |bytes: u64| !may_wait || stored.common.space.look().has_room(bytes, is_tight);
         if let Some(applied) = applied {
-            if may_wait && !has_room() {
+            if !has_room(bytes as u64) {
                 return Ok(Done::Postponed);
             }
-            match Plan::new(&stored, &changes) {
+            match Plan::new(&stored, &changes, &has_room) {
                 Err(error) if may_wait && is_refusal(&error.to_string()) => return Ok(Done::Postponed),
                 plan => plan?.carry_out(&applied)?,
             }
         }
         match compact::compact_if_worth(&stored, is_tight) {
-            Err(error) if is_refusal(&error.to_string()) => {
+            Err(error) if is_refusal(&error.to_string()) && stored.database.check_writable().is_ok() => {
                 tracing::warn!(%error, "space could not be given back")
             }
             compacted => compacted?,

@@ -17,6 +17,8 @@ use crate::open::cause::is_refusal;
 pub(super) fn check(stored: &Stored, files: &[u32]) -> Result<Option<AppliedRow>, StorageError> {
     stored.database.open()?;
     let applied = Head::read(stored)?.map(|head| head.finish(stored)).transpose()?;
+    // Rows that were being replaced or deleted have no hash, and are no damage.
+    let applied = applied.filter(|applied| applied.index > 0);
     let mut used = BTreeSet::new();
     let compared = applied.map(|applied| compare(stored, files, &applied, &mut used).map(|()| applied));
     let applied = match compared.transpose() {

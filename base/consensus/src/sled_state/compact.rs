@@ -21,12 +21,13 @@ pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), St
     let needed = stored.page_bytes.load(Relaxed);
     let garbage = stored.files.read().bytes().map_err(|error| stored.failed(error))?.saturating_sub(needed);
     let tolerated = if is_tight { needed / TIGHT_SHARE } else { needed.max(GARBAGE_BYTES_MIN) };
-    if garbage <= tolerated || !stored.common.space.look().has_room(needed, true) {
+    let has_room = |bytes: u64| stored.common.space.look().has_room(bytes, true);
+    if garbage <= tolerated || !has_room(needed) {
         return Ok(());
     }
     let old: Vec<u32> = stored.files.read().0.keys().copied().collect();
     if needed > 0 {
-        let mut appender = stored.appender(true).map_err(|error| stored.failed(error))?;
+        let mut appender = stored.appender(true, &has_room).map_err(|error| stored.failed(error))?;
         let mut from = Bound::Included(stored.key(Kind::Leaf, &[]));
         while let Some(last) = move_pages(stored, from, &mut appender)? {
             if stored.common.is_closing() {
@@ -43,7 +44,7 @@ pub(super) fn compact_if_worth(stored: &Stored, is_tight: bool) -> Result<(), St
 fn move_pages(
     stored: &Stored,
     from: Bound<Vec<u8>>,
-    appender: &mut Appender,
+    appender: &mut Appender<'_>,
 ) -> Result<Option<Vec<u8>>, StorageError> {
     let range = (from, Bound::Excluded(stored.key(Kind::Loose, &[])));
     let leaves: Vec<_> = stored.database.read(|tree| tree.range(range).take(PAGES_AT_ONCE).collect())?;
@@ -55,7 +56,7 @@ fn move_pages(
             page.and_then(|page| appender.add(&page, place.rows)).map_err(|error| stored.failed(error))?;
         changes.push(Change { key: key.to_vec(), value: Some(moved.to_bytes()) });
     }
-    appender.sync().map_err(|error| stored.failed(error))?;
+    appender.keep(0).map_err(|error| stored.failed(error))?;
     changes.iter().try_for_each(|change| stored.change(change))?;
     Ok(changes.pop().map(|change| change.key))
 }

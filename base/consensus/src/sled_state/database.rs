@@ -8,8 +8,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ const TIGHT_FILE_BYTES_MIN: u64 = 3 * SEGMENT_BYTES;
 const ENTRY_OVERHEAD_BYTES: u64 = 16;
 /// Time between looks at the length of the file.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// A copy looks at the free space each time it has this many more entries.
+const ENTRIES_PER_LOOK: usize = 256;
 
 pub(super) struct Database {
     common: Arc<Common>,
@@ -44,13 +46,19 @@ pub(super) struct Database {
     opened: OnceLock<Result<(), StorageError>>,
     /// With its number in [`names`]. `None` before it is opened, and after it was closed.
     sled: RwLock<Option<(sled::Db, u32)>>,
-    /// Writers share it, and a copy has it alone.
+    /// Writers share it, and a copy or a flush has it alone.
     writers: RwLock<()>,
     entry_bytes: AtomicU64,
-    /// When the length of the file was last looked at, and what it was after the last copy.
-    looked: Mutex<(Instant, u64)>,
-    /// Set once a write has failed in a way after which sled would never end.
-    is_stuck: AtomicBool,
+    looked: Mutex<Looked>,
+    /// The first write that has failed. After that, a flush of sled may never end.
+    failure: OnceLock<StorageError>,
+}
+
+/// When the length of the file was last looked at, and how the last copy has left it.
+struct Looked {
+    at: Instant,
+    length: u64,
+    entry_bytes: u64,
 }
 
 /// The right to change a database.
@@ -63,11 +71,12 @@ impl Writer<'_> {
     /// `None` removes the key. Returns the value before.
     pub(super) fn set(&self, key: &[u8], value: Option<&[u8]>) -> Result<Option<IVec>, StorageError> {
         let database = self.database;
+        database.check_writable()?;
         let before = database.read(|tree| match value {
             Some(value) => tree.insert(key, value),
             None => tree.remove(key),
         });
-        let before = before.inspect_err(|_| database.is_stuck.store(true, Relaxed))?;
+        let before = before.map_err(|error| database.failure.get_or_init(|| error).clone())?;
         database.entry_bytes.fetch_add(entry_bytes(key, value), Relaxed);
         database.entry_bytes.fetch_sub(entry_bytes(key, before.as_deref()), Relaxed);
         Ok(before)
@@ -84,8 +93,8 @@ impl Database {
             sled: RwLock::default(),
             writers: RwLock::default(),
             entry_bytes: AtomicU64::new(0),
-            looked: Mutex::new((Instant::now(), 0)),
-            is_stuck: AtomicBool::new(false),
+            looked: Mutex::new(Looked { at: Instant::now(), length: 0, entry_bytes: 0 }),
+            failure: OnceLock::new(),
         }
     }
 
@@ -155,32 +164,37 @@ impl Database {
         Writer { database: self, _shared: self.writers.read() }
     }
 
+    pub(super) fn check_writable(&self) -> Result<(), StorageError> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
     /// Hands all changes to the kernel. That is not an fsync.
     pub(super) fn flush(&self) -> Result<(), StorageError> {
-        if self.is_stuck.load(Relaxed) {
-            return Err(self.failed("an earlier write has failed"));
-        }
+        // It would wait for ever for a write of another group that fails meanwhile.
+        let _alone = self.writers.write();
+        self.check_writable()?;
         self.read(sled::Tree::flush).map(drop)
     }
 
     /// Replaces the database by a copy, if its file is much longer than its entries. It goes on as it is if that fails.
     pub(super) fn shrink_if_worth(&self, is_tight: bool) {
         let Some(mut looked) = self.looked.try_lock() else { return };
-        let (looked_at, length_after_copy) = &mut *looked;
-        if !is_tight && looked_at.elapsed() < LOOK_INTERVAL {
+        if !is_tight && looked.at.elapsed() < LOOK_INTERVAL {
             return;
         }
-        *looked_at = Instant::now();
-        let needed = self.entry_bytes.load(Relaxed);
-        let least = if is_tight { TIGHT_FILE_BYTES_MIN } else { FILE_BYTES_MIN };
-        let is_long = self.length() > least.max(STATE_FACTOR * needed).max(*length_after_copy * 2);
-        if !is_long || !self.common.space.look().has_room(COPY_FACTOR * needed + TIGHT_FILE_BYTES_MIN, true) {
+        looked.at = Instant::now();
+        let (needed, length, disk) =
+            (self.entry_bytes.load(Relaxed), self.length(), self.common.space.look());
+        let least = if is_tight || disk.is_tight() { TIGHT_FILE_BYTES_MIN } else { FILE_BYTES_MIN };
+        let is_long = length > least.max(STATE_FACTOR * needed);
+        let beats_last_copy = length > 2 * looked.length || needed < looked.entry_bytes / 2;
+        if !is_long || !beats_last_copy || !disk.has_room(COPY_FACTOR * needed + TIGHT_FILE_BYTES_MIN, true) {
             return;
         }
         if let Err(error) = self.replace_by_copy() {
             tracing::warn!(%error, "the state could not be copied to a shorter file");
         }
-        *length_after_copy = self.length();
+        (looked.length, looked.entry_bytes) = (self.length(), needed);
     }
 
     fn length(&self) -> u64 {
@@ -189,12 +203,14 @@ impl Database {
 
     fn replace_by_copy(&self) -> Result<(), StorageError> {
         let _alone = self.writers.write();
+        // To drop the database would flush it.
+        self.check_writable()?;
         let Some((former, number)) = self.sled.read().clone() else { return Ok(()) };
         let path = names::path(&self.directory, number + 1);
         names::remove_directory(&path).map_err(|error| self.failed(error))?;
         let copy = self.open_sled(&path)?;
         if let Err(error) = self.copy_entries(&former, &copy) {
-            let_go(copy, true);
+            drop(copy);
             // A file that is still open would keep its space.
             let _ = File::options().write(true).truncate(true).open(path.join("db"));
             let _ = names::remove_directory(&path);
@@ -206,9 +222,16 @@ impl Database {
     }
 
     fn copy_entries(&self, from: &sled::Db, into: &sled::Db) -> Result<(), StorageError> {
-        for entry in from.iter() {
+        for (count, entry) in from.iter().enumerate() {
             self.common.goes_on()?;
-            entry.and_then(|(key, value)| into.insert(key, value)).map_err(|error| self.failed(error))?;
+            if count.is_multiple_of(ENTRIES_PER_LOOK) && !self.common.space.look().has_room(0, true) {
+                return Err(self.failed("no room for a copy"));
+            }
+            let (key, value) = entry.map_err(|error| self.failed(error))?;
+            if let Err(error) = into.insert(key, value) {
+                let_go(into.clone(), true);
+                return Err(self.failed(error));
+            }
         }
         into.flush().map(drop).map_err(|error| self.failed(error))
     }
@@ -216,7 +239,7 @@ impl Database {
     /// Later reads fail. No worker may write any more.
     pub(super) fn close(&self) {
         if let Some((sled, _)) = self.sled.write().take() {
-            let_go(sled, self.is_stuck.load(Relaxed));
+            let_go(sled, self.failure.get().is_some());
         }
     }
 }

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use eggs_consensus_core::GroupId;
+use rustix::io::Errno;
 
 use crate::sled_state::leaf::Rows;
 
@@ -98,34 +99,62 @@ pub(super) fn list(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<u32>>> 
     Ok(files)
 }
 
-/// Adds pages to the end of a file.
-pub(super) struct Appender {
+/// Whether so many bytes may be written now.
+pub(super) type HasRoom<'a> = &'a dyn Fn(u64) -> bool;
+
+/// Fails as a full disk would, but leaves the last space to sled and the log.
+pub(super) fn need_room(has_room: HasRoom<'_>, bytes: u64) -> io::Result<()> {
+    if has_room(bytes) { Ok(()) } else { Err(Errno::NOSPC.into()) }
+}
+
+/// Adds pages to the end of a file. Those that are not [kept](Appender::keep) are cut off when it is dropped.
+pub(super) struct Appender<'a> {
     file: File,
     number: u32,
+    has_room: HasRoom<'a>,
+    /// The end of the pages that sled may name.
+    kept: u64,
     /// Where `unwritten` goes.
     offset: u64,
     unwritten: Vec<u8>,
 }
 
-impl Appender {
-    pub(super) fn new(file: File, number: u32) -> io::Result<Appender> {
-        Ok(Appender { offset: file.metadata()?.len(), file, number, unwritten: Vec::new() })
+impl<'a> Appender<'a> {
+    pub(super) fn new(file: File, number: u32, has_room: HasRoom<'a>) -> io::Result<Appender<'a>> {
+        let offset = file.metadata()?.len();
+        Ok(Appender { file, number, has_room, kept: offset, offset, unwritten: Vec::new() })
     }
 
     pub(super) fn add(&mut self, page: &[u8], rows: u32) -> io::Result<Place> {
         if self.unwritten.len() >= SYNC_BYTES {
-            self.sync()?;
+            self.sync(0)?;
         }
         let offset = self.offset + self.unwritten.len() as u64;
         self.unwritten.extend_from_slice(page);
         Ok(Place { file: self.number, offset, length: page.len() as u32, rows, crc: crc32fast::hash(page) })
     }
 
-    /// Makes all pages durable.
-    pub(super) fn sync(&mut self) -> io::Result<()> {
+    /// Makes all pages durable and keeps them, if that leaves room for `more` bytes.
+    pub(super) fn keep(&mut self, more: u64) -> io::Result<()> {
+        self.sync(more)?;
+        self.kept = self.offset;
+        Ok(())
+    }
+
+    fn sync(&mut self, more: u64) -> io::Result<()> {
+        need_room(self.has_room, self.unwritten.len() as u64 + more)?;
         self.file.write_all_at(&self.unwritten, self.offset)?;
         self.offset += self.unwritten.len() as u64;
         self.unwritten.clear();
         self.file.sync_data()
+    }
+}
+
+impl Drop for Appender<'_> {
+    /// Otherwise each try on a full disk would take more of it. If this fails, the pages are garbage until the file is compacted.
+    fn drop(&mut self) {
+        if self.offset > self.kept || !self.unwritten.is_empty() {
+            let _ = self.file.set_len(self.kept);
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! group 2 key     a loose row, which overrides the page of its leaf: 1 and the value, or 0 if the row is deleted
 //! ```
 //!
-//! `group` is two bytes, big-endian. A page may have rows outside the bounds of its leaf, which do not count.
+//! `group` is two bytes, big-endian. The key of a leaf is [`escaped`]. A page may have rows outside the bounds of its leaf, which do not count.
 
 use std::io;
 use std::ops::Bound;
@@ -25,7 +25,7 @@ use super::Common;
 use super::cache::GroupCache;
 use super::database::Database;
 use super::leaf::{Bounds, Leaf, Rows, merge};
-use super::page_files::{self, Appender, PageFiles, Place};
+use super::page_files::{self, Appender, HasRoom, PageFiles, Place};
 
 /// A scan leaves only its first leaves in the cache, so that a long one does not push out what is in use.
 const CACHED_PER_SCAN: usize = 2;
@@ -65,6 +65,24 @@ pub(super) fn untagged(value: &[u8]) -> Option<&[u8]> {
     value.strip_prefix(&[1])
 }
 
+/// Puts a 0 after each byte 255, which keeps the order of keys. sled's search backwards goes in circles, and then panics, if a node of its
+/// tree begins at a key with four such bytes in a row.
+fn escaped(key: &[u8]) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(key.len());
+    for &byte in key {
+        escaped.push(byte);
+        if byte == u8::MAX {
+            escaped.push(0);
+        }
+    }
+    escaped
+}
+
+fn unescaped(key: &[u8]) -> Vec<u8> {
+    let before = std::iter::once(0).chain(key.iter().copied());
+    key.iter().zip(before).filter(|&(_, before)| before != u8::MAX).map(|(&byte, _)| byte).collect()
+}
+
 pub(super) struct Stored {
     pub(super) group: GroupId,
     pub(super) common: Arc<Common>,
@@ -89,7 +107,8 @@ impl Stored {
     }
 
     pub(super) fn key(&self, kind: Kind, key: &[u8]) -> Vec<u8> {
-        [&self.group.0.to_be_bytes()[..], &[kind as u8], key].concat()
+        let of_leaf = (kind == Kind::Leaf).then(|| escaped(key));
+        [&self.group.0.to_be_bytes()[..], &[kind as u8], of_leaf.as_deref().unwrap_or(key)].concat()
     }
 
     pub(super) fn path(&self, number: u32) -> PathBuf {
@@ -104,7 +123,7 @@ impl Stored {
     pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
         let (leaves, at) = (self.key(Kind::Leaf, &[]), self.key(Kind::Leaf, key));
         let loose = self.key(Kind::Loose, &[]);
-        let bound = |key: &IVec| Bytes::copy_from_slice(&key[PREFIX_BYTES..]);
+        let bound = |key: &IVec| Bytes::from(unescaped(&key[PREFIX_BYTES..]));
         let (first, bounds, loose) = self.database.read(|tree| {
             let first = tree.range(&leaves[..]..=&at[..]).next_back().transpose()?;
             let later = (Bound::Excluded(&at[..]), Bound::Excluded(&loose[..]));
@@ -166,13 +185,15 @@ impl Stored {
                 |place: Option<&[u8]>| place.and_then(Place::from_bytes).map_or(0, |it| it.length.into());
             self.page_bytes.fetch_add(length(change.value.as_deref()), Relaxed);
             self.page_bytes.fetch_sub(length(before.as_deref()), Relaxed);
+            self.cache.forget(&unescaped(key));
+        } else {
+            self.cache.forget(key);
         }
-        self.cache.forget(key);
         Ok(())
     }
 
     /// For the newest file, or for a new one.
-    pub(super) fn appender(&self, is_new: bool) -> io::Result<Appender> {
+    pub(super) fn appender<'a>(&self, is_new: bool, has_room: HasRoom<'a>) -> io::Result<Appender<'a>> {
         let newest = self.files.read().0.keys().next_back().copied();
         let number = newest.map_or(0, |newest| newest + u32::from(is_new));
         let file = page_files::open(&self.path(number))?;
@@ -180,7 +201,7 @@ impl Stored {
             let for_readers = file.try_clone()?;
             self.files.write().0.insert(number, for_readers);
         }
-        Appender::new(file, number)
+        Appender::new(file, number, has_room)
     }
 
     pub(super) fn remove_file(&self, number: u32) -> Result<(), StorageError> {

@@ -31,11 +31,12 @@ pub(super) fn open(directory: &Path, groups: impl Iterator<Item = GroupId> + Clo
 pub(super) fn change(
     state: &mut SledState,
     group: GroupId,
-    changes: impl IntoIterator<Item = (String, Option<Vec<u8>>)>,
+    changes: impl IntoIterator<Item = (impl Into<Bytes>, Option<Vec<u8>>)>,
 ) -> eggs_machine::Batch {
     let AppliedRow { index, hash, .. } = state.applied(group).unwrap().unwrap_or_default();
     let mut tx = Tx::new(state.table(group), hash);
     for (key, value) in changes {
+        let key: Bytes = key.into();
         match value {
             Some(value) => tx.put(key, value).unwrap(),
             None => tx.delete(key).unwrap(),
@@ -140,6 +141,41 @@ fn many_rows_are_written_about_once_and_their_space_is_given_back() {
         assert_eq!(state.memory(), state.common.cache.used());
         state.close().unwrap();
     }
+}
+
+/// Each row is a leaf, so whole nodes of sled have such keys.
+#[test]
+fn leaves_are_found_whose_keys_have_runs_of_the_highest_byte() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut state = open(directory.path(), [GROUP].into_iter());
+    let key = |first: u8, last: u8| vec![first, 255, 255, 255, 255, 255, last];
+    for value in [1, 2] {
+        let keys = (0..24).flat_map(|first| (0..20 + first).map(move |last| key(first, last)));
+        change(&mut state, GROUP, keys.map(|key| (key, Some(vec![value; 9000]))));
+        write_all(&mut state);
+        for first in (0..24).rev() {
+            let rows = state.table(GROUP).page(&[first], &[], 1).unwrap();
+            assert!(rows == [(Bytes::from(key(first, 0)), Bytes::from(vec![value; 9000]))], "{first}");
+        }
+    }
+    state.close().unwrap();
+    assert_eq!(open(directory.path(), [GROUP].into_iter()).applied(GROUP).unwrap().unwrap().index, 2);
+}
+
+#[test]
+fn a_write_that_finds_no_room_gives_back_what_it_took() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut chance = ChaCha8Rng::seed_from_u64(1);
+    let mut state = open(directory.path(), [GROUP].into_iter());
+    let mut noise = vec![0; 8000];
+    chance.fill(&mut noise[..]);
+    change(&mut state, GROUP, (0..600).map(|n| (format!("{n:05}"), Some(noise.clone()))));
+    let stored = &state.groups[&GROUP].stored;
+    let length = || std::fs::metadata(stored.path(0)).unwrap().len();
+    let has_room = |_: u64| length() == 0;
+    let error = Plan::new(stored, &state.table(GROUP).recent, &has_room).err().unwrap();
+    assert!(is_refusal(&error.to_string()), "{error}");
+    assert_eq!(length(), 0);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::iter::Peekable;
 use eggs_consensus_core::{AppliedRow, StorageError};
 
 use super::leaf::{Rows, merge, stored_bytes};
-use super::page_files::{Appender, Place};
+use super::page_files::{Appender, HasRoom, Place, need_room};
 use super::stored::{Change, Kind, Layout, Stored, tagged, untagged};
 use super::view::Changes;
 
@@ -22,20 +22,28 @@ const LOOSE_ROWS_MAX: usize = 16;
 const LOOSE_BYTES_MAX: usize = PAGE_BYTES / 4;
 /// So does a leaf of whose page this part is deleted, because it may have only a few large rows.
 const DELETED_SHARE: usize = 4;
+/// sled writes each byte of a change about this often, with the note in the head.
+const SLED_FACTOR: u64 = 6;
 
 type RowChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// What a write will change in sled. Its pages are durable.
 pub(super) struct Plan<'a> {
     stored: &'a Stored,
-    appender: Option<Appender>,
+    has_room: HasRoom<'a>,
+    appender: Option<Appender<'a>>,
     changes: Vec<Change>,
 }
 
 impl<'a> Plan<'a> {
-    /// Appends pages, and changes nothing that readers or a start would see.
-    pub(super) fn new(stored: &'a Stored, changes: &Changes) -> Result<Plan<'a>, StorageError> {
-        let mut plan = Plan { stored, appender: None, changes: Vec::new() };
+    /// Appends pages, and changes nothing that readers or a start would see. A small change may need a whole page, so only this finds out
+    /// whether there is room.
+    pub(super) fn new(
+        stored: &'a Stored,
+        changes: &Changes,
+        has_room: HasRoom<'a>,
+    ) -> Result<Plan<'a>, StorageError> {
+        let mut plan = Plan { stored, has_room, appender: None, changes: Vec::new() };
         let mut rest = changes.into_iter().map(|(key, value)| (&key[..], value.as_deref())).peekable();
         while let Some(&(key, _)) = rest.peek() {
             let layout = stored.layout(key)?;
@@ -50,7 +58,13 @@ impl<'a> Plan<'a> {
                 plan.pack(layout, own, &mut rest)?;
             }
         }
-        plan.appender.as_mut().map(Appender::sync).transpose().map_err(|error| stored.failed(error))?;
+        let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
+        let for_sled = SLED_FACTOR * plan.changes.iter().map(bytes).sum::<usize>() as u64;
+        let ready = match &mut plan.appender {
+            Some(appender) => appender.keep(for_sled),
+            None => need_room(has_room, for_sled),
+        };
+        ready.map_err(|error| stored.failed(error))?;
         Ok(plan)
     }
 
@@ -110,7 +124,7 @@ impl<'a> Plan<'a> {
         let failed = |error| self.stored.failed(error);
         let appender = match &mut self.appender {
             Some(appender) => appender,
-            none => none.insert(self.stored.appender(false).map_err(failed)?),
+            none => none.insert(self.stored.appender(false, self.has_room).map_err(failed)?),
         };
         appender.add(&page.to_page(), page.count()).map_err(failed)
     }
