@@ -1,5 +1,7 @@
 //! Starting, supervising and stopping all hosts of a cluster.
 
+mod ready;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 use eggs_client::{AttributeChanges, Client, ClientBuilder, ClientError, ClusterSecret};
 use eggs_daemon::registry::Registry;
 use eggs_daemon::{BoxFuture, CancellationToken, DataDirectory, Secret, descriptors, metrics, server};
-use eggs_proto::limits::{REPLICAS, SHARDS};
+use eggs_proto::limits::REPLICAS;
 use eggs_proto::{BlockServiceId, ClusterId, pb};
 use futures_util::future::{join_all, select_all};
 use tokio::net::TcpListener;
@@ -25,12 +27,8 @@ use crate::{copies, loss, mend, plan};
 pub(crate) const READY_MAX: Duration = Duration::from_secs(60);
 /// Between two looks at whether it is ready. A whole start takes about a tenth of a second.
 const LOOK_INTERVAL: Duration = Duration::from_millis(3);
-/// Between two looks at whether the shards are checked, which may take minutes.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A registry that does not answer by then does not hold up a start or a stop.
 const NOTE_MAX: Duration = Duration::from_secs(2);
-/// Each shard, the coordinator, the registry.
-const GROUPS: usize = SHARDS as usize + 2;
 /// Tries at as many free ports in a row as there are hosts.
 const PORT_TRIES: usize = 100;
 
@@ -149,7 +147,6 @@ impl Cluster {
                 return Err(error);
             }
             cluster.took = started.elapsed();
-            cluster.take_notes().await;
             Ok(cluster)
         })
     }
@@ -229,30 +226,6 @@ impl Cluster {
         self.ready().await
     }
 
-    /// How many replicas of shards are still being checked after the start.
-    pub fn unchecked(&self) -> usize {
-        self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
-    }
-
-    /// Waits until the shards are checked, however long that takes, and everything serves. It can be cancelled and called again.
-    ///
-    /// # Errors
-    /// If a part of the cluster ends, or is not there in time.
-    pub fn ready(&mut self) -> BoxFuture<'_, Result<(), StartError>> {
-        Box::pin(async move {
-            while self.unchecked() > 0 {
-                if let Ok(failure) = tokio::time::timeout(CHECK_INTERVAL, self.failed()).await {
-                    return Err(failure);
-                }
-            }
-            if !self.is_ready {
-                self.wait_until_ready().await?;
-                self.is_ready = true;
-            }
-            Ok(())
-        })
-    }
-
     async fn map(&self, limit: Duration) -> Option<pb::ClusterMapReply> {
         let addresses = self.common.shuckles();
         let map = async {
@@ -271,8 +244,8 @@ impl Cluster {
 
     /// Writes down what the next start needs.
     async fn take_notes(&self) {
-        // One that never was ready may have no manifest yet.
-        if !self.took.is_zero() {
+        // One that never was ready may have no manifest yet, and its registry may not know all disks.
+        if self.is_ready {
             self.note_free_places().await;
             copies::refresh(&self.common.layout);
         }
@@ -292,37 +265,6 @@ impl Cluster {
             tracing::warn!(%error, "cannot record which disks were removed");
         } else if !places.is_empty() {
             tracing::info!(?places, "disks were removed: the next start creates new ones in their places");
-        }
-    }
-
-    /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
-    async fn wait_until_ready(&mut self) -> Result<(), StartError> {
-        let addresses = self.common.shuckles();
-        let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
-        let buckets =
-            Vec::from_iter(self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()));
-        let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
-        let ready = async move {
-            let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
-            let deadline = Instant::now() + READY_MAX;
-            loop {
-                let missing = match registry.map(false).await {
-                    Ok(map) => missing(&map, disks, &buckets),
-                    Err(error) if error.is_fatal() => return Err(error.into()),
-                    Err(error) => Some(error.to_string()),
-                };
-                match missing {
-                    None => return Ok(()),
-                    Some(what) if Instant::now() > deadline => return Err(StartError::NotReady { what }),
-                    Some(_) => tokio::time::sleep(LOOK_INTERVAL).await,
-                }
-            }
-        };
-        tokio::select! {
-            ready = tokio::time::timeout(READY_MAX * 2, ready) => {
-                ready.unwrap_or_else(|_| Err(StartError::NotReady { what: "the registry does not answer".to_owned() }))
-            }
-            failure = self.failed() => Err(failure),
         }
     }
 
@@ -519,35 +461,4 @@ async fn bind(first: SocketAddr, hosts: u32) -> Result<Vec<TcpListener>, StartEr
         }
     }
     Err(StartError::Ports { address: first, hosts })
-}
-
-/// What is not there yet, in words.
-fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Option<String> {
-    let ready = |place: &&pb::GroupPlace| {
-        let has = |store| place.voters.contains(store);
-        place.alive
-            && place.leader != 0
-            && place.learners.is_empty()
-            && place.voters.len() == place.wanted.len()
-            && place.wanted.iter().all(has)
-            && place.voters.len() == map.replicas as usize
-    };
-    let groups = map.groups.iter().filter(ready).count();
-    if groups < GROUPS {
-        return Some(format!("{groups} of {GROUPS} replicated groups are complete"));
-    }
-    if let Some(store) = map.stores.iter().find(|store| store.alive && store.unchecked > 0) {
-        return Some(format!("host {} is checking its metadata", store.host));
-    }
-    let is_heard_of = |bucket: &String| {
-        map.block_services.iter().any(|service| service.path == *bucket && service.last_seen != 0)
-    };
-    if let Some(bucket) = buckets.iter().find(|bucket| !is_heard_of(bucket)) {
-        return Some(format!("{bucket} is not known"));
-    }
-    let is_disk = |service: &&pb::BlockServiceInfo| {
-        !service.address.is_empty() && !eggs_proto::flags::is_bucket(service.flags)
-    };
-    let known = map.block_services.iter().filter(is_disk).count();
-    (known < disks).then(|| format!("{known} of {disks} disks are known"))
 }

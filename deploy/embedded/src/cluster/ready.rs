@@ -1,0 +1,106 @@
+//! Waits until a cluster that has started serves in all of its parts.
+
+use std::time::{Duration, Instant};
+
+use eggs_daemon::BoxFuture;
+use eggs_daemon::registry::Registry;
+use eggs_proto::limits::SHARDS;
+use eggs_proto::pb;
+
+use super::{Cluster, LOOK_INTERVAL, READY_MAX};
+use crate::error::StartError;
+use crate::host::RunningHost;
+
+/// Between two looks at whether the shards are checked, which may take minutes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Each shard, the coordinator, the registry.
+const GROUPS: usize = SHARDS as usize + 2;
+
+impl Cluster {
+    /// How many replicas of shards are still being checked after the start.
+    pub fn unchecked(&self) -> usize {
+        self.hosts.iter().flatten().map(RunningHost::unchecked).sum()
+    }
+
+    /// Waits until the shards are checked, however long that takes, and everything serves. It can be cancelled and called again.
+    ///
+    /// # Errors
+    /// If a part of the cluster ends, or is not there in time.
+    pub fn ready(&mut self) -> BoxFuture<'_, Result<(), StartError>> {
+        Box::pin(async move {
+            while self.unchecked() > 0 {
+                if let Ok(failure) = tokio::time::timeout(CHECK_INTERVAL, self.failed()).await {
+                    return Err(failure);
+                }
+            }
+            if !self.is_ready {
+                self.wait_until_ready().await?;
+                self.is_ready = true;
+                self.take_notes().await;
+            }
+            Ok(())
+        })
+    }
+
+    /// Until shuckle knows of everything: every group is led and has its replicas, every disk that was opened.
+    async fn wait_until_ready(&mut self) -> Result<(), StartError> {
+        let addresses = self.common.shuckles();
+        let disks = self.hosts.iter().flatten().map(RunningHost::disks).sum();
+        let buckets =
+            Vec::from_iter(self.common.more.buckets.iter().map(|bucket| bucket.address().to_string()));
+        let (id, secret, stop) = (self.id, self.common.secret.clone(), self.stop.clone());
+        let ready = async move {
+            let registry = Registry::join(&addresses, Some(secret), Some(id), &stop).await?;
+            let deadline = Instant::now() + READY_MAX;
+            loop {
+                let missing = match registry.map(false).await {
+                    Ok(map) => missing(&map, disks, &buckets),
+                    Err(error) if error.is_fatal() => return Err(error.into()),
+                    Err(error) => Some(error.to_string()),
+                };
+                match missing {
+                    None => return Ok(()),
+                    Some(what) if Instant::now() > deadline => return Err(StartError::NotReady { what }),
+                    Some(_) => tokio::time::sleep(LOOK_INTERVAL).await,
+                }
+            }
+        };
+        tokio::select! {
+            ready = tokio::time::timeout(READY_MAX * 2, ready) => {
+                ready.unwrap_or_else(|_| Err(StartError::NotReady { what: "the registry does not answer".to_owned() }))
+            }
+            failure = self.failed() => Err(failure),
+        }
+    }
+}
+
+/// What is not there yet, in words.
+fn missing(map: &pb::ClusterMapReply, disks: usize, buckets: &[String]) -> Option<String> {
+    let ready = |place: &&pb::GroupPlace| {
+        let has = |store| place.voters.contains(store);
+        place.alive
+            && place.leader != 0
+            && place.learners.is_empty()
+            && place.voters.len() == place.wanted.len()
+            && place.wanted.iter().all(has)
+            && place.voters.len() == map.replicas as usize
+    };
+    let groups = map.groups.iter().filter(ready).count();
+    if groups < GROUPS {
+        return Some(format!("{groups} of {GROUPS} replicated groups are complete"));
+    }
+    if let Some(store) = map.stores.iter().find(|store| store.alive && store.unchecked > 0) {
+        return Some(format!("host {} is checking its metadata", store.host));
+    }
+    let is_heard_of = |bucket: &String| {
+        map.block_services.iter().any(|service| service.path == *bucket && service.last_seen != 0)
+    };
+    if let Some(bucket) = buckets.iter().find(|bucket| !is_heard_of(bucket)) {
+        return Some(format!("{bucket} is not known"));
+    }
+    let is_disk = |service: &&pb::BlockServiceInfo| {
+        !service.address.is_empty() && !eggs_proto::flags::is_bucket(service.flags)
+    };
+    let known = map.block_services.iter().filter(is_disk).count();
+    (known < disks).then(|| format!("{known} of {disks} disks are known"))
+}
