@@ -3,6 +3,7 @@
 //! Nothing is written to the data directory before the cluster has opened it. So a directory that is in use, or has
 //! other files or a newer format, is refused unchanged.
 
+use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -320,8 +321,9 @@ async fn await_checks(cluster: &mut Cluster) -> Outcome {
         if let Ok(ready) = tokio::time::timeout(PROGRESS_INTERVAL, cluster.ready()).await {
             return ready.map_err(|error| Failure::refused("", error));
         }
-        let left = cluster.unchecked();
-        eprintln!("eggsctl: up: checking the shards, and serving meanwhile: {left} of {all} left");
+        // The terminal may be closed during a long check, which must not end the cluster.
+        let (left, mut stderr) = (cluster.unchecked(), std::io::stderr());
+        let _ = writeln!(stderr, "eggsctl: up: serving, and checking the shards: {left} of {all} left");
     }
     cluster.ready().await.map_err(|error| Failure::refused("", error))
 }
