@@ -23,7 +23,8 @@ x-host: &host
   healthcheck:
     test: [CMD, curl, --fail, --silent, "http://127.0.0.1:5000/healthz"]
     interval: 5s
-    start_period: 2m
+    # A host checks its shards after each start. If it counted as unhealthy meanwhile, the mount and S3 would not be started.
+    start_period: 6h
 
 # eggs1 makes the secret at its first start, and the others wait for it. `docker compose exec eggs1 eggsctl …` uses both variables.
 x-cluster: &cluster
