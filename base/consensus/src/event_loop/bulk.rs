@@ -15,6 +15,8 @@ const FLYING_PER_GROUP: usize = 4;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// If no bulk write was answered for this long, the store is stuck rather than busy. A long snapshot can hold up its group.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
+/// A write that comes this soon after one was turned away may be the same one again.
+const REPEATED_WITHIN: Duration = Duration::from_secs(30);
 /// Further writes are turned away at once.
 const WAITING_MAX: usize = 1024;
 
@@ -24,12 +26,20 @@ pub(super) struct Bulk<W> {
     flying: BTreeMap<GroupId, usize>,
     /// When a write was last answered, or the first one came.
     progress_at: Instant,
+    /// When a write has last waited too long.
+    overdue_at: Option<Instant>,
 }
 
 impl<W> Bulk<W> {
     pub(super) fn new(cores: usize, now: Instant) -> Self {
         let flying_max = FLYING_PER_CORE * cores;
-        Bulk { flying_max, waiting: VecDeque::new(), flying: BTreeMap::new(), progress_at: now }
+        Bulk {
+            flying_max,
+            waiting: VecDeque::new(),
+            flying: BTreeMap::new(),
+            progress_at: now,
+            overdue_at: None,
+        }
     }
 
     /// Returns the write if there is no room for it.
@@ -37,7 +47,9 @@ impl<W> Bulk<W> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(write);
         }
-        if self.waiting.is_empty() && self.flying.is_empty() {
+        // A repetition is no progress. Otherwise the only writer of a stuck store would be told to wait for ever.
+        let may_be_repeated = self.overdue_at.is_some_and(|at| now < at + REPEATED_WITHIN);
+        if self.waiting.is_empty() && self.flying.is_empty() && !may_be_repeated {
             self.progress_at = now;
         }
         self.waiting.push_back((now, group, write));
@@ -77,7 +89,9 @@ impl<W> Bulk<W> {
     }
 
     pub(super) fn take_overdue(&mut self, now: Instant) -> Option<W> {
-        self.waiting.pop_front_if(|(since, ..)| *since + WAIT_MAX <= now).map(|(.., write)| write)
+        let (.., write) = self.waiting.pop_front_if(|(since, ..)| *since + WAIT_MAX <= now)?;
+        self.overdue_at = Some(now);
+        Some(write)
     }
 
     pub(super) fn is_stuck(&self, now: Instant) -> bool {
@@ -93,6 +107,22 @@ impl<W> Bulk<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_that_is_repeated_in_vain_finds_the_store_stuck() {
+        let began = Instant::now();
+        let (mut bulk, mut now) = (Bulk::new(2, began), began);
+        while now < began + STUCK_AFTER {
+            assert!(!bulk.is_stuck(now));
+            bulk.push(GroupId(1), 7, now).unwrap();
+            now += WAIT_MAX;
+            assert_eq!(bulk.take_overdue(now), Some(7));
+        }
+        assert!(bulk.is_stuck(now));
+        now += REPEATED_WITHIN;
+        bulk.push(GroupId(1), 8, now).unwrap();
+        assert!(!bulk.is_stuck(now + WAIT_MAX), "idle time does not count");
+    }
 
     #[test]
     fn a_group_that_is_full_or_behind_does_not_hold_up_others() {
