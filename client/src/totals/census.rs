@@ -161,6 +161,11 @@ impl Census {
         }
     }
 
+    /// Reads every directory, and needs no shard outside the tree. The cluster must have totals.
+    pub(super) fn by_reading(client: &Client) -> Census {
+        Census::new(client, Freshness::Own, None)
+    }
+
     /// What is in a directory, living or deleted, and below it.
     pub fn usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
         Box::pin(async move {

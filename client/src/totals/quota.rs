@@ -15,13 +15,15 @@ use eggs_proto::{InodeId, pb, totals};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::stale;
-use super::usage::Quota;
+use super::usage::{Quota, Usage};
+use super::{stale, stored};
 use crate::error::{ClientError, OVER_QUOTA, Refusal, Result, if_found};
 use crate::{Census, Client, Directory};
 
 /// A count needs every shard, and a write must not. So after this time the stored totals are used instead.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A tree with at most this many directories is read while a shard is slow. Stored totals lack this client's own last writes, too.
+const READ_DIRECTORIES_MAX: u64 = 1024;
 /// After this time without the stored totals, the estimate is used.
 const STORED_TIMEOUT: Duration = Duration::from_secs(1);
 /// Counts for one refusal, while changes of this client make them doubtful.
@@ -44,6 +46,12 @@ pub struct Claim {
     /// What is in use, but is about to be deleted, and does not count against this change.
     pub(crate) leaving: Amount,
     held: Amount,
+}
+
+fn quota_and_amount(directory: InodeId, usage: &Usage) -> (pb::Quota, Amount) {
+    let Quota { bytes, files } = usage.quota;
+    let used = Amount { bytes: usage.bytes, entries: usage.entries() };
+    (pb::Quota { directory: directory.0, bytes, files }, used)
 }
 
 /// The directories whose quotas are among these policies.
@@ -218,9 +226,9 @@ impl Directory {
             }
             for directory in self.quotas() {
                 // Parts come and go during the count.
-                let (_, before) = self.client.present_usage(parts).await?;
-                let (quota, all) = self.client.present_usage(directory).await?;
-                let (_, after) = self.client.present_usage(parts).await?;
+                let (_, before) = self.client.exact_usage(parts).await?;
+                let (quota, all) = self.client.exact_usage(directory).await?;
+                let (_, after) = self.client.exact_usage(parts).await?;
                 let used = all.minus(bytes(before.bytes.max(after.bytes)));
                 if let Some(limit) = Limit::exceeded(&quota, used, bytes(more_bytes)) {
                     let path = self.client.quota_path(directory).await;
@@ -307,7 +315,7 @@ impl Client {
 
     /// Refuses a directory that would take the place of `old`, and exceed its quota by more than that does.
     pub(crate) async fn check_successor(&self, new: InodeId, old: InodeId, path: &str) -> Result<()> {
-        let ((_, wanted), (quota, used)) = (self.present_usage(new).await?, self.present_usage(old).await?);
+        let ((_, wanted), (quota, used)) = (self.exact_usage(new).await?, self.exact_usage(old).await?);
         let more = wanted.minus(used);
         Limit::exceeded(&quota, used, more)
             .map_or(Ok(()), |limit| Err(refusal(path, limit, used, more, path)))
@@ -337,20 +345,29 @@ impl Client {
     /// What an inode and all below it add to a directory. One that is gone adds nothing, and the change says so itself.
     async fn amount_of(&self, inode: InodeId) -> Result<Amount> {
         let found = match inode.is_directory() {
-            true => self.present_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
+            true => self.exact_usage(inode).await.map(|(_, below)| below.plus(Amount::entry(0))),
             false => self.stat_inode(inode).await.map(|file| amount(inode, file.size)),
         };
         Ok(if_found(found)?.unwrap_or_default())
     }
 
-    /// Exact, unless a shard is slow. Then it is what is stored.
-    async fn present_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
+    /// For a tree that is moved or published. It is often so new that its stored totals have nothing of it.
+    async fn exact_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
         // Changes in the queues of held directories were answered, so they count.
         self.sync().await?;
-        let usage = self.census_within(Census::PATIENCE).await?.usage(directory).await?;
-        let Quota { bytes, files } = usage.quota;
-        let used = Amount { bytes: usage.bytes, entries: usage.entries() };
-        Ok((pb::Quota { directory: directory.0, bytes, files }, used))
+        let usage = self.census().await?.usage(directory).await?;
+        Ok(quota_and_amount(directory, &usage))
+    }
+
+    /// Exact, unless a shard is slow. Then a small tree is read, and a large one counts as it is stored.
+    async fn present_usage(&self, directory: InodeId) -> Result<(pb::Quota, Amount)> {
+        self.sync().await?;
+        let mut usage = self.census_within(Census::PATIENCE).await?.usage(directory).await?;
+        if usage.is_stored && usage.directories <= READ_DIRECTORIES_MAX {
+            let census = Census::by_reading(self);
+            usage = stored::unless_slow(Census::PATIENCE, census.usage(directory)).await?.unwrap_or(usage);
+        }
+        Ok(quota_and_amount(directory, &usage))
     }
 
     /// `None`: the shard does not answer.

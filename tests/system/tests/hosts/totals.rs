@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use eggs_client::{Client, InodeId, Options};
+use eggs_client::{Client, InodeId, Options, Quota, Replace};
 use eggs_proto::pb;
 use eggs_tests::{Daemons, Hosts, HostsConfig, TOO_LONG, get, runtime, scratch, until, until_upgraded};
 use rustix::process::Signal;
@@ -58,6 +58,47 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
         let rows = hosts.ctl().run(["du", "-s", "--json", "/"]).code(0).json();
         (rows[0]["size"] == 700 + 10 * DIRECTORIES && rows[0]["stored"].is_null()).then_some(())
     });
+}
+
+/// No janitor runs, so the stored totals of both trees have no bytes.
+#[test]
+fn a_quota_counts_new_files_while_another_host_stands_still() {
+    let folder = scratch();
+    let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
+    let runtime = runtime();
+    let client = runtime.block_on(hosts.client());
+    runtime.block_on(until_upgraded(&client));
+    let (name, map) = until("both hosts have shards", TOO_LONG, || {
+        let map = runtime.block_on(client.cluster_map()).ok()?;
+        Some((host_without_the_root(&map)?, map))
+    });
+    let inode = |path: &str| {
+        runtime.block_on(client.mkdir_all(path)).unwrap();
+        runtime.block_on(client.directory(path)).unwrap().inode()
+    };
+    let place = |inode: InodeId| {
+        let place = map.groups.iter().find(|place| place.group == u32::from(inode.shard().0)).unwrap();
+        (&place.voters, &place.wanted)
+    };
+    let top =
+        (0..256).map(|n| format!("/{n}")).find(|top| place(inode(top)) == place(InodeId::ROOT)).unwrap();
+    for tree in ["limited", "new"] {
+        inode(&format!("{top}/{tree}/below"));
+        runtime.block_on(async {
+            client.make(format!("{top}/{tree}/below/f")).file(vec![0; 60]).await.unwrap()
+        });
+    }
+    let quota = Quota { bytes: Some(100), files: None };
+    runtime.block_on(client.set_quota(inode(&format!("{top}/limited")), quota)).unwrap();
+    let other = runtime.block_on(hosts.client());
+    let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
+    hosts.process(host, "shard").hold();
+
+    // This is refused only if both trees are counted in full.
+    let moving = other.rename(format!("{top}/new"), format!("{top}/limited/new"), Replace::Refuse);
+    let error = runtime.block_on(moving).unwrap_err();
+    assert!(error.is_over_quota(), "{error}");
+    hosts.process(host, "shard").signal(Signal::CONT);
 }
 
 #[test]
