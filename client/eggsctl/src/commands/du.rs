@@ -119,13 +119,17 @@ impl Du {
                 sizes.map(|bytes| if human { size(bytes) } else { bytes.to_string() } + "\t").collect();
             out.named_line(&columns, &path, None, if totals.is_deleted { b" (deleted)" } else { b"" })
         });
+        let mut has_remarked = false;
         for path in &glob::expand(&view, &self.paths).await? {
             // Otherwise each path would wait for the slow shard again.
             let options = options.clone().stored(first_stored.get().is_some());
-            context.out.summary(trees.totals(&view, path, &options).await)?;
-        }
-        if let Some(remark) = first_stored.get().and_then(stored_remark) {
-            context.out.remark(remark);
+            let summed = trees.totals(&view, path, &options).await;
+            // A failure may end the command, and stored totals may have been printed before it.
+            if let Some(remark) = first_stored.get().and_then(stored_remark).filter(|_| !has_remarked) {
+                context.out.remark(remark);
+                has_remarked = true;
+            }
+            context.out.summary(summed)?;
         }
         if json { context.out.json_end() } else { Ok(()) }
     }
