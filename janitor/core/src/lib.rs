@@ -80,6 +80,8 @@
 //!   or has been silent for `IN_USE`.
 //! - **GC-13** A purge spares what a snapshot, a hard link outside its path, or a former name outside the grants needs. For a user with grants
 //!   the servers check this, and name nothing that the user cannot see. The client also spares what `publish` has replaced outside the path.
+//! - **GC-14** A snapshot of "now" is either known to a purge, or has an instant at which all that the purge removes was dead. The registry's log
+//!   orders the two.
 //! - **GC-15** A regular look does not read a large directory again unless a name or a policy has changed, an entry is due, or a snapshot
 //!   that kept one is gone.
 //!
