@@ -123,8 +123,7 @@ pub fn sort_disks(map: &mut pb::ClusterMapReply) {
 
 /// One line per disk. Problems are listed below the table: a column for them would be as wide as a sentence.
 pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
-    let header =
-        ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "LIMIT", "STATE", "PATH"];
+    let header = ["DISK", "CLASS", "DOMAIN", "CAPACITY", "USED", "AVAILABLE", "BLOCKS", "STATE", "PATH"];
 
     let rows = disks.iter().map(|disk| {
         let room = |bytes| if flags::is_bucket(disk.flags) { "-".to_owned() } else { size(bytes) };
@@ -136,12 +135,11 @@ pub fn disk_table(disks: &[BlockServiceInfo]) -> String {
             size(disk.used_bytes),
             room(disk.available_bytes),
             disk.blocks.to_string(),
-            if disk.blocks_max == 0 { "-".to_owned() } else { disk.blocks_max.to_string() },
             disk_state(disk),
             format!("{} {}", disk.address, disk.path),
         ]
     });
-    let mut text = table(header, &[3, 4, 5, 6, 7], rows);
+    let mut text = table(header, &[3, 4, 5, 6], rows);
     for disk in disks.iter().filter(|disk| !disk.problem.is_empty()) {
         text.push_str(&format!("\n{}: {}", BlockServiceId(disk.id), escape(disk.problem.as_bytes())));
     }

@@ -374,5 +374,5 @@ fn the_limit_of_blocks_follows_the_setting_and_shows_in_df() {
     let ctl = up.ctl();
     assert_eq!(ctl.ok("df --json").json()["disks"][0]["blocks_max"], 8192);
     let text = ctl.ok("df").text();
-    assert!(text.contains(" LIMIT ") && text.contains(" 8192 "), "{text}");
+    assert!(text.contains("limit of blocks: ") && text.contains(" of 8192 are used"), "{text}");
 }

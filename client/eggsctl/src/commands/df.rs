@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_client::Usage;
+use eggs_proto::BlockServiceId;
 use eggs_proto::Time;
+use eggs_proto::pb::BlockServiceInfo;
 use eggs_report::{ClassSpace, Collection, Disk, heard_map};
 use eggs_trees::{ClusterPath, DirectoryUsage, times};
 use jiff::tz::TimeZone;
@@ -107,6 +109,7 @@ impl Df {
             out.line(class_table(&classes))?;
             out.line("")?;
             out.line(disk_table(&map.block_services))?;
+            block_limit_line(&map.block_services).map_or(Ok(()), |line| out.line(line))?;
             out.line("")?;
             if let Some(DirectoryUsage { usage, freed_by, .. }) = root {
                 out.line(format_args!(
@@ -165,10 +168,18 @@ fn class_table(classes: &[ClassSpace]) -> String {
     table(["CLASS", "DISKS", "CAPACITY", "USED", "AVAILABLE", "USE", "BLOCKS"], &[1, 2, 3, 4, 5, 6], rows)
 }
 
+/// About the disk that is nearest to its limit of blocks. `None` if no disk reports one.
+fn block_limit_line(disks: &[BlockServiceInfo]) -> Option<String> {
+    let share = |disk: &BlockServiceInfo| disk.blocks as f64 / disk.blocks_max as f64;
+    let disk =
+        disks.iter().filter(|disk| disk.blocks_max > 0).max_by(|a, b| share(a).total_cmp(&share(b)))?;
+    let (blocks, limit, id) = (disk.blocks, disk.blocks_max, BlockServiceId(disk.id));
+    Some(format!("\nlimit of blocks: {blocks} of {limit} are used on {id}, the disk that is nearest to it"))
+}
+
 #[cfg(test)]
 mod tests {
-    use eggs_proto::pb::BlockServiceInfo;
-    use eggs_proto::{BlockServiceId, flags};
+    use eggs_proto::flags;
 
     use super::*;
 
@@ -211,8 +222,8 @@ mod tests {
         );
         assert_eq!(
             disk_table(&[BlockServiceInfo { last_seen: 0, ..disk(3, flags::STALE) }]),
-            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  LIMIT  STATE  PATH\n\
-             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12   2048  down   127.0.0.1:5000 /disks/00"
+            "DISK                CLASS  DOMAIN  CAPACITY       USED  AVAILABLE  BLOCKS  STATE  PATH\n\
+             0x0000000000000007  FLASH  rack1    1.0 TiB  256.0 GiB  768.0 GiB      12  down   127.0.0.1:5000 /disks/00"
                 .replace("0x0000000000000007", &BlockServiceId(7).to_string())
         );
         assert!(disk_table(&[disk(3, flags::STALE)]).contains("  unreachable since 19"));
