@@ -532,7 +532,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         if !replica.leads() {
             return Err(ProposeError::NotLeader);
         }
-        if replica.is_alone() || (self.options.lease && replica.lease_holds(now.monotonic)) {
+        // Followers may show entries that a job is still applying here.
+        let is_leased = self.options.lease && replica.lease_holds(now.monotonic) && !self.jobs.is_behind(id);
+        if replica.is_alone() || is_leased {
             return Ok(Grant::Now);
         }
         let ticket = replica.ask(&mut self.next_ticket);
