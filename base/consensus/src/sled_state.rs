@@ -173,7 +173,8 @@ impl SledState {
 
     /// On a full disk nothing waits for the state, since only removals can make room.
     fn takes_much_of(&self, group: GroupId, budget: usize) -> bool {
-        let has_much = || self.groups.get(&group).is_some_and(|group| group.bytes() >= GROUP_BYTES_MAX);
+        let has_much =
+            || self.groups.get(&group).is_some_and(|group| group.bytes() * self.groups.len() >= budget);
         self.bytes >= budget && self.full_until.is_none() && has_much()
     }
 
