@@ -49,11 +49,11 @@ const DATABASES: u16 = 4;
 /// sled uses several times what it is given, and the allocator keeps some.
 const CHANGES_SHARE: u64 = 4;
 const CHANGES_BYTES_MAX: u64 = 256 << 20;
-const SLED_SHARE: u64 = 256;
+const SLED_SHARE: u64 = 48;
 const SLED_BYTES_MIN: u64 = 1 << 20;
-/// A group is written when its changes have this many bytes. The more it has, the fewer pages are written twice.
-const GROUP_BYTES_MAX: usize = 2 << 20;
-/// The same for deletions, because a scan must pass all those before its first row.
+/// A group is written when its changes take this part of the budget. The more it has, the fewer leaves are written twice.
+const GROUP_SHARE: usize = 8;
+/// It is also written when it has this many deletions, because a scan must pass all those before its first row.
 const GROUP_DELETIONS_MAX: usize = 512;
 /// Changes stay in memory no longer than this.
 const WRITE_AFTER: Duration = Duration::from_secs(5);
@@ -326,7 +326,7 @@ impl Write {
         }
         match compact::compact_if_worth(&stored, is_tight) {
             Err(error) if is_refusal(&error.to_string()) && stored.database.check_writable().is_ok() => {
-                tracing::warn!(%error, "space could not be given back")
+                tracing::warn!(%error, "space could not be given back");
             }
             compacted => compacted?,
         }
@@ -393,7 +393,9 @@ impl StateStore for SledState {
             if group.recent.since.is_none() {
                 self.changed.push_back((*group.recent.since.insert(Instant::now()), id));
             }
-            if group.recent.bytes >= GROUP_BYTES_MAX || group.recent.deletions >= GROUP_DELETIONS_MAX {
+            if group.recent.bytes >= self.bytes_max / GROUP_SHARE
+                || group.recent.deletions >= GROUP_DELETIONS_MAX
+            {
                 self.make_due(id);
             }
         }

@@ -71,7 +71,7 @@ impl Cache {
 impl GroupCache {
     pub(super) fn get(&self, key: &[u8]) -> Option<Arc<Leaf>> {
         let mut leaves = self.leaves.lock();
-        let cached = leaves.at_or_before(key).filter(|cached| cached.leaf.bounds.ends_after(key))?;
+        let cached = leaves.at_or_before(key).filter(|cached| cached.leaf.layout.bounds.ends_after(key))?;
         cached.was_used = true;
         Some(Arc::clone(&cached.leaf))
     }
@@ -80,17 +80,34 @@ impl GroupCache {
         let cached = Cached { leaf: Arc::clone(leaf), was_used: false };
         let mut leaves = self.leaves.lock();
         self.all.used.fetch_add(leaf.memory(), Relaxed);
-        let replaced = leaves.by_lower_bound.insert(leaf.bounds.lower.clone(), cached);
+        let replaced = leaves.by_lower_bound.insert(leaf.layout.bounds.lower.clone(), cached);
         self.all.used.fetch_sub(replaced.map_or(0, |cached| cached.leaf.memory()), Relaxed);
         drop(leaves);
         self.all.shrink();
     }
 
+    /// Replaces the leaf that a key is in, if it is here. No other thread may change it meanwhile.
+    pub(super) fn update(&self, key: &[u8], change: impl FnOnce(&Leaf) -> Leaf) {
+        if let Some(leaf) = self.get(key) {
+            self.insert(&Arc::new(change(&leaf)));
+        }
+    }
+
+    /// Drops the leaves whose bounds change if one begins at a key, or ceases to.
+    pub(super) fn forget_around(&self, key: &[u8]) {
+        self.forget(key);
+        let mut leaves = self.leaves.lock();
+        let bounds = leaves.at_or_before(key).map(|cached| cached.leaf.layout.bounds.clone());
+        if let Some(before) = bounds.filter(|bounds| bounds.upper.as_deref() == Some(key)) {
+            self.all.used.fetch_sub(leaves.remove(&before.lower), Relaxed);
+        }
+    }
+
     /// Drops the leaf that a key is in.
     pub(super) fn forget(&self, key: &[u8]) {
         let mut leaves = self.leaves.lock();
-        let cached = leaves.at_or_before(key).filter(|cached| cached.leaf.bounds.ends_after(key));
-        if let Some(lower) = cached.map(|cached| cached.leaf.bounds.lower.clone()) {
+        let cached = leaves.at_or_before(key).filter(|cached| cached.leaf.layout.bounds.ends_after(key));
+        if let Some(lower) = cached.map(|cached| cached.leaf.layout.bounds.lower.clone()) {
             self.all.used.fetch_sub(leaves.remove(&lower), Relaxed);
         }
     }
@@ -121,13 +138,13 @@ impl Leaves {
 
 #[cfg(test)]
 mod tests {
-    use super::super::leaf::{Bounds, Rows};
+    use super::super::leaf::{Bounds, Layout, Rows};
     use super::*;
 
     fn leaf(number: u32) -> Arc<Leaf> {
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
         let bounds = Bounds { lower: key(number), upper: Some(key(number + 1)) };
-        Arc::new(Leaf { bounds, rows: Rows::default() })
+        Arc::new(Leaf { layout: Layout { bounds, ..Layout::default() }, rows: Rows::default() })
     }
 
     #[test]

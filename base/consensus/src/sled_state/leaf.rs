@@ -10,8 +10,11 @@
 use bytes::Bytes;
 use eggs_machine::Row;
 
+use super::page_files::Place;
+
 /// What a leaf takes in memory besides its rows and bounds.
 const OVERHEAD_BYTES: usize = 256;
+const LOOSE_OVERHEAD_BYTES: usize = 128;
 const ROW_HEADER_BYTES: usize = 8;
 
 /// Rows one after another.
@@ -30,6 +33,14 @@ impl Rows {
         self.bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
+    }
+
+    /// No rows, and room for these and some more.
+    pub(super) fn with_room(&self, rows: usize, bytes: usize) -> Rows {
+        Rows {
+            bytes: Vec::with_capacity(self.bytes.len() + bytes),
+            starts: Vec::with_capacity(self.starts.len() + rows),
+        }
     }
 
     /// `None` if the bytes are not whole rows.
@@ -99,9 +110,25 @@ impl Bounds {
     }
 }
 
+/// What sled has of a leaf.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Layout {
+    pub(super) bounds: Bounds,
+    pub(super) page: Option<Place>,
+    /// In order. `None` deletes a row of the page.
+    pub(super) loose: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl Layout {
+    pub(super) fn loose(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.loose.iter().map(|(key, value)| (&key[..], value.as_deref()))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Leaf {
-    pub(super) bounds: Bounds,
+    pub(super) layout: Layout,
+    /// Those of the page, with the loose ones.
     pub(super) rows: Rows,
 }
 
@@ -116,9 +143,23 @@ impl Leaf {
         into.extend(rows.map(|(key, value)| (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
     }
 
+    /// The leaf after sled has got a loose row of it.
+    pub(super) fn with_loose(&self, key: &[u8], value: Option<&[u8]>) -> Leaf {
+        let mut layout = self.layout.clone();
+        layout.loose.retain(|(found, _)| found != key);
+        let at = layout.loose.partition_point(|(found, _)| found[..] < *key);
+        layout.loose.insert(at, (Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)));
+        let mut rows = self.rows.with_room(1, stored_bytes(key, value.unwrap_or_default()));
+        merge(self.rows.iter(), std::iter::once((key, value))).for_each(|(key, value)| rows.push(key, value));
+        Leaf { layout, rows }
+    }
+
     pub(super) fn memory(&self) -> usize {
-        let bounds = self.bounds.lower.len() + self.bounds.upper.as_ref().map_or(0, Bytes::len);
-        OVERHEAD_BYTES + bounds + self.rows.bytes.capacity() + 4 * self.rows.starts.capacity()
+        let Bounds { lower, upper } = &self.layout.bounds;
+        let bounds = lower.len() + upper.as_ref().map_or(0, Bytes::len);
+        let loose = self.layout.loose().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+        let loose = loose.sum::<usize>() + LOOSE_OVERHEAD_BYTES * self.layout.loose.len();
+        OVERHEAD_BYTES + bounds + loose + self.rows.bytes.capacity() + 4 * self.rows.starts.capacity()
     }
 }
 

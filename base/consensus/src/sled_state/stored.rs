@@ -24,7 +24,7 @@ use sled::IVec;
 use super::Common;
 use super::cache::GroupCache;
 use super::database::Database;
-use super::leaf::{Bounds, Leaf, Rows, merge};
+use super::leaf::{Bounds, Layout, Leaf, Rows, merge, stored_bytes};
 use super::page_files::{self, Appender, HasRoom, PageFiles, Place};
 
 /// A scan leaves only its first leaves in the cache, so that a long one does not push out what is in use.
@@ -42,19 +42,6 @@ pub(super) enum Kind {
 pub(super) struct Change {
     pub(super) key: Vec<u8>,
     pub(super) value: Option<Vec<u8>>,
-}
-
-/// What sled has of a leaf.
-pub(super) struct Layout {
-    pub(super) bounds: Bounds,
-    pub(super) page: Option<Place>,
-    loose: Vec<(IVec, IVec)>,
-}
-
-impl Layout {
-    pub(super) fn loose(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        self.loose.iter().map(|(key, value)| (&key[PREFIX_BYTES..], untagged(value)))
-    }
 }
 
 pub(super) fn tagged(value: Option<&[u8]>) -> Vec<u8> {
@@ -119,7 +106,7 @@ impl Stored {
         StorageError::of_state(format!("{}: rows of {}: {error}", self.common.pages.display(), self.group))
     }
 
-    /// The leaf that a key is in. The caller has locked `files`, or is the writer.
+    /// What sled has of the leaf that a key is in. The caller has locked `files`, or is the writer.
     pub(super) fn layout(&self, key: &[u8]) -> Result<Layout, StorageError> {
         let (leaves, at) = (self.key(Kind::Leaf, &[]), self.key(Kind::Leaf, key));
         let loose = self.key(Kind::Loose, &[]);
@@ -136,7 +123,10 @@ impl Stored {
                 if !key.strip_prefix(&loose[..]).is_some_and(|key| bounds.ends_after(key)) {
                     break;
                 }
-                rows.push((key, value));
+                rows.push((
+                    Bytes::copy_from_slice(&key[PREFIX_BYTES..]),
+                    untagged(&value).map(Bytes::copy_from_slice),
+                ));
             }
             Ok((first, bounds, rows))
         })?;
@@ -154,19 +144,21 @@ impl Stored {
         if layout.loose.is_empty() && page.iter().all(|row| is_within(&row)) {
             return Ok(page);
         }
-        let mut rows = Rows::default();
+        let loose_bytes =
+            layout.loose().map(|(key, value)| stored_bytes(key, value.unwrap_or_default())).sum();
+        let mut rows = page.with_room(layout.loose.len(), loose_bytes);
         merge(page.iter().filter(is_within), layout.loose()).for_each(|(key, value)| rows.push(key, value));
         Ok(rows)
     }
 
-    fn leaf(&self, key: &[u8], is_cached: bool) -> Result<Arc<Leaf>, TableError> {
+    /// The leaf that a key is in. `is_cached`: it stays in memory.
+    pub(super) fn leaf(&self, key: &[u8], is_cached: bool) -> Result<Arc<Leaf>, TableError> {
         if let Some(leaf) = self.cache.get(key) {
             return Ok(leaf);
         }
         let files = self.files.read();
-        let read = self.layout(key).and_then(|layout| Ok((self.rows(&files, &layout)?, layout.bounds)));
-        let (rows, bounds) = read.map_err(|error| self.common.report(&error))?;
-        let leaf = Arc::new(Leaf { bounds, rows });
+        let read = self.layout(key).and_then(|layout| Ok(Leaf { rows: self.rows(&files, &layout)?, layout }));
+        let leaf = Arc::new(read.map_err(|error| self.common.report(&error))?);
         if is_cached {
             self.cache.insert(&leaf);
         }
@@ -185,7 +177,9 @@ impl Stored {
                 |place: Option<&[u8]>| place.and_then(Place::from_bytes).map_or(0, |it| it.length.into());
             self.page_bytes.fetch_add(length(change.value.as_deref()), Relaxed);
             self.page_bytes.fetch_sub(length(before.as_deref()), Relaxed);
-            self.cache.forget(&unescaped(key));
+            self.cache.forget_around(&unescaped(key));
+        } else if let Some(value) = &change.value {
+            self.cache.update(key, |leaf| leaf.with_loose(key, untagged(value)));
         } else {
             self.cache.forget(key);
         }
@@ -227,7 +221,7 @@ impl Table for Stored {
             }
             let leaf = self.leaf(from, leaves < CACHED_PER_SCAN)?;
             leaf.copy_rows(from, to, limit - rows.len(), &mut rows);
-            let Some(upper) = &leaf.bounds.upper else { return Ok(rows) };
+            let Some(upper) = &leaf.layout.bounds.upper else { return Ok(rows) };
             next = Some(upper.clone());
             leaves += 1;
         }

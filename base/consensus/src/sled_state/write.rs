@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
+use std::sync::Arc;
 
 use eggs_consensus_core::{AppliedRow, StorageError};
 
-use super::leaf::{Rows, merge, stored_bytes};
+use super::leaf::{Layout, Leaf, Rows, merge, stored_bytes};
 use super::page_files::{Appender, HasRoom, Place, need_room};
-use super::stored::{Change, Kind, Layout, Stored, tagged, untagged};
+use super::stored::{Change, Kind, Stored, tagged, untagged};
 use super::view::Changes;
 
 /// Bytes of rows in a page, unless one row is longer. To read a row takes its whole page.
@@ -46,16 +47,16 @@ impl<'a> Plan<'a> {
         let mut plan = Plan { stored, has_room, appender: None, changes: Vec::new() };
         let mut rest = changes.into_iter().map(|(key, value)| (&key[..], value.as_deref())).peekable();
         while let Some(&(key, _)) = rest.peek() {
-            let layout = stored.layout(key)?;
-            let own = take_within(&layout, &mut rest);
-            if stays_loose(&layout, &own) {
+            let leaf = stored.leaf(key, false)?;
+            let own = take_within(&leaf.layout, &mut rest);
+            if stays_loose(&leaf.layout, &own) {
                 let loose = |(key, value): RowChange<'_>| Change {
                     key: stored.key(Kind::Loose, key),
                     value: Some(tagged(value)),
                 };
                 plan.changes.extend(own.into_iter().map(loose));
             } else {
-                plan.pack(layout, own, &mut rest)?;
+                plan.pack(leaf, own, &mut rest)?;
             }
         }
         let bytes = |change: &Change| change.key.len() + change.value.as_ref().map_or(0, Vec::len);
@@ -71,21 +72,20 @@ impl<'a> Plan<'a> {
     /// Replaces a leaf by new pages, together with those after it if little is left of it.
     fn pack<'c>(
         &mut self,
-        mut layout: Layout,
+        mut leaf: Arc<Leaf>,
         mut own: Vec<RowChange<'c>>,
         rest: &mut Peekable<impl Iterator<Item = RowChange<'c>>>,
     ) -> Result<(), StorageError> {
         let stored = self.stored;
         let (mut rows, mut replaced) = (Rows::default(), Vec::new());
         loop {
-            let before = stored.rows(&stored.files.read(), &layout)?;
             let changes = own.iter().map(|&(key, value)| (key, value));
-            merge(before.iter(), changes).for_each(|(key, value)| rows.push(key, value));
-            let next = layout.bounds.upper.clone().filter(|_| rows.bytes().len() < PAGE_BYTES_MIN);
-            replaced.push(layout);
+            merge(leaf.rows.iter(), changes).for_each(|(key, value)| rows.push(key, value));
+            let next = leaf.layout.bounds.upper.clone().filter(|_| rows.bytes().len() < PAGE_BYTES_MIN);
+            replaced.push(leaf.layout.clone());
             let Some(next) = next else { break };
-            layout = stored.layout(&next)?;
-            own = take_within(&layout, rest);
+            leaf = stored.leaf(&next, false)?;
+            own = take_within(&leaf.layout, rest);
         }
         let leaves = self.write_pages(&replaced[0].bounds.lower, &rows)?;
         // From the last to the first, so that each takes its keys from a page that still has all others.

@@ -77,8 +77,7 @@ async fn a_long_read_sees_one_instant_while_its_group_goes_on() {
         theirs.wait();
         row_of(views, 0)
     }));
-    // Enough for the group to be due to be written.
-    write(&handle, 0, 2, &[b'b'; 3 << 20]).await;
+    write(&handle, 0, 2, b"b").await;
     write(&handle, 0, 3, b"c").await;
     tokio::task::block_in_place(|| written.wait());
     assert_eq!(reading.await.unwrap(), Ok(Some("a".into())));

@@ -26,7 +26,11 @@ struct Disk(PathBuf);
 
 impl Disk {
     fn mount(at: &Path) -> Disk {
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(at).status();
+        Disk::with_size(at, "size=64m")
+    }
+
+    fn with_size(at: &Path, size: &str) -> Disk {
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(at).status();
         assert!(mounted.unwrap().success(), "cannot mount a tmpfs");
         Disk(at.to_owned())
     }
@@ -100,7 +104,8 @@ async fn assert_as_before(directory: &Path, state: u64) {
 #[tokio::test]
 async fn a_full_disk_is_no_damage() {
     let folder = tempfile::tempdir().unwrap();
-    let disk = Disk::mount(folder.path());
+    // Its ballast has room for a new segment of each sled, and for what the log allocates ahead.
+    let disk = Disk::with_size(folder.path(), "size=256m");
     let directory = folder.path().join("store");
     let state = used(&directory).await;
     let ballast = fs::metadata(directory.join("ballast")).unwrap();
