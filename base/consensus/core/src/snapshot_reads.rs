@@ -16,6 +16,8 @@ use crate::storage::{GroupId, LogStore, SnapshotMeta, SnapshotStore, StateStore,
 
 /// After a snapshot has failed, readers cause another try at most this often.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// A part with this many bytes ends with its page. Other requests wait while it is read, which takes about a millisecond.
+const PART_BYTES: usize = 256 << 10;
 /// Bytes of a row in a reply besides its key and value, at most.
 const ROW_BYTES: usize = 16;
 
@@ -114,7 +116,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         Ok(part)
     }
 
-    /// Adds about [`REPLY_BYTES`] of rows from `at` on. Returns where the next ones begin.
+    /// Adds at most about [`REPLY_BYTES`] of rows from `at` on. Returns where the next ones begin.
     fn read_rows(
         &self,
         id: GroupId,
@@ -140,6 +142,9 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             }
             let Some(page) = next else { return Ok(None) };
             at = Position { page, ..Position::default() };
+            if REPLY_BYTES - room >= PART_BYTES {
+                return Ok(Some(at));
+            }
         }
     }
 }
