@@ -1,4 +1,4 @@
-//! One directory with very many names. They come in no order, which is the worst case for a sorted store.
+//! One directory with very many names. By default they come in no order, which is the worst case for a sorted store.
 
 use std::time::Instant;
 
@@ -19,13 +19,14 @@ const LOOKUPS: u64 = 5000;
 
 pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
     let names = run.setup.growth.names;
+    let name = naming(run);
     let (cluster, client) = run.new_cluster(|_| {}).await?;
     let directory = new_directory(&client, "/large").await?;
     fill(run, &cluster, &directory).await?;
 
     let began = Instant::now();
     for lookup in 0..LOOKUPS {
-        directory.lookup(scattered_name(lookup * names / LOOKUPS)).await?;
+        directory.lookup(name(lookup * names / LOOKUPS)).await?;
     }
     run.row("directory_lookup", "ms", began.elapsed().as_secs_f64() * 1e3 / LOOKUPS as f64);
 
@@ -39,21 +40,20 @@ pub(super) async fn run(run: &mut Run<'_>) -> Result<()> {
     run.row("directory_rss_mib", "MiB", Used::now(&cluster)?.peak_mib);
 
     client.close().await;
-    let path = format!("/large/{}", scattered_name(names / 2));
+    let path = format!("/large/{}", name(names / 2));
     again(run, cluster, End::PowerCut, "directory_cut", &path).await?.stop();
     Ok(())
 }
 
 async fn fill(run: &mut Run<'_>, cluster: &Cluster, directory: &Directory) -> Result<()> {
     let names = run.setup.growth.names;
+    let name = naming(run);
     let first = Used::now(cluster)?;
     let mut before = Used::now(cluster)?;
     for from in (0..names).step_by(MILLION as usize) {
         let to = names.min(from + MILLION);
         let put = |first: u64| async move {
-            put_many(directory, small_files(first, FILES_IN_CALL.min(to - first), scattered_name))
-                .await
-                .map(drop)
+            put_many(directory, small_files(first, FILES_IN_CALL.min(to - first), name)).await.map(drop)
         };
         let calls = stream::iter((from..to).step_by(FILES_IN_CALL as usize)).map(put);
         calls.buffer_unordered(CALLS_AT_ONCE).try_collect::<()>().await?;
@@ -66,6 +66,10 @@ async fn fill(run: &mut Run<'_>, cluster: &Cluster, directory: &Directory) -> Re
     run.row("directory_cpu", "µs/file", costs.cpu_microseconds);
     run.row("directory_written", "B/file", costs.written_bytes);
     Ok(())
+}
+
+fn naming(run: &Run<'_>) -> fn(u64) -> String {
+    if run.setup.growth.numbered { |number| format!("{number:016}") } else { scattered_name }
 }
 
 /// Each number has another name, since the factor is odd. Neighbouring numbers are far apart in the order of names.

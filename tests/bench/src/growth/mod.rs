@@ -43,6 +43,9 @@ pub struct GrowthOptions {
     /// How many names the large directory has (growth)
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = value_parser!(u64).range(1..=1 << 32))]
     names: u64,
+    /// Its names count up, as those of numbered files do (growth) [default: they come in no order]
+    #[arg(long)]
+    numbered: bool,
     /// How long files are replaced beside the collector; the last fifth counts (growth)
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = value_parser!(u64).range(10..=86_400))]
     collect_seconds: u64,

@@ -29,6 +29,30 @@ fn host_without_the_root(map: &pb::ClusterMapReply) -> Option<String> {
     map.stores.iter().find(|store| store.id == other.voters[0]).map(|store| store.host.clone())
 }
 
+/// Waits until two hosts have shards. Returns the name of one, and the path of a new directory on the other.
+async fn away_from_a_host(client: &Client) -> (String, String) {
+    let began = std::time::Instant::now();
+    let (name, map) = loop {
+        let map = client.cluster_map().await.unwrap();
+        if let Some(name) = host_without_the_root(&map) {
+            break (name, map);
+        }
+        assert!(began.elapsed() < TOO_LONG, "one host has all shards");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    };
+    let place = |inode: InodeId| {
+        let place = map.groups.iter().find(|place| place.group == u32::from(inode.shard().0)).unwrap();
+        (&place.voters, &place.wanted)
+    };
+    for top in (0..256).map(|n| format!("/{n}")) {
+        client.mkdir_all(&top).await.unwrap();
+        if place(client.directory(&top).await.unwrap().inode()) == place(InodeId::ROOT) {
+            return (name, top);
+        }
+    }
+    panic!("no directory is on the host of the root");
+}
+
 #[test]
 fn du_gives_stored_totals_while_a_host_stands_still() {
     let folder = scratch();
@@ -36,16 +60,19 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
     let runtime = runtime();
     let client = runtime.block_on(hosts.client());
     runtime.block_on(until_upgraded(&client));
-    runtime.block_on(add_files(&client, 0));
-    runtime.block_on(async { client.make("/top").file(vec![0; 700]).await.unwrap() });
-    let name = until("both hosts have shards", TOO_LONG, || {
-        host_without_the_root(&runtime.block_on(client.cluster_map()).ok()?)
+    let (name, top) = runtime.block_on(away_from_a_host(&client));
+    runtime.block_on(async {
+        client.make(format!("{top}/own")).file(vec![0; 700]).await.unwrap();
+        for directory in 0..DIRECTORIES {
+            client.mkdir_all(format!("{top}/{directory}")).await.unwrap();
+            client.make(format!("{top}/{directory}/f")).file(vec![0; 10]).await.unwrap();
+        }
     });
     let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
     hosts.process(host, "shard").hold();
 
-    // Without a janitor, the root has stored only its own files. A walk would find the others, or fail.
-    let outcome = hosts.ctl().run(["du", "-d", "1", "--json", "/"]).code(0);
+    // Without a janitor, a directory has stored only its own files. A walk would find the others.
+    let outcome = hosts.ctl().run(["du", "-d", "1", "--json", &top]).code(0);
     outcome.says(&["stored totals", "their age is not known"]);
     let rows = outcome.json();
     let rows = rows.as_array().unwrap();
@@ -55,7 +82,7 @@ fn du_gives_stored_totals_while_a_host_stands_still() {
 
     hosts.process(host, "shard").signal(Signal::CONT);
     until("exact totals", TOO_LONG, || {
-        let rows = hosts.ctl().run(["du", "-s", "--json", "/"]).code(0).json();
+        let rows = hosts.ctl().run(["du", "-s", "--json", &top]).code(0).json();
         (rows[0]["size"] == 700 + 10 * DIRECTORIES && rows[0]["stored"].is_null()).then_some(())
     });
 }
@@ -68,28 +95,16 @@ fn a_quota_counts_new_files_while_another_host_stands_still() {
     let runtime = runtime();
     let client = runtime.block_on(hosts.client());
     runtime.block_on(until_upgraded(&client));
-    let (name, map) = until("both hosts have shards", TOO_LONG, || {
-        let map = runtime.block_on(client.cluster_map()).ok()?;
-        Some((host_without_the_root(&map)?, map))
-    });
-    let inode = |path: &str| {
-        runtime.block_on(client.mkdir_all(path)).unwrap();
-        runtime.block_on(client.directory(path)).unwrap().inode()
-    };
-    let place = |inode: InodeId| {
-        let place = map.groups.iter().find(|place| place.group == u32::from(inode.shard().0)).unwrap();
-        (&place.voters, &place.wanted)
-    };
-    let top =
-        (0..256).map(|n| format!("/{n}")).find(|top| place(inode(top)) == place(InodeId::ROOT)).unwrap();
+    let (name, top) = runtime.block_on(away_from_a_host(&client));
     for tree in ["limited", "new"] {
-        inode(&format!("{top}/{tree}/below"));
+        runtime.block_on(client.mkdir_all(format!("{top}/{tree}/below"))).unwrap();
         runtime.block_on(async {
             client.make(format!("{top}/{tree}/below/f")).file(vec![0; 60]).await.unwrap()
         });
     }
     let quota = Quota { bytes: Some(100), files: None };
-    runtime.block_on(client.set_quota(inode(&format!("{top}/limited")), quota)).unwrap();
+    let limited = runtime.block_on(client.directory(format!("{top}/limited"))).unwrap().inode();
+    runtime.block_on(client.set_quota(limited, quota)).unwrap();
     let other = runtime.block_on(hosts.client());
     let host = (0..2).find(|&host| hosts.name(host) == name).unwrap();
     hosts.process(host, "shard").hold();

@@ -133,7 +133,8 @@ fn fill(ctl: &Ctl, round: u32, least: u64, most: u64) -> u64 {
 fn fill_and_purge(is_shared: bool) {
     let folder = scratch();
     tree(folder.path());
-    let (at, room) = (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", 280) << 20);
+    let (at, room) =
+        (folder.path().join("disk"), sized("EGGS_TEST_ROOM_MIB", if is_shared { 400 } else { 280 }) << 20);
     let disk = SlowDisk::mount(&at, sized("EGGS_TEST_MIB", 1024) << 20);
     disk.fill("stays", room);
     let (data, room) = (at.join("data"), disk.free());
@@ -143,7 +144,8 @@ fn fill_and_purge(is_shared: bool) {
         Up::start(&data)
     };
     let ctl = |up: &Up| up.ctl().in_folder(folder.path());
-    // The metadata of a tree takes about four times its bytes.
+    // State, snapshots and three backups each take about the bytes of a tree. A purge frees only the first two at once, and that must be more
+    // than the 72 MiB that a store wants free.
     let most = if is_shared { room / 2 / (4 * FILES * FILE_BYTES as u64) } else { u64::MAX };
     let (mut fitted, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(seed()));
     for round in 0..rounds(2) {
@@ -155,6 +157,10 @@ fn fill_and_purge(is_shared: bool) {
         let trees = fill(&ctl(&up), round, least, most);
         fitted.push(trees);
         assert!(trees >= least, "trees that fitted each time: {fitted:?}");
+        if is_shared {
+            // Otherwise the backups would catch up in the space that the purge frees.
+            ctl(&up).ok("backup now");
+        }
         if kills {
             up.kill();
             if is_shared {

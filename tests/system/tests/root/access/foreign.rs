@@ -128,6 +128,8 @@ fn lock_of(identity: u64) -> Option<pb::FileLock> {
 async fn scene(up: &Up) -> Scene {
     let (client, stranger) = (up.client().await, Plain::connect(up.address()).await);
     let operator = stranger.in_role(up, Role::Admin);
+    // Hard links need the level that a new cluster reaches a moment after its start.
+    eggs_tests::until_upgraded(&client).await;
     client.mkdir_all("/all/teams").await.unwrap();
     let (foreign, past) = plant(&client, &operator, "/all/teams/foreign", SECRET).await;
     let (own, _) = plant(&client, &operator, "/all/teams/own", "plain").await;
