@@ -17,9 +17,12 @@ const RESERVE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
 /// Metadata on the same file system (`eggsctl up`, hosts with one disk) must have room when blocks have none, so that
 /// names can still be removed. At least this much, or …
-const METADATA_BYTES: u64 = 128 << 20;
+const METADATA_BYTES: u64 = 192 << 20;
 /// … this share of a small file system.
 const METADATA_SHARE: u64 = 4;
+/// Backups leave this much of it, or this share of a small file system. With less, three stores would go on refusing what adds data.
+const BESIDE_BACKUPS_BYTES: u64 = 128 << 20;
+const BESIDE_BACKUPS_SHARE: u64 = 8;
 
 /// Checks the header of a request.
 ///
@@ -143,7 +146,8 @@ impl Space {
     /// # Errors
     /// `NoSpace`.
     pub fn admit_backup(self, bytes: u64) -> Result<(), BlockError> {
-        let room = self.free_bytes.saturating_sub(reserve(self.capacity_bytes) / 2);
+        let for_metadata = BESIDE_BACKUPS_BYTES.min(self.capacity_bytes / BESIDE_BACKUPS_SHARE);
+        let room = self.free_bytes.saturating_sub(for_metadata.max(reserve(self.capacity_bytes) / 2));
         if bytes <= room { Ok(()) } else { Err(BlockError::NoSpace) }
     }
 }
@@ -317,7 +321,9 @@ mod tests {
         let space = |free_bytes| Space { capacity_bytes: 64 << 20, free_bytes };
         assert_eq!(reserve(1 << 20), 1 << 20);
         assert_eq!(reserve(64 << 20), 16 << 20);
-        assert_eq!(reserve(1 << 30), 128 << 20);
+        assert_eq!(reserve(1 << 30), 192 << 20);
+        let shared = Space { capacity_bytes: 1 << 30, free_bytes: 129 << 20 };
+        assert_eq!([1, 2].map(|mib| shared.admit_backup(mib << 20)), [Ok(()), Err(BlockError::NoSpace)]);
         assert_eq!(reserve(64 << 30), 1 << 30);
         assert_eq!(reserve(u64::MAX), 4 << 30);
         let enough = (16 << 20) + record_bytes_max(100);

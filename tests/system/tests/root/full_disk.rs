@@ -157,10 +157,6 @@ fn fill_and_purge(is_shared: bool) {
         let trees = fill(&ctl(&up), round, least, most);
         fitted.push(trees);
         assert!(trees >= least, "trees that fitted each time: {fitted:?}");
-        if is_shared {
-            // Otherwise the backups would catch up in the space that the purge frees.
-            ctl(&up).ok("backup now");
-        }
         if kills {
             up.kill();
             if is_shared {
