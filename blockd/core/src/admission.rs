@@ -140,8 +140,8 @@ impl Space {
         if wanted <= self.available_bytes() { Ok(()) } else { Err(BlockError::NoSpace) }
     }
 
-    /// Whether a file of a backup fits. It may take half of the reserve, since a full disk frees its garbage only after a backup. The
-    /// other half stays for the journal, and for metadata on the same file system.
+    /// Whether a file of a backup fits. It may take up to half of the reserve, since a full disk frees its garbage only after a backup.
+    /// The rest stays for the journal, and for metadata on the same file system.
     ///
     /// # Errors
     /// `NoSpace`.
