@@ -193,7 +193,8 @@ where
         if !turn.begun.has_writes() {
             return Some(self);
         }
-        let (log, shared) = (Arc::clone(self.replicas.log()), Arc::clone(&self.shared));
+        let log = Arc::clone(self.replicas.log());
+        let shared = Arc::clone(&self.shared);
         idle.leave(self);
         shared.inbox.while_lent(|| turn.begun.write(&*log));
         idle.take()
@@ -227,7 +228,8 @@ where
 
     fn start_jobs(&mut self) -> Result<(), GroupError> {
         for job in self.replicas.take_jobs() {
-            let (results, shared) = (self.job_results.0.clone(), Arc::clone(&self.shared));
+            let results = self.job_results.0.clone();
+            let shared = Arc::clone(&self.shared);
             let run = move || {
                 let _ =
                     results.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| job.run())).ok());

@@ -188,7 +188,8 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
             {
                 self.jobs.last_number += 1;
                 let number = self.jobs.last_number;
-                let (table, entries) = (self.state.table(id).clone(), rest.to_vec());
+                let table = self.state.table(id).clone();
+                let entries = rest.to_vec();
                 self.jobs.new.push(Job { group: id, number, machine, table, hash: applied.hash, entries });
                 replica.job = Some(number);
                 return Ok(());

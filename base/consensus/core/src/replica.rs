@@ -566,7 +566,8 @@ impl<M: Machine, L: LogStore> Replica<M, L> {
 
     /// The next committed entries that are not applied: as many as fit `bytes_max`, and at least one.
     pub(crate) fn unapplied(&self, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
-        let (log, context) = (self.node.store(), raft::GetEntriesContext::empty(false));
+        let log = self.node.store();
+        let context = raft::GetEntriesContext::empty(false);
         let entries = log.entries(self.applied.index + 1, self.committed + 1, bytes_max, context);
         log.take_failure().map_or_else(|| entries.map_err(raft_failed), Err)
     }

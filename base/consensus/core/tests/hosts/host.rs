@@ -469,7 +469,8 @@ fn wanted_groups_start_first_and_none_serves_before_it_is_checked() {
     let (log, mut state, snapshots) = host.into_stores();
     state.damage(GroupId(3));
     state.reset_checks(true);
-    let (log, state) = (log.crashed(), state.crashed());
+    let log = log.crashed();
+    let state = state.crashed();
     let mut host = Replicas::open(options(), |_| Some(KeyValue), log, state, snapshots).unwrap();
     host.use_jobs(100);
     host.start_first(GroupId(3));
