@@ -145,7 +145,7 @@ fn is_own(context: &Context, id: u64) -> bool {
     is_assigned(&context.map.get(), context.boot, id)
 }
 
-/// The exports on which this janitor should work after a pause. There are none while the registry does not answer.
+/// The exports on which this janitor should work after a pause. The list is empty while the registry does not answer.
 async fn own_exports_after(context: &Context, pause: Duration) -> Vec<pb::Export> {
     sleep(pause).await;
     let map = context.map.get();

@@ -423,7 +423,7 @@ impl Handle {
         }
     }
 
-    /// Runs a read here if the consensus thread is idle, and otherwise asks that thread.
+    /// Runs a read here if the consensus thread is idle or writes its log, and otherwise asks that thread.
     fn ask_if_awake(&self, read: Message) -> Result<(), ConsensusError> {
         // A thread that was woken needs its state.
         if !self.shared.inbox.is_state_free() {

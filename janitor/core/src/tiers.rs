@@ -124,7 +124,7 @@ impl Spent {
         }
     }
 
-    /// Counts a step, unless all janitors together have used up the day's bytes or requests. A limit of 0 is none.
+    /// Counts a step, unless all janitors together have used up the day's bytes or requests. 0 means no limit.
     pub fn take(
         &mut self,
         step: Step,

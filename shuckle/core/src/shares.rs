@@ -138,7 +138,7 @@ fn numbered(sharing: &[&pb::RegisterJanitor]) -> BTreeMap<u64, pb::JanitorShare>
     (0..count).zip(sharing).map(|(index, report)| (report.boot, pb::JanitorShare { index, count })).collect()
 }
 
-/// The janitors that share collection, tiering, totals and exports. There are none while the chosen one is of 0.3.0, since it does them all.
+/// The janitors that share collection, tiering, totals and exports. A chosen janitor of 0.3.0 does them all, so the list is empty then.
 fn sharing_upkeep<'a>(
     chosen: &pb::RegisterJanitor,
     sharing: &[&'a pb::RegisterJanitor],

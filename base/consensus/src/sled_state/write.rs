@@ -69,7 +69,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// Replaces a leaf by new pages, together with those after it if little is left of it.
+    /// Replaces a leaf by new pages. If few of its rows are left, they are joined with those of the next leaves.
     fn pack<'c>(
         &mut self,
         mut leaf: Arc<Leaf>,
@@ -168,7 +168,7 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// `None` if there is none, or it is not valid.
+    /// `None` if the group has no valid head.
     pub(super) fn read(stored: &Stored) -> Result<Option<Head>, StorageError> {
         let bytes = stored.database.read(|tree| tree.get(stored.key(Kind::Head, &[])))?;
         Ok(bytes.and_then(|bytes| Head::parse(&bytes)))
