@@ -31,7 +31,7 @@ const RANKS: &[&[&str]] = &[
     &["eggs-replica", "eggs-report", "eggs-transfer"],
     &["eggs-cache", "eggs-dashboard", "eggs-mount", "eggs-s3"],
     &["eggs-blockd", "eggs-crossdir", "eggs-janitor", "eggs-shard", "eggs-shuckle"],
-    &["eggs-embedded", "eggs-setup"],
+    &["eggs-csi", "eggs-embedded", "eggs-setup"],
     &["eggs-backup"],
     &["eggsctl"],
     &["eggs-testkit"],
@@ -48,6 +48,8 @@ const ONLY_FOR: &[(&str, &[&str])] = &[
     // The mount of a cluster never injects faults.
     ("eggs-chaos-core", &["eggs-chaos"]),
     ("eggs-chaos", &["eggsctl"]),
+    // The first build of the README does not pay for Kubernetes.
+    ("eggs-csi", &[]),
     // Planted bugs and made-up clusters stay outside the product.
     ("eggs-simulation", &[]),
     ("eggs-crossdir-model", &[]),

@@ -1,0 +1,204 @@
+//! The server's end of a socket.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use eggs_daemon::{BoxFuture, CancellationToken};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tonic::{Code, Request, Response, Status};
+
+use super::authority;
+use super::codec::BytesCodec;
+
+/// The kubelet opens a connection for each call, and a node has a few hundred volumes at most.
+const CONNECTIONS_MAX: usize = 1024;
+/// Calls that run at once, including those whose callers have given up.
+const CALLS_MAX: u32 = 1024;
+/// CSI limits strings to 128 bytes and maps to 4 KiB, but Secrets may be larger.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// The buffer between the socket and the parser of HTTP/2.
+const PIPE_BYTES: usize = 16 << 10;
+/// How long running calls may delay the end. Their callers repeat those that are cut off.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failure to accept, such as a lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+type Handler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + Send + Sync>;
+
+/// The calls that a socket answers. All others get `Unimplemented`.
+#[derive(Clone, Default)]
+pub struct Routes(BTreeMap<&'static str, Handler>);
+
+impl fmt::Debug for Routes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl Routes {
+    /// Adds a call, such as `async fn stage(self: Arc<Self>, request: Q) -> Result<A, Status>`. It runs to its end even if the caller
+    /// gives up, so it must bound its own waits.
+    pub fn with<S, Q, A, F>(
+        mut self,
+        path: &'static str,
+        service: &Arc<S>,
+        call: impl Fn(Arc<S>, Q) -> F + Send + Sync + 'static,
+    ) -> Routes
+    where
+        S: Send + Sync + 'static,
+        Q: Message + Default,
+        A: Message,
+        F: Future<Output = Result<A, Status>> + Send + 'static,
+    {
+        let service = Arc::clone(service);
+        let handler = move |request: Bytes| -> BoxFuture<'static, Result<Bytes, Status>> {
+            let unreadable = |error| Status::invalid_argument(format!("the request cannot be read: {error}"));
+            let running = Q::decode(request).map(|request| Box::pin(call(Arc::clone(&service), request)));
+            let running = running.map_err(unreadable);
+            Box::pin(async move { Ok(Bytes::from(running?.await?.encode_to_vec())) })
+        };
+        self.0.insert(path, Arc::new(handler));
+        self
+    }
+}
+
+/// Listens at `path`, in place of a socket that an earlier process has left. Only the user and the group of this process may connect.
+pub fn bind(path: &Path) -> anyhow::Result<UnixListener> {
+    let context = || format!("cannot listen at {}", path.display());
+    if let Some(folder) = path.parent() {
+        std::fs::create_dir_all(folder).with_context(context)?;
+    }
+    if let Ok(found) = std::fs::symlink_metadata(path) {
+        if !found.file_type().is_socket() {
+            bail!("{}: it exists, and is not a socket", context());
+        }
+        if std::os::unix::net::UnixStream::connect(path).is_ok() {
+            bail!("{}: another process listens there", context());
+        }
+        std::fs::remove_file(path).with_context(context)?;
+    }
+    let listener = UnixListener::bind(path).with_context(context)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660)).with_context(context)?;
+    Ok(listener)
+}
+
+struct Server {
+    routes: Routes,
+    calls: Arc<Semaphore>,
+}
+
+/// Answers calls until `stop`, and then gives those that run a few seconds.
+pub async fn serve(listener: UnixListener, routes: Routes, stop: CancellationToken) {
+    let server = Arc::new(Server { routes, calls: Arc::new(Semaphore::new(CALLS_MAX as usize)) });
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((socket, _)) => drop(connections.spawn(Arc::clone(&server).connection(socket))),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+        }
+    }
+    drop(listener);
+    let _ = tokio::time::timeout(STOP_TIMEOUT, server.calls.acquire_many(CALLS_MAX)).await;
+    connections.shutdown().await;
+}
+
+impl Server {
+    async fn connection(self: Arc<Self>, socket: UnixStream) {
+        let (from_client, to_client) = socket.into_split();
+        let (mended, mut to_parser) = tokio::io::duplex(PIPE_BYTES);
+        let mending = async move {
+            let _ = authority::copy(from_client, &mut to_parser).await;
+            let _ = to_parser.shutdown().await;
+            // The parser sees the end, and then ends the connection.
+            std::future::pending::<()>().await;
+        };
+        let service = hyper::service::service_fn(move |request| Arc::clone(&self).answer(request));
+        let io = TokioIo::new(tokio::io::join(mended, to_client));
+        let serving = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service);
+        tokio::select! {
+            () = mending => {}
+            served = serving => {
+                if let Err(error) = served {
+                    tracing::debug!(%error, "a connection failed");
+                }
+            }
+        }
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        request: http::Request<Incoming>,
+    ) -> BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>> {
+        Box::pin(async move {
+            let Some((&path, handler)) = self.routes.0.get_key_value(request.uri().path()) else {
+                let why = format!("this socket has no call {}", request.uri().path());
+                return Ok(Status::unimplemented(why).into_http());
+            };
+            let call = Call { path, handler: Arc::clone(handler), calls: Arc::clone(&self.calls) };
+            let mut grpc = tonic::server::Grpc::new(BytesCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
+            Ok(grpc.unary(call, request).await)
+        })
+    }
+}
+
+struct Call {
+    path: &'static str,
+    handler: Handler,
+    calls: Arc<Semaphore>,
+}
+
+impl tonic::server::UnaryService<Bytes> for Call {
+    type Response = Bytes;
+    type Future = BoxFuture<'static, Result<Response<Bytes>, Status>>;
+
+    fn call(&mut self, request: Request<Bytes>) -> Self::Future {
+        let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
+            return Box::pin(std::future::ready(Err(Status::unavailable("too many calls are running"))));
+        };
+        let path = self.path;
+        let running = (self.handler)(request.into_inner());
+        // In a task of its own, a call is not dropped between two steps when its caller gives up.
+        let task = tokio::spawn(async move {
+            let reply = running.await;
+            drop(permit);
+            log(path, &reply);
+            reply
+        });
+        Box::pin(async move {
+            let reply = task.await.map_err(|error| Status::internal(error.to_string()))?;
+            reply.map(Response::new)
+        })
+    }
+}
+
+/// Requests are never logged, because they may have logins.
+fn log(call: &str, reply: &Result<Bytes, Status>) {
+    match reply {
+        Ok(_) => tracing::debug!(call, "answered"),
+        Err(status) if status.code() == Code::Aborted => {
+            tracing::debug!(call, why = status.message(), "not done yet");
+        }
+        Err(status) => tracing::warn!(call, code = ?status.code(), why = status.message(), "refused"),
+    }
+}

@@ -1,0 +1,70 @@
+//! The identity service, which the controller and the node plugin both have.
+
+use std::sync::Arc;
+
+use crate::grpc::Routes;
+use crate::pb;
+use crate::pb::plugin_capability::{self, service, volume_expansion};
+
+pub const DRIVER_NAME: &str = "csi.eggsfs";
+/// The limit of CSI.
+const DRIVER_NAME_BYTES_MAX: usize = 63;
+
+/// The flag that names the driver.
+#[derive(Debug, Clone, clap::Args)]
+pub struct DriverArgs {
+    /// The name of the driver in Kubernetes. Each cluster of EggsFS needs its own
+    #[arg(long, value_name = "NAME", default_value = DRIVER_NAME, value_parser = driver_name)]
+    pub driver_name: String,
+}
+
+fn driver_name(text: &str) -> Result<String, String> {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let has_plain_ends = text.starts_with(is_plain) && text.ends_with(is_plain);
+    let is_valid = has_plain_ends && text.chars().all(|c| is_plain(c) || matches!(c, '.' | '-'));
+    if is_valid && text.len() <= DRIVER_NAME_BYTES_MAX {
+        return Ok(text.to_owned());
+    }
+    Err(format!("use up to {DRIVER_NAME_BYTES_MAX} small letters and digits, with . and - between them"))
+}
+
+/// The calls of the service. A probe always succeeds: a restart of the driver would not bring a cluster back.
+pub fn routes(driver: &DriverArgs) -> Routes {
+    let name = Arc::new(driver.driver_name.clone());
+    Routes::default()
+        .with("/csi.v1.Identity/GetPluginInfo", &name, |name, _: pb::GetPluginInfoRequest| async move {
+            let vendor_version = eggs_daemon::VERSION.to_owned();
+            Ok(pb::GetPluginInfoResponse { name: name.to_string(), vendor_version, ..Default::default() })
+        })
+        .with("/csi.v1.Identity/GetPluginCapabilities", &name, |_, _: pb::GetPluginCapabilitiesRequest| async {
+            Ok(capabilities())
+        })
+        .with("/csi.v1.Identity/Probe", &name, |_, _: pb::ProbeRequest| async {
+            Ok(pb::ProbeResponse { ready: Some(true) })
+        })
+}
+
+/// CSI demands the same answer from every process of a driver, whichever services it has.
+fn capabilities() -> pb::GetPluginCapabilitiesResponse {
+    let controller = plugin_capability::Service { r#type: service::Type::ControllerService.into() };
+    let expansion = plugin_capability::VolumeExpansion { r#type: volume_expansion::Type::Online.into() };
+    let all =
+        [plugin_capability::Type::Service(controller), plugin_capability::Type::VolumeExpansion(expansion)];
+    let capabilities = all.map(|capability| pb::PluginCapability { r#type: Some(capability) });
+    pb::GetPluginCapabilitiesResponse { capabilities: capabilities.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_driver_has_a_name_that_kubernetes_accepts() {
+        for name in [DRIVER_NAME, "a", "second-site.csi.eggsfs"] {
+            assert_eq!(driver_name(name).as_deref(), Ok(name));
+        }
+        for name in ["", "Eggs", ".eggs", "eggs-", "a/b", &"a".repeat(64)] {
+            assert!(driver_name(name).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! `eggs-csi node`.
+
+use eggs_daemon::CancellationToken;
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Args {}
+
+pub async fn run(_args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    stop.cancelled().await;
+    Ok(())
+}

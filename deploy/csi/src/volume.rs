@@ -1,0 +1,117 @@
+//! What the controller and the nodes agree on: the context of a volume, its stage Secret, and the ways to use it.
+
+use std::collections::HashMap;
+
+use tonic::Status;
+
+use crate::pb;
+use crate::pb::volume_capability::AccessType;
+use crate::pb::volume_capability::access_mode::Mode;
+
+/// In the context: the directory in the cluster.
+pub const PATH: &str = "path";
+/// In the context: an instant or the name of a snapshot, as `eggsctl mount --at` takes it.
+pub const AT: &str = "at";
+/// In the context: the namespace and name of the stage Secret, with a slash between them. It is for people, and nodes ignore it.
+pub const SECRET: &str = "secret";
+/// In the stage Secret: the text of a login.
+pub const LOGIN: &str = "login";
+
+/// The type of file system that a claim may name.
+const FILE_SYSTEM: &str = "eggsfs";
+
+/// What a node mounts for a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    /// It begins with a slash.
+    pub path: String,
+    pub at: Option<String>,
+}
+
+impl Source {
+    /// Reads a volume's context. A volume that somebody wrote by hand may have its path as its id instead. Kubernetes adds keys of its
+    /// own, so unknown ones are no error.
+    pub fn of(volume_id: &str, context: &HashMap<String, String>) -> Result<Source, Status> {
+        let path = context.get(PATH).map_or(volume_id, String::as_str);
+        if !is_plain_path(path) {
+            return Err(Status::invalid_argument(format!(
+                "{path:?} is not the path of a directory: set volumeAttributes.{PATH} to one like /data/models, without . and .."
+            )));
+        }
+        let at = context.get(AT).filter(|at| !at.is_empty()).cloned();
+        Ok(Source { path: path.to_owned(), at })
+    }
+}
+
+/// Whether a path is absolute, and leads only downwards.
+pub fn is_plain_path(path: &str) -> bool {
+    let leads_down = path.split('/').all(|name| name != "." && name != "..");
+    path.starts_with('/') && leads_down && !path.contains(char::is_control)
+}
+
+/// How a claim wants to use a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage<'a> {
+    pub is_read_only: bool,
+    pub mount: &'a pb::volume_capability::MountVolume,
+}
+
+impl Usage<'_> {
+    /// Every access mode is possible, but no block device.
+    pub fn of(capability: &pb::VolumeCapability) -> Result<Usage<'_>, Status> {
+        let mount = match &capability.access_type {
+            Some(AccessType::Mount(mount)) => mount,
+            Some(AccessType::Block(_)) => {
+                return Err(Status::invalid_argument("a volume is a directory: use volumeMode Filesystem"));
+            }
+            None => return Err(Status::invalid_argument("the volume capability has no access type")),
+        };
+        if !["", FILE_SYSTEM].contains(&mount.fs_type.as_str()) {
+            let why = format!("a volume cannot be formatted as {:?}: leave fsType out", mount.fs_type);
+            return Err(Status::invalid_argument(why));
+        }
+        let is_read_only = match capability.access_mode.as_ref().map(|access| access.mode()) {
+            None | Some(Mode::Unknown) => {
+                return Err(Status::invalid_argument("the volume capability has no known access mode"));
+            }
+            Some(mode) => matches!(mode, Mode::SingleNodeReaderOnly | Mode::MultiNodeReaderOnly),
+        };
+        Ok(Usage { is_read_only, mount })
+    }
+}
+
+/// The capability of a mounted volume with this access mode.
+pub fn capability(mode: Mode) -> pb::VolumeCapability {
+    pb::VolumeCapability {
+        access_mode: Some(pb::volume_capability::AccessMode { mode: mode.into() }),
+        access_type: Some(AccessType::Mount(pb::volume_capability::MountVolume::default())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_in_the_context_or_is_the_id() {
+        let context = HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
+        assert_eq!(Source::of("/b", &context).unwrap(), Source { path: "/a".to_owned(), at: None });
+        assert_eq!(Source::of("/b", &HashMap::new()).unwrap().path, "/b");
+        for id in ["", "b", "--all", "/a/../b", "/a/.", "/a\n"] {
+            assert!(Source::of(id, &HashMap::new()).is_err(), "{id:?}");
+        }
+    }
+
+    #[test]
+    fn a_volume_is_mounted_in_any_mode_and_never_formatted() {
+        assert!(!Usage::of(&capability(Mode::MultiNodeMultiWriter)).unwrap().is_read_only);
+        assert!(Usage::of(&capability(Mode::MultiNodeReaderOnly)).unwrap().is_read_only);
+        assert!(Usage::of(&capability(Mode::Unknown)).is_err());
+        let ext4 = pb::volume_capability::MountVolume { fs_type: "ext4".to_owned(), ..Default::default() };
+        let block = pb::volume_capability::BlockVolume {};
+        for access_type in [None, Some(AccessType::Mount(ext4)), Some(AccessType::Block(block))] {
+            let wrong = pb::VolumeCapability { access_type, ..capability(Mode::SingleNodeWriter) };
+            assert!(Usage::of(&wrong).is_err(), "{wrong:?}");
+        }
+    }
+}
