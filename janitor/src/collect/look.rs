@@ -26,6 +26,8 @@ enum Fate {
     Local,
     /// It was removed, with a file of this size.
     Gone(u64),
+    /// Another janitor or a purge has removed it, so it is not counted here.
+    Absent,
     /// It is on the way to this snapshot.
     Pinned(pb::Pin),
     /// It owns a directory that has dead entries (GC-7).
@@ -41,6 +43,8 @@ pub(super) struct Look<'a> {
     visit: Visit,
     /// The entries that were read.
     seen: u64,
+    /// Those of them that others have removed since.
+    absent: u64,
     /// The time of the next look, if the shard has it already.
     planned: Option<Time>,
     pub gone: Sum,
@@ -56,7 +60,7 @@ impl<'a> Look<'a> {
             grace_ns: round.grace_ns,
         };
         let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
-        Look { round, directory, order, visit, seen: 0, planned: None, gone, left }
+        Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
     }
 
     /// Removes what is due, and sets the time of the next look. `looks` is the number of looks on this host. If the round is
@@ -100,7 +104,7 @@ impl<'a> Look<'a> {
 
     /// The look at an anchor depends on names elsewhere, so it is always repeated.
     async fn remember(&self) {
-        if self.seen.saturating_sub(self.gone.entries) >= LARGE_ENTRIES
+        if self.seen.saturating_sub(self.gone.entries + self.absent) >= LARGE_ENTRIES
             && !self.directory.is_anchor()
             && let Some(stamp) = self.stamp().await
         {
@@ -129,7 +133,7 @@ impl<'a> Look<'a> {
             if entries.has_ended() {
                 due.extend(self.visit.end().into_iter().filter_map(goes));
                 self.remove(due, effort, true).await?;
-                self.left.is_empty = self.gone.entries == self.seen;
+                self.left.is_empty = self.gone.entries + self.absent == self.seen;
                 rest(effort, began).await;
                 return Ok(());
             }
@@ -188,7 +192,7 @@ impl<'a> Look<'a> {
                 let step: Vec<pb::Entry> = local.by_ref().take(effort.step_entries()).collect();
                 match reply {
                     Ok(reply) => ended.extend((0..).zip(step).map(|(index, entry)| {
-                        let fate = local_fate(&entry, reply.left.binary_search(&index).is_ok());
+                        let fate = local_fate(&entry, index, &reply);
                         (entry, fate)
                     })),
                     Err(error) => result = Err(error),
@@ -286,6 +290,7 @@ impl<'a> Look<'a> {
                     // The count does not know the sizes of files on other shards.
                     context.backlog.lock().removed(size(&entry), now);
                 }
+                Fate::Absent => self.absent += 1,
                 Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
                 Fate::Filled => {
                     self.left.filled(InodeId(entry.target));
@@ -333,8 +338,9 @@ fn goes((entry, verdict): (pb::Entry, Verdict)) -> Option<pb::Entry> {
 }
 
 /// What the directory's shard has done with an entry. It does not say why it has left one.
-fn local_fate(entry: &pb::Entry, is_left: bool) -> Fate {
-    match is_left {
+fn local_fate(entry: &pb::Entry, index: u32, reply: &pb::CollectReply) -> Fate {
+    match reply.left.binary_search(&index).is_ok() {
+        false if reply.absent.binary_search(&index).is_ok() => Fate::Absent,
         false => Fate::Gone(size(entry)),
         true if entry.owned && InodeId(entry.target).is_directory() => Fate::Filled,
         true => Fate::Postponed,

@@ -1059,6 +1059,11 @@ pub struct BackupReport {
     /// Set by the registry: for how long it has seen this janitor make no progress on any disk.
     #[prost(uint64, tag = "301")]
     pub stalled_ns: u64,
+    /// For the other janitors: the GarbageHorizon of each shard, by its number. A shard that is missing has 0.
+    #[prost(fixed64, repeated, tag = "410")]
+    pub disk_horizons: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "411")]
+    pub bucket_horizons: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupPlace {
@@ -1434,6 +1439,42 @@ pub struct List {
     /// As in TakeLease: the asker passes its own holds.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
+    /// With `dead`: asks for `ListReply.changed` instead of entries. Hosts of 0.3.0 ignore this.
+    #[prost(message, optional, tag = "400")]
+    pub changes: ::core::option::Option<ChangesWanted>,
+    /// Dead map, or living map at an instant: only these names. Hosts of 0.3.0 ignore this.
+    #[prost(message, optional, tag = "401")]
+    pub only: ::core::option::Option<NamesWanted>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangesWanted {
+    /// The names that may differ between this instant and a later one. Changes below subdirectories do not count.
+    #[prost(fixed64, tag = "1")]
+    pub since: u64,
+    /// Not 0: only the names with a dead entry that died after `since`, and at this instant or before.
+    #[prost(fixed64, tag = "2")]
+    pub died_until: u64,
+    /// To continue: the `cursor` of the reply before.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamesWanted {
+    /// At most `LISTED_NAMES_MAX`, in ascending order.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangedNames {
+    /// In no order. A name may come several times.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Empty: that was all.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// With `died_until`, in the last page: the first death after that; 0: there is none.
+    #[prost(fixed64, tag = "3")]
+    pub next_death: u64,
 }
 /// Asks for the directories that a walk enters next: depth first below the page, then `next` with what is below them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1503,6 +1544,12 @@ pub struct ListReply {
     /// Some of the directories of `List.ahead`. Large ones, and those of other shards, are left out.
     #[prost(message, repeated, tag = "140")]
     pub ahead: ::prost::alloc::vec::Vec<ListedAhead>,
+    /// With `List.changes`. Unset: the changes are not known, and only a whole listing can tell.
+    #[prost(message, optional, tag = "400")]
+    pub changed: ::core::option::Option<ChangedNames>,
+    /// Dead map: the directory has an index of its names by time, so `List.changes` is worth asking for.
+    #[prost(bool, tag = "401")]
+    pub is_indexed: bool,
 }
 /// Attributes and spans of many inodes of the shard.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3642,6 +3689,9 @@ pub struct CollectReply {
     pub lent_files: u64,
     #[prost(uint64, tag = "81")]
     pub lent_bytes: u64,
+    /// From level 4 on: indexes of the entries that were gone before.
+    #[prost(uint32, repeated, tag = "410")]
+    pub absent: ::prost::alloc::vec::Vec<u32>,
 }
 /// The collector has looked at the dead entries of a directory, or at where it was.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6814,12 +6864,21 @@ pub struct JanitorUpkeep {
     pub bytes_sent: u64,
     #[prost(uint64, tag = "3")]
     pub requests_sent: u64,
-    /// Rises whenever it has left blocks for the chosen janitor to erase.
+    /// Rises whenever it has left blocks to erase.
     #[prost(uint64, tag = "4")]
     pub garbage_made: u64,
     /// Its finished parts of open collection jobs.
     #[prost(message, repeated, tag = "5")]
     pub parts: ::prost::alloc::vec::Vec<JobPart>,
+    /// Rises whenever garbage in its shards waits for a new backup.
+    #[prost(uint64, tag = "410")]
+    pub backups_wanted: u64,
+    /// What its last round of garbage has found for the chosen janitor: the shards with marked versions, one byte each,
+    /// and whether a shard may have lost loans.
+    #[prost(bytes = "bytes", tag = "411")]
+    pub marked_shards: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "412")]
+    pub are_loans_unsure: bool,
 }
 /// What a janitor has removed for a job in the shards of one share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10480,6 +10539,25 @@ pub struct Tally {
     /// Set while CountEntries has work here: the last key that it has looked at.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub counting: ::core::option::Option<::prost::bytes::Bytes>,
+    /// From level 4 on: set once the directory is large.
+    #[prost(message, optional, tag = "400")]
+    pub index: ::core::option::Option<NameIndex>,
+}
+/// What the `b` and `d` rows of a directory cover.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NameIndex {
+    /// They have every entry that was born or died after this instant.
+    #[prost(fixed64, tag = "1")]
+    pub since: u64,
+    /// Nothing was dead then, so they have all dead entries.
+    #[prost(bool, tag = "2")]
+    pub has_all_deaths: bool,
+    /// The last change that they do not show: of the attributes of a file, or the end of a move that has failed.
+    #[prost(fixed64, tag = "3")]
+    pub missed_at: u64,
+    /// The last change of the attributes of a file that had just got its name. This does not count for `missed_at`.
+    #[prost(fixed64, tag = "4")]
+    pub amended_at: u64,
 }
 /// C: an entry that owns a directory, a hard link, or a file of another shard. In an anchor: one of its links, without any field.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5,7 +5,7 @@
 //! other shards take a transaction, and so do directories below level 3.
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_PLACEHOLDERS};
+use eggs_proto::limits::{BATCH_OPS_MAX, LEVEL_NEEDS, LEVEL_PLACEHOLDERS};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, Stop, local_directory};
@@ -20,43 +20,52 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("what is to be collected").into());
     }
-    let mut left = Vec::new();
+    let (mut left, mut absent) = (Vec::new(), Vec::new());
     for (index, death) in (0..).zip(&op.deaths) {
-        if !collect(context, directory, death, &order)? {
-            left.push(index);
+        match collect(context, directory, death, &order)? {
+            Fate::Left => left.push(index),
+            // Sessions store the reply, so all replicas must make the same one.
+            Fate::Absent if context.meta().level >= LEVEL_NEEDS => absent.push(index),
+            Fate::Absent | Fate::Removed => {}
         }
     }
-    Ok(pb::write_result::Result::Collect(pb::CollectReply { left, ..context.purged }))
+    Ok(pb::write_result::Result::Collect(pb::CollectReply { left, absent, ..context.purged }))
 }
 
-/// Returns whether the entry is gone.
+enum Fate {
+    Removed,
+    Left,
+    /// An earlier command has removed the entry.
+    Absent,
+}
+
 fn collect<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     directory: InodeId,
     named: &pb::CollectedDeath,
     order: &pb::Removal,
-) -> Result<bool, Stop> {
+) -> Result<Fate, Stop> {
     let death = Death { directory, name: &named.name, died_at: Time(named.died_at) };
     let row = match context.dead_edge(death, named.target, TransactionId(0)) {
         Ok(row) => row,
-        Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(true),
-        Err(Stop::Refused(_)) => return Ok(false),
+        Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Ok(Fate::Absent),
+        Err(Stop::Refused(_)) => return Ok(Fate::Left),
         Err(error) => return Err(error),
     };
     let target = InodeId(row.target);
     if (row.owned && target.shard() != context.shard) || !context.may_collect(&row, death.died_at, order)? {
-        return Ok(false);
+        return Ok(Fate::Left);
     }
     if row.owned && target.is_directory() {
         if !may_collect_directory(context, target)? {
-            return Ok(false);
+            return Ok(Fate::Left);
         }
         context.delete_directory(target)?;
     } else if row.owned {
         purge_file::purge(context, target)?;
     }
     context.purge_edge(death, &row, order)?;
-    Ok(true)
+    Ok(Fate::Removed)
 }
 
 /// SH-26. A transaction that removes, undeletes or purges the directory locks it with its first step, and fails there if it is gone.

@@ -77,7 +77,8 @@ fn an_entry_goes_with_its_file_and_the_past_says_so() {
     assert_eq!(collect(&mut shard, &order, &death), went);
     assert_eq!((shard.stat(file), dead(&shard, ROOT)), (None, vec![]));
     let before = shard.rows();
-    assert_eq!(collect(&mut shard, &order, &death), pb::CollectReply::default());
+    let gone_before = pb::CollectReply { absent: vec![0], ..Default::default() };
+    assert_eq!(collect(&mut shard, &order, &death), gone_before);
     assert_eq!(shard.rows(), before);
     let died_at = death[0].died_at;
     assert_eq!(list_at(&shard, died_at - 1, true), Err(ShardError::Collected));
