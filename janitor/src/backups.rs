@@ -21,7 +21,7 @@ use eggs_proto::{BlockServiceId, GroupId, ShardId, pb};
 use futures_util::future::{AbortHandle, Abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-pub(crate) use self::state::Backups;
+pub(crate) use self::state::{Backups, CATCH_UP_MAX};
 use crate::context::Context;
 
 /// The time from one round of a disk to the next, while the metadata changes.

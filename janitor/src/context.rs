@@ -10,6 +10,7 @@ use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
 use eggs_janitor_core::collect::Pinned;
 use eggs_janitor_core::effort::{Lateness, Momentum};
+use eggs_janitor_core::garbage::Referred;
 use eggs_janitor_core::parts::Parts;
 use eggs_janitor_core::settled::Settled;
 use eggs_janitor_core::share::Headway;
@@ -50,8 +51,10 @@ pub(crate) struct Context {
     spent: Mutex<Spent>,
     /// Signals that there is garbage, because blocks were replaced.
     pub garbage: Notify,
-    /// How often collection and tiering have left garbage, for the chosen janitor.
+    /// How often this janitor has left garbage, which may be in the shards of others.
     garbage_made: AtomicU64,
+    /// What the rounds of garbage leave to the chosen janitor.
+    pub referred: Mutex<Referred>,
     /// Signals that there may be something to repair.
     pub damage: Notify,
     /// Signals that a shard may have lost loans.
@@ -102,6 +105,7 @@ impl Context {
             spent: Mutex::default(),
             garbage: Notify::new(),
             garbage_made: AtomicU64::new(0),
+            referred: Mutex::default(),
             damage: Notify::new(),
             unsure: Notify::new(),
             marked: watch::Sender::default(),
@@ -230,7 +234,7 @@ impl Context {
         Err(ClientError::Invalid(why.to_owned()))
     }
 
-    /// Wakes the eraser, in whichever janitor it runs.
+    /// Wakes the erasers of all janitors.
     pub fn made_garbage(&self) {
         self.garbage_made.fetch_add(1, Ordering::Relaxed);
         self.garbage.notify_one();
@@ -239,7 +243,22 @@ impl Context {
     fn upkeep_report(&self) -> pb::JanitorUpkeep {
         let spent = self.spent.lock().report();
         let garbage_made = self.garbage_made.load(Ordering::Relaxed);
-        pb::JanitorUpkeep { garbage_made, parts: self.parts.lock().report(), ..spent }
+        let mut report = pb::JanitorUpkeep { garbage_made, parts: self.parts.lock().report(), ..spent };
+        self.referred.lock().report(&mut report);
+        report
+    }
+
+    /// The horizons make every map longer, so a janitor that is alone leaves them out.
+    fn backup_report(&self) -> pb::BackupReport {
+        let map = self.map.get();
+        let now = self.now();
+        let mut report = self.backups.report(now);
+        if others(&map, self.boot).next().is_some()
+            && let Some(promises) = self.backups.promises(&map)
+        {
+            promises.publish(&mut report, now);
+        }
+        report
     }
 
     /// The time between two rounds of the collector.
@@ -287,7 +306,7 @@ impl Context {
             outlooks: if works { self.board.outlooks.lock().clone() } else { Vec::new() },
             at_risk: works.then(|| *self.at_risk.lock()),
             lost_directories: works.then(|| self.lost_directories.lock().clone()),
-            backups: works.then(|| self.backups.report(self.now())),
+            backups: works.then(|| self.backup_report()),
             share: Some(share.into()),
             totals: Some(self.propagated.lock().report(self.upkeep_share(), &self.map.get())),
             stuck: self.headway.lock().is_stuck(self.now()),

@@ -1,20 +1,24 @@
 //! Erases blocks that no file needs: replaced ones, those of purged files, and those that writers have left. Returns the
 //! loans of such files, too, which may purge their lenders in turn.
+//!
+//! Each janitor does this for the shards of its share. Those that make no backups take their horizons from the map (ADR 0066).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use eggs_backup_core::horizon;
 use eggs_client::ClientError;
 use eggs_daemon::registry::RegistryCallError;
-use eggs_janitor_core::garbage::{Return, last_file, returns};
-use eggs_janitor_core::{Disks, Presence};
-use eggs_proto::{BlockServiceId, InodeId, ShardId, pb};
+use eggs_janitor_core::garbage::{Referred, Return, last_file, returns, share};
+use eggs_janitor_core::{Disks, Presence, Share};
+use eggs_proto::{BlockServiceId, InodeId, ShardId, Time, backups, pb};
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskGarbage as Garbage;
 
-use crate::context::Context;
+use crate::backups::CATCH_UP_MAX;
+use crate::context::{Context, others};
 
 /// Blocks and loans in one page.
 const PAGE: u32 = 2048;
@@ -26,9 +30,11 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const AT_REST: u32 = 4;
 /// The pause after blocks were replaced, so that those that are replaced meanwhile are erased together.
 const GATHER: Duration = Duration::from_secs(2);
+/// While garbage waits for the backups of another janitor, the map is requested this often.
+const MAP_AGE_MAX: Duration = Duration::from_millis(500);
 const UNSURE: &str = "after `eggsctl recover`, purged files keep their space until fsck has run";
 
-/// What a round over all shards has done and found.
+/// What a round over the shards of a share has done and found.
 #[derive(Debug, Default)]
 struct Round {
     erased: u64,
@@ -53,13 +59,10 @@ pub(crate) async fn run(context: &Context) {
             () = tokio::time::sleep(if before.next.is_empty() { wait } else { Duration::ZERO }) => {}
             () = context.garbage.notified() => tokio::time::sleep(GATHER.min(interval)).await,
         }
-        context.until_it_works().await;
+        until_it_takes_part(context).await;
         let round = Round::go(context, interval).await;
         round.tell(context, &before);
-        context.marked.send_replace(round.marked.clone());
-        if round.is_unsure {
-            context.unsure.notify_waiters();
-        }
+        round.refer(context);
         if round.erased > 0 && context.is_repairing() {
             // A disk may be empty now.
             context.damage.notify_one();
@@ -70,15 +73,31 @@ pub(crate) async fn run(context: &Context) {
     }
 }
 
+/// Waits until this janitor has shards, or is the chosen one, which acts on what the others find.
+async fn until_it_takes_part(context: &Context) {
+    let takes_part =
+        |map: &pb::ClusterMapReply| context.is_chosen(map) || share(map, context.boot) != Share::NONE;
+    if !takes_part(&context.map.get()) {
+        Round::default().refer(context);
+    }
+    context.until(takes_part).await;
+}
+
 impl Round {
-    /// Looks at all shards, and again at those whose garbage needs a new backup. Then it follows chains of loans, until the other shards
-    /// have waited for `interval`.
+    /// Looks at the shards of this janitor, and again at those whose garbage needs a new backup. Then it follows chains of loans
+    /// into any shard, until the other shards have waited for `interval`.
     async fn go(context: &Context, interval: Duration) -> Round {
-        let round = Mutex::new(Round { next: ShardId::all().collect(), ..Round::default() });
+        let map = context.map.get();
+        let own = share(&map, context.boot);
+        let next = ShardId::all().filter(|&shard| own.owns(shard)).collect();
+        let round = Mutex::new(Round { next, ..Round::default() });
         collect_next(context, &round).await;
         let backed_up = std::mem::take(&mut round.lock().backed_up);
         if !backed_up.is_empty() {
-            context.backups.catch_up().await;
+            match context.works() {
+                true => context.backups.catch_up().await,
+                false => ask_for_backups(context, &map, &backed_up).await,
+            }
             round.lock().next.extend(backed_up);
         }
         let began = Instant::now();
@@ -86,6 +105,22 @@ impl Round {
             collect_next(context, &round).await;
         }
         round.into_inner()
+    }
+
+    /// Passes marked versions and doubts about loans to the chosen janitor. That one starts the work for all.
+    fn refer(&self, context: &Context) {
+        let mut referred = context.referred.lock();
+        referred.marked.clone_from(&self.marked);
+        referred.is_unsure = self.is_unsure;
+        drop(referred);
+        if !context.works() {
+            return;
+        }
+        let by_others = Referred::of(others(&context.map.get(), context.boot));
+        context.marked.send_replace(&self.marked | &by_others.marked);
+        if self.is_unsure || by_others.is_unsure {
+            context.unsure.notify_waiters();
+        }
     }
 
     fn tell(&self, context: &Context, before: &Round) {
@@ -112,8 +147,36 @@ impl Round {
     }
 }
 
-/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk has become emptier.
+/// Asks the chosen janitor for new backups, and waits until the horizons of `shards` are later than in the map `before`.
+async fn ask_for_backups(context: &Context, before: &pb::ClusterMapReply, shards: &BTreeSet<ShardId>) {
+    context.referred.lock().backups_wanted += 1;
+    let of = |map: &pb::ClusterMapReply, shard: ShardId| {
+        horizon::published(backups::report(map), shard.into(), Time::ZERO).disks
+    };
+    let have_moved =
+        |map: &pb::ClusterMapReply| shards.iter().all(|&shard| of(map, shard) > of(before, shard));
+    let began = Instant::now();
+    while began.elapsed() < CATCH_UP_MAX {
+        context.map.refresh();
+        if tokio::time::timeout(MAP_AGE_MAX, context.until(have_moved)).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Reacts to what the other janitors report about garbage. Does not end.
 pub(crate) async fn follow_others(context: &Context) {
+    tokio::join!(follow_moves(context), follow_erasures(context), back_up_for_others(context));
+}
+
+/// Waits until `count` differs from `seen`, and returns it.
+async fn changed(context: &Context, seen: u64, count: impl Fn(&pb::ClusterMapReply) -> u64) -> u64 {
+    context.until(|map| count(map) != seen).await;
+    count(&context.map.get())
+}
+
+/// Wakes [`run`] when other janitors have replaced or given up blocks. Balancing must see soon that a disk has become emptier.
+async fn follow_moves(context: &Context) {
     let moved = |map: &pb::ClusterMapReply| {
         let members = map.janitor.iter().flat_map(|janitor| &janitor.members);
         let others = members.filter(|member| member.boot != context.boot);
@@ -122,19 +185,52 @@ pub(crate) async fn follow_others(context: &Context) {
             sum.wrapping_add(member.bytes_moved).wrapping_add(made)
         })
     };
+    let mut seen = moved(&context.map.get());
     loop {
-        let before = moved(&context.map.get());
-        context.until(|map| moved(map) != before).await;
+        seen = changed(context, seen, moved).await;
         context.garbage.notify_one();
+    }
+}
+
+/// Only the first janitor can call a disk empty, and any janitor may have erased its last block.
+async fn follow_erasures(context: &Context) {
+    let erased = |map: &pb::ClusterMapReply| {
+        let mut tasks = map.janitor.iter().flat_map(|janitor| &janitor.tasks);
+        tasks.find(|task| task.kind() == Garbage).map_or(0, |task| task.spans_done)
+    };
+    let mut seen = 0;
+    loop {
+        seen = changed(context, seen, erased).await;
+        let share = context.share();
+        if share.is_first() && share != Share::ALL && context.is_repairing() {
+            context.damage.notify_one();
+        }
+    }
+}
+
+/// Makes the backups for which the garbage of other janitors waits. One round serves all that have asked.
+async fn back_up_for_others(context: &Context) {
+    let wanted = |map: &pb::ClusterMapReply| Referred::of(others(map, context.boot)).backups_wanted;
+    let mut seen = 0;
+    loop {
+        seen = changed(context, seen, wanted).await;
+        if context.works() {
+            context.backups.catch_up().await;
+            tokio::time::sleep(GATHER.min(context.settings.garbage_interval)).await;
+        }
     }
 }
 
 async fn collect_next(context: &Context, round: &Mutex<Round>) {
     let shards = std::mem::take(&mut round.lock().next);
     let now = context.now();
-    let promises = &context.backups.promises(&context.map.get());
+    let map = &context.map.get();
+    let promises = &context.backups.promises(map);
     let of_shard = |shard: ShardId| async move {
-        let horizon = promises.as_ref().map(|promises| promises.horizon(shard.into(), now));
+        let horizon = match context.is_chosen(map) {
+            true => promises.as_ref().map(|promises| promises.horizon(shard.into(), now)),
+            false => Some(horizon::published(backups::report(map), shard.into(), now)),
+        };
         if let Err(error) = collect(context, shard, horizon, round).await {
             tracing::debug!(%shard, %error, "garbage not collected yet");
         }

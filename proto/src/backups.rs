@@ -34,6 +34,12 @@ pub fn report(map: &pb::ClusterMapReply) -> Option<&pb::BackupReport> {
     map.janitor.as_ref()?.backups.as_ref()
 }
 
+/// The garbage that may go whatever the backups have: that on disks, after [`OVERDUE_AFTER`]. Otherwise a cluster whose backups fail
+/// could never free space.
+pub fn horizon_without_promises(now: Time) -> pb::GarbageHorizon {
+    pb::GarbageHorizon { disks: now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64), buckets: 0 }
+}
+
 /// Whether no disk has got a backup for [`OVERDUE_AFTER`]. Balancing and restriping must stop then, because the blocks that they give
 /// up are erased although the last backup names them.
 pub fn are_overdue(map: &pb::ClusterMapReply) -> bool {

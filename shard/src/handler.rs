@@ -12,7 +12,9 @@ use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::{ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, pb};
+use eggs_proto::{
+    ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, backups, pb,
+};
 use eggs_replica::{Loads, Measured, Shell, ShellOptions, Unanswered};
 use eggs_shard_core::read_mode::ReadKind;
 use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
@@ -109,7 +111,7 @@ impl Handler {
         let Admitted { header, shard, op, authorized } = admit(request, cluster, observe, caller, is_secret)?;
         let office = self.secret.gate().ticket_key().office(caller);
         let reach = office.reach(op.needs().role, &header.tickets).filter(|_| !authorized).map(Arc::new);
-        let answer = match op {
+        let answer = match self.with_horizon(op)? {
             Op::Write(write) => self.write(shard, &header, (caller.clone(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
             Op::ReadLog(op) => self.shell.read_log(shard.into(), op).await.map(Answer::ReadLog),
@@ -233,6 +235,19 @@ impl Handler {
         let Some(entries) = locked::question(write) else { return Ok(None) };
         let Some(registry) = self.checker()? else { return Ok(None) };
         registry.check_locks(entries).await.map(Some).map_err(|why| ShardError::Busy.with(why))
+    }
+
+    /// Makes garbage wait for a janitor that does not know of backups: one of 0.3.0, or one with an old map (BK-2). Only janitors ask
+    /// for loans.
+    fn with_horizon(&self, mut op: Op) -> Result<Op, pb::Error> {
+        if let Op::ListGarbage(list) = &mut op
+            && list.with_loans
+            && list.horizon.is_none()
+            && self.checker()?.is_some()
+        {
+            list.horizon = Some(backups::horizon_without_promises(self.shell.consensus.now()));
+        }
+        Ok(op)
     }
 
     /// The registry, once the cluster has the level at which that checks purges.

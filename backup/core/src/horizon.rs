@@ -2,11 +2,14 @@
 //!
 //! Whatever gives up a block makes it garbage of an expired eden file (SH-17). A cut that has the expiry no longer needs the block.
 //! The horizon is one instant for each shard, because a new leader with a slow clock may add entries before a cut that was made already.
+//!
+//! A horizon stays right however old it is: the cuts that were promised then have all entries up to it, and so has every later cut. So the
+//! chosen janitor may publish it for the others.
 
 use std::collections::BTreeMap;
 
-use eggs_proto::backups::OVERDUE_AFTER;
-use eggs_proto::{GroupId, Time, pb};
+use eggs_proto::backups::horizon_without_promises;
+use eggs_proto::{GroupId, ShardId, Time, pb};
 
 /// What one place needs. The default is that of a place without a cut: its first one may name any block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,9 +44,18 @@ pub struct Promises {
 impl Promises {
     /// The garbage that a shard may list. `now` is when the promises were collected: a round that begins later has a later cut.
     pub fn horizon(&self, shard: GroupId, now: Time) -> pb::GarbageHorizon {
-        // Without this limit, a cluster whose backups fail could never free space.
-        let waited = Time(now.0.saturating_sub(OVERDUE_AFTER.as_nanos() as u64));
-        let disks = self.of_disks(shard, now).max(waited);
+        self.with_buckets(shard, self.of_disks(shard, now).max(waited(now)))
+    }
+
+    /// Adds the horizons of all shards to a report. They leave out the limit of waiting, so that an idle cluster's map stays the same.
+    pub fn publish(&self, report: &mut pb::BackupReport, now: Time) {
+        let horizon = |shard| self.with_buckets(shard, self.of_disks(shard, now));
+        let horizons = ShardId::all().map(GroupId::from).map(horizon);
+        (report.disk_horizons, report.bucket_horizons) =
+            horizons.map(|horizon| (horizon.disks, horizon.buckets)).unzip();
+    }
+
+    fn with_buckets(&self, shard: GroupId, disks: Time) -> pb::GarbageHorizon {
         let buckets = self.bucket.as_ref().map_or(disks, |bucket| bucket.of_group(shard).min(disks));
         pb::GarbageHorizon { disks: disks.0, buckets: buckets.0 }
     }
@@ -59,8 +71,25 @@ impl Promises {
     }
 }
 
+/// The horizon of a janitor that makes no backups, from a report of any age.
+///
+/// Time moves only the horizon of disks. An old report does not know of a bucket that has become a place since.
+pub fn published(report: Option<&pb::BackupReport>, shard: GroupId, now: Time) -> pb::GarbageHorizon {
+    let of_shard = |horizons: &[u64]| horizons.get(usize::from(shard.0)).copied().unwrap_or(0);
+    let disks = report.map_or(0, |report| of_shard(&report.disk_horizons));
+    let buckets = report.map_or(0, |report| of_shard(&report.bucket_horizons));
+    pb::GarbageHorizon { disks: disks.max(waited(now).0), buckets }
+}
+
+/// Garbage on disks from before this instant waits no longer.
+fn waited(now: Time) -> Time {
+    Time(horizon_without_promises(now).disks)
+}
+
 #[cfg(test)]
 mod tests {
+    use eggs_proto::backups::OVERDUE_AFTER;
+
     use super::*;
 
     const SHARD: GroupId = GroupId(3);
@@ -91,6 +120,35 @@ mod tests {
             let horizon = Promises { disks, bucket: None, are_disks_full }.horizon(SHARD, Time(100));
             assert_eq!((horizon.disks, horizon.buckets), (expected, expected), "{case}");
         }
+    }
+
+    /// BK-2. The cuts move on, and a bucket becomes a place.
+    #[test]
+    fn a_report_of_any_age_lets_no_more_go_than_the_present_promises() {
+        let promises =
+            |cut, bucket| Promises { disks: vec![promise(cut, cut)], bucket, are_disks_full: false };
+        let history = [promises(30, None), promises(50, None), promises(70, Some(promise(60, 60)))];
+        let mut reports = vec![None, Some(pb::BackupReport::default())];
+        for present in history {
+            let mut report = pb::BackupReport::default();
+            present.publish(&mut report, Time(100));
+            assert_eq!(published(Some(&report), SHARD, Time(100)), present.horizon(SHARD, Time(100)));
+            assert_eq!(published(Some(&report), GroupId(4), Time(100)), pb::GarbageHorizon::default());
+            reports.push(Some(report));
+            for now in [Time(100), Time(900).saturating_add(OVERDUE_AFTER)] {
+                let allowed = present.horizon(SHARD, now);
+                for report in &reports {
+                    let used = published(report.as_ref(), SHARD, now);
+                    assert!(used.disks <= allowed.disks && used.buckets <= allowed.buckets, "{used:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn without_a_report_only_disks_stop_waiting() {
+        let horizon = published(None, SHARD, Time(900).saturating_add(OVERDUE_AFTER));
+        assert_eq!((horizon.disks, horizon.buckets), (900, 0));
     }
 
     #[test]

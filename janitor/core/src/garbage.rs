@@ -1,9 +1,53 @@
-//! The loans that a page of garbage lists: where they are returned, and what may be forgotten then (JA-12).
+//! Which janitor erases the garbage of a shard (JA-15), and what it leaves to the chosen one. Also the loans that a page of garbage
+//! lists: where they are returned, and what may be forgotten then (JA-12).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_proto::limits::LENDERS_MAX;
 use eggs_proto::{InodeId, ShardId, pb};
+
+use crate::Share;
+
+/// The shards whose garbage the janitor with this `boot` erases.
+///
+/// A map from before backups gives no horizon. Only the chosen janitor may act on one, since no backup begins without it (BK-2).
+pub fn share(map: &pb::ClusterMapReply, boot: u64) -> Share {
+    if map.backup_settings.is_some() {
+        return Share::of_upkeep(map, boot);
+    }
+    let is_chosen = map.janitor.as_ref().is_some_and(|janitor| janitor.alive && janitor.boot == boot);
+    if is_chosen { Share::ALL } else { Share::NONE }
+}
+
+/// What rounds of garbage have found that only the chosen janitor acts on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Referred {
+    /// How often garbage has waited for a new backup.
+    pub backups_wanted: u64,
+    /// The shards with marked versions. A restripe must keep out of a backup's round (BK-6).
+    pub marked: BTreeSet<ShardId>,
+    /// A shard may have lost loans. One fsck checks all shards.
+    pub is_unsure: bool,
+}
+
+impl Referred {
+    /// What these janitors have referred, together.
+    pub fn of<'a>(reports: impl Iterator<Item = &'a pb::JanitorUpkeep>) -> Referred {
+        let mut all = Referred::default();
+        for report in reports {
+            all.backups_wanted = all.backups_wanted.wrapping_add(report.backups_wanted);
+            all.marked.extend(report.marked_shards.iter().copied().map(ShardId));
+            all.is_unsure |= report.are_loans_unsure;
+        }
+        all
+    }
+
+    pub fn report(&self, report: &mut pb::JanitorUpkeep) {
+        report.backups_wanted = self.backups_wanted;
+        report.marked_shards = self.marked.iter().map(|shard| shard.0).collect();
+        report.are_loans_unsure = self.is_unsure;
+    }
+}
 
 /// Loans that one request returns.
 #[derive(Debug, Clone, PartialEq)]
@@ -44,6 +88,39 @@ mod tests {
     use eggs_proto::InodeType;
 
     use super::*;
+
+    /// BK-2.
+    #[test]
+    fn garbage_is_shared_only_by_maps_that_have_backups() {
+        let member = |index: u32| pb::JanitorMember {
+            boot: u64::from(index) + 1,
+            upkeep_share: Some(Share::new(index, 2).into()),
+            ..Default::default()
+        };
+        let members = vec![member(0), member(1)];
+        let janitor = Some(pb::JanitorInfo { boot: 1, alive: true, members, ..Default::default() });
+        let mut map = pb::ClusterMapReply { janitor, ..Default::default() };
+        assert_eq!([1, 2].map(|boot| share(&map, boot)), [Share::ALL, Share::NONE]);
+        map.backup_settings = Some(pb::BackupSettings::default());
+        assert_eq!(
+            [1, 2, 3].map(|boot| share(&map, boot)),
+            [Share::new(0, 2), Share::new(1, 2), Share::NONE]
+        );
+    }
+
+    #[test]
+    fn the_chosen_janitor_gets_what_all_others_have_referred() {
+        let referred = |backups_wanted, marked: &[u8], is_unsure| {
+            let marked = marked.iter().copied().map(ShardId).collect();
+            Referred { backups_wanted, marked, is_unsure }
+        };
+        let reports = [referred(2, &[0, 255], true), referred(3, &[7], false)].map(|referred| {
+            let mut report = pb::JanitorUpkeep::default();
+            referred.report(&mut report);
+            report
+        });
+        assert_eq!(Referred::of(reports.iter()), referred(5, &[0, 7, 255], true));
+    }
 
     #[test]
     fn each_request_forgets_exactly_what_it_returns() {

@@ -40,8 +40,9 @@
 //! - **JA-13** The janitor restripes a marked version that is dead only if others borrow from it and it is the last marked one of its file.
 //! - **JA-14** A restripe takes no redundancy from a version that the present policies of one of its needs ask for, and tiering drops
 //!   none from the disks that a need other than an old name wants there. A need whose place is unknown asks for all that the version has.
-//! - **JA-15** Each shard is collected by one janitor, and each file is tiered by one. While shares change, work may wait or be done twice,
-//!   and nothing else. A collection job ends only when janitors have been through all shards since it began.
+//! - **JA-15** Each shard is collected and has its garbage erased by one janitor, and each file is tiered by one. While shares change,
+//!   work may wait or be done twice, and nothing else. A collection job ends only when janitors have been through all shards
+//!   since it began.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!

@@ -14,7 +14,7 @@ use tokio::sync::{RwLock, watch};
 use super::bucket::bucket_id;
 
 /// How long garbage collection waits for the rounds that it has asked for.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+pub(crate) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Backups {

@@ -98,7 +98,7 @@ async fn on_disk_of_shard(
         after = InodeId(last.file);
         if page.files.iter().any(|file| file.expired && !file.published) && awaits_erasure(context, service) {
             search.doubt();
-            context.garbage.notify_one();
+            context.made_garbage();
         }
         let (published, in_writing): (Vec<pb::ServiceFile>, Vec<_>) =
             page.files.into_iter().filter(|file| search.reads(file)).partition(|file| file.published);

@@ -161,7 +161,7 @@ async fn replace(
             return Ok(Fixed { replaced, block_bytes: need.block_bytes, lost: true });
         }
         if let Some(changed) = change_copy(context, key.file, &span, &need, cannot_be_read).await? {
-            context.garbage.notify_one();
+            context.made_garbage();
             replaced.extend(changed);
             cannot_be_read = false;
             continue;

@@ -49,7 +49,7 @@ pub(super) async fn rewrite(
     let no_cut = context.backups.restripes.read().await;
     let written = rewrite.finish().await?;
     drop(no_cut);
-    context.garbage.notify_one();
+    context.made_garbage();
     metrics::counter!("eggs_janitor_restriped_bytes_total").increment(written);
     Ok(Outcome::Written(written))
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use eggs_proto::limits::NOTHING_AT_RISK;
 use eggs_proto::{Time, pb};
 use pb::JanitorTaskKind::{
-    JanitorTaskCollect, JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub, JanitorTaskSpread,
-    JanitorTaskTier,
+    JanitorTaskCollect, JanitorTaskGarbage, JanitorTaskRebalance, JanitorTaskRepair, JanitorTaskScrub,
+    JanitorTaskSpread, JanitorTaskTier,
 };
 
 use crate::backups::reports;
@@ -78,6 +78,12 @@ impl Janitors {
             oldest = oldest.min(totals.current_to);
         }
         (!sharing.is_empty()).then_some(oldest)
+    }
+
+    /// Changes whenever the garbage of a janitor waits for a new backup.
+    pub(crate) fn backups_wanted(&self) -> u64 {
+        let reports = self.all.values().filter_map(|janitor| janitor.report.upkeep.as_ref());
+        reports.map(|upkeep| upkeep.backups_wanted).fold(0, u64::wrapping_add)
     }
 
     pub(crate) fn chosen(&self) -> Option<&Janitor> {
@@ -180,7 +186,7 @@ fn merged(chosen: &pb::RegisterJanitor, sharing: &[&pb::RegisterJanitor]) -> Vec
     tasks
 }
 
-/// Adds what the other janitors report of collection and tiering to the tasks of the chosen one.
+/// Adds what the other janitors report of collection, garbage and tiering to the tasks of the chosen one.
 fn add_upkeep(
     tasks: &mut BTreeMap<(i32, u64), pb::JanitorTask>,
     chosen: &pb::RegisterJanitor,
@@ -192,9 +198,7 @@ fn add_upkeep(
     }
     let mut parts: BTreeMap<(i32, u64), Vec<Part<'_>>> = BTreeMap::new();
     for (index, report) in [chosen].into_iter().chain(others.iter().copied()).enumerate() {
-        for task in
-            report.tasks.iter().filter(|task| matches!(task.kind(), JanitorTaskCollect | JanitorTaskTier))
-        {
+        for task in report.tasks.iter().filter(|task| is_upkeep(task)) {
             parts.entry((task.kind, task.about)).or_default().push(Part { index, host: &report.host, task });
         }
     }
@@ -218,6 +222,10 @@ fn add_upkeep(
         sum.state = upkeep_state(&parts, sum.paused);
         tasks.insert((kind, about), sum);
     }
+}
+
+fn is_upkeep(task: &pb::JanitorTask) -> bool {
+    matches!(task.kind(), JanitorTaskCollect | JanitorTaskGarbage | JanitorTaskTier)
 }
 
 /// What the janitors say, each with its host. The words of a pause are the same for all.

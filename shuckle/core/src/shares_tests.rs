@@ -162,6 +162,15 @@ fn janitors_of_0_3_0_get_no_share_of_upkeep() {
 }
 
 #[test]
+fn erased_blocks_add_up() {
+    let erases = |host| {
+        let task = pb::JanitorTask { kind: JanitorTaskGarbage.into(), spans_done: 5, ..Default::default() };
+        with_upkeep(host, vec![task])
+    };
+    assert_eq!(heard([erases("a"), erases("b")]).info(NOW).unwrap().tasks[0].spans_done, 10);
+}
+
+#[test]
 fn collection_adds_up_and_is_paused_only_when_all_janitors_are() {
     let collects = |host, seconds_late: u64, paused, state: &str| {
         let task = pb::JanitorTask {

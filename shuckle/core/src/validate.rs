@@ -262,8 +262,12 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     }
     if let Some(backups) = &op.backups {
         at_most(BACKUP_PLACES_MAX, "places of backups", backups.places.len())?;
+        at_most(SHARDS.into(), "horizons", backups.disk_horizons.len().max(backups.bucket_horizons.len()))?;
     }
-    at_most(JOBS_MAX, "parts of jobs", op.upkeep.as_ref().map_or(0, |upkeep| upkeep.parts.len()))?;
+    if let Some(upkeep) = &op.upkeep {
+        at_most(JOBS_MAX, "parts of jobs", upkeep.parts.len())?;
+        at_most(SHARDS.into(), "shards with marks", upkeep.marked_shards.len())?;
+    }
     job_progress(&op.jobs)
 }
 

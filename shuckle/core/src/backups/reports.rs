@@ -30,6 +30,8 @@ pub(crate) struct Watch {
     settings: pb::BackupSettings,
     /// The janitors that were told of `settings`.
     told: BTreeSet<u64>,
+    /// How often the janitors had asked for backups when the chosen one was last told.
+    wanted: u64,
 }
 
 /// A problem as the registry keeps it. It is not refused: its text comes from a disk or a bucket, and a janitor without heartbeats is dead.
@@ -69,7 +71,8 @@ impl Health {
         Ok(())
     }
 
-    /// Tells each janitor once of new settings, in the answer to its heartbeat. That comes sooner than its next map.
+    /// Tells each janitor once of new settings, and the chosen one of the backups that others want. The answer to a heartbeat comes
+    /// sooner than the next map.
     pub(crate) fn announce_backups<T: Table + ?Sized>(
         &mut self,
         view: &T,
@@ -85,6 +88,10 @@ impl Health {
         }
         if watch.settings != pb::BackupSettings::default() {
             answer.refresh_map |= watch.told.insert(boot);
+        }
+        if boot == watch.boot {
+            let wanted = self.janitors.backups_wanted();
+            answer.refresh_map |= std::mem::replace(&mut watch.wanted, wanted) != wanted;
         }
         Ok(step)
     }

@@ -2,6 +2,7 @@
 
 mod churn;
 mod idle;
+mod janitors;
 mod loaded;
 mod refusals;
 mod three_hosts;
