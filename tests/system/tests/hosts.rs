@@ -17,6 +17,7 @@ mod exactly_once;
 mod found_secrets;
 mod history;
 pub mod hostile;
+mod hot_shard;
 mod interrupt;
 mod keeping_up;
 mod late_blocks;

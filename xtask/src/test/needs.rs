@@ -143,7 +143,7 @@ pub const ALL: &[Need] = &[
         what: "MinIO, Garage, Azurite and rclone",
         probe: "minio --version; garage --version; command -v azurite-blob; rclone version",
         tests: &[
-            "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|needs|others|peers|reach|sync|tiers|versions)::",
+            "^foreign::cloud::(attributes|backups|compat|copies|encrypted|export|holds|janitors|needs|others|peers|reach|sync|tiers|versions)::",
             "^foreign::s3::(beside_minio|doors)::",
             "^foreign::manual::cloud",
         ],

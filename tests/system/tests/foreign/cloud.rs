@@ -7,6 +7,7 @@ mod copies;
 mod encrypted;
 mod export;
 mod holds;
+mod janitors;
 mod needs;
 mod others;
 mod peers;

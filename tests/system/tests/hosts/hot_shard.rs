@@ -1,0 +1,82 @@
+//! Readers make one shard hot, `doctor` names it, and its advice spreads their requests (ADR 0068).
+//!
+//! The registry reports a rate after two minutes, so this takes five or six.
+
+use eggs_client::Client;
+use eggs_proto::pb;
+use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until};
+use serde_json::Value;
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+
+/// Each has one file.
+const READERS: usize = 32;
+
+/// Looks each path up again and again, until the result is dropped.
+fn read(runtime: &Runtime, client: &Client, path: impl Fn(usize) -> String) -> JoinSet<()> {
+    let mut readers = JoinSet::new();
+    for reader in 0..READERS {
+        let (client, path) = (client.clone(), path(reader));
+        let looks = async move {
+            loop {
+                client.stat(&path).await.unwrap();
+            }
+        };
+        readers.spawn_on(looks, runtime.handle());
+    }
+    readers
+}
+
+fn note(ctl: &Ctl) -> Option<Value> {
+    let report = ctl.run(["doctor", "--json"]).json();
+    report["notes"].as_array()?.iter().find(|note| note["kind"] == "hot_shard").cloned()
+}
+
+#[test]
+fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
+    let (folder, runtime) = (scratch(), runtime());
+    let up = Up::start(&folder.path().join("data"));
+    let (ctl, client) = (up.ctl(), runtime.block_on(up.client()));
+    // The directory is not on the shard of `/`, through which all paths lead.
+    ctl.ok("mkdir --spread /home");
+    ctl.ok("mkdir /home/hot");
+    for reader in 0..READERS {
+        runtime
+            .block_on(async { client.make(format!("/home/hot/{reader}")).file("read often").await })
+            .unwrap();
+    }
+    let hot = runtime.block_on(client.stat("/home/hot")).unwrap().inode;
+    assert_eq!(note(&ctl), None);
+
+    let readers = read(&runtime, &client, |reader| format!("/home/hot/{reader}"));
+    let found = until("doctor names a hot shard", 3 * TOO_LONG, || note(&ctl));
+    let what = found["what"].as_str().unwrap();
+    assert!(what.starts_with(&format!("shard {} is hot: it gets ", hot.shard().0)), "{what}");
+    assert!(what.ends_with(&format!(" a second, mostly for directory {hot}")), "{what}");
+    for command in ["eggsctl stat DIR", "eggsctl mkdir -p --spread DIR", "eggsctl cp -r"] {
+        assert!(found["advice"].as_str().unwrap().contains(command), "{found}");
+    }
+    assert_eq!(ctl.ok("stat --json /home/hot").json()["shard"], hot.shard().0);
+    let text = ctl.run(["doctor"]).code(0).text();
+    assert!(text.contains(" is hot: "), "{text}");
+    drop(readers);
+
+    ctl.ok("mkdir -p --spread /home/hot");
+    for reader in 0..READERS {
+        ctl.ok(&format!("mkdir /home/hot/part-{reader}"));
+        ctl.ok(&format!("cp -r /home/hot/{reader} /home/hot/part-{reader}/file"));
+        ctl.ok(&format!("rm /home/hot/{reader}"));
+    }
+    let readers = read(&runtime, &client, |reader| format!("/home/hot/part-{reader}/file"));
+    // The note also ends when the requests do, so the test waits until the new shards report them.
+    let rates = until("many shards have requests", 3 * TOO_LONG, || {
+        let groups = runtime.block_on(client.cluster_map()).unwrap().groups;
+        let rate = |place: &pb::GroupPlace| place.requests_per_second;
+        let rates = Vec::from_iter(groups.iter().map(rate).filter(|&rate| rate > 0));
+        let is_even = 4 * rates.iter().max()? < rates.iter().sum::<u64>();
+        (is_even && rates.len() >= READERS / 2).then_some(rates)
+    });
+    assert_eq!(note(&ctl), None, "{rates:?}");
+    drop(readers);
+    up.stop();
+}
