@@ -407,3 +407,24 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The S3 gateway at a fails more than one in a hundred requests" }
+  # Of three clusters, each alert names the one that it is about.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="eggsfs", eggsfs_cluster="good"}', values: 1x9 }
+      - { series: 'up{job="eggsfs", eggsfs_cluster="idle"}', values: 1x9 }
+      - { series: 'up{job="eggsfs", eggsfs_cluster="leaderless"}', values: 1x9 }
+      - { series: 'eggs_shuckle_health{eggsfs_cluster="good"}', values: 0x9 }
+      - { series: 'eggs_shuckle_health{eggsfs_cluster="idle"}', values: 0x9 }
+      - { series: 'eggs_shuckle_janitor_alive{eggsfs_cluster="good"}', values: 1x9 }
+      - { series: 'eggs_shuckle_janitor_alive{eggsfs_cluster="idle"}', values: 0x9 }
+    alert_rule_test:
+      - alertname: EggsRegistryWithoutLeader
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { severity: critical, eggsfs_cluster: leaderless }
+            exp_annotations: { summary: "No host reports on the cluster" }
+      - alertname: EggsNoJanitor
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: { severity: warning, eggsfs_cluster: idle }
+            exp_annotations: { summary: "No janitor runs: nothing is repaired, and lost data is not noticed" }

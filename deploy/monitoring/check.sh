@@ -15,11 +15,17 @@ sed -n 's/^ *- alert: //p' ../alerts.yml | while read -r alert; do
     }
 done
 
+if grep -P '\b(max|min|sum|avg|count)\b(?! by \(eggsfs_cluster\b) ?(\(|by)' ../alerts.yml; then
+    echo "check.sh: these rules mix clusters: aggregate by eggsfs_cluster" >&2
+    exit 1
+fi
+
 # promtool parses expressions only in rules, so each expression of the dashboard becomes a recording rule.
 rules=$(mktemp --suffix=-dashboard.json)
 trap 'rm -f "$rules"' EXIT
 python3 - >"$rules" <<'END'
 import json
+import re
 
 with open("grafana.json") as file:
     panels = json.load(file)["panels"]
@@ -29,6 +35,9 @@ rules = [
     for target in panel.get("targets", [])
 ]
 assert rules, "the dashboard has no expressions"
+for rule in rules:
+    mixes = re.search(r'\b(eggs|process)_\w+\b(?!\{eggsfs_cluster="\$cluster")', rule["expr"])
+    assert not mixes, f"the dashboard mixes clusters in {rule['expr']}"
 print(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
 END
 promtool check rules "$rules"

@@ -1,5 +1,6 @@
 # Prometheus for one cluster on the hosts eggs1, eggs2 and eggs3. Delete the targets that you do not have. /metrics needs no login.
 # The alert EggsTargetDown covers the jobs that have "eggs" in their names.
+# With several clusters, give every target a label, as in `labels: { eggsfs_cluster: archive }` beside `targets`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
