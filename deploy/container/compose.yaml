@@ -3,7 +3,7 @@
 name: eggsfs
 
 x-image: &image
-  image: ${EGGS_IMAGE:-eggsfs:0.4.0-dev}
+  image: ${EGGS_IMAGE:-localhost/eggsfs:0.4.0-dev}
   restart: unless-stopped
   read_only: true
 
@@ -56,23 +56,25 @@ services:
     <<: *image
     hostname: mount
     user: "0:0"
-    # The first start makes a login with the secret. A killed container leaves a dead mount: mkdir fails on that, and
-    # `eggsctl mount` replaces it.
+    # It makes a login with the secret, unless the cluster accepts the last one. While the mount is away, even after `down`,
+    # programs get errors: they never see an empty directory, and cannot write to the machine's disk.
     command:
       - sh
       - -ec
       - |
-        if [ ! -s /login/login ]; then
+        if [ ! -s /login/login ] ||
+          env -u EGGS_SECRET_FILE EGGS_LOGIN_FILE=/login/login eggsctl stat / --timeout=2s 2>&1 | grep -q 'does not accept the login'
+        then
           eggsctl user rm mount 2>/dev/null || true
           (umask 077; eggsctl user add mount --role writer >/login/login)
         fi
         export EGGS_LOGIN_FILE=/login/login
-        grep -q ' /host/files ' /proc/self/mountinfo || mkdir -p /host/files
-        exec eggsctl mount --foreground --allow-other --metrics=0.0.0.0:9500 /host/files
+        exec eggsctl mount --foreground --keep-mounted --allow-other --metrics=0.0.0.0:9500 /host/files
     environment: *cluster
     # The mount looks at the programs that close files: docs/use/mount.md, "In containers".
     pid: host
-    cap_add: [SYS_ADMIN, SYS_PTRACE]
+    cap_add: [SYS_ADMIN, SYS_PTRACE, LINUX_IMMUTABLE]
+    tmpfs: [/run/eggsfs]
     devices: [/dev/fuse]
     security_opt: ["apparmor:unconfined"]
     volumes:
@@ -87,7 +89,7 @@ services:
       eggs1: { condition: service_healthy }
       eggs2: { condition: service_healthy }
       eggs3: { condition: service_healthy }
-    # Programs have a minute to close their files, and then the mount stores what they have written.
+    # The mount stores what programs have written.
     stop_grace_period: 3m
     healthcheck:
       test: [CMD, curl, --fail, --silent, "http://127.0.0.1:9500/healthz"]

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks the chart, the manifests, the compose file and the Dockerfile, without a container engine.
-# With --write, it first renders manifests/ again. Needs helm, kubernetes-validate, docker-compose and hadolint, as .ci/run installs them.
+# With --write, it first renders manifests/ again. Needs helm, kubernetes-validate, docker-compose, hadolint, curl
+# and python3 with PyYAML, as .ci/run installs them.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
@@ -17,9 +18,11 @@ helm() { command helm "$@" 2> >(grep -v 'found symbolic link' >&2); }
 
 render() { helm template eggsfs chart --namespace eggsfs "$@"; }
 
+policy=--api-versions=admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy
+
 manifest() { # name, options of helm
     {
-        echo "# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/containers.md."
+        echo "# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/kubernetes.md."
         render --set existingSecret=eggsfs "${@:2}"
     } >"$scratch/manifests/$1.yaml"
 }
@@ -31,7 +34,9 @@ refuses() { # value
 }
 
 mkdir "$scratch/manifests"
-manifest eggsfs
+# `kubectl apply` would run the hook only once, and could not change it.
+manifest eggsfs --no-hooks
+manifest policy --no-hooks "$policy" --show-only templates/policy.yaml
 manifest monitoring --show-only templates/monitoring.yaml --set monitoring.serviceMonitor.enabled=true,monitoring.prometheusRule.enabled=true
 case ${1:-} in
 '') ;;
@@ -39,7 +44,7 @@ case ${1:-} in
 *) fail "the only option is --write" ;;
 esac
 diff -ru manifests "$scratch/manifests" || fail "manifests/ is out of date: run this script with --write"
-if grep -r '^kind: Secret' manifests; then fail "a secret must not be checked in"; fi
+if grep -rE '^(data|stringData):' manifests; then fail "a secret must not be checked in"; fi
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' ../../Cargo.toml)
 for place in "^version: $version$:chart/Chart.yaml" "^appVersion: $version$:chart/Chart.yaml" "eggsfs:$version}:../container/compose.yaml"; do
@@ -50,14 +55,18 @@ helm lint --quiet --strict chart
 helm lint --quiet --strict chart --values every-switch.yaml
 for value in hosts.replicas=2 hosts.count=2 hosts.disks=null hosts.antiAffinity=none; do refuses "$value"; done
 refuses s3.service.type=LoadBalancer,s3.enabled=true
+refuses csi.snapshotClass.enabled=true,csi.enabled=true
 
 render >"$scratch/usual.yaml"
 render --values every-switch.yaml >"$scratch/every-switch.yaml"
 render --set mount.enabled=false,s3.enabled=true >"$scratch/s3.yaml"
-# The oldest version that the chart allows, and the newest. There are no schemas for the two kinds of the Prometheus Operator.
+# The oldest version that the chart allows, and the newest. There are no schemas for the kinds of other projects.
 for kubernetes in 1.25 1.37; do
     kubernetes-validate --strict --quiet --no-warn -k "$kubernetes" manifests/eggsfs.yaml "$scratch"/*.yaml
 done
+kubernetes-validate --strict --quiet --no-warn -k 1.30 manifests/policy.yaml
+
+python3 -B -m unittest discover --quiet checks
 
 docker-compose --file ../container/compose.yaml config --quiet
 hadolint ../container/Dockerfile

@@ -37,12 +37,12 @@ END
     ;;
 deploy)
     need docker kind helm
-    docker build --file deploy/container/Dockerfile --tag eggsfs:devbox .
-    # Pods restart only when the tag changes.
-    tag=$(docker image inspect --format '{{.Id}}' eggsfs:devbox)
+    docker build --file deploy/container/Dockerfile --tag localhost/eggsfs:devbox .
+    # Hosts restart only when the tag changes. Mounts restart when their pods are deleted.
+    tag=$(docker image inspect --format '{{.Id}}' localhost/eggsfs:devbox)
     tag=devbox-${tag: -12}
-    docker tag eggsfs:devbox "eggsfs:$tag"
-    kind load docker-image --name "$name" "eggsfs:$tag"
+    docker tag localhost/eggsfs:devbox "localhost/eggsfs:$tag"
+    kind load docker-image --name "$name" "localhost/eggsfs:$tag"
     helm upgrade --install eggsfs deploy/kubernetes/chart --kube-context "kind-$name" --namespace eggsfs --create-namespace \
         --set "image.tag=$tag" --set hosts.resources=null --wait --timeout 10m "${@:2}"
     ;;

@@ -1,6 +1,8 @@
 # Values that take every branch of the chart which the defaults do not take. check.sh renders them.
 image: { repository: registry.example/eggsfs, tag: 1, pullSecrets: [registry] }
 existingSecret: mine
+admissionPolicy: false
+apiServer: https://api.example:6443
 hosts:
   count: 5
   replicas: 5
@@ -25,6 +27,14 @@ s3:
   tlsSecret: certificate
   service: { type: LoadBalancer, annotations: { example.com/internal: "true" } }
   extraArgs: [--memory=512]
+csi:
+  enabled: true
+  kubeletDir: /var/lib/k0s/kubelet/
+  storageClass: { name: files, parameters: { files: 1000000, mode: "0770" }, mountOptions: [noexec] }
+  snapshotClass: { enabled: true }
+  sidecars: { snapshotter: { enabled: true, extraArgs: [-v=2] }, resizer: { enabled: false } }
+  controller: { extraArgs: [--root=/claims] }
+  mounter: { extraArgs: [--mount-arg=--meta-ttl=5s] }
 monitoring:
   serviceMonitor: { enabled: true, namespace: monitoring, labels: { release: prometheus } }
   prometheusRule: { enabled: true }

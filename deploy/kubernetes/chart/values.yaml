@@ -1,6 +1,7 @@
 image:
   # No image is published: build deploy/container/Dockerfile, and push it to a registry of yours.
-  repository: eggsfs
+  # The default is never looked for in a public registry, where anybody could take the name.
+  repository: localhost/eggsfs
   # Empty: the version of the chart.
   tag: ""
   pullPolicy: IfNotPresent
@@ -10,8 +11,17 @@ image:
 # Argo CD and `helm template` cannot look that one up and would make another at every run, so they need this value.
 existingSecret: ""
 
+# Whether Kubernetes 1.30 and later refuse fewer hosts by `kubectl scale`, too. The policy is an object of the whole cluster.
+admissionPolicy: true
+
+# Where the chart's pods reach the Kubernetes API. Empty: at its Service.
+apiServer: ""
+
 hosts:
+  # Drain the last hosts before you lower it: see docs/operate/kubernetes.md.
   count: 3
+  # Only without the admission policy: confirms that the hosts from this number on are drained.
+  drainedFrom: ""
   # How many hosts keep each name: 1, 3 or 5. It cannot be changed later.
   replicas: 3
   # required: one host on a node. preferred: hosts may share a node, and then they fail together.
@@ -20,7 +30,7 @@ hosts:
   # The volume for names and logs. An empty storageClass is the default one.
   data: { size: 10Gi, storageClass: "" }
   # The volumes of each host for contents; class is FLASH or HDD. A file is spread over six disks of one class.
-  # Kubernetes does not allow the volumes of a StatefulSet to change.
+  # To grow or add one later, see docs/operate/kubernetes.md.
   disks:
     - { size: 20Gi, class: FLASH, storageClass: "" }
     - { size: 20Gi, class: FLASH, storageClass: "" }
@@ -41,22 +51,24 @@ cloud:
   # A Secret with such variables.
   existingSecret: ""
 
+# One mount on every node, for pods that may use hostPath.
 mount:
   enabled: true
-  # The files appear in the directory `files` below this one, on every node.
+  # The files appear in the directory `files` below this one, on every node. A second release needs other paths here and for the cache.
   hostPath: /mnt/eggsfs
   # The directory of the cluster to mount.
   directory: /
   # A Secret whose key `login` has the line of `eggsctl user add`. All nodes use it, and share their caches.
-  # Empty: each node makes the writer node-NAME with the cluster secret, and shares its cache with no other.
+  # Empty: the chart makes the writer kubernetes-nodes.
   loginSecret: ""
   # More options of `eggsctl mount`, such as --read-only.
   extraArgs: []
   resources:
     requests: { cpu: 100m, memory: 256Mi }
   nodeSelector: {}
-  tolerations: []
-  priorityClassName: ""
+  # The node's programs need the mount wherever they run, and for as long.
+  tolerations: [{ operator: Exists }]
+  priorityClassName: system-node-critical
   cache:
     # Written data waits here, too, until it is stored.
     hostPath: /var/cache/eggsfs
@@ -106,3 +118,43 @@ monitoring:
     enabled: false
     namespace: ""
     labels: { grafana_dashboard: "1" }
+
+# The CSI driver: each claim is a directory with a quota and a login of its own. See docs/operate/volumes.md.
+csi:
+  enabled: false
+  # A second release needs another name. It cannot change while volumes exist.
+  driverName: csi.eggsfs
+  kubeletDir: /var/lib/kubelet
+  storageClass:
+    enabled: true
+    # Empty: the name of the hosts' StatefulSet, such as eggsfs.
+    name: ""
+    reclaimPolicy: Delete
+    annotations: {}
+    parameters: {}
+    mountOptions: []
+  # It has the name of the storage class, and needs sidecars.snapshotter.
+  snapshotClass: { enabled: false, deletionPolicy: Delete }
+  # The programs of the Kubernetes project that call the controller. The snapshotter needs the snapshot controller and its CRDs.
+  sidecars:
+    provisioner: { enabled: true, image: "registry.k8s.io/sig-storage/csi-provisioner:v5.3.0", extraArgs: [] }
+    resizer: { enabled: true, image: "registry.k8s.io/sig-storage/csi-resizer:v1.14.0", extraArgs: [] }
+    snapshotter: { enabled: false, image: "registry.k8s.io/sig-storage/csi-snapshotter:v8.3.0", extraArgs: [] }
+  # It has the cluster secret, and runs where hosts do.
+  controller:
+    extraArgs: []
+    resources:
+      requests: { cpu: 50m, memory: 128Mi }
+  # Where the plugin and the mounter run. The mounter has one process for each volume that the node uses.
+  node:
+    nodeSelector: {}
+    tolerations: [{ operator: Exists }]
+    priorityClassName: system-node-critical
+    resources:
+      requests: { cpu: 10m, memory: 32Mi }
+  mounter:
+    # For all volumes of a node together. Each driver has a directory below hostPath.
+    cache: { hostPath: /var/cache/eggsfs-csi, size: 10G }
+    extraArgs: []
+    resources:
+      requests: { cpu: 100m, memory: 256Mi }

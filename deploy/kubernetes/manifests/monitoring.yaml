@@ -1,4 +1,4 @@
-# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/containers.md.
+# Rendered from the chart by deploy/kubernetes/check.sh --write. See docs/operate/kubernetes.md.
 ---
 # Source: eggsfs/templates/monitoring.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -10,51 +10,54 @@ metadata:
     app.kubernetes.io/instance: eggsfs
     app.kubernetes.io/name: eggsfs
 spec:
-  # Alert rules for Prometheus (`rule_files`). monitoring/prometheus.yml has the targets that they need, for one cluster.
+  # Alert rules for Prometheus (`rule_files`). monitoring/prometheus.yml has the targets that they need.
+  # The label eggsfs_cluster of the targets keeps clusters apart. One cluster needs none.
   # Only the leader of the registry shows the figures of the cluster. `eggsctl doctor` says what to do about an alert.
   groups:
     - name: eggsfs
       rules:
         - alert: EggsDataLost
-          expr: max(eggs_shuckle_lost_spans) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_lost_spans) > 0
           labels: { severity: critical }
           annotations: { summary: "Files have lost more blocks than their parity: `eggsctl verify -r /` names them" }
         - alert: EggsFilesUnreadable
-          expr: max(eggs_shuckle_unreadable_files) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_unreadable_files) > 0
           labels: { severity: critical }
           annotations: { summary: "{{ $value }} files cannot be read until disks are back" }
         - alert: EggsUnavailable
-          expr: max(eggs_shuckle_health) == 2
+          expr: max by (eggsfs_cluster) (eggs_shuckle_health) == 2
           for: 30s
           labels: { severity: critical }
           annotations: { summary: "Some names, or all data, cannot be reached" }
         - alert: EggsRegistryWithoutLeader
-          expr: absent(eggs_shuckle_health)
+          expr: |
+            count by (eggsfs_cluster) (up{eggsfs_cluster!=""}) unless count by (eggsfs_cluster) (eggs_shuckle_health)
+            or (absent(eggs_shuckle_health) unless on () up{eggsfs_cluster!=""})
           for: 1m
           labels: { severity: critical }
           annotations: { summary: "No host reports on the cluster" }
         - alert: EggsNoRedundancy
-          expr: max(eggs_shuckle_files_without_redundancy) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_files_without_redundancy) > 0
           for: 5m
           labels: { severity: critical }
           annotations: { summary: "{{ $value }} files cannot lose another disk" }
         - alert: EggsRepairAwaitsDecision
-          expr: max(eggs_shuckle_disks_awaiting_decision) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_disks_awaiting_decision) > 0
           for: 5m
           labels: { severity: critical }
           annotations: { summary: "{{ $value }} disks are down, and their repair will not begin by itself" }
         - alert: EggsNoJanitor
-          expr: max(eggs_shuckle_janitor_alive) == 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_janitor_alive) == 0
           for: 5m
           labels: { severity: warning }
           annotations: { summary: "No janitor runs: nothing is repaired, and lost data is not noticed" }
         - alert: EggsDegraded
-          expr: max(eggs_shuckle_health) == 1
+          expr: max by (eggsfs_cluster) (eggs_shuckle_health) == 1
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "Something needs attention: `eggsctl status` says what" }
         - alert: EggsDisksInTrouble
-          expr: max by (state) (eggs_shuckle_block_services{state=~"failing|stale|lost"}) > 0
+          expr: max by (eggsfs_cluster, state) (eggs_shuckle_block_services{state=~"failing|stale|lost"}) > 0
           for: 5m
           labels: { severity: warning }
           annotations: { summary: "{{ $value }} disks are failing, down or lost (state {{ $labels.state }})" }
@@ -64,23 +67,25 @@ spec:
           annotations: { summary: "Disk {{ $labels.disk }} has input/output errors" }
         - alert: EggsNearlyFull
           # Buckets report no available space.
-          expr: max by (class) (eggs_shuckle_available_bytes{class!="CLOUD"} / eggs_shuckle_capacity_bytes) < 0.1
+          expr: max by (eggsfs_cluster, class) (eggs_shuckle_available_bytes{class!="CLOUD"} / eggs_shuckle_capacity_bytes) < 0.1
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "Less than a tenth of the {{ $labels.class }} disks is available" }
         - alert: EggsClockOff
-          expr: max by (instance) (abs(eggs_consensus_clock_offset_seconds)) > 0.5
+          expr: max by (eggsfs_cluster, instance) (abs(eggs_consensus_clock_offset_seconds)) > 0.5
           for: 5m
           labels: { severity: warning }
           annotations: { summary: "The clock of {{ $labels.instance }} is off" }
         - alert: EggsOpen
-          expr: max(eggs_open) == 1
+          expr: max by (eggsfs_cluster) (eggs_open) == 1
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "The cluster answers everybody: `eggsctl close` closes it" }
         - alert: EggsCannotLoseHost
           # A cluster of one host never can, so the rule needs a second host with disks.
-          expr: max(eggs_shuckle_can_lose{what="hosts"}) == 0 and count(count by (instance) (max_over_time(eggs_disk_blocks[1d]))) > 1
+          expr: |
+            max by (eggsfs_cluster) (eggs_shuckle_can_lose{what="hosts"}) == 0
+            and count by (eggsfs_cluster) (count by (eggsfs_cluster, instance) (max_over_time(eggs_disk_blocks[1d]))) > 1
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "The cluster cannot lose another host" }
@@ -95,41 +100,44 @@ spec:
           labels: { severity: warning }
           annotations: { summary: "Disk or bucket {{ $labels.disk }} of {{ $labels.instance }} is lost or failing" }
         - alert: EggsNoBackup
-          expr: max(eggs_shuckle_findings{finding="backup_overdue"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="backup_overdue"}) > 0
           for: 1m
           labels: { severity: critical }
           annotations: { summary: "No disk has got a backup of the metadata for an hour: `eggsctl backup status` says why" }
         - alert: EggsBackupLate
-          expr: max(eggs_shuckle_findings{finding=~"backup_late|backup_places"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding=~"backup_late|backup_places"}) > 0
           for: 5m
           labels: { severity: warning }
           annotations: { summary: "A disk or the bucket should have a newer backup: `eggsctl backup status` says which" }
         - alert: EggsBackupIncomplete
-          expr: max(eggs_shuckle_findings{finding="backup_incomplete"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="backup_incomplete"}) > 0
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "The bucket of the backups lacks the contents of some files" }
         - alert: EggsDrillFailed
-          expr: max(eggs_shuckle_findings{finding="drill_failed"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="drill_failed"}) > 0
           labels: { severity: warning }
           annotations: { summary: "The last `eggsctl backup verify` has failed: `eggsctl backup status` says why" }
         - alert: EggsRestoreAwaitsAdmin
-          expr: max(eggs_shuckle_findings{finding="restored"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_findings{finding="restored"}) > 0
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
         - alert: EggsCollectionLate
-          expr: max(eggs_shuckle_collection_late_seconds) > 600 and delta(max(eggs_shuckle_collection_late_seconds)[15m:1m]) > 0
+          expr: |
+            max by (eggsfs_cluster) (eggs_shuckle_collection_late_seconds) > 600
+            and delta(max by (eggsfs_cluster) (eggs_shuckle_collection_late_seconds)[15m:1m]) > 0
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "Deleted files are not collected as fast as they become due" }
         - alert: EggsMetadataSlow
-          expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_shard_request_seconds_bucket{op!="await_change"}[5m]))) > 1
+          expr: |
+            histogram_quantile(0.99, sum by (eggsfs_cluster, le, op) (rate(eggs_shard_request_seconds_bucket{op!="await_change"}[5m]))) > 1
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "One in a hundred {{ $labels.op }} requests takes more than a second" }
         - alert: EggsDirectoriesSlow
-          expr: histogram_quantile(0.99, sum by (le, op) (rate(eggs_crossdir_request_seconds_bucket[5m]))) > 2.5
+          expr: histogram_quantile(0.99, sum by (eggsfs_cluster, le, op) (rate(eggs_crossdir_request_seconds_bucket[5m]))) > 2.5
           for: 15m
           labels: { severity: warning }
           annotations: { summary: "One in a hundred {{ $labels.op }} requests takes more than 2.5 seconds" }
@@ -138,25 +146,25 @@ spec:
       rules:
         - alert: EggsScrubLate
           # The default of --scrub-period is 30 days.
-          expr: max(eggs_janitor_scrub_oldest_seconds) > 31 * 86400
+          expr: max by (eggsfs_cluster) (eggs_janitor_scrub_oldest_seconds) > 31 * 86400
           for: 1h
           labels: { severity: warning }
           annotations: { summary: "Some files have not been checked for more than 31 days" }
         - alert: EggsBadBlocks
-          expr: sum(increase(eggs_janitor_bad_blocks_total[1h])) > 0
+          expr: sum by (eggsfs_cluster) (increase(eggs_janitor_bad_blocks_total[1h])) > 0
           labels: { severity: warning }
           annotations: { summary: "The regular check has found missing or corrupt blocks: look at the disks" }
         - alert: EggsDiskGivenUp
-          expr: sum(increase(eggs_janitor_disks_given_up_total[1h])) > 0
+          expr: sum by (eggsfs_cluster) (increase(eggs_janitor_disks_given_up_total[1h])) > 0
           labels: { severity: warning }
           annotations: { summary: "The janitor has removed a disk that was down for too long: replace it" }
         - alert: EggsBucketMovesFail
-          expr: sum(increase(eggs_janitor_bucket_failures_total[1h])) > 0
+          expr: sum by (eggsfs_cluster) (increase(eggs_janitor_bucket_failures_total[1h])) > 0
           for: 2h
           labels: { severity: warning }
           annotations: { summary: "Files do not move to the bucket: the janitor's log says why" }
         - alert: EggsExportFails
-          expr: sum(increase(eggs_janitor_export_failures_total[15m])) > 0
+          expr: sum by (eggsfs_cluster) (increase(eggs_janitor_export_failures_total[15m])) > 0
           for: 30m
           labels: { severity: warning }
           annotations: { summary: "An export keeps failing: `eggsctl export ls` says why" }
@@ -165,13 +173,13 @@ spec:
     - name: eggsfs-clients
       rules:
         - alert: EggsMountAway
-          expr: max(eggs_shuckle_mounts{state="away"}) > 0
+          expr: max by (eggsfs_cluster) (eggs_shuckle_mounts{state="away"}) > 0
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "{{ $value }} mounts do not reach the cluster" }
         - alert: EggsMountErrors
           expr: |
-            sum by (instance, errno) (
+            sum by (eggsfs_cluster, instance, errno) (
               increase(eggs_mount_request_errors_total{errno=~"EIO|ETIMEDOUT|ENOSPC"}[10m]) > 0
               or (eggs_mount_request_errors_total{errno=~"EIO|ETIMEDOUT|ENOSPC"} unless eggs_mount_request_errors_total offset 10m)
             )
@@ -179,7 +187,7 @@ spec:
           annotations: { summary: "Programs get {{ $labels.errno }} from the mount at {{ $labels.instance }}" }
         - alert: EggsMountCannotStore
           expr: |
-            sum by (instance) (
+            sum by (eggsfs_cluster, instance) (
               increase(eggs_mount_publication_seconds_count{outcome="failed"}[10m]) > 0
               or (eggs_mount_publication_seconds_count{outcome="failed"} unless eggs_mount_publication_seconds_count offset 10m)
             )
@@ -197,8 +205,8 @@ spec:
         - alert: EggsS3Errors
           # 501 refuses what the gateway does not support.
           expr: |
-            sum by (instance) (rate(eggs_s3_requests_total{status=~"5..", status!="501"}[5m]))
-            / sum by (instance) (rate(eggs_s3_requests_total[5m])) > 0.01
+            sum by (eggsfs_cluster, instance) (rate(eggs_s3_requests_total{status=~"5..", status!="501"}[5m]))
+            / sum by (eggsfs_cluster, instance) (rate(eggs_s3_requests_total[5m])) > 0.01
           for: 10m
           labels: { severity: warning }
           annotations: { summary: "The S3 gateway at {{ $labels.instance }} fails more than one in a hundred requests" }
@@ -226,6 +234,7 @@ spec:
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: eggsfs-caches }
+        - { targetLabel: eggsfs_cluster, replacement: "eggsfs/eggsfs" }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_node_name] }
     - port: eggsfs
       interval: 15s
@@ -233,6 +242,7 @@ spec:
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: eggsfs }
+        - { targetLabel: eggsfs_cluster, replacement: "eggsfs/eggsfs" }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
     - port: mount
       interval: 15s
@@ -240,6 +250,7 @@ spec:
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: eggsfs-mounts }
+        - { targetLabel: eggsfs_cluster, replacement: "eggsfs/eggsfs" }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_node_name] }
     - port: s3-metrics
       interval: 15s
@@ -247,5 +258,5 @@ spec:
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: eggsfs-s3 }
+        - { targetLabel: eggsfs_cluster, replacement: "eggsfs/eggsfs" }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
-

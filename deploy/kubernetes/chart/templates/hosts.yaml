@@ -48,13 +48,15 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "eggsfs.hostLabels" . | nindent 4 }}
+  annotations:
+    eggsfs/claims: {{ include "eggsfs.claims" . | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $hosts.count }}
   # The first host founds the cluster only when all others answer.
   podManagementPolicy: Parallel
-  # A host that has restarted gets time to catch up before the next one stops.
-  minReadySeconds: 15
+  # A rolling update ignores the disruption budget, and stops a host while another is down. The supervisor restarts hosts instead.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels:
       {{- include "eggsfs.hostLabels" . | nindent 6 }}
@@ -145,16 +147,18 @@ spec:
           {{- end }}
           ports:
             - { name: eggsfs, containerPort: 5000 }
+          # Ready means that the next host may stop: this one has caught up, and no file is needlessly exposed.
           readinessProbe:
-            httpGet: { path: /healthz, port: eggsfs }
+            httpGet: { path: /readyz, port: eggsfs }
             periodSeconds: 5
             timeoutSeconds: 3
           # Looking through the data after a crash may take long.
           startupProbe:
             httpGet: { path: /metrics, port: eggsfs }
             periodSeconds: 5
+            timeoutSeconds: 5
             failureThreshold: 4320
-          # /healthz also fails while the other hosts are away, and a restart does not help then.
+          # /healthz also fails for a lost disk or a wrong clock, and a restart does not help then.
           livenessProbe:
             httpGet: { path: /metrics, port: eggsfs }
             periodSeconds: 10

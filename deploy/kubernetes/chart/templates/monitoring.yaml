@@ -25,6 +25,7 @@ spec:
       # The jobs are named as in deploy/monitoring. An instance keeps its name when its pod gets another address.
       relabelings:
         - { targetLabel: job, replacement: {{ $job }} }
+        - { targetLabel: eggsfs_cluster, replacement: {{ printf "%s/%s" $.Release.Namespace $name | quote }} }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_{{ if has $port (list "mount" "cache") }}node_{{ end }}name] }
     {{- end }}
 {{- end }}

@@ -27,6 +27,8 @@ metadata:
   labels:
     {{- include "eggsfs.mountLabels" . | nindent 4 }}
 spec:
+  # A new pod breaks the open files of the node's programs, so the operator picks the time for each node.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels:
       {{- include "eggsfs.mountLabels" . | nindent 6 }}
@@ -40,55 +42,30 @@ spec:
       {{- include "eggsfs.pod" (list . $mount) | nindent 6 }}
       # The mount looks at the programs that close files: docs/use/mount.md, "In containers".
       hostPID: true
-      # Programs have a minute to close their files, and then the mount stores what they have written.
+      # The mount stores what programs have written.
       terminationGracePeriodSeconds: 180
       securityContext: { runAsUser: 0, runAsGroup: 0 }
-      {{- if not $mount.loginSecret }}
-      initContainers:
-        # Only this container has the cluster secret. The node keeps its login, because a new one would start with an empty cache.
-        - name: login
-          {{- include "eggsfs.image" . | nindent 10 }}
-          command:
-            - sh
-            - -ec
-            - |
-              export EGGS_SECRET_FILE=/etc/eggsfs/secret
-              if [ -s /login/login ] && sha256sum --status -c /login/cluster; then exit; fi
-              user=node-$(printf %s "$NODE_NAME" | tail -c 59)
-              eggsctl user rm "$user" 2>/dev/null || true
-              umask 077
-              eggsctl user add "$user" --role writer >/login/new
-              mv /login/new /login/login
-              sha256sum $EGGS_SECRET_FILE >/login/cluster
-          env:
-            - name: EGGS_SHUCKLE
-              value: {{ include "eggsfs.peers" . }}
-            - name: NODE_NAME
-              valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-          securityContext:
-            {{- include "eggsfs.confined" . | nindent 12 }}
-          volumeMounts:
-            - { name: secret, mountPath: /etc/eggsfs, readOnly: true }
-            - { name: login, mountPath: /login }
-      {{- end }}
       containers:
         - name: mount
           {{- include "eggsfs.image" . | nindent 10 }}
-          # This is no init container, because it must also run when only this container restarts.
-          # A killed container leaves a dead mount, which `eggsctl mount` replaces. The mountpoint is made immutable,
-          # so that no program writes to the node's disk while nothing is mounted.
+          # A second release would replace the mount of the first, and show its programs other files.
           command:
             - sh
             - -ec
             - |
-              if ! grep -q ' /host/files ' /proc/self/mountinfo; then
-                mkdir -p /host/files
-                chattr +i /host/files || echo 'programs can write below the mountpoint while nothing is mounted' >&2
-              fi
+              for mark in /host/.release /var/cache/eggsfs/.release; do
+                [ -s $mark ] || echo "$RELEASE" >$mark
+                grep -qxF "$RELEASE" $mark && continue
+                echo "the release $(cat $mark) has these directories of the node: set mount.hostPath and mount.cache.hostPath," \
+                  "or delete the file .release in both if that release is gone" >&2
+                exit 1
+              done
               exec eggsctl mount "$@"
             - mount
           args:
             - --foreground
+            # Between two containers, programs get errors, and never see an empty directory.
+            - --keep-mounted
             - --allow-other
             - --metrics=0.0.0.0:9500
             - --cache-size={{ $mount.cache.size }}
@@ -104,6 +81,7 @@ spec:
             - &login
               name: EGGS_LOGIN_FILE
               value: /etc/eggsfs/login
+            - { name: RELEASE, value: {{ printf "%s/%s" .Release.Namespace $name | quote }} }
           ports:
             - { name: mount, containerPort: 9500 }
           readinessProbe:
@@ -114,6 +92,7 @@ spec:
           startupProbe:
             httpGet: { path: /healthz, port: mount }
             periodSeconds: 5
+            timeoutSeconds: 5
             failureThreshold: 720
           # /healthz fails if the process hangs, but not if it only waits for the cluster.
           livenessProbe:
@@ -129,6 +108,7 @@ spec:
             - { name: login, mountPath: /etc/eggsfs, readOnly: true }
             - { name: cache, mountPath: /var/cache/eggsfs }
             - { name: host, mountPath: /host, mountPropagation: Bidirectional }
+            - { name: run, mountPath: /run/eggsfs }
         {{- if $mount.cache.serve }}
         - name: cache
           {{- include "eggsfs.image" . | nindent 10 }}
@@ -157,25 +137,15 @@ spec:
             - { name: cache, mountPath: /var/cache/eggsfs }
         {{- end }}
       volumes:
-        {{- if $mount.loginSecret }}
         - name: login
           secret:
-            secretName: {{ $mount.loginSecret | quote }}
+            secretName: {{ $mount.loginSecret | default (printf "%s-mount" $name) | quote }}
             defaultMode: 256 # 0400
-        {{- else }}
-        - name: login
-          hostPath: { path: {{ printf "/var/lib/eggsfs-logins/%s/%s" .Release.Namespace $name }}, type: DirectoryOrCreate }
-        - name: secret
-          secret:
-            secretName: {{ include "eggsfs.secret" . }}
-            defaultMode: 256 # 0400
-            items:
-              - { key: secret, path: secret }
-              # This file says that the cluster is closed, so the secret is never sent in plain text. Its contents do not matter.
-              - { key: secret, path: secret.closed }
-        {{- end }}
+            # The pod waits until the Secret has this key.
+            items: [{ key: login, path: login }]
         - name: cache
           hostPath: { path: {{ $mount.cache.hostPath | quote }}, type: DirectoryOrCreate }
+        - { name: run, emptyDir: { medium: Memory } }
         # This is the directory above the mountpoint, because the kubelet cannot bind a dead mount.
         - name: host
           hostPath: { path: {{ $mount.hostPath | quote }}, type: DirectoryOrCreate }

@@ -37,6 +37,16 @@ spec:
   ports:
     - { name: s3-metrics, port: 5007, targetPort: s3-metrics }
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "eggsfs.metadata" (list . "s3") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "eggsfs.s3Labels" . | nindent 6 }}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -55,7 +65,7 @@ spec:
         {{- include "eggsfs.s3Labels" . | nindent 8 }}
     spec:
       {{- include "eggsfs.pod" (list . $s3) | nindent 6 }}
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 70
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -64,11 +74,7 @@ spec:
             matchLabels:
               {{- include "eggsfs.s3Labels" . | nindent 14 }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: { type: RuntimeDefault }
+        {{- include "eggsfs.unprivileged" . | nindent 8 }}
       initContainers:
         # Kubernetes lets the group read the login, and eggs-s3 refuses such a file.
         - name: login
@@ -96,6 +102,13 @@ spec:
             {{- range $s3.extraArgs }}
             - {{ . | quote }}
             {{- end }}
+          env:
+            # The addresses in the login may be those of hosts that were removed since.
+            - { name: EGGS_SHUCKLE, value: {{ include "eggsfs.peers" . | quote }} }
+          # Requests keep coming until every node has taken the pod out of the Service.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "10"] }
           ports:
             - { name: s3, containerPort: 9000 }
             - { name: s3-metrics, containerPort: 5007 }
@@ -107,6 +120,7 @@ spec:
           startupProbe:
             httpGet: { path: /metrics, port: s3-metrics }
             periodSeconds: 5
+            timeoutSeconds: 5
             failureThreshold: 720
           livenessProbe:
             httpGet: { path: /metrics, port: s3-metrics }

@@ -6,17 +6,20 @@ use serde_json::{Value, json};
 use super::node::{Access, Container, Node, image_user, own, stop, until_ready};
 use super::{items, output, store_over_s3, text};
 
-/// Where docs/operate/containers.md says that the files appear.
+/// Where docs/operate/kubernetes.md says that the files appear.
 const MOUNTPOINT: &str = "/mnt/eggsfs/files";
 /// The hosts of the network that the pods of the mount and the gateway have, and that no pod has at first.
 const MOUNT: usize = 3;
 const GATEWAY: usize = 4;
 const SPARE: usize = 5;
 
-/// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded.
+/// Prints the documents of YAML as one list of JSON, with the data of Secrets decoded. It leaves out the supervisor, which needs the
+/// API of Kubernetes, and the empty Secret that it fills: `deploy/kubernetes/checks` tests those.
 const TO_JSON: &str = "
 import base64, json, sys, yaml
 objects = [item for item in yaml.safe_load_all(sys.stdin) if item]
+objects = [item for item in objects if not item['metadata']['name'].endswith('-supervisor')]
+objects = [item for item in objects if item['kind'] != 'Secret' or 'data' in item]
 for item in objects:
     if item['kind'] == 'Secret':
         item['data'] = {key: base64.b64decode(value).decode() for key, value in item['data'].items()}
@@ -199,7 +202,6 @@ fn variables(container: &Value, pod: &str, address: &str) -> Vec<(String, String
     let variable = |variable: &Value| {
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("metadata.name") => pod,
-            Some("spec.nodeName") => "worker",
             Some("status.podIP") => address,
             _ => text(&variable["value"]),
         };
@@ -247,6 +249,7 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     let mut release = Release::render("monitoring.serviceMonitor.enabled=true,s3.enabled=true");
     let node = Node::new(SPARE + 1);
     let (hosts, [first, second, _third]) = release.start_hosts(&node);
+    release.add_login(&node, &hosts[0].0[0].0, "files-eggsfs-mount", "--role=writer");
     let pod = release.pod(&node, "DaemonSet", "mount", MOUNT);
     let (mut mount, cache) = (pod.start(&node, 0), pod.start(&node, 1));
     assert!(pod.passes(&node, 0, "livenessProbe"));
@@ -262,10 +265,11 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     stop(gateway);
 
     // The kubelet restarts only the container, which replaces the dead mount.
+    let mounts = node.mounts_at(MOUNTPOINT);
     mount.kill();
-    assert_eq!(node.read(&path).unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+    node.until_dead(&path);
     let mount = pod.start(&node, 0);
-    assert_eq!(node.mounts_at(MOUNTPOINT), 1);
+    assert_eq!(node.mounts_at(MOUNTPOINT), mounts);
     assert!(node.read(&path).unwrap() == contents);
 
     // A new pod has the same name and volumes, but another address. Once the next host stops, no write succeeds without it.
@@ -276,16 +280,12 @@ fn the_chart_stores_a_file_and_survives_a_killed_mount_and_a_moved_host() {
     let contents = node.store(&format!("{MOUNTPOINT}/second"));
     assert!(node.exec_ok(&hosts[2].0[0].0, &["eggsctl", "cat", "/second"]) == contents);
 
-    // The next pod of the node keeps the login, and with it the cache.
-    let login = || node.exec_ok(&pod.0[0].0, &["cat", "/etc/eggsfs/login"]);
-    let before = login();
+    // Between two pods, programs see no empty directory, and write nothing to the node's disk.
     stop(cache);
     stop(mount);
-    release.pod(&node, "DaemonSet", "mount", MOUNT);
-    assert!(login() == before);
-    assert_eq!(node.mounts_at(MOUNTPOINT), 0);
+    node.until_dead(&path);
     let below = std::fs::write(node.path(&path), "lost");
-    assert_eq!(below.unwrap_err().kind(), std::io::ErrorKind::PermissionDenied);
+    assert_eq!(below.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
 }
 
 #[test]

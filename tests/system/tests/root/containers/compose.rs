@@ -29,6 +29,10 @@ fn container(node: &Node, service: &Value, host: usize) -> Container {
         };
         (source, target.to_owned(), access)
     };
+    let in_memory = |target: &Value| {
+        (node.volume(&format!("memory-{host}"), (0, 0), 0o755), text(target).to_owned(), Access::Write)
+    };
+    let volumes = items(&service["volumes"]).iter().map(volume);
     let variables = service["environment"].as_object().unwrap();
     Container {
         hostname: text(&service["hostname"]).to_owned(),
@@ -37,7 +41,7 @@ fn container(node: &Node, service: &Value, host: usize) -> Container {
         has_capabilities: items(&service["cap_add"]).contains(&"SYS_ADMIN".into()),
         command: items(&service["command"]).iter().map(|word| text(word).to_owned()).collect(),
         variables: variables.iter().map(|(name, value)| (name.clone(), text(value).to_owned())).collect(),
-        volumes: items(&service["volumes"]).iter().map(volume).collect(),
+        volumes: volumes.chain(items(&service["tmpfs"]).iter().map(in_memory)).collect(),
     }
 }
 
@@ -64,7 +68,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
         }
         let mut mount = node.start(&containers[3]);
         until_healthy(3, &mut mount);
-        assert_eq!(node.mounts_at(MOUNTPOINT), 1);
+        assert_ne!(node.mounts_at(MOUNTPOINT), 0);
         (hosts, mount)
     };
 
@@ -83,7 +87,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
 
     // The mount is killed and stays behind, and then everything starts again.
     mount.kill();
-    assert_eq!(node.read(&path).unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+    node.until_dead(&path);
     std::thread::scope(|scope| {
         for (_, process) in hosts {
             scope.spawn(|| stop(process));
@@ -92,5 +96,7 @@ fn the_compose_file_stores_a_file_and_keeps_it_over_a_restart() {
     let (_hosts, mount) = up();
     assert!(node.read(&path).unwrap() == contents);
     stop(mount);
-    assert_eq!(node.mounts_at(MOUNTPOINT), 0);
+    node.until_dead(&path);
+    let below = std::fs::write(node.path(&path), "lost");
+    assert_eq!(below.unwrap_err().kind(), std::io::ErrorKind::NotConnected);
 }

@@ -159,6 +159,13 @@ impl Node {
         within_limit(move || std::fs::read(path))
     }
 
+    /// Waits until a file is behind a dead mount. The process that serves a mount ends a moment after the one that was killed.
+    pub fn until_dead(&self, path: &str) {
+        until("the mount is dead", TOO_LONG, || {
+            self.read(path).err().filter(|error| error.kind() == std::io::ErrorKind::NotConnected)
+        });
+    }
+
     /// How many mounts the node has at a path, dead or alive.
     pub fn mounts_at(&self, path: &str) -> usize {
         let table = std::fs::read_to_string(format!("/proc/{}/mountinfo", self.holder.id())).unwrap();

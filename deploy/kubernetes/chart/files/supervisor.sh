@@ -1,0 +1,75 @@
+# shellcheck shell=bash disable=SC2154 # api.sh sets the variables.
+# Replaces outdated pods of hosts, one at a time and only when that takes no file away. Also keeps the login of the mounts valid.
+# It remembers nothing, so it may be stopped at any time.
+
+pods=/api/v1/namespaces/$NAMESPACE/pods
+# The name of the mounts' user in the cluster.
+user=kubernetes-nodes
+
+# Prints why a running host must stay, or evicts it. An eviction obeys the disruption budget, so it cannot coincide with a node's drain.
+evict() { # pod
+    local why status=0
+    why=$(eggsctl host may-stop "$1" 2>&1) || status=$?
+    # 2: the host has never joined.
+    if ((status != 0 && status != 2)); then
+        echo "$1 is outdated, and must wait: $why"
+        return 1
+    fi
+    if ! why=$(api POST "$pods/$1/eviction" \
+        "{\"apiVersion\": \"policy/v1\", \"kind\": \"Eviction\", \"metadata\": {\"name\": \"$1\"}}" 2>&1); then
+        echo "$1 is outdated, and must wait until all other hosts are ready: $why"
+        return 1
+    fi
+    echo "$1 was outdated, and restarts"
+}
+
+replace_one_host() {
+    local set revision number pod running=()
+    set=$(api GET "$hosts") || return
+    revision=$(field "$set" status updateRevision)
+    [[ $revision && $(field "$set" status observedGeneration) == "$(field "$set" metadata generation)" ]] || return
+    for ((number = $(field "$set" spec replicas) - 1; number >= 0; number--)); do
+        pod=$(api GET "$pods/$NAME-$number") || return
+        [[ $pod != *"\"controller-revision-hash\": \"$revision\""* && ! $(field "$pod" metadata deletionTimestamp) ]] || continue
+        if [[ $pod == *'"running": {'* ]]; then
+            running+=("$NAME-$number")
+        else
+            # It serves nothing, and the new version may be what mends it. The precondition fails if it has started meanwhile.
+            api DELETE "$pods/$NAME-$number" \
+                "{\"preconditions\": {\"resourceVersion\": \"$(field "$pod" metadata resourceVersion)\"}}" >/dev/null &&
+                echo "$NAME-$number was outdated and did not run, and restarts"
+            return
+        fi
+    done
+    for pod in "${running[@]}"; do
+        if evict "$pod"; then return; fi
+    done
+}
+
+keep_login() {
+    local path=/api/v1/namespaces/$NAMESPACE/secrets/$LOGIN_SECRET secret login
+    secret=$(api GET "$path") || return
+    field "$secret" data login | base64 -d >"$private/login"
+    if [[ -s $private/login ]]; then
+        # Only a refusal counts: a cluster that does not answer says nothing about the login.
+        [[ $(env -u EGGS_SECRET_FILE EGGS_LOGIN_FILE="$private/login" eggsctl stat / 2>&1) == *'does not accept the login'* ]] || return
+    fi
+    eggsctl user rm "$user" >/dev/null 2>&1
+    login=$(eggsctl user add "$user" --role writer 2>"$private/error") || { cat "$private/error" && return; }
+    api PATCH "$path" "{\"data\": {\"login\": \"$(base64 -w0 <<<"$login")\"}}" >/dev/null && echo "the mounts have a new login"
+}
+
+# An older eggsctl would exit with 2 for the unknown command, which means "may stop".
+eggsctl host may-stop --help >/dev/null || { echo "the image is older than the chart" >&2 && exit 1; }
+trap exit TERM
+before=
+for ((round = 0; round != ${ROUNDS:--1}; round++)); do
+    said=$(
+        exec 2>&1
+        replace_one_host
+        [[ ! ${LOGIN_SECRET:-} ]] || keep_login
+    )
+    [[ ! $said || $said == "$before" ]] || echo "$said"
+    before=$said
+    sleep "${PAUSE_SECONDS:-5}"
+done
