@@ -281,7 +281,12 @@ where
         (self.replicas.has_work() && !self.replicas.awaits_snapshots())
             || !self.requests.is_empty()
             || !self.mail.is_empty()
-            || self.bulk.has_next(|group| self.replicas.state().is_behind(group))
+            || self.bulk.has_next(|group| Self::is_behind(&self.replicas, group))
+    }
+
+    /// Whether the bulk writes of a group must wait: for its state to be written, or for its followers.
+    fn is_behind(replicas: &FileReplicas<M>, group: GroupId) -> bool {
+        replicas.state().is_behind(group) || replicas.is_ahead_of_all(group)
     }
 
     /// Lets the ticks pass that went by while the thread was idle.

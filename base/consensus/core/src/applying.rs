@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::Machine;
+use eggs_proto::StoreId;
 use raft::eraftpb::Entry;
 
 use crate::jobs::{self, FinishedJob, Job, changes_members};
@@ -18,6 +19,8 @@ pub(crate) const ROWS_PER_CHANGE: usize = 256;
 pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
 /// After a turn has applied this many times the bytes of a short run, all further runs are jobs.
 const SHORT_RUNS_PER_TURN: u64 = 4;
+/// A store *lags* while the groups that it follows have more committed entries than this to apply (CO-19).
+const LAG_ENTRIES: u64 = 1024;
 
 /// The jobs of a store.
 pub(crate) struct Jobs<M: Machine, T> {
@@ -85,6 +88,21 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
     pub(crate) fn unblocked(&self) -> impl Iterator<Item = GroupId> + '_ {
         let is_free = |id: &GroupId| self.replicas.get(id).is_none_or(|replica| replica.job.is_none());
         self.jobs.behind.iter().copied().filter(is_free).filter(|&id| !self.state.is_congested(id))
+    }
+
+    pub(crate) fn lags(&self) -> bool {
+        let behind = self.jobs.behind.iter().filter_map(|id| self.replicas.get(id));
+        let followed = behind.filter(|replica| !replica.is_raft_leader());
+        let unapplied = followed.map(|replica| replica.committed.saturating_sub(replica.applied.index));
+        unapplied.sum::<u64>() > LAG_ENTRIES
+    }
+
+    /// Whether this store leads a group whose other voters all lag, or are unfit to take over for another reason. Bulk writes should
+    /// wait then, or the loss of this store would stop the group until a long log is applied (CO-19).
+    pub fn is_ahead_of_all(&self, id: GroupId) -> bool {
+        let Some(replica) = self.replicas.get(&id) else { return false };
+        let is_fit = |&store: &StoreId| store != replica.me && self.peers.is_staying(store);
+        replica.is_raft_leader() && !replica.is_alone() && !replica.membership().voters.iter().any(is_fit)
     }
 
     /// The first half of a turn: results of jobs, and entries that change no members, of the groups that are led here.

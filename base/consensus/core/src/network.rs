@@ -189,6 +189,7 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         for store in fallen {
             self.wake_without(store);
         }
+        self.peers.set_lagging(self.lags());
         // CO-12
         let was_good = std::mem::replace(&mut self.clock_is_good, self.peers.clock_is_good());
         let may_lead = self.clock_is_good && !self.peers.is_leaving();

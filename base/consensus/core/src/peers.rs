@@ -60,6 +60,7 @@ pub(crate) struct Peers {
     boot: u64,
     leaving: bool,
     starting: bool,
+    lagging: bool,
     peers: BTreeMap<StoreId, Peer>,
     outbox: BTreeMap<StoreId, Vec<(GroupId, PeerMessage)>>,
 }
@@ -144,8 +145,8 @@ impl Peers {
         self.peers.iter().filter(|(_, peer)| peer.silent).map(|(&store, _)| store)
     }
 
-    /// Whether a store can be counted on: messages pass in both directions, and it is not about to stop. A leader accepts no writes while
-    /// it hands a group over, so it must not try that with a store that does not hear it.
+    /// Whether a store can be counted on: messages pass in both directions, and it is not starting, lagging or about to stop. A leader
+    /// accepts no writes while it hands a group over, so it must not try that with a store that does not hear it.
     pub(crate) fn is_staying(&self, store: StoreId) -> bool {
         self.peers.get(&store).is_none_or(|peer| !peer.silent && !peer.deaf && !peer.leaving)
     }
@@ -158,6 +159,11 @@ impl Peers {
     /// While groups start, heartbeats say what they say before a stop, so that no store hands a group over to this one.
     pub(crate) fn set_starting(&mut self, starting: bool) {
         self.starting = starting;
+    }
+
+    /// They say the same while much of the log is not applied.
+    pub(crate) fn set_lagging(&mut self, lagging: bool) {
+        self.lagging = lagging;
     }
 
     pub(crate) fn is_leaving(&self) -> bool {
@@ -202,10 +208,11 @@ impl Peers {
 
     /// Sends posted messages, and heartbeats to peers that were sent nothing for a while.
     pub(crate) fn flush(&mut self, tick: u64, now: Now, send: &mut dyn FnMut(StoreId, PeerBatch)) {
+        let is_unfit = self.leaving || self.starting || self.lagging;
         for (store, messages) in std::mem::take(&mut self.outbox) {
             let heartbeat = match self.peers.get_mut(&store) {
-                Some(peer) => peer.heartbeat((self.boot, self.leaving || self.starting), tick, now),
-                None => Peer::default().heartbeat((self.boot, self.leaving || self.starting), tick, now),
+                Some(peer) => peer.heartbeat((self.boot, is_unfit), tick, now),
+                None => Peer::default().heartbeat((self.boot, is_unfit), tick, now),
             };
             send(store, PeerBatch { heartbeat, messages });
         }
@@ -214,7 +221,7 @@ impl Peers {
         let is_due = self.heartbeat_in(tick) == 0;
         for (&store, peer) in &mut self.peers {
             if is_due && peer.told_at < tick {
-                let heartbeat = peer.heartbeat((self.boot, self.leaving || self.starting), tick, now);
+                let heartbeat = peer.heartbeat((self.boot, is_unfit), tick, now);
                 send(store, PeerBatch { heartbeat, messages: Vec::new() });
             }
         }

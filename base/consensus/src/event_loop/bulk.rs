@@ -56,7 +56,7 @@ impl<W> Bulk<W> {
         Ok(())
     }
 
-    /// Where the first write is that may be proposed now. `is_behind`: a group has too many changes in memory.
+    /// Where the first write is that may be proposed now. `is_behind`: a group must catch up first.
     fn position(&self, is_behind: impl Fn(GroupId) -> bool) -> Option<usize> {
         if self.waiting.is_empty() || self.flying.values().sum::<usize>() >= self.flying_max {
             return None;

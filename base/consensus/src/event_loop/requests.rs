@@ -74,7 +74,7 @@ where
     fn take_bulk(&mut self) -> bool {
         let mut bytes = 0;
         while bytes < BULK_BYTES_PER_TURN
-            && let Some(write) = self.bulk.next(|group| self.replicas.state().is_behind(group))
+            && let Some(write) = self.bulk.next(|group| Self::is_behind(&self.replicas, group))
         {
             bytes += self.offer(write);
         }

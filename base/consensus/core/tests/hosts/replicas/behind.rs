@@ -57,3 +57,41 @@ fn a_follower_that_is_behind_leaves_the_election_to_the_other() {
         assert_eq!(net.elect(), 6 - leader - follower);
     }
 }
+
+/// Makes `followers` lag, by more entries than a store may.
+fn outrun(net: &mut Net, leader: u64, followers: &[u64]) {
+    for &follower in followers {
+        net.host(follower).use_jobs(0);
+    }
+    for sequence in 2..1200 {
+        net.write(leader, sequence, "a=2");
+    }
+    net.ticks(4);
+}
+
+#[test]
+fn a_follower_that_lags_gets_no_group_until_it_has_caught_up() {
+    let (mut net, leader, follower) = led();
+    outrun(&mut net, leader, &[follower]);
+    assert!(!net.hosts[&leader].is_ahead_of_all(GROUP), "the other follower keeps up");
+    net.want(GROUP, &[1, 2, 3], Some(follower));
+    for _ in 0..120 {
+        net.tick();
+        assert_eq!(net.leader_of(GROUP), Some(leader));
+    }
+    run_jobs(&mut net, follower);
+    net.host(follower).use_jobs(1 << 20);
+    net.ticks(220);
+    assert_eq!(net.leader_of(GROUP), Some(follower));
+}
+
+#[test]
+fn a_leader_knows_while_all_followers_lag() {
+    let (mut net, leader, follower) = led();
+    outrun(&mut net, leader, &[follower, 6 - leader - follower]);
+    assert!(net.hosts[&leader].is_ahead_of_all(GROUP));
+    assert!(!net.hosts[&follower].is_ahead_of_all(GROUP));
+    run_jobs(&mut net, follower);
+    net.ticks(4);
+    assert!(!net.hosts[&leader].is_ahead_of_all(GROUP));
+}
