@@ -88,6 +88,8 @@ pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
 pub use locks::{Guard, NewLock};
 pub use metrics::{CacheMetrics, Metrics, RequestMetrics};
+#[doc(hidden)]
+pub use names::changed::SomeNames;
 pub use names::file_time::{file_time, system_time};
 pub use names::listing::Listing;
 pub use names::removals::{PUBLISH_PAUSE, RemovalState};

@@ -33,6 +33,10 @@ pub const MARK_ITSELF: &[u8] = &[0xff];
 pub const LEVEL_AREAS: u32 = LEVEL_PLACEHOLDERS;
 /// Servers keep what is still needed, and what is set on a directory outlives its contents. 0.3.0 does not know this level.
 pub const LEVEL_NEEDS: u32 = 4;
+/// From level 4 on, a directory with this many files, living or dead, has an index of its names by time. Smaller ones are cheap to list.
+pub const INDEXED_ENTRIES_MIN: u64 = 2048;
+/// The most names that one listing can ask for. Each costs a seek in both maps.
+pub const LISTED_NAMES_MAX: usize = 256;
 
 pub const SHARDS: u16 = 256;
 /// So many ids of each kind are left out when a group continues with its last copy. Their counters have 49 bits and more.

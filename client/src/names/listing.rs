@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::Client;
 use crate::error::{ClientError, NOT_KEPT, Refusal, Result, if_found};
+use crate::names::changed::SomeNames;
 use crate::names::locked::{Fate, Moves};
 use crate::names::path::Path;
 use crate::names::removals::Removals;
@@ -43,6 +44,7 @@ pub struct Listing {
     listed_ahead: Vec<pb::ListedAhead>,
     /// Those of the last page.
     placeholders: BTreeSet<InodeId>,
+    only: Option<SomeNames>,
 }
 
 /// An entry with the other names of its inode, when it was moved.
@@ -83,6 +85,7 @@ impl Listing {
             ahead: None,
             listed_ahead: Vec::new(),
             placeholders: BTreeSet::new(),
+            only: None,
         }
     }
 
@@ -116,6 +119,13 @@ impl Listing {
     #[must_use]
     pub fn with_links(self) -> Listing {
         Listing { keeps_links: true, ..self }
+    }
+
+    /// Limits a listing of the past to names that [`Census::changed_names`](crate::Census::changed_names) has given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only(self, only: Option<SomeNames>) -> Listing {
+        Listing { only, ..self }
     }
 
     /// Of the deaths of one name ([`ListOptions::after`]), those after this one too.
@@ -270,6 +280,8 @@ impl Listing {
                 prefix: options.prefix.clone(),
                 goes_on: true,
                 ahead: self.ahead.take(),
+                changes: None,
+                only: self.only.as_ref().map(|names| names.wanted(&self.after_name)),
             };
             let ask = || async {
                 let reply = self.client.shared.shard_read(self.directory.shard(), op.clone()).await?;
@@ -279,6 +291,9 @@ impl Listing {
             if reply.may_lack_moves && !self.locked_are_there && !self.only_settled {
                 self.await_moves(&reply).await?;
                 reply = ask().await?;
+            }
+            if let Some(names) = &self.only {
+                names.extend_page(op.only.as_ref(), &mut reply);
             }
             self.go_on(&reply)?;
             self.listed_ahead = std::mem::take(&mut reply.ahead);

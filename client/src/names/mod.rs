@@ -3,6 +3,7 @@
 mod areas;
 pub(crate) mod breadth_first;
 pub(crate) mod by_path;
+pub(crate) mod changed;
 pub(crate) mod directory;
 pub(crate) mod file_time;
 pub(crate) mod find_many;

@@ -2,13 +2,13 @@
 //!
 //! The corrections need every shard. Without them, a census reads every directory, or gives the stored totals with their age.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use eggs_proto::limits::LEVEL_TOTALS;
+use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_TOTALS};
 use eggs_proto::pb::Totals;
-use eggs_proto::{InodeId, Time};
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use super::stored;
 use super::usage::{ChildUsage, Usage};
 use crate::Client;
 use crate::error::{Result, if_found};
+use crate::names::changed::Gathered;
 
 /// How long [`Client::patient_census`] tries, and its pause between tries. A shard that stays away must not stop its caller for good.
 const TRIES_FOR: Duration = Duration::from_secs(60);
@@ -50,6 +51,8 @@ pub struct Changes {
     pub is_changed: bool,
     /// The directories in it now, also deleted ones, in the order of their names.
     pub directories: Vec<ChildChanges>,
+    /// It may have an index of its names.
+    is_large: bool,
 }
 
 /// A directory in another one.
@@ -254,7 +257,32 @@ impl Census {
             };
             let mut directories = Vec::from_iter(level.directories.into_iter().map(of));
             directories.sort_by(|one, other| one.name.cmp(&other.name));
-            Ok(Some(Changes { is_changed: level.changed_at > since, directories }))
+            let is_large = level.rest.entries().saturating_add(level.rest.past_files) >= INDEXED_ENTRIES_MIN;
+            Ok(Some(Changes { is_changed: level.changed_at > since, directories, is_large }))
+        })
+    }
+
+    /// The names of a directory at or below which something may have changed after `since`. `changes` is what [`Census::changes`] has
+    /// answered for the same. `None`: only a whole listing can tell, or that is cheap.
+    #[doc(hidden)]
+    pub fn changed_names<'a>(
+        &'a self,
+        directory: InodeId,
+        since: Time,
+        changes: &'a Changes,
+    ) -> BoxFuture<'a, Result<Option<BTreeSet<Bytes>>>> {
+        Box::pin(async move {
+            let mut gathered = Gathered::default();
+            let wanted = pb::ChangesWanted { since: since.0, ..Default::default() };
+            if !changes.is_changed
+                || !changes.is_large
+                || !gathered.ask(&self.client, directory, wanted).await?
+            {
+                return Ok(None);
+            }
+            let below = changes.directories.iter().filter(|child| child.has_changes);
+            gathered.names.extend(below.map(|child| child.name.clone()));
+            Ok(Some(gathered.names))
         })
     }
 

@@ -17,6 +17,7 @@ use futures_util::stream::{self, StreamExt};
 use crate::Client;
 use crate::connection::link_count::mark;
 use crate::error::{ClientError, Result, if_found};
+use crate::names::changed::{Gathered, SomeNames};
 use crate::upkeep::{Keepers, Upkeep};
 
 /// Requests for places that are under way at the same time. The directories of snapshots may be on all shards.
@@ -155,7 +156,31 @@ impl Upkeep {
             after_died_at: 0,
             until: Time::ZERO,
             ended: false,
+            only: None,
+            is_indexed: false,
         }
+    }
+
+    /// As [`Upkeep::dead_entries`], of the names with a death in one of these windows. A window excludes its first instant. Also returns
+    /// the first death after each window. `None`: the directory's index does not reach back that far, or too many names have died.
+    #[doc(hidden)]
+    pub async fn dead_entries_of_windows(
+        &self,
+        directory: InodeId,
+        windows: &[(Time, Time)],
+    ) -> Result<Option<(DeadEntries, Vec<Option<Time>>)>> {
+        let (mut gathered, mut next_deaths) = (Gathered::default(), Vec::new());
+        for (since, until) in windows {
+            // 0 would ask for births, too.
+            let wanted =
+                pb::ChangesWanted { since: since.0, died_until: until.0.max(1), cursor: Bytes::new() };
+            if !gathered.ask(&self.client, directory, wanted).await? {
+                return Ok(None);
+            }
+            next_deaths.push(Some(gathered.next_death).filter(|death| !death.is_unset()));
+        }
+        let only = Some(SomeNames::new(gathered.names));
+        Ok(Some((DeadEntries { only, ..self.dead_entries(directory) }, next_deaths)))
     }
 
     /// Whether a dead entry with this name, death and target still exists.
@@ -304,6 +329,8 @@ pub struct DeadEntries {
     after_died_at: u64,
     until: Time,
     ended: bool,
+    only: Option<SomeNames>,
+    is_indexed: bool,
 }
 
 impl DeadEntries {
@@ -317,6 +344,12 @@ impl DeadEntries {
         self.until = time;
     }
 
+    /// Whether the directory has an index of its names by time, as the last page has said.
+    #[doc(hidden)]
+    pub fn is_indexed(&self) -> bool {
+        self.is_indexed
+    }
+
     /// Whether the last page was read.
     pub fn has_ended(&self) -> bool {
         self.ended
@@ -328,7 +361,9 @@ impl DeadEntries {
         if self.ended {
             return Ok(None);
         }
+        let wanted = self.only.as_ref().map(|names| names.wanted(&self.after));
         let op = pb::List {
+            only: wanted.clone(),
             directory: self.directory.0,
             dead: true,
             after_name: self.after.clone(),
@@ -339,7 +374,11 @@ impl DeadEntries {
             goes_on: true,
             ..pb::List::default()
         };
-        let reply = self.client.shared.ask_about(self.directory, op).await?;
+        let mut reply = self.client.shared.ask_about(self.directory, op).await?;
+        if let Some(names) = &self.only {
+            names.extend_page(wanted.as_ref(), &mut reply);
+        }
+        self.is_indexed = reply.is_indexed;
         let last = match reply.entries.last() {
             _ if !reply.looked_at.is_empty() => Some((reply.looked_at, reply.looked_at_died_at)),
             last => last.map(|last| (last.name.clone(), last.died_at)),

@@ -1,4 +1,5 @@
 //! What differs in a tree between two instants. Only directories in which something has changed since the first one are listed.
+//! Of a large one, only the names that have changed are.
 //!
 //! A name that has come with an old inode, and one that has gone, may be a move. So those are held back until the rest is compared.
 
@@ -6,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use eggs_client::{Census, Entry, Listing, Metadata, View};
+use eggs_client::{Census, Entry, Listing, Metadata, SomeNames, View};
 use eggs_proto::{InodeId, Time};
 use parking_lot::Mutex;
 
@@ -258,12 +259,14 @@ impl Visitor for Differ {
     const IN_ORDER: bool = true;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let mut unchanged = HashSet::new();
+        let (mut unchanged, mut only) = (HashSet::new(), None);
         if let [Some(before), Some(after)] = node
             && before.inode == after.inode
             && let since = self.views[0].time().min(self.views[1].time())
             && let Some(changes) = self.census.changes(after.inode, since).await.about(&after.path)?
         {
+            let names = self.census.changed_names(after.inode, since, &changes).await.about(&after.path)?;
+            only = names.map(SomeNames::new);
             for child in changes.directories {
                 let found = |above: &Found| Found {
                     path: above.path.join(&child.name),
@@ -281,7 +284,7 @@ impl Visitor for Differ {
                 return Ok(());
             }
         }
-        let mut sides = [0, 1].map(|side| Side::new(&self.views[side], node[side].as_ref()));
+        let mut sides = [0, 1].map(|side| Side::new(&self.views[side], node[side].as_ref(), only.clone()));
         loop {
             let [before, after] = &mut sides;
             let names = tokio::try_join!(before.peek(&self.run), after.peek(&self.run))?;
@@ -306,9 +309,9 @@ struct Side {
 }
 
 impl Side {
-    fn new(view: &View, directory: Option<&Found>) -> Side {
-        let listing =
-            directory.map(|found| (view.list_inode(found.inode, with_attributes()), found.path.clone()));
+    fn new(view: &View, directory: Option<&Found>, only: Option<SomeNames>) -> Side {
+        let listing = directory
+            .map(|found| (view.list_inode(found.inode, with_attributes()).only(only), found.path.clone()));
         Side { listing, page: Vec::new(), is_broken: false }
     }
 

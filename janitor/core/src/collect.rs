@@ -4,6 +4,8 @@
 //! (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if it was visible at
 //! their instants. The collector, its dry run, `stat` and the simulation call the same function.
 
+mod resume;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use eggs_client_core::retention::{Rule, pin_ends};
@@ -13,6 +15,7 @@ use eggs_proto::retention::ALL_VERSIONS;
 use eggs_proto::{InodeId, Time};
 
 pub use eggs_client_core::retention::Verdict;
+pub use resume::{LastLook, LastLooks, Window};
 
 /// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an entry is
 /// read a few dozen times, and is removed a little late.
@@ -125,6 +128,9 @@ pub struct Visit {
     /// The snapshots that keep entries.
     holders: Vec<Pin>,
     pub pinned: Sum,
+    has_postponed: bool,
+    /// Set if this look reads only the names that may have another verdict since that one.
+    follows: Option<LastLook>,
 }
 
 impl Visit {
@@ -141,6 +147,8 @@ impl Visit {
             last_death: Time::ZERO,
             holders: Vec::new(),
             pinned: Sum::default(),
+            has_postponed: false,
+            follows: None,
         }
     }
 
@@ -163,7 +171,8 @@ impl Visit {
             pinned: self.pinned,
             ends_at: Time(self.now.0.saturating_add(VISIT_MAX)),
         };
-        let is_whole = self.skips_since() > self.now && self.holders.len() < HOLDERS_MAX;
+        let is_whole =
+            !self.is_partial() && self.skips_since() > self.now && self.holders.len() < HOLDERS_MAX;
         (is_whole && outcome.holds_at(self.now)).then_some(outcome)
     }
 
@@ -203,6 +212,9 @@ impl Visit {
     }
 
     fn judge(&mut self, entry: Entry, newer: u32) -> (Entry, Verdict) {
+        if self.was_pinned(&entry) {
+            self.pinned.subtract(size(&entry));
+        }
         let verdict = self.rule.judge(Time(entry.created_at), Time(entry.died_at), newer, self.now);
         match &verdict {
             Verdict::Goes => {}
@@ -224,6 +236,7 @@ impl Visit {
     /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older name.
     pub fn postpone(&mut self) {
         self.next = self.now;
+        self.has_postponed = true;
     }
 
     /// Only entries that died before this time can be removed. The verdicts on those do not depend on the others.

@@ -85,6 +85,8 @@
 //!   orders the two.
 //! - **GC-15** A regular look does not read a large directory again unless a name or a policy has changed, an entry is due, or a snapshot
 //!   that kept one is gone.
+//! - **GC-16** In a directory with an index, a regular look reads only names whose verdict may have changed since the last complete look.
+//!   It judges each with all its deaths.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -117,9 +117,41 @@ impl<'a> Look<'a> {
         Stamp::of(&self.round.context.upkeep.stored_totals(self.directory).await.ok()??)
     }
 
+    /// The entries to read: those whose verdict may have changed since the last look, if the directory's index tells (GC-16).
+    async fn entries(&mut self) -> Result<DeadEntries, ClientError> {
+        let Round { context, keepers, job, .. } = self.round;
+        let (upkeep, pins) = (&context.upkeep, keepers.pins());
+        let last = context.last_looks.lock().begin(self.directory, pins);
+        if let Some(last) = last.filter(|_| job.is_none())
+            && let Some(windows) = last.windows(&self.visit, pins)
+        {
+            let times = Vec::from_iter(windows.iter().map(|window| (window.since, window.until)));
+            if let Some((entries, next_deaths)) =
+                upkeep.dead_entries_of_windows(self.directory, &times).await?
+            {
+                self.visit.go_on(&last, pins, &windows, &next_deaths);
+                return Ok(entries);
+            }
+        }
+        Ok(upkeep.dead_entries(self.directory))
+    }
+
+    /// Notes a look that has read to the end.
+    async fn end(&mut self, entries: &DeadEntries) -> Result<(), ClientError> {
+        let context = self.round.context;
+        if entries.is_indexed() && !self.round.is_stopped() {
+            context.last_looks.lock().remember(self.directory, &self.visit);
+        }
+        self.left.is_empty = self.gone.entries + self.absent == self.seen;
+        if self.left.is_empty && self.visit.is_partial() {
+            self.left.is_empty = !has_dead_entries(&context.upkeep, self.directory).await?;
+        }
+        Ok(())
+    }
+
     async fn all(&mut self, looks: &AtomicUsize) -> Result<(), ClientError> {
         let context = self.round.context;
-        let mut entries = context.upkeep.dead_entries(self.directory);
+        let mut entries = self.entries().await?;
         let (mut decided, mut due) = (Instant::now(), Vec::new());
         while !self.round.is_stopped() {
             if decided.elapsed() > DECIDED_FOR {
@@ -133,7 +165,7 @@ impl<'a> Look<'a> {
             if entries.has_ended() {
                 due.extend(self.visit.end().into_iter().filter_map(goes));
                 self.remove(due, effort, true).await?;
-                self.left.is_empty = self.gone.entries + self.absent == self.seen;
+                self.end(&entries).await?;
                 rest(effort, began).await;
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24 and TO-1, row by row.
+//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28 and TO-1, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
@@ -6,6 +6,7 @@
 mod leases;
 mod links;
 mod loans;
+mod name_index;
 mod shapes;
 mod totals;
 
@@ -145,6 +146,8 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             Some(Key::Directory(id)) => self.directory(id, value)?,
             Some(Key::Living(directory, name)) => self.living(directory, name, value)?,
             Some(Key::Dead(directory, name, died_at)) => self.dead(directory, name, died_at, value)?,
+            Some(Key::Birth(directory, at, name)) => self.birth(directory, at, name)?,
+            Some(Key::Death(directory, at, name)) => self.death(directory, at, name)?,
             Some(Key::File(id)) => self.file(id, value)?,
             Some(Key::Span(file, last)) => self.span(file, last, value)?,
             Some(Key::Pieces(file, last)) => self.pieces_row(file, last, value)?,
@@ -323,6 +326,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         let Some(row) = self.decode::<pb::EdgeRow>(&what, value) else { return Ok(()) };
         self.name(directory, name);
         self.instant(&what, row.created_at);
+        self.has_birth(directory, Time(row.created_at), name)?;
         match self.look::<pb::DirectoryRow>(&schema::directory_key(directory))? {
             None => self.find(2, format_args!("{what}: the directory does not exist")),
             Some(parent) if parent.owner == 0 => {
@@ -356,6 +360,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         let Some(row) = self.decode::<pb::DeadEdgeRow>(&what, value) else { return Ok(()) };
         self.name(directory, name);
         self.instant(&what, died_at.0);
+        self.has_death(directory, died_at, name)?;
         if !self.exists(&schema::directory_key(directory))? {
             self.find(2, format_args!("{what}: the directory does not exist"));
         }

@@ -7,6 +7,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Context, Stop, check_name};
+use crate::dead_edges::Death;
 use crate::ops::purge_file;
 use crate::schema::{self, Key};
 use crate::tally::Owner;
@@ -98,6 +99,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             self.renamed(InodeId(row.target))?;
         }
         self.note_change(directory, false)?;
+        self.index_birth(directory, name, Time(row.created_at))?;
         row.size = self.count_entry(Owner::living(directory, name, &row))?;
         self.put(schema::living_key(directory, name), &row)
     }
@@ -153,6 +155,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<(), TableError> {
         let owner = Owner::living(directory, name, &row);
         self.note_change(directory, false)?;
+        if transaction == 0 {
+            self.index_unlock(directory)?;
+        }
         self.uncount_entry(owner)?;
         let size = if transaction == 0 { self.count_entry(owner)? } else { None };
         self.put(schema::living_key(directory, name), &pb::EdgeRow { transaction, size, ..row })
@@ -170,6 +175,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<(), TableError> {
         let is_kept = owned && !old.placeholder;
         self.note_change(directory, is_kept)?;
+        self.index_death(Death { directory, name, died_at }, old)?;
         let size = match is_kept {
             true => self.count_death(Owner::living(directory, name, old))?,
             false => self.uncount_entry(Owner::living(directory, name, old)).map(|()| None)?,

@@ -66,6 +66,8 @@
 //!   has no dead entries, and neither it nor the edge is locked.
 //! - **SH-27** A reserved place is listed as garbage of its eden file until LinkEden makes it a block of a span. That needs a proof of the
 //!   block's size and CRC, and a disk that the leader would still choose. No bucket has reserved places.
+//! - **SH-28** From level 4 on, a large directory has an index. Each entry that was born or has died since then has its `b` or `d` row,
+//!   and each such row has its entry.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!
@@ -129,6 +131,7 @@ mod list_ahead;
 mod loans;
 pub mod locked;
 pub mod machine;
+mod name_index;
 mod ops;
 mod past;
 mod pieces;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Row, Table, TableError};
-use eggs_proto::limits::NAME_BYTES_MAX;
+use eggs_proto::limits::{LISTED_NAMES_MAX, NAME_BYTES_MAX};
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
 use crate::context::{Stop, local_directory};
@@ -18,7 +18,7 @@ use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::schema::{self, Key, Step};
 use crate::tally;
-use crate::{holds, removal};
+use crate::{holds, name_index, removal};
 
 /// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
 /// visible, versions of other times.
@@ -63,9 +63,16 @@ pub(crate) fn list<T: Table + ?Sized>(
     if op.prefix.len() > NAME_BYTES_MAX || op.prefix.contains(&0) || op.after_name.contains(&0) {
         return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
     }
-    let mut page = Page { shard, view, op, limit: page_limit(op.limit), bytes: 0, reply: Default::default() };
-    if op.dead {
-        page.dead(directory)?;
+    op.only.as_ref().map_or(Ok(()), check_names)?;
+    let (limit, index) = (page_limit(op.limit), name_index::of(&row));
+    let mut page = Page { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
+    if let Some(wanted) = op.changes.as_ref().filter(|_| op.dead) {
+        if let Some(index) = index {
+            page.reply.changed = name_index::read::changed(view, directory, index, wanted, limit)?;
+        }
+    } else if op.dead {
+        page.of_wanted_names(|page| page.dead(directory))?;
+        page.reply.is_indexed = index.is_some();
         page.reply.may_lack_moves = may_have_locked_names(view)?;
     } else if now {
         page.living(directory)?;
@@ -78,13 +85,22 @@ pub(crate) fn list<T: Table + ?Sized>(
             // Programs of 0.1.0 would not hear which names are missing.
             return Err(not_kept(format_args!("directory {directory}"), Time(row.removed_until)).into());
         }
-        page.at(directory, Time(op.at), is_known)?;
+        page.of_wanted_names(|page| page.at(directory, Time(op.at), is_known))?;
     }
     Ok(page.reply)
 }
 
+fn check_names(only: &pb::NamesWanted) -> Result<(), pb::Error> {
+    let is_name = |name: &Bytes| (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(&0);
+    let names = &only.names;
+    if names.len() > LISTED_NAMES_MAX || !names.iter().all(is_name) || !names.is_sorted_by(|a, b| a < b) {
+        return Err(ShardError::InvalidName.with("names of a listing"));
+    }
+    Ok(())
+}
+
 /// Whether a transaction has taken the step that locks a name, but none that ends the lock. With many transactions, that is assumed.
-fn may_have_locked_names<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
+pub(crate) fn may_have_locked_names<T: Table + ?Sized>(view: &T) -> Result<bool, TableError> {
     let rows = view.page(&[schema::TRANSACTION], &[schema::TRANSACTION + 1], ROWS_AT_ONCE)?;
     let (mut locked, mut ended) = (BTreeSet::new(), BTreeSet::new());
     for (key, _) in &rows {
@@ -102,12 +118,38 @@ struct Page<'a, T: ?Sized> {
     shard: ShardId,
     view: &'a T,
     op: &'a pb::List,
+    /// Set while only the rows of this name are read.
+    name: Option<&'a Bytes>,
     limit: usize,
     bytes: usize,
     reply: pb::ListReply,
 }
 
 impl<'a, T: Table + ?Sized> Page<'a, T> {
+    /// Runs `list` once for all names, or for each of `List.only` until the page is full.
+    fn of_wanted_names(
+        &mut self,
+        list: impl Fn(&mut Self) -> Result<(), TableError>,
+    ) -> Result<(), TableError> {
+        let op = self.op;
+        let Some(only) = &op.only else { return list(self) };
+        for name in only.names.iter().filter(|&name| *name >= op.after_name && name.starts_with(&op.prefix)) {
+            let before = self.name.replace(name);
+            list(self)?;
+            if !self.reply.more {
+                continue;
+            }
+            // The last name of the page may be one that is not known.
+            if let Some(before) =
+                before.filter(|_| self.reply.looked_at.is_empty() && !self.reply.unknown.is_empty())
+            {
+                self.stop_after(before.clone(), Time::ZERO);
+            }
+            break;
+        }
+        Ok(())
+    }
+
     /// Adds an entry; false when the page is full, and then it was not added.
     fn add(&mut self, mut entry: pb::Entry) -> Result<bool, TableError> {
         if self.reply.entries.len() >= self.limit || self.bytes >= PAGE_BYTES {
@@ -282,6 +324,11 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
             [] => prefix.clone(),
             name => after(&schema::living_key(directory, name)).max(prefix.clone()),
         };
+        if let Some(name) = self.name {
+            let key = schema::living_key(directory, name);
+            let end = after(&key);
+            return Rows::new(self.view, from.max(key), end, page);
+        }
         Rows::new(self.view, from, prefix_end(&prefix), page)
     }
 
@@ -297,6 +344,10 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
             }
             name => schema::dead_name_end(directory, name).max(prefix.clone()),
         };
+        if let Some(name) = self.name {
+            let first = schema::dead_key(directory, name, Time::ZERO);
+            return Rows::new(self.view, from.max(first), schema::dead_name_end(directory, name), page);
+        }
         Rows::new(self.view, from, prefix_end(&prefix), page)
     }
 }

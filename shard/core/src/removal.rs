@@ -79,6 +79,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         removal: &pb::Removal,
     ) -> Result<(), TableError> {
         self.tx.delete(death.key())?;
+        self.unindex(death)?;
         self.uncount_entry(Owner::dead(death.directory, death.name, row))?;
         if !self.has_past() {
             return Ok(());

@@ -8,6 +8,8 @@
 //! D dir                    DirectoryRow      owner 0: removed
 //! L dir name               EdgeRow           the living map
 //! X dir name 0 died_at     DeadEdgeRow       the dead map; deaths of one name in order of time
+//! b dir created_at name    (empty)           the living entries of a large directory, by time
+//! d dir died_at name       (empty)           its dead entries, by time
 //! F file                   FileRow           published files and symlinks
 //! S file last              Span              `last` is the offset of its last byte: the span that holds
 //!                                            an offset is the first key not below it, one seek
@@ -46,6 +48,8 @@ use eggs_proto::{BlockServiceId, InodeId, Message, Time, TransactionId, pb};
 pub const DIRECTORY: u8 = b'D';
 pub const LIVING: u8 = b'L';
 pub const DEAD: u8 = b'X';
+pub const BIRTH: u8 = b'b';
+pub const DEATH: u8 = b'd';
 pub const FILE: u8 = b'F';
 pub const SPAN: u8 = b'S';
 pub const PIECES: u8 = b'Q';
@@ -119,6 +123,19 @@ pub fn dead_key(directory: InodeId, name: &[u8], died_at: Time) -> Vec<u8> {
 /// After every death of `name`, before those of the next name.
 pub fn dead_name_end(directory: InodeId, name: &[u8]) -> Vec<u8> {
     [&[DEAD][..], &directory.0.to_be_bytes(), name, &[1]].concat()
+}
+
+/// A key of the `b` or the `d` table.
+pub fn timed_key(tag: u8, directory: InodeId, at: Time, name: &[u8]) -> Vec<u8> {
+    [&two_ids(tag, directory.0, at.0)[..], name].concat()
+}
+
+pub fn birth_key(directory: InodeId, created_at: Time, name: &[u8]) -> Vec<u8> {
+    timed_key(BIRTH, directory, created_at, name)
+}
+
+pub fn death_key(directory: InodeId, died_at: Time, name: &[u8]) -> Vec<u8> {
+    timed_key(DEATH, directory, died_at, name)
 }
 
 pub fn file_key(file: InodeId) -> Vec<u8> {
@@ -290,6 +307,8 @@ pub enum Key<'a> {
     Directory(InodeId),
     Living(InodeId, &'a [u8]),
     Dead(InodeId, &'a [u8], Time),
+    Birth(InodeId, Time, &'a [u8]),
+    Death(InodeId, Time, &'a [u8]),
     File(InodeId),
     Span(InodeId, u64),
     Pieces(InodeId, u64),
@@ -347,6 +366,8 @@ impl<'a> Key<'a> {
                 let (died_at, _) = take_u64(died_at)?;
                 (zero == 0 && !name.is_empty()).then_some(Key::Dead(InodeId(first), name, Time(died_at)))
             }
+            BIRTH => timed_name(rest).map(|(at, name)| Key::Birth(InodeId(first), at, name)),
+            DEATH => timed_name(rest).map(|(at, name)| Key::Death(InodeId(first), at, name)),
             FILE => only(Key::File(InodeId(first))),
             SPAN => Some(Key::Span(InodeId(first), then_u64()?)),
             PIECES => Some(Key::Pieces(InodeId(first), then_u64()?)),
@@ -379,6 +400,11 @@ impl<'a> Key<'a> {
             _ => None,
         }
     }
+}
+
+fn timed_name(bytes: &[u8]) -> Option<(Time, &[u8])> {
+    let (at, name) = take_u64(bytes)?;
+    (!name.is_empty()).then_some((Time(at), name))
 }
 
 fn take_u64(bytes: &[u8]) -> Option<(u64, &[u8])> {
@@ -458,6 +484,16 @@ mod tests {
                 dead_key(DIR, b"ab", Time(5)),
                 "5800200000000001026162000000000000000005",
                 Key::Dead(DIR, b"ab", Time(5)),
+            ),
+            (
+                birth_key(DIR, Time(5), b"a"),
+                "620020000000000102000000000000000561",
+                Key::Birth(DIR, Time(5), b"a"),
+            ),
+            (
+                death_key(DIR, Time(5), b"a"),
+                "640020000000000102000000000000000561",
+                Key::Death(DIR, Time(5), b"a"),
             ),
             (file_key(FILE_ID), "462020000000000003", Key::File(FILE_ID)),
             (span_key(FILE_ID, 255), "53202000000000000300000000000000ff", Key::Span(FILE_ID, 255)),

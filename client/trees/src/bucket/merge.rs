@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use eggs_client::{Listing, Metadata, View};
+use eggs_client::{Listing, Metadata, SomeNames, View};
 use eggs_cloud::Listed;
 use eggs_proto::InodeId;
 use eggs_s3_core::key;
@@ -78,6 +78,15 @@ impl End {
         End::of(directory.map(|inode| {
             Pages::Cluster(Box::new(view.list_inode(inode, walk::with_attributes())), path.clone())
         }))
+    }
+
+    /// Limits a directory of the cluster to some names.
+    pub fn only(mut self, names: Option<SomeNames>) -> End {
+        self.pages = match self.pages {
+            Pages::Cluster(listing, path) => Pages::Cluster(Box::new(listing.only(names)), path),
+            other => other,
+        };
+        self
     }
 
     /// The empty object with the key of this directory. It is listed first.
@@ -184,6 +193,16 @@ impl End {
 /// `None`: this is not a second name.
 pub(super) fn own_name(second: &Bytes) -> Option<Bytes> {
     key::of_name(second, true).filter(|own| own.len() < second.len()).map(|own| second.slice(..own.len()))
+}
+
+/// What must be listed to pair these names as a whole listing does. `None`: everything, since a second name is paired by its neighbours.
+pub(super) fn with_second_names(mut names: BTreeSet<Bytes>) -> Option<SomeNames> {
+    if names.iter().any(|name| name.contains(&1)) {
+        return None;
+    }
+    let second = Vec::from_iter(names.iter().filter_map(|name| key::beside(name)));
+    names.extend(second);
+    Some(SomeNames::new(names))
 }
 
 /// In UTF-8, only characters beyond U+FFFF have such bytes.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use eggs_client::{Census, Metadata, View};
+use eggs_client::{Census, Changes, Metadata, SomeNames, View};
 use eggs_cloud::Upload;
 use eggs_proto::InodeId;
 use parking_lot::Mutex;
@@ -94,9 +94,13 @@ impl Visitor for Sender {
             _ => None,
         };
         let is_listed = changes.as_ref().is_none_or(|changes| changes.is_changed);
-        let mut now = End::in_cluster(&self.view, node.now.filter(|_| is_listed), &node.path);
+        let only = self.changed_names(node, changes.as_ref()).await?;
+        let mut now =
+            End::in_cluster(&self.view, node.now.filter(|_| is_listed), &node.path).only(only.clone());
         let mut known = match &self.earlier {
-            Some((earlier, _)) => End::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path),
+            Some((earlier, _)) => {
+                End::in_cluster(earlier, node.known.filter(|_| is_listed), &node.path).only(only)
+            }
             None => End::in_bucket(node.known.map(|_| &node.key[..])),
         };
         if is_listed {
@@ -156,6 +160,16 @@ fn is_link(item: &Item) -> bool {
 }
 
 impl Sender {
+    /// The names of a large directory that an export must compare. `None`: all. A sync must see whether its source is empty.
+    async fn changed_names(&self, node: &Node, changes: Option<&Changes>) -> Result<Option<SomeNames>> {
+        let earlier = self.earlier.as_ref().filter(|_| self.export.is_some());
+        let (Some((earlier, census)), Some(directory), Some(changes)) = (earlier, node.now, changes) else {
+            return Ok(None);
+        };
+        let names = census.changed_names(directory, earlier.time(), changes).await.about(&node.path)?;
+        Ok(names.and_then(merge::with_second_names))
+    }
+
     /// `None`: no object can have this name. That is reported if the source has it.
     fn key(&self, node: &Node, name: &Bytes, presence: Presence) -> Result<Option<String>> {
         let key = std::str::from_utf8(name).ok().map(|name| format!("{}{name}", node.key));

@@ -1,6 +1,7 @@
 //! The operations against a whole cluster in this process.
 
 mod copy;
+mod large;
 mod past;
 mod read;
 mod remove;

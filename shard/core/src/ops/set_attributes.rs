@@ -51,6 +51,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb:
         let replaced = fields.change(&op)?;
         if replaced != pb::PastAttributesRow::default() {
             context.note_file(inode)?;
+            context.index_attributes(&row)?;
         }
         keep(context, inode, replaced, row.changed_at)?;
         row.changed_at = context.changed_at();

@@ -520,6 +520,10 @@ fn reads() -> impl Strategy<Value = Read> {
         (ids(), any::<bool>(), names(), prop::array::uniform4(times()), numbers(), names()).prop_map(
             |(directory, dead, after_name, [after_died_at, at, since, until], limit, prefix)| {
                 let want_attributes = true;
+                let changes = pb::ChangesWanted { since, died_until: until, cursor: prefix.clone() };
+                let changes = (limit % 3 == 1).then_some(changes);
+                let only = pb::NamesWanted { names: vec![prefix.clone(), after_name.clone()] };
+                let only = (limit % 3 == 2).then_some(only);
                 Read::List(pb::List {
                     token: 0,
                     directory,
@@ -534,6 +538,8 @@ fn reads() -> impl Strategy<Value = Read> {
                     prefix,
                     goes_on: limit % 2 == 0,
                     ahead: None,
+                    changes,
+                    only,
                 })
             }
         ),

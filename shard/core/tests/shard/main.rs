@@ -13,6 +13,7 @@ mod links;
 mod loans;
 mod local;
 mod model;
+mod name_index;
 mod operations;
 mod past;
 mod reads;

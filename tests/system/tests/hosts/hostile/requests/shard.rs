@@ -505,6 +505,15 @@ impl Requests {
                 prefix: self.name(),
                 goes_on: self.rng.random(),
                 ahead: None,
+                changes: self.rng.random_bool(0.25).then(|| pb::ChangesWanted {
+                    since: self.u64(),
+                    died_until: self.u64(),
+                    cursor: self.bytes(),
+                }),
+                only: self
+                    .rng
+                    .random_bool(0.25)
+                    .then(|| pb::NamesWanted { names: vec![self.name(), self.name()] }),
             }),
             4 => Op::ListEden(pb::ListEden { after_file: self.u64(), limit: self.u32() }),
             5 => Op::Check(pb::Check { cursor: self.bytes(), limit_rows: self.u32() }),

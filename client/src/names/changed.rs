@@ -1,0 +1,93 @@
+//! The names of a large directory that have changed, by the index that its shard keeps. Listings can be limited to them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_proto::limits::{LISTED_NAMES_MAX, PAGE_ENTRIES_MAX};
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::Client;
+use crate::error::{ClientError, Result};
+
+/// The memory for the names of one directory: about half a million. If more have changed, it is listed whole.
+const NAMES_BYTES_MAX: usize = 32 << 20;
+/// What a name costs beside its bytes.
+const BYTES_PER_NAME: usize = 48;
+
+/// Some names of one directory, in order. Clones share them.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct SomeNames(Arc<[Bytes]>);
+
+impl SomeNames {
+    pub fn new(names: BTreeSet<Bytes>) -> SomeNames {
+        SomeNames(names.into_iter().collect())
+    }
+
+    /// The names for a request that continues at `from`. That name is among them, since it may have further deaths.
+    pub(crate) fn wanted(&self, from: &Bytes) -> pb::NamesWanted {
+        let rest = &self.0[self.0.partition_point(|name| name < from)..];
+        pb::NamesWanted { names: rest.iter().take(LISTED_NAMES_MAX).cloned().collect() }
+    }
+
+    /// Makes the last page of the `wanted` names look like any other page, if more names follow.
+    pub(crate) fn extend_page(&self, wanted: Option<&pb::NamesWanted>, reply: &mut pb::ListReply) {
+        let last = wanted.and_then(|wanted| wanted.names.last());
+        if let Some(last) = last.filter(|&last| !reply.more && Some(last) != self.0.last()) {
+            (reply.more, reply.looked_at, reply.looked_at_died_at) = (true, last.clone(), u64::MAX);
+        }
+    }
+}
+
+/// Gathers the answers to several questions about one directory.
+#[derive(Debug, Default)]
+pub(crate) struct Gathered {
+    pub names: BTreeSet<Bytes>,
+    bytes: usize,
+    /// Of the last question, as in its reply.
+    pub next_death: Time,
+}
+
+impl Gathered {
+    /// Returns false if the shard cannot tell, or if too many names have changed.
+    pub async fn ask(
+        &mut self,
+        client: &Client,
+        directory: InodeId,
+        mut wanted: pb::ChangesWanted,
+    ) -> Result<bool> {
+        loop {
+            let op = pb::List {
+                directory: directory.0,
+                dead: true,
+                limit: PAGE_ENTRIES_MAX,
+                goes_on: true,
+                changes: Some(wanted.clone()),
+                ..pb::List::default()
+            };
+            let changed = match client.shared.ask_about(directory, op).await {
+                Ok(reply) => reply.changed,
+                // The whole listing is refused too, or the caller may see only the past.
+                Err(error) if error.refusal().is_some() => None,
+                Err(error) => return Err(error),
+            };
+            let Some(changed) = changed else { return Ok(false) };
+            // Names that come again count again, so that a writer cannot keep this from ending.
+            self.bytes += changed.names.iter().map(|name| BYTES_PER_NAME + name.len()).sum::<usize>();
+            self.bytes += BYTES_PER_NAME;
+            if self.bytes > NAMES_BYTES_MAX {
+                return Ok(false);
+            }
+            self.names.extend(changed.names);
+            if changed.cursor.is_empty() {
+                self.next_death = Time(changed.next_death);
+                return Ok(true);
+            }
+            if changed.cursor <= wanted.cursor {
+                return Err(ClientError::protocol("a page of changed names does not follow the one before"));
+            }
+            wanted.cursor = changed.cursor;
+        }
+    }
+}

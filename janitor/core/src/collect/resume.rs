@@ -1,0 +1,238 @@
+//! Lets a look at a large directory go on from the last one, and read only names that may have another verdict now (GC-16).
+//!
+//! After a complete look, every entry that policies had released is gone, or a snapshot keeps it. Under the same policies, a verdict changes
+//! only if the entry's time ends, if its name gets a newer version, or if that snapshot goes. Each of these is a window of times of death.
+//! A name is still judged with all its deaths, by today's policies and snapshots. So a mistake here could only put a removal off.
+
+use std::collections::BTreeMap;
+
+use eggs_client_core::retention::{Rule, Verdict, pin_ends};
+use eggs_proto::pb::{Entry, Pin};
+use eggs_proto::{InodeId, Time};
+
+use super::{HOLDERS_MAX, Sum, VISIT_MAX, Visit};
+
+/// The most directories that are remembered (JA-5). Others are read whole at every look.
+const DIRECTORIES_MAX: usize = 1024;
+
+/// What a complete look has left.
+#[derive(Debug, Clone)]
+pub struct LastLook {
+    /// Without its snapshots.
+    rule: Rule,
+    at: Time,
+    holders: Vec<Pin>,
+    pinned: Sum,
+    last_death: Time,
+    /// All entries are read again at this time. That corrects `pinned` for what people have purged or undeleted.
+    ends_at: Time,
+}
+
+/// The deaths after `since`, up to and including `until`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Window {
+    pub since: Time,
+    pub until: Time,
+    /// Entries after the window may be due this long after their death.
+    kept_ns: Option<u64>,
+}
+
+impl LastLook {
+    /// The names with a death in one of these windows must be read. `None`: all must. `pins` are all snapshots.
+    pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
+        let (rule, now) = (&self.rule, visit.now);
+        let holds = (self.at..self.ends_at.min(rule.changes_at(self.at))).contains(&now);
+        if !holds || *rule != without_pins(&visit.rule) {
+            return None;
+        }
+        let before = |time: Time, ns: u64| Time(time.0.saturating_sub(ns));
+        let mut windows = Vec::new();
+        for said in rule.keep.iter().filter(|said| said.ends > now && said.value < now.0) {
+            let kept = said.value.max(rule.grace_ns);
+            windows.push(Window {
+                since: before(self.at, kept),
+                until: before(now, kept),
+                kept_ns: Some(kept),
+            });
+        }
+        if rule.counts_versions(now) {
+            windows.push(Window { since: before(self.at, rule.grace_ns), until: now, kept_ns: None });
+        }
+        let gone = self.holders.iter().filter(|holder| !pins.contains(holder));
+        if let Some(instant) = gone.map(|holder| holder.instant).min() {
+            windows.push(Window { since: Time(instant), until: visit.due_before(), kept_ns: None });
+        }
+        Some(windows)
+    }
+}
+
+impl Visit {
+    /// Prepares a look at only the names of [`LastLook::windows`]. Each window comes with the first death after it.
+    pub fn go_on(&mut self, last: &LastLook, pins: &[Pin], windows: &[Window], next_deaths: &[Option<Time>]) {
+        for (window, next_death) in windows.iter().zip(next_deaths) {
+            if let (Some(kept), Some(death)) = (window.kept_ns, next_death) {
+                self.next = self.next.min(Time(death.0.saturating_add(kept)));
+            }
+        }
+        self.holders = last.holders.iter().filter(|holder| pins.contains(holder)).cloned().collect();
+        self.changes_at = self.holders.iter().map(pin_ends).fold(self.changes_at, Time::min);
+        (self.pinned, self.last_death) = (last.pinned, last.last_death);
+        self.follows = Some(last.clone());
+    }
+
+    /// Whether this look reads only some names.
+    pub fn is_partial(&self) -> bool {
+        self.follows.is_some()
+    }
+
+    /// Whether the sum that this look began with includes an entry. It does if policies had released the entry, since it is still there.
+    /// The newer deaths of its name are waiting.
+    pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
+        let Some(last) = &self.follows else { return false };
+        let newer = self.waiting.partition_point(|newer| newer.died_at <= last.at.0);
+        let newer = u32::try_from(newer).unwrap_or(u32::MAX);
+        last.rule.judge(Time(entry.created_at), Time(entry.died_at), newer, last.at) == Verdict::Goes
+    }
+}
+
+fn without_pins(rule: &Rule) -> Rule {
+    Rule {
+        keep: rule.keep.clone(),
+        versions: rule.versions.clone(),
+        pins: Vec::new(),
+        grace_ns: rule.grace_ns,
+    }
+}
+
+/// The last complete looks at directories with an index.
+#[derive(Debug, Default)]
+pub struct LastLooks(BTreeMap<InodeId, LastLook>);
+
+impl LastLooks {
+    /// For a look that begins. If a snapshot is gone, that look removes entries of the last one's sum, so no other can go on from it.
+    pub fn begin(&mut self, directory: InodeId, pins: &[Pin]) -> Option<LastLook> {
+        let last = self.0.get(&directory)?;
+        if last.holders.iter().all(|holder| pins.contains(holder)) {
+            return Some(last.clone());
+        }
+        self.0.remove(&directory)
+    }
+
+    /// Remembers a look that has ended. After one that has postponed entries, the look before still counts, so they are read again.
+    pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
+        if visit.has_postponed {
+            return;
+        }
+        self.0.retain(|&other, last| other != directory && visit.now < last.ends_at);
+        if visit.holders.len() >= HOLDERS_MAX || self.0.len() >= DIRECTORIES_MAX {
+            return;
+        }
+        let ends_at = visit.follows.as_ref().map(|last| last.ends_at);
+        let last = LastLook {
+            rule: without_pins(&visit.rule),
+            at: visit.now,
+            holders: visit.holders.clone(),
+            pinned: visit.pinned,
+            last_death: visit.last_death,
+            ends_at: ends_at.unwrap_or(Time(visit.now.0.saturating_add(VISIT_MAX))),
+        };
+        self.0.insert(directory, last);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use eggs_client_core::retention::Said;
+    use eggs_proto::retention::ALL_VERSIONS;
+    use proptest::prelude::*;
+
+    use super::super::HOUR;
+    use super::*;
+
+    const DIRECTORY: InodeId = InodeId(1);
+
+    /// The dead entries of a directory, and the last look at them.
+    #[derive(Default)]
+    struct Collector {
+        dead: Vec<Entry>,
+        looks: LastLooks,
+        read: usize,
+    }
+
+    impl Collector {
+        fn look(&mut self, rule: &Rule, now: Time, goes_on: bool) -> Visit {
+            self.dead.sort_by_key(|entry| (entry.name.clone(), entry.died_at));
+            let (mut visit, mut read) = (Visit::new(rule.clone(), now), self.dead.clone());
+            if let Some(last) = self.looks.begin(DIRECTORY, &rule.pins).filter(|_| goes_on)
+                && let Some(windows) = last.windows(&visit, &rule.pins)
+            {
+                let deaths = BTreeSet::from_iter(read.iter().map(|entry| Time(entry.died_at)));
+                let next = windows.iter().map(|window| deaths.range(window.until.next()..).next().copied());
+                visit.go_on(&last, &rule.pins, &windows, &Vec::from_iter(next));
+                let is_in = |at: Time| windows.iter().any(|window| window.since < at && at <= window.until);
+                let found = self.dead.iter().filter(|entry| is_in(Time(entry.died_at)));
+                let names = BTreeSet::from_iter(found.map(|entry| &entry.name));
+                read.retain(|entry| names.contains(&entry.name));
+            }
+            self.read = read.len();
+            let mut judged = Vec::from_iter(read.into_iter().flat_map(|entry| visit.entry(entry)));
+            judged.extend(visit.end());
+            judged.retain(|(_, verdict)| *verdict == Verdict::Goes);
+            self.dead.retain(|entry| judged.iter().all(|(gone, _)| gone != entry));
+            self.looks.remember(DIRECTORY, &visit);
+            visit
+        }
+    }
+
+    fn rule(keep: u64, versions: u32) -> Rule {
+        let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
+        Rule { keep: always(keep), versions: always(versions.into()), pins: Vec::new(), grace_ns: HOUR }
+    }
+
+    fn entry(name: u8, created_at: u64, died_at: u64) -> Entry {
+        Entry { name: vec![name].into(), created_at, died_at, size: name.into(), ..Entry::default() }
+    }
+
+    proptest! {
+        #[test]
+        fn going_on_ends_as_reading_everything_does(
+            keep in prop::sample::select(vec![0, 5 * HOUR, 20 * HOUR, u64::MAX]),
+            versions in prop::sample::select(vec![0, 1, 3, ALL_VERSIONS]),
+            steps in prop::collection::vec((0..8u8, 1..6u8, 1..5u64), 0..120),
+        ) {
+            let (mut rule, mut now) = (rule(keep, versions), 1000 * HOUR);
+            let (mut whole, mut partial, mut born) = (Collector::default(), Collector::default(), [1; 6]);
+            for (step, name, quarters) in steps {
+                now += quarters * HOUR / 4;
+                match step {
+                    0 => rule.pins.push(Pin { instant: now, ..Pin::default() }),
+                    1 => rule.pins.retain(|pin| (pin.instant / HOUR) % 5 != u64::from(name - 1)),
+                    2 | 3 => {
+                        let expected = whole.look(&rule, Time(now), false);
+                        let found = partial.look(&rule, Time(now), true);
+                        prop_assert_eq!(&partial.dead, &whole.dead);
+                        prop_assert_eq!(found.pinned, expected.pinned);
+                        prop_assert!(found.next <= expected.next);
+                    }
+                    _ => {
+                        let dead = entry(name, std::mem::replace(&mut born[usize::from(name)], now), now);
+                        whole.dead.push(dead.clone());
+                        partial.dead.push(dead);
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_what_has_become_due_is_read_until_the_policy_changes() {
+        let dead = (1..=100).map(|name| entry(name, 1, (1000 + u64::from(name)) * HOUR)).collect();
+        let mut collector = Collector { dead, ..Collector::default() };
+        for (keep, hour, read, left) in [(200, 1200, 100, 100), (200, 1203, 3, 97), (199, 1203, 97, 96)] {
+            collector.look(&rule(keep * HOUR, ALL_VERSIONS), Time(hour * HOUR), true);
+            assert_eq!((collector.read, collector.dead.len()), (read, left));
+        }
+    }
+}

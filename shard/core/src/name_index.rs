@@ -1,0 +1,110 @@
+//! The names of a large directory in the order of time: the `b` and `d` tables (SH-28).
+//!
+//! A living entry has a row under its birth, and a dead one under its death. The row comes and goes with its entry. So the index needs no
+//! trimming, and keeps no name that was purged. Entries from before the directory was large have no rows.
+//!
+//! A file does not know its name, so a change of its attributes has no row. The index only says when the last such change was.
+
+pub(crate) mod read;
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::{INDEXED_ENTRIES_MIN, LEVEL_NEEDS};
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::context::Context;
+use crate::dead_edges::Death;
+use crate::schema::{self, ShardTable};
+
+/// `cp -p` and `rsync` set the attributes of a file just after they have made it. Within this time, the row of its birth stands for that too.
+const AMENDED_WITHIN_NS: u64 = 10_000_000_000;
+
+pub(crate) fn of(row: &pb::DirectoryRow) -> Option<pb::NameIndex> {
+    row.tally.as_ref()?.index
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Call it before the living entry is written.
+    pub fn index_birth(&mut self, directory: InodeId, name: &[u8], at: Time) -> Result<(), TableError> {
+        if !self.index_if_large(directory)? {
+            return Ok(());
+        }
+        self.put(schema::birth_key(directory, at, name), &pb::Done {})
+    }
+
+    /// Call it before the dead entry is written. A placeholder leaves none.
+    pub fn index_death(&mut self, death: Death<'_>, old: &pb::EdgeRow) -> Result<(), TableError> {
+        let Death { directory, name, died_at } = death;
+        if !self.index_if_large(directory)? {
+            return Ok(());
+        }
+        self.tx.delete(schema::birth_key(directory, Time(old.created_at), name))?;
+        if old.placeholder {
+            return Ok(());
+        }
+        self.put(schema::death_key(directory, died_at, name), &pb::Done {})
+    }
+
+    /// The dead entry goes for good.
+    pub fn unindex(&mut self, death: Death<'_>) -> Result<(), TableError> {
+        if self.index(death.directory)?.is_none() {
+            return Ok(());
+        }
+        self.tx.delete(schema::death_key(death.directory, death.died_at, death.name))
+    }
+
+    /// The attributes of a file change now. Readers find hard links and files of other shards by their C rows.
+    pub fn index_attributes(&mut self, file: &pb::FileRow) -> Result<(), TableError> {
+        let directory = InodeId(file.counted_in);
+        if directory.is_null() || directory.shard() != self.shard {
+            return Ok(());
+        }
+        let Some(mut index) = self.index(directory)? else { return Ok(()) };
+        let (named_at, now) = (file.created_at.max(file.counted_since), self.time.0);
+        if named_at > index.since && named_at.saturating_add(AMENDED_WITHIN_NS) > now {
+            index.amended_at = now;
+        } else {
+            index.missed_at = now;
+        }
+        self.tally(directory)?.index = Some(index);
+        Ok(())
+    }
+
+    /// A name was unlocked. It had no C row while it was locked, so a reader may have missed a change of its target.
+    pub fn index_unlock(&mut self, directory: InodeId) -> Result<(), TableError> {
+        if let Some(index) = self.index(directory)? {
+            self.tally(directory)?.index = Some(pb::NameIndex { missed_at: self.time.0, ..index });
+        }
+        Ok(())
+    }
+
+    /// Unlike [`Context::tally`], this does not make the command write the directory's row.
+    fn index(&self, directory: InodeId) -> Result<Option<pb::NameIndex>, TableError> {
+        if self.meta().level < LEVEL_NEEDS {
+            return Ok(None);
+        }
+        if let Some(tally) = self.tallies.get(&directory) {
+            return Ok(tally.index);
+        }
+        let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(directory))?;
+        Ok(row.as_ref().and_then(of))
+    }
+
+    /// Returns whether the directory has an index. It waits for the end of counting, since files know their directory only then.
+    fn index_if_large(&mut self, directory: InodeId) -> Result<bool, TableError> {
+        if self.meta().level < LEVEL_NEEDS || directory.is_anchor() {
+            return Ok(false);
+        }
+        let tally = self.tally(directory)?;
+        if tally.index.is_some() {
+            return Ok(true);
+        }
+        let own = tally.own.unwrap_or_default();
+        if tally.counting.is_some() || own.entries().saturating_add(own.past_files) < INDEXED_ENTRIES_MIN {
+            return Ok(false);
+        }
+        let has_all_deaths = !self.tx.has_rows(schema::DEAD, directory.0)?;
+        let index = pb::NameIndex { since: self.time.0, has_all_deaths, missed_at: 0, amended_at: 0 };
+        self.tally(directory)?.index = Some(index);
+        Ok(true)
+    }
+}
