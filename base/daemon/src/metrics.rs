@@ -83,14 +83,23 @@ pub fn router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -
 
 /// `/healthz` alone, for a process that uses [`router_with`].
 pub fn health_router(health: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
-    let health = Arc::new(health);
-    let healthz = move || {
-        ready(match health() {
+    probe("/healthz", health)
+}
+
+/// `/readyz`. `readiness` returns an error until the next host may stop.
+pub fn ready_router(readiness: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
+    probe("/readyz", readiness)
+}
+
+fn probe(path: &str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Router {
+    let check = Arc::new(check);
+    let answer = move || {
+        ready(match check() {
             Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         })
     };
-    Router::new().route("/healthz", get(healthz))
+    Router::new().route(path, get(answer))
 }
 
 /// The usual `process_*` figures, read from /proc at every scrape.

@@ -7,6 +7,7 @@ mod directories;
 mod finding;
 mod probe;
 mod services;
+mod site;
 pub mod unfinished;
 mod upgrade;
 mod write;
@@ -107,7 +108,7 @@ impl<'a> Doctor<'a> {
         }
         found.extend(policies.err().map(|why| {
             let advice = "check the unreachable services above, and the log of \
-                          eggs-shard on the host that leads shard 0 (`eggsctl status`)";
+                          the host that leads shard 0 (`eggsctl status`)";
             problem(Kind::RootUnreadable, format!("/ cannot be read: {why}"), advice)
         }));
         let begun = unfinished::named(begun, UNFINISHED_BYTES_MIN, times::now());
@@ -147,6 +148,8 @@ fn find(
     found.extend(services::find(map, probed, shuckle));
     found.extend(directories::find_at_root(policies, &map.block_services));
     found.extend(upgrade::find(map, probed));
+    let site = site::Site::of(map);
+    found.iter_mut().for_each(|finding| site.fit(map, finding));
     // Missing replicas come after their cause.
     found.sort_by_key(|finding| (finding.severity, finding.kind == Kind::UnderReplicated));
     found

@@ -7,8 +7,9 @@ use std::ops::ControlFlow::{Break, Continue};
 use eggs_client::Client;
 use eggs_proto::{flags, pb};
 use eggs_shuckle_core::hosts;
-use eggs_shuckle_core::repairs::count;
+use eggs_shuckle_core::repairs::{Emptying, count, emptying};
 
+use crate::disks::is_on;
 use crate::{Result, Wait};
 
 /// Begins to move every replica off a host and closes its disks to new blocks, or (`undo`) ends both. Returns the ids of the disks.
@@ -20,6 +21,50 @@ pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client:
         client.set_flags(&disks, set, clear).await?;
     }
     Ok(disks)
+}
+
+/// Begins to move the blocks of a host's disks to others, or (`undo`) ends that. Disks that were removed stay so. Returns the ids of all.
+pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
+    let map = client.cluster_map().await?;
+    let disks = Vec::from_iter(map.block_services.iter().filter(|disk| is_on(disk, host)));
+    let kept =
+        Vec::from_iter(disks.iter().filter(|disk| disk.flags & flags::NO_READ == 0).map(|disk| disk.id));
+    let (set, clear) = if undo { (0, flags::DECOMMISSIONED) } else { (flags::DECOMMISSIONED, 0) };
+    if !kept.is_empty() {
+        client.set_flags(&kept, set, clear).await?;
+    }
+    Ok(disks.iter().map(|disk| disk.id).collect())
+}
+
+/// What keeps a host from being removed permanently.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BeforeRemoval {
+    pub what: String,
+    /// It drains the host, or waits for the drain that has begun.
+    pub command: String,
+}
+
+impl BeforeRemoval {
+    /// `None` if nothing is on the host and nothing will come, as on one that the cluster does not know.
+    pub fn of(map: &pb::ClusterMapReply, host: &str) -> Option<BeforeRemoval> {
+        let mut problems = Vec::new();
+        let left = LeftOnHost::of(map, host);
+        if !left.is_empty() {
+            problems.push(left.to_string());
+        } else if map.stores.iter().any(|store| store.host == host && store.alive && !store.draining) {
+            problems.push("it can get replicas".to_owned());
+        }
+        let states = emptying(map);
+        let is_empty =
+            |id: u64| states.iter().any(|(disk, state)| disk.id == id && *state == Emptying::Empty);
+        let full = map.block_services.iter().filter(|disk| is_on(disk, host) && !is_empty(disk.id)).count();
+        if full > 0 {
+            problems.push(format!("{} not drained", count(full as u64, "disk is", "disks are")));
+        }
+        let command = format!("eggsctl host drain {host} --disks");
+        (!problems.is_empty()).then(|| BeforeRemoval { what: problems.join("; "), command })
+    }
 }
 
 /// What a drain must still move.
@@ -130,6 +175,26 @@ mod tests {
         assert_eq!(what_is_left(&map, "b"), (1, 0), "it is on its way");
         map.groups[0].voters = vec![11, 13];
         assert_eq!(what_is_left(&map, "b"), (0, 0));
+    }
+
+    #[test]
+    fn a_host_may_be_removed_when_nothing_is_on_it_and_nothing_comes() {
+        let mut map = map();
+        map.block_services = vec![disk(1, "c:5000", "c")];
+        let what = |map: &pb::ClusterMapReply| BeforeRemoval::of(map, "c").map(|left| left.what);
+        assert_eq!(what(&map).unwrap(), "258 replicas and 0 leaders left; 1 disk is not drained");
+        assert_eq!(BeforeRemoval::of(&map, "nobody"), None);
+        map.groups.clear();
+        map.block_services[0].flags = flags::DECOMMISSIONED;
+        assert_eq!(what(&map).unwrap(), "it can get replicas; 1 disk is not drained");
+        map.stores.iter_mut().for_each(|store| store.draining = true);
+        map.janitor.get_or_insert_default().tasks.push(pb::JanitorTask {
+            kind: pb::JanitorTaskKind::JanitorTaskRepair as i32,
+            about: 1,
+            least_redundancy: eggs_proto::limits::NOTHING_AT_RISK,
+            ..Default::default()
+        });
+        assert_eq!(what(&map), None);
     }
 
     #[test]

@@ -18,15 +18,17 @@ mod drain;
 mod error;
 mod health;
 mod replicas;
+mod stop;
 mod top;
 mod wait;
 
 pub use backup::BackupBucket;
 pub use doctor::{Diagnosis, Doctor, Finding};
-pub use drain::{LeftOnHost, drain_host};
+pub use drain::{BeforeRemoval, LeftOnHost, drain_disks, drain_host};
 pub use eggs_report_core::*;
 pub use error::{Error, Result};
 pub use health::{check_health, heard_map, old_policies};
 pub use replicas::{Goal, ReplicaChange};
+pub use stop::obstacle_to_stop;
 pub use top::Top;
 pub use wait::Wait;

@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::error::StartError;
+use crate::readyz::Judge;
 
 /// How long requests in flight have for their answers once all hosts are told to stop: after it nobody is left who
 /// could agree to a write.
@@ -81,12 +82,17 @@ impl RunningHost {
     ) -> Result<RunningHost, StartError> {
         let (shard, crossdir, blockd) = open_services(parts, cluster).await?;
         let shuckle = Arc::new(shuckle);
+        let judge = Judge::new();
+        let probe = judge.probe();
+        let is_well = health(&shuckle, &shard, &crossdir, &blockd);
         let router = shuckle
             .router()
             .merge(shard.router())
             .merge(crossdir.router())
             .merge(blockd.router_with(&parts.secret))
-            .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)));
+            .merge(metrics::router(health(&shuckle, &shard, &crossdir, &blockd)))
+            // The probe is made in any case, because the first one starts the judge.
+            .merge(metrics::ready_router(move || is_well().and(probe())));
         let close = CancellationToken::new();
         let routes = Routes::from(router).with(peer_streams(vec![
             shuckle.peers(),
@@ -107,7 +113,16 @@ impl RunningHost {
             blockd,
         };
         host.run(parts, cluster);
+        host.judge_readiness(judge, parts.clone(), cluster);
         Ok(host)
+    }
+
+    fn judge_readiness(&mut self, judge: Judge, parts: Parts, cluster: ClusterId) {
+        let stop = self.stop.clone();
+        self.tasks.spawn(async move {
+            let judging = judge.run(&parts.name, &parts.shuckles, parts.secret.clone(), cluster);
+            Ok(stop.run_until_cancelled(judging).await.unwrap_or(Ok(()))?)
+        });
     }
 
     fn run(&mut self, parts: &Parts, cluster: ClusterId) {

@@ -43,6 +43,7 @@ mod named;
 mod one_host;
 mod plan;
 mod process;
+mod readyz;
 mod restored;
 mod stores;
 mod survey;

@@ -163,9 +163,9 @@ async fn find_cluster(
     stop: &CancellationToken,
 ) -> Result<Option<ClusterId>, StartError> {
     let close = CancellationToken::new();
-    let routes = shuckle.encrypted(Routes::from(
-        shuckle.router().merge(metrics::router(|| Err("waiting for the other hosts".to_owned()))),
-    ));
+    let waiting = || Err("waiting for the other hosts".to_owned());
+    let router = shuckle.router().merge(metrics::router(waiting)).merge(metrics::ready_router(waiting));
+    let routes = shuckle.encrypted(Routes::from(router));
     let served = tokio::spawn(server::serve(listener, routes, close.clone()));
     systemd::ready();
     let found = tokio::select! {

@@ -49,7 +49,7 @@ use crate::peer_user::{NoAnswer, is_me, peer_user};
 use crate::secret::Secret;
 
 /// What a closed cluster shows to everybody: whether a service is well, and its metrics.
-const PUBLIC_PAGES: [&str; 2] = ["/healthz", "/metrics"];
+const PUBLIC_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// With this, the paths of all gRPC services begin.
 const PACKAGE: &str = "eggs.";
 /// The paths of streams of calls end with one of these.

@@ -2,12 +2,14 @@
 
 mod drain;
 mod join;
+mod may;
 
 use clap::{Args, Subcommand};
 use eggs_report::heard_map;
 
 pub use self::drain::Drain;
 use self::join::{HostInit, HostInvite, HostJoin, HostReplace};
+use self::may::{MayRemove, MayStop};
 use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -51,6 +53,8 @@ enum HostCommand {
     /// moved here keep their blocks. Example: eggsctl host replace eggs2 LINE --disk /disks/0 /disks/1 /disks/2
     Replace(HostReplace),
     Drain(Drain),
+    MayStop(MayStop),
+    MayRemove(MayRemove),
 }
 
 impl Host {
@@ -62,6 +66,8 @@ impl Host {
             Some(HostCommand::Invite(invite)) => return invite.run(context).await,
             Some(HostCommand::Join(join)) => return join.run(context).await,
             Some(HostCommand::Drain(drain)) => return drain.run(context).await,
+            Some(HostCommand::MayStop(may)) => return may.run(context).await,
+            Some(HostCommand::MayRemove(may)) => return may.run(context).await,
             None => self.list.json,
         };
         let client = context.client().await?;

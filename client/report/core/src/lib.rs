@@ -17,6 +17,7 @@ mod mounts;
 mod replicas;
 mod safety;
 mod status;
+pub mod stopping;
 mod summary;
 pub mod view;
 

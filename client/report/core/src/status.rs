@@ -8,7 +8,7 @@ use eggs_shuckle_core::{Kind, State, findings, summarize};
 use serde::Serialize;
 
 use crate::summary::health;
-use crate::view::{View, all_groups, is_closed, is_settled, wanted};
+use crate::view::{View, all_groups, is_closed, is_settled, lag, wanted};
 use crate::{Access, Backups, CanLose, Collection, Disk, Host, Reason};
 
 /// A replica that is at most this many entries behind counts as caught up: a busy group applies as many while
@@ -144,10 +144,12 @@ impl Status {
 
 /// Whether every voter has nearly all entries of the leader, so that any of them may lead next.
 fn is_caught_up(place: &pb::GroupPlace) -> bool {
-    place.voters.iter().filter(|&&store| store != place.leader).all(|&store| {
-        let progress = place.progress.iter().find(|progress| progress.store == store);
-        progress.is_some_and(|progress| progress.matched_index + BEHIND_MAX >= place.applied_index)
-    })
+    place.voters.iter().all(|&store| has_caught_up(place, store))
+}
+
+pub(crate) fn has_caught_up(place: &pb::GroupPlace, store: u64) -> bool {
+    let progress = place.progress.iter().find(|progress| progress.store == store);
+    store == place.leader || progress.is_some_and(|progress| lag(place, progress) <= BEHIND_MAX)
 }
 
 impl GroupCounts {

@@ -11,7 +11,7 @@ use super::finding::problem;
 
 /// A trial file may be a whole span long.
 const AT_ONCE: usize = 4;
-const ADVICE: &str = "check the other problems, `eggsctl disk ls` and the logs of eggs-blockd";
+const ADVICE: &str = "check the other problems, `eggsctl disk ls` and the logs of the hosts";
 
 /// Returns the layouts that work, and the problems of the others. Each layout is tried in the first directory that has it.
 pub async fn try_layouts(client: &Client, places: &[PolicyDirectory]) -> (Vec<String>, Vec<Finding>) {

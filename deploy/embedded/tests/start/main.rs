@@ -1,6 +1,7 @@
 //! Starting and refusing to start.
 
 mod losses;
+mod readiness;
 
 use std::fs;
 use std::path::Path;

@@ -123,7 +123,7 @@ fn failing(disks: &[&BlockServiceInfo]) -> Finding {
 }
 
 fn read_only(disks: &[&BlockServiceInfo]) -> Finding {
-    let advice = "check the file system and the log of eggs-blockd on that host";
+    let advice = "check the file system and the logs of that host";
     Finding::degraded(Kind::DisksReadOnly, text(disks, "read-only"), advice)
         .with_title(title(disks, "read-only"))
 }

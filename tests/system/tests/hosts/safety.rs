@@ -112,6 +112,12 @@ fn the_next_host_may_stop_when_status_has_waited() {
     hosts.stop_host(2);
     until("the host is missed", LIMIT, || can_lose(&ctl).starts_with("no host").then_some(()));
     let _ = ctl.run(["put", "-r", "source", "/data"]).code(0);
+    let may_stop = |host: &str, code| ctl.run(["host", "may-stop", host]).code(code).text();
+    assert!(may_stop(&hosts.name(0), 1).contains(&format!("wait for replicas on {}", hosts.name(2))));
+    may_stop(&hosts.name(2), 0);
+    may_stop("nobody", 2);
+    let removal = ctl.run(["host", "may-remove", &hosts.name(2), "nobody"]).code(1).text();
+    assert!(removal.contains("--disks\nnobody is no host"), "{removal}");
     hosts.launch_host(2);
     let exposed = format!("20 files would be lost with {}, 20 with {}", hosts.name(0), hosts.name(1));
     until("the exposed files are the only problem", LIMIT, || {
@@ -125,6 +131,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     });
     assert!(ctl.run(["status", "--check"]).code(1).text().contains(&format!("exposed: {exposed}")));
     assert!(ctl.run(["doctor"]).code(1).text().contains(&exposed));
+    may_stop(&hosts.name(0), 1);
     assert!(ctl.ok("stat /data/0").text().contains(" exposed ("));
     assert_eq!(json(hosts.address(0, "shuckle"), "/api/v1/status")["can_lose"]["exposed"][0]["files"], 20);
 
@@ -145,6 +152,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     wait(&ctl);
     println!("{files} files: safe {:.1?} after the host was started", back.elapsed());
     assert!(asked(&hosts, &[0, 1, 2]) > 0);
+    ctl.ok(&format!("host may-stop {} --wait", hosts.name(0)));
     assert_a_host_may_fail(&ctl);
     assert!(ctl.ok("stat /data/0").text().contains(" crowded ("));
 

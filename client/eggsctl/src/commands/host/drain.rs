@@ -2,7 +2,7 @@
 
 use clap::Args;
 use eggs_proto::BlockServiceId;
-use eggs_report::{LeftOnHost, drain_host};
+use eggs_report::{LeftOnHost, drain_disks, drain_host};
 use eggs_trees::About;
 use serde::Serialize;
 
@@ -14,7 +14,7 @@ use crate::tables;
 
 /// Move every replica and leader off a host
 ///
-/// The disks of the host take no new blocks from then on, but keep those they have; `eggsctl disk drain` moves these.
+/// The disks of the host take no new blocks from then on, but keep those they have; --disks moves these, too.
 /// The command waits until no replica and no leader is left, which needs other hosts with room. If you interrupt it,
 /// the cluster continues. `eggsctl drain` and `eggsctl host drain` are the same command. Example: eggsctl host drain
 /// host-a; later: eggsctl host drain host-a --undo
@@ -23,6 +23,9 @@ pub struct Drain {
     /// The host, by name: `eggsctl host ls` lists them
     #[arg(value_name = "HOST")]
     host: String,
+    /// Also move the blocks of its disks to other hosts, so that it can be removed; with --undo, also put these back into use
+    #[arg(long)]
+    disks: bool,
     /// Put the host back into use
     #[arg(long)]
     undo: bool,
@@ -51,8 +54,15 @@ impl Drain {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let disks = drain_host(client, &self.host, self.undo).await.about(&self.host)?;
+        let mut emptied = Vec::new();
+        if self.disks {
+            emptied = drain_disks(client, &self.host, self.undo).await.about(&self.host)?;
+        }
         if !self.undo && !self.no_wait {
             tables::wait(context, client).until_drained(&self.host).await?;
+            if self.disks {
+                tables::wait(context, client).until_empty(&emptied).await?;
+            }
         }
         let left = LeftOnHost::of(&client.cluster_map().await.about(&self.host)?, &self.host);
         if self.json.json {
@@ -84,6 +94,10 @@ impl Drain {
         };
         let disks = match disks {
             0 => "no disks are known to be on it".to_owned(),
+            _ if self.disks && self.no_wait => "its blocks move to other hosts".to_owned(),
+            _ if self.disks => {
+                format!("its disks are empty; once it has stopped: eggsctl disk forget --host {host}")
+            }
             disks => format!(
                 "{} no new blocks; the blocks that are there stay: `eggsctl disk drain` moves them",
                 count(disks, "disk takes", "disks take")

@@ -1,0 +1,251 @@
+//! The rule "this host may stop" (ADR 0074), for `eggsctl host may-stop`, `disk add` and `/readyz`.
+//!
+//! A host may stop if that takes nothing away which waiting could save. So a group with one replica is no obstacle, and neither is a
+//! file for which the disks allow nothing better. [`StopCheck`] asks whether the other hosts can stand in for one host. [`Readiness`] asks
+//! whether one host can stand in for the others, so any host may stop if all are ready.
+
+mod readiness;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use eggs_proto::text::count;
+use eggs_proto::{Time, flags, pb};
+use eggs_shuckle_core::away;
+use eggs_shuckle_core::repairs::{Emptying, emptying};
+use eggs_shuckle_core::safety::{self, Safety, Unknown};
+
+pub use self::readiness::Readiness;
+use crate::status::has_caught_up;
+use crate::view::{View, wanted};
+
+/// Why a host must not stop, or is not ready.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The registry does not answer the host, or does not hear it.
+    OutOfTouch,
+    /// The registry has a new leader, which does not know yet which hosts are up.
+    Listening,
+    NotCreated,
+    /// These groups wait for replicas on these hosts, which are down, behind or still being made.
+    Replicas {
+        groups: u64,
+        hosts: BTreeSet<String>,
+    },
+    /// Two other hosts do not reach each other.
+    Cut {
+        from: String,
+        to: String,
+    },
+    /// These disks may have blocks of files, and cannot deliver them.
+    Disks {
+        first: String,
+        count: u64,
+        spans_left: Option<u64>,
+    },
+    /// The shards have not reported how the latest files are spread.
+    Counting,
+    /// Files depend on one host, although the disks allow better.
+    Exposed {
+        text: String,
+        spans: u64,
+    },
+}
+
+impl Obstacle {
+    /// Whether the answer is only not known yet, which lasts some seconds as a rule.
+    pub fn is_uncertainty(&self) -> bool {
+        matches!(self, Obstacle::Listening | Obstacle::Counting)
+    }
+
+    /// What the operator should do.
+    pub fn next_step(&self) -> &'static str {
+        match self {
+            Obstacle::Listening | Obstacle::Counting => "ask again in a moment",
+            Obstacle::Exposed { .. } => {
+                "wait until the janitors have spread them: `eggsctl repairs` shows how far they are"
+            }
+            Obstacle::Replicas { .. } => "start the hosts that are down, and wait until they have caught up",
+            Obstacle::Disks { .. } => {
+                "bring the disks back, or wait for their repair: `eggsctl doctor` says how"
+            }
+            Obstacle::OutOfTouch | Obstacle::NotCreated | Obstacle::Cut { .. } => {
+                "`eggsctl doctor` says what to do"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Obstacle::OutOfTouch => f.write_str("the host is not in touch with the registry"),
+            Obstacle::Listening => f.write_str("the registry has not heard all hosts yet"),
+            Obstacle::NotCreated => f.write_str("the cluster waits for its first hosts"),
+            Obstacle::Replicas { groups, hosts } => {
+                let hosts = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
+                write!(f, "{} for replicas on {hosts}", count(*groups, "group waits", "groups wait"))
+            }
+            Obstacle::Cut { from, to } => write!(f, "{from} and {to} do not reach each other"),
+            Obstacle::Disks { first, count: 1, .. } => write!(f, "disk {first} is down or damaged"),
+            Obstacle::Disks { first, count, .. } => {
+                write!(f, "{count} disks are down or damaged, such as {first}")
+            }
+            Obstacle::Counting => f.write_str("the shards have not reported how the latest files are spread"),
+            Obstacle::Exposed { text, .. } => f.write_str(text),
+        }
+    }
+}
+
+/// Decides from successive maps whether one host may stop.
+#[derive(Debug)]
+pub struct StopCheck {
+    host: String,
+    counts: FreshCounts,
+}
+
+impl StopCheck {
+    pub fn new(host: &str) -> StopCheck {
+        StopCheck { host: host.to_owned(), counts: FreshCounts::default() }
+    }
+
+    /// `None`: it may stop. So may a host that is down already, and one that the map does not have.
+    pub fn step(&mut self, map: &pb::ClusterMapReply) -> Option<Obstacle> {
+        let host = &self.host;
+        let has_stores = map.stores.iter().any(|store| store.alive && store.host == *host);
+        let disks = needed_disks(map);
+        let has_blocks = disks.iter().any(|disk| is_on(disk, host) && flags::readable(disk.flags));
+        let mut obstacle = listening(map);
+        if has_stores {
+            obstacle = obstacle.or_else(|| without_quorum(map, host));
+        }
+        if !has_blocks {
+            return obstacle;
+        }
+        let obstacle = obstacle.or_else(|| without_blocks(map, host, disks));
+        self.counts.confirm(map, obstacle)
+    }
+}
+
+/// Whether the map has a store or a disk of this host.
+pub fn is_known(map: &pb::ClusterMapReply, host: &str) -> bool {
+    map.stores.iter().any(|store| store.host == host)
+        || map.block_services.iter().any(|disk| is_on(disk, host))
+}
+
+/// The counts of the shards are some seconds old. So a map without an obstacle counts only once a later one confirms it.
+#[derive(Debug, Default)]
+struct FreshCounts {
+    clear_since: Option<Time>,
+}
+
+impl FreshCounts {
+    fn confirm(&mut self, map: &pb::ClusterMapReply, obstacle: Option<Obstacle>) -> Option<Obstacle> {
+        if obstacle.is_some() {
+            self.clear_since = None;
+            return obstacle;
+        }
+        let since = *self.clear_since.get_or_insert(Time(map.now));
+        (!safety::is_current(map, since)).then_some(Obstacle::Counting)
+    }
+}
+
+fn listening(map: &pb::ClusterMapReply) -> Option<Obstacle> {
+    (map.listening || map.suspects_cut).then_some(Obstacle::Listening)
+}
+
+/// Whether a voter can stand in for another one at once.
+fn is_fit(view: &View<'_>, place: &pb::GroupPlace, store: u64) -> bool {
+    let serves = view.store(store).is_some_and(|store| store.alive && store.unchecked == 0);
+    place.alive && serves && place.voters.contains(&store) && has_caught_up(place, store)
+}
+
+fn is_store_on(view: &View<'_>, store: u64, host: &str) -> bool {
+    view.store(store).is_some_and(|store| store.host == host)
+}
+
+/// The groups that would lose their majority with `host`, although they are meant to survive that.
+fn without_quorum(map: &pb::ClusterMapReply, host: &str) -> Option<Obstacle> {
+    let view = View::new(map);
+    let elsewhere = |stores: &[u64]| -> Vec<u64> {
+        stores.iter().copied().filter(|&store| !is_store_on(&view, store, host)).collect()
+    };
+    let mut groups = 0;
+    let mut hosts = BTreeSet::new();
+    let mut has_vote = false;
+    for place in &map.groups {
+        let others = elsewhere(&place.voters);
+        let wanted_others = elsewhere(wanted(place));
+        if others.len() == place.voters.len() || wanted_others.len() * 2 <= wanted(place).len() {
+            continue;
+        }
+        has_vote = true;
+        let fit = others.iter().filter(|&&store| is_fit(&view, place, store)).count();
+        if fit * 2 <= place.voters.len() {
+            groups += 1;
+            let unfit = others.iter().chain(&wanted_others).filter(|&&store| !is_fit(&view, place, store));
+            hosts.extend(unfit.map(|&store| view.host(store)));
+        }
+    }
+    if groups > 0 {
+        return Some(Obstacle::Replicas { groups, hosts });
+    }
+    let cut = map.cuts.iter().find(|cut| has_vote && cut.from != host && cut.to != host)?;
+    Some(Obstacle::Cut { from: cut.from.clone(), to: cut.to.clone() })
+}
+
+/// Why files might be unreadable without the disks of `host`.
+fn without_blocks(
+    map: &pb::ClusterMapReply,
+    host: &str,
+    mut disks: Vec<&pb::BlockServiceInfo>,
+) -> Option<Obstacle> {
+    let safety = Safety::of(map);
+    if safety.spare.is_ok_and(|spare| spare.hosts > 0 || spare.disks.is_none()) {
+        return None;
+    }
+    let is_own = |domain: &str| disks.iter().any(|disk| is_on(disk, host) && disk.failure_domain == domain);
+    let is_needed = safety.needed.iter().any(|(domain, _)| is_own(domain));
+    disks.retain(|disk| !is_on(disk, host) && (!flags::readable(disk.flags) || disk.reported_blocks > 0));
+    let exposure = exposure(map, &safety).filter(|obstacle| is_needed || obstacle.is_uncertainty());
+    missing(map, &disks).or(exposure)
+}
+
+/// Files that are exposed although the disks allow better.
+fn exposure(map: &pb::ClusterMapReply, safety: &Safety) -> Option<Obstacle> {
+    if let Err(Unknown::Shards(_)) = safety.spare {
+        return Some(Obstacle::Counting);
+    }
+    let spans = safety.spans.map_or(0, |spans| spans.exposed);
+    safety::exposed(map).map(|text| Obstacle::Exposed { text, spans })
+}
+
+/// The disks that may have blocks of files. Buckets stay when a host stops.
+fn needed_disks(map: &pb::ClusterMapReply) -> Vec<&pb::BlockServiceInfo> {
+    let empty = emptying(map).into_iter().filter(|(_, state)| *state == Emptying::Empty);
+    let empty: BTreeSet<u64> = empty.map(|(disk, _)| disk.id).collect();
+    map.block_services
+        .iter()
+        .filter(|disk| !flags::is_bucket(disk.flags) && !empty.contains(&disk.id))
+        .collect()
+}
+
+fn missing(map: &pb::ClusterMapReply, disks: &[&pb::BlockServiceInfo]) -> Option<Obstacle> {
+    let first = away::place(disks.first()?);
+    let left = emptying(map).into_iter().filter_map(|(disk, state)| match state {
+        Emptying::Going(task) if task.spans_total > 0 && disks.iter().any(|other| other.id == disk.id) => {
+            Some(task.spans_total.saturating_sub(task.spans_done))
+        }
+        _ => None,
+    });
+    Some(Obstacle::Disks { first, count: disks.len() as u64, spans_left: left.reduce(u64::saturating_add) })
+}
+
+/// Block services of 0.2.0 name no host. As a rule it is their failure domain.
+fn is_on(disk: &pb::BlockServiceInfo, host: &str) -> bool {
+    let own = if disk.host.is_empty() { &disk.failure_domain } else { &disk.host };
+    !flags::is_bucket(disk.flags) && own == host
+}

@@ -1,0 +1,163 @@
+//! Fits advice to the way in which the hosts run. The registry's advice is for five services under systemd, and for `eggsctl up`.
+
+use eggs_proto::address::{host, is_local};
+use eggs_proto::{flags, pb};
+use eggs_shuckle_core::Kind;
+use eggs_shuckle_core::findings::Finding;
+
+/// The image sets this.
+const IN_CONTAINER: &str = "EGGS_IN_CONTAINER";
+const PAGE: &str = "docs/operate/containers.md";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Site {
+    /// Five services on each host, or a cluster on one machine.
+    Usual,
+    /// `eggs-host` under systemd.
+    OneProcess,
+    Containers,
+    Pods,
+}
+
+impl Site {
+    pub fn of(map: &pb::ClusterMapReply) -> Site {
+        Site::judge(map, std::env::var_os(IN_CONTAINER).is_some())
+    }
+
+    /// Pods are known by their addresses, so their advice is also given outside Kubernetes.
+    fn judge(map: &pb::ClusterMapReply, is_in_container: bool) -> Site {
+        let addresses = || map.stores.iter().map(|store| store.address.as_str());
+        let is_pod = |address: &str| host(address).split('.').skip(2).any(|label| label == "svc");
+        // Only `eggs-host` has two stores on one port.
+        let shares_port = |store: &pb::StoreInfo| {
+            map.stores.iter().any(|other| other.kind != store.kind && other.address == store.address)
+        };
+        if addresses().all(is_local) || !map.stores.iter().all(shares_port) {
+            Site::Usual
+        } else if addresses().any(is_pod) {
+            Site::Pods
+        } else if is_in_container {
+            Site::Containers
+        } else {
+            Site::OneProcess
+        }
+    }
+
+    pub fn fit(self, map: &pb::ClusterMapReply, finding: &mut Finding) {
+        if self == Site::Usual {
+            return;
+        }
+        for service in ["eggs-blockd", "eggs-janitor", "eggs-shard"] {
+            finding.advice = finding.advice.replace(service, "eggs-host");
+        }
+        if self == Site::OneProcess {
+            return;
+        }
+        let Some(advice) = self.advice_in_containers(map, finding) else { return };
+        finding.command = advice.lines().find_map(|line| line.strip_prefix("  ")).map(str::to_owned);
+        finding.advice = advice;
+    }
+
+    /// In place of advice that needs systemd, /etc/eggsfs or root. A host that starts with empty volumes joins by itself.
+    fn advice_in_containers(self, map: &pb::ClusterMapReply, finding: &Finding) -> Option<String> {
+        let (unit, look) = match self {
+            Site::Pods => ("pod", "`kubectl describe pod` and `kubectl logs`"),
+            _ => ("container", "`docker compose ps` and `docker compose logs`"),
+        };
+        let is_bucket = |disk: &pb::BlockServiceInfo| {
+            flags::is_bucket(disk.flags) && finding.disks.iter().any(|id| id.0 == disk.id)
+        };
+        let ids = Vec::from_iter(finding.disks.iter().map(ToString::to_string)).join(" ");
+        let rebuild = |disks: &str| {
+            format!("  eggsctl disk remove --yes --wait {disks}\n  eggsctl disk forget {disks}")
+        };
+        let are_disks_gone = !map.block_services.iter().any(|disk| flags::readable(disk.flags));
+        Some(match finding.kind {
+            // Without a command, the host runs again and gets its replicas back.
+            Kind::HostDown if finding.command.is_some() => format!(
+                "bring its {unit} back: it catches up by itself. {look} say why it does not run\n\
+                 if its volumes are gone permanently, start it with new ones, and run `eggsctl doctor` again ({PAGE})"
+            ),
+            Kind::ServiceDown | Kind::NotCreated => format!("start the {unit}s of all hosts. {look} say why one does not run"),
+            Kind::HostWithoutVote => format!(
+                "if `eggsctl recover` removed it, never start it with its old metadata: give it a new volume for \
+                 /var/lib/eggsfs, and keep those of its disks\notherwise, bring its {unit} back"
+            ),
+            Kind::DisksDown | Kind::DisksLost if !map.block_services.iter().any(is_bucket) => format!(
+                "if the volumes are intact, start the {unit} with them: nothing else is needed\n\
+                 if they are gone permanently, files that cannot be read now are lost with them. Rebuild the other blocks, and take \
+                 the disks off the list; the {unit} then uses new, empty volumes in their place:\n{}",
+                rebuild(&ids)
+            ),
+            Kind::HostReplaced => format!(
+                "if the {unit} has the wrong volumes, start it with its own: nothing else is needed\n\
+                 if they were replaced, it uses the new ones after both of these:\n{}",
+                rebuild(&format!("--host {}", finding.hosts.first()?))
+            ),
+            Kind::NoDisks if are_disks_gone => format!("start the {unit}s with the volumes of their disks; see {look}"),
+            Kind::MetadataFull => format!("grow the volume of /var/lib/eggsfs there ({PAGE}): the other hosts keep working"),
+            Kind::BlockLimit => "the limit follows memory: raise --index-memory of the hosts, by 1G for 8 million more blocks, and \
+                                 their memory limit with it. Or add hosts"
+                .to_owned(),
+            Kind::DrainedHost => format!(
+                "remove it ({PAGE}), or put it back into use:\n  eggsctl host drain {} --disks --undo",
+                finding.hosts.first()?
+            ),
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_shuckle_core::findings;
+
+    use super::*;
+
+    /// Host a is down, and b has lost its volumes.
+    fn troubled(domain: &str) -> pb::ClusterMapReply {
+        let mut map = eggs_report_fixture::map();
+        for store in &mut map.stores {
+            store.address = format!("{}{domain}:5000", store.host);
+            store.alive = store.host != "a";
+        }
+        for (id, disk) in (1..).zip(&mut map.block_services) {
+            disk.id = id;
+            disk.flags = flags::LOST;
+            disk.failure_domain = "b".to_owned();
+            disk.address = format!("b{domain}:5000");
+        }
+        map
+    }
+
+    fn advice(site: Site, map: &pb::ClusterMapReply) -> String {
+        let mut found = findings::of(map);
+        found.iter_mut().for_each(|finding| site.fit(map, finding));
+        found.into_iter().flat_map(|finding| [finding.advice, finding.command.unwrap_or_default()]).collect()
+    }
+
+    #[test]
+    fn the_site_is_known_by_the_addresses_and_the_image() {
+        assert_eq!(Site::judge(&troubled(".eggsfs.storage.svc"), false), Site::Pods);
+        let mut map = troubled("");
+        assert_eq!([true, false].map(|is_in| Site::judge(&map, is_in)), [Site::Containers, Site::OneProcess]);
+        map.stores.iter_mut().for_each(|store| store.address = format!("{}:500{}", store.host, store.kind));
+        assert_eq!(Site::judge(&map, true), Site::Usual);
+        map.stores.iter_mut().for_each(|store| store.address = "127.0.0.1:5000".to_owned());
+        assert_eq!(Site::judge(&map, true), Site::Usual);
+    }
+
+    #[test]
+    fn advice_names_only_what_works_at_the_site() {
+        let map = troubled("");
+        let for_systemd = ["disk replace", "host replace", "host invite", "as root"];
+        for words in for_systemd {
+            assert!(advice(Site::OneProcess, &map).contains(words), "{words}");
+            assert!(!advice(Site::Pods, &map).contains(words), "{words}");
+        }
+        assert!(advice(Site::Usual, &map).contains("eggs-blockd"));
+        assert!(!advice(Site::OneProcess, &map).contains("eggs-blockd"));
+        let steps = "  eggsctl disk remove --yes --wait --host b\n  eggsctl disk forget --host b";
+        assert!(advice(Site::Containers, &map).contains(steps));
+    }
+}
