@@ -87,6 +87,8 @@ async fn serve_cluster(
             return Ok(());
         };
         opened?;
+        // The map names the registries of hosts that have joined later, which heartbeats need when the listed ones are down.
+        let _map = registry.watch(false, stop.clone());
         // With --failure-domain, the host needs no name.
         let host = args.host.name().unwrap_or_default();
         tokio::select! {

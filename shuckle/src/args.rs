@@ -48,7 +48,13 @@ impl FoundingArgs {
 
     /// Puts these settings into `config`.
     pub fn apply(&self, config: Config) -> Config {
-        let (peers, replicas) = (self.peers.clone(), self.replicas.unwrap_or_default());
+        // The first host has no peers in its settings, and needs some once its replica has moved to another host.
+        let peers = if self.founded {
+            eggs_daemon::registry::with_remembered(&self.peers)
+        } else {
+            self.peers.clone()
+        };
+        let replicas = self.replicas.unwrap_or_default();
         Config { peers, replicas, replace_after: Duration::from_secs(self.replace_after), ..config }
     }
 }

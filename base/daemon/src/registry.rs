@@ -5,6 +5,7 @@
 
 mod error;
 mod heartbeat;
+mod remembered;
 mod replicas;
 mod retry;
 mod watch;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::error::nonsense;
 pub use self::error::{JoinError, RegistryCallError};
+pub use self::remembered::with_remembered;
 use self::replicas::Replicas;
 pub use self::replicas::greet;
 pub use self::watch::{MapWatch, same_groups, same_members};

@@ -146,9 +146,17 @@ pub struct DiskChange {
     new: Vec<Disk>,
     /// The disk that goes.
     old: Option<pb::BlockServiceInfo>,
+    /// Whether a restart waits until this host may stop.
+    is_careful: bool,
 }
 
 impl DiskChange {
+    /// Restarts the service of the disks even if files are unreadable meanwhile.
+    #[must_use]
+    pub fn at_once(self) -> DiskChange {
+        DiskChange { is_careful: false, ..self }
+    }
+
     /// # Errors
     /// If a folder cannot be used, or this machine has no service for disks.
     pub fn plan(&self) -> Result<Plan> {
@@ -185,7 +193,7 @@ impl Setup<'_> {
         addresses.extend(addresses.is_empty().then(|| eggs_client::DEFAULT_SHUCKLE.to_owned()));
         let host = HostArgs { host: settings.texts("host").pop() }.name().map_err(Error::Refused)?;
         let client = secret::connect(&addresses, self.start_timeout()).await?;
-        Ok(DiskChange { client, host, settings, new: Vec::new(), old: None })
+        Ok(DiskChange { client, host, settings, new: Vec::new(), old: None, is_careful: true })
     }
 
     /// # Errors
@@ -196,7 +204,7 @@ impl Setup<'_> {
     }
 
     /// `old` is an id or a folder. Without `new`, the new disk is mounted in its place. `is_careful`: refuses
-    /// to give up a disk that is only silent, or one of several that are down.
+    /// to give up a disk that is only silent, or one of several that are down, and restarts only when this host may stop.
     ///
     /// # Errors
     /// If it is on another host, or still works in the place of the new one.
@@ -233,6 +241,7 @@ impl Setup<'_> {
             return Err(Error::Refused(format!("{} {why}", old.path)));
         }
         change.old = Some(old);
+        change.is_careful = is_careful;
         change.add(vec![new]).map(|()| change)
     }
 
@@ -243,7 +252,7 @@ impl Setup<'_> {
     /// If a wait times out. The cluster goes on with what was begun.
     pub async fn change_disks(&mut self, mut change: DiskChange) -> Result<Vec<pb::BlockServiceInfo>> {
         machine::check()?;
-        change.plan()?.apply(false)?;
+        self.restart(&change, &change.plan()?).await?;
         let map = self.until(&change.client, |map| Disk::missing(&change.new, &change.host, map)).await?;
         let is_new = |info: &pb::BlockServiceInfo| {
             let is_ours =
@@ -258,9 +267,18 @@ impl Setup<'_> {
         self.empty(&change.client, &[old.id], flags::readable(old.flags)).await?;
         if flags::readable(old.flags) {
             change.keep(|disk| !disk.is_at(&old.path))?;
-            Plan::of(std::slice::from_ref(&change.settings), &[])?.apply(false)?;
+            let plan = Plan::of(std::slice::from_ref(&change.settings), &[])?;
+            self.restart(&change, &plan).await?;
         }
         self.forget(&change.client, &[old.id]).await.map(|()| new)
+    }
+
+    async fn restart(&mut self, change: &DiskChange, plan: &Plan) -> Result {
+        if change.is_careful && plan.restarts() {
+            let wait = Wait::new(&change.client, self.timeout).on_progress(&mut self.on_progress);
+            wait.until_may_stop(&change.host).await?;
+        }
+        plan.apply(false)
     }
 
     /// Has the blocks of disks moved to others if they work, and else rebuilt there.

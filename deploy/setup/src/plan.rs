@@ -95,6 +95,11 @@ impl Plan {
         Ok(())
     }
 
+    /// Whether [`apply`](Plan::apply) restarts services that run.
+    pub(crate) fn restarts(&self) -> bool {
+        self.changes().next().is_some() || Path::new(RESTART_MARK).exists()
+    }
+
     fn changes(&self) -> impl Iterator<Item = &(PathBuf, String)> {
         self.files.iter().filter(|(path, text)| fs::read_to_string(path).ok().as_ref() != Some(text))
     }

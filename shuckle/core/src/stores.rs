@@ -142,7 +142,8 @@ impl Health {
                 kind_name(op.kind()),
                 op.address
             ),
-            fault: "give each host its own --host",
+            fault: "if this machine was replaced, keep its services off, and empty its data and disks before it joins again; \
+                    otherwise give each host its own --host",
         }))
     }
 

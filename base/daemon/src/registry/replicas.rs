@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::nonsense;
 use super::retry::{Complaints, RETRY, jittered};
-use super::{CALL_TIMEOUT, JoinError, RegistryCallError};
+use super::{CALL_TIMEOUT, JoinError, RegistryCallError, remembered};
 use crate::channel::{self, AddressError};
 use crate::secret::Secret;
 
@@ -31,7 +31,7 @@ const CLIENTS_MAX: usize = 32;
 /// The known replicas of shuckle.
 #[derive(Debug)]
 pub(super) struct Replicas {
-    /// From the settings: never empty, never changed.
+    /// From the settings and earlier starts: never empty, never changed.
     given: Vec<String>,
     pub(super) secret: Option<Secret>,
     /// The cluster that the data here belongs to, if there is any.
@@ -53,9 +53,9 @@ impl Replicas {
         expected: Option<ClusterId>,
     ) -> Result<Replicas, JoinError> {
         let mut given: Vec<String> = Vec::new();
-        for address in addresses {
-            if !given.contains(address) {
-                given.push(address.clone());
+        for address in remembered::with_remembered(addresses) {
+            if !given.contains(&address) {
+                given.push(address);
             }
         }
         let asker = Asker::new(Leaders::new(&given, 0));
@@ -70,6 +70,7 @@ impl Replicas {
     }
 
     pub(super) fn learn(&self, map: &pb::ClusterMapReply) {
+        remembered::remember(map);
         self.asker.leaders(|leaders| leaders.follow(map, self.asker.now()));
         let is_known = |address: &String| {
             self.given.contains(address) || map.stores.iter().any(|store| store.address == *address)

@@ -28,12 +28,15 @@ enum DiskCommand {
     Ls(JsonFlag),
     /// Add disks to this host
     ///
-    /// Changes the settings, restarts the service of the disks, and waits until they are served. It needs root. Example: eggsctl disk add
-    /// /disks/3
+    /// Waits until this host may stop, changes the settings, restarts the service of the disks, and waits until they are served. It needs
+    /// root. Example: eggsctl disk add /disks/3
     Add {
         /// An empty directory; the class is FLASH without one. Or a bucket, as in s3://bucket/prefix:CLOUD
         #[arg(value_name = "PATH[:CLASS]", required = true)]
         disks: Vec<eggs_setup::Disk>,
+        /// Restart at once, although files may be unreadable meanwhile
+        #[arg(long)]
+        now: bool,
         /// Show the files that it would write, and change nothing
         #[arg(long)]
         dry_run: bool,
@@ -49,7 +52,7 @@ enum DiskCommand {
         /// The directory of the new one [default: that of the old one, which is lost]
         #[arg(value_name = "PATH[:CLASS]")]
         new: Option<eggs_setup::Disk>,
-        /// Remove the old one although it is only silent, or other disks are down, too
+        /// Remove the old one although it is only silent, or other disks are down, too. Do not wait until this host may stop
         #[arg(short, long)]
         yes: bool,
         /// Show the files that it would write, and change nothing
@@ -142,9 +145,10 @@ impl Disk {
                 let map = heard_map(context.client().await?).await?;
                 print(context, map, &[], list.json)
             }
-            DiskCommand::Add { disks, dry_run } => {
+            DiskCommand::Add { disks, now, dry_run } => {
                 tables::name_missing(&disks);
-                change(context, tables::setup(context).adding_disks(disks).await?, dry_run).await
+                let adding = tables::setup(context).adding_disks(disks).await?;
+                change(context, if now { adding.at_once() } else { adding }, dry_run).await
             }
             DiskCommand::Replace { old, new, yes, dry_run } => {
                 tables::name_missing(new.as_slice());

@@ -115,6 +115,9 @@ fn three_hosts_and_a_replacement(options: &str) {
     let sum = third.store();
     first.assert_whole(&sum, 9);
     third.ok(&joins[1]);
+    until("the first host knows the later ones", TOO_LONG, || {
+        (first.run("cat /var/lib/eggsfs/registries").text().lines().count() == 3).then_some(())
+    });
     third.refused(&joins[1].replace("join", "replace eggs2"), "is set up already");
     third.refused(&joins[1].replace("/srv/0", "/srv/9"), "is set up already");
 
@@ -125,6 +128,8 @@ fn three_hosts_and_a_replacement(options: &str) {
     new.refused(&replace.replace("eggs1 ", "eggs9 "), "has no host eggs9");
     first.0.kill();
     until("it is missed", TOO_LONG, || second.ok("eggsctl status").contains("3 disks down").then_some(()));
+    let unsafe_restart = second.run("eggsctl disk add /srv/3 --timeout 4s").code(1).stderr;
+    assert!(unsafe_restart.contains("eggs2 must not stop yet"), "{unsafe_restart}");
     new.ok(&replace);
     new.assert_whole(&sum, 9);
     let listed = new.ok("eggsctl host ls && eggsctl disk ls");

@@ -54,8 +54,9 @@ if verb in ("start", "restart") and not runs():
     notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     notices.bind("\0" + unit)
     notices.settimeout(0.1)
+    variables = dict(word.replace("%S", "/var/lib").split("=", 1) for word in values(unit, "Environment"))
     service = subprocess.Popen(
-        shlex.split(keys["ExecStart"].replace("%S", "/var/lib")), env={"NOTIFY_SOCKET": "@" + unit}, user=user.pw_uid,
+        shlex.split(keys["ExecStart"].replace("%S", "/var/lib")), env={"NOTIFY_SOCKET": "@" + unit, **variables}, user=user.pw_uid,
         group=user.pw_gid, stdin=subprocess.DEVNULL, stdout=log.open("a"), stderr=subprocess.STDOUT, start_new_session=True)
     pid_file.write_text(str(service.pid))
     while service.poll() is None:

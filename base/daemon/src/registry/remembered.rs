@@ -1,0 +1,104 @@
+//! The addresses of the cluster's registries, kept from one start to the next in the file that `EGGS_REGISTRIES_FILE` names.
+//!
+//! The settings of a host list only the hosts that were there when it joined. Without this file, the services of the first host could not
+//! start while its own registry is down. Only the systemd units name a file: a copy of a data directory must not find the original's hosts.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use eggs_proto::{GroupId, pb};
+use parking_lot::Mutex;
+
+use crate::args::advertised_address;
+
+const VARIABLE: &str = "EGGS_REGISTRIES_FILE";
+/// The five replicas that the registry has at most, and some hosts to which they may move.
+const ADDRESSES_MAX: usize = 8;
+
+/// What this process has last tried to write.
+static WRITTEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+fn file() -> Option<PathBuf> {
+    std::env::var_os(VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// The addresses from the settings, and after them the other registries that services of this host have seen.
+pub fn with_remembered(given: &[String]) -> Vec<String> {
+    file().map_or_else(|| given.to_vec(), |path| with_file(given, &path))
+}
+
+fn with_file(given: &[String], path: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    let remembered = text.lines().take(ADDRESSES_MAX).filter_map(|line| advertised_address(line).ok());
+    given.iter().cloned().chain(remembered.filter(|address| !given.contains(address))).collect()
+}
+
+pub(super) fn remember(map: &pb::ClusterMapReply) {
+    let Some(path) = file() else { return };
+    let addresses = registries(map);
+    let mut written = WRITTEN.lock();
+    if addresses.is_empty() || *written == addresses {
+        return;
+    }
+    if let Err(error) = write(&path, &addresses) {
+        tracing::warn!(file = %path.display(), %error, "cannot remember the registries");
+    }
+    *written = addresses;
+}
+
+/// Voters come first. Hosts that were drained and have stopped are left out.
+fn registries(map: &pb::ClusterMapReply) -> Vec<String> {
+    let place = map.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
+    let is_voter = |store: &pb::StoreInfo| place.is_some_and(|place| place.voters.contains(&store.id));
+    let mut stores = Vec::from_iter(map.stores.iter().filter(|store| {
+        let is_gone = store.draining && !store.alive && !is_voter(store);
+        store.kind() == pb::StoreKind::StoreShuckle && !store.address.is_empty() && !is_gone
+    }));
+    stores.sort_by_key(|store| (!is_voter(store), store.id));
+    stores.iter().take(ADDRESSES_MAX).map(|store| store.address.clone()).collect()
+}
+
+/// All services of the host write the file, each through a temporary one of its own. It is not synced, because this thread must not
+/// wait: a power cut in the next seconds leaves the addresses of the settings.
+fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
+    let text = addresses.join("\n") + "\n";
+    if std::fs::read_to_string(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    let temporary = path.with_extension(std::process::id().to_string());
+    let written = std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, path));
+    if written.is_err() {
+        let _ = std::fs::remove_file(&temporary);
+    }
+    written
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembered_registries_come_after_the_given_ones() {
+        let store = |id: u64, kind: pb::StoreKind, draining| pb::StoreInfo {
+            id,
+            kind: kind as i32,
+            address: format!("h{id}:5000"),
+            draining,
+            ..Default::default()
+        };
+        let mut stores = Vec::from_iter((1..=4).map(|id| store(id, pb::StoreKind::StoreShuckle, id == 4)));
+        stores.push(store(5, pb::StoreKind::StoreShard, false));
+        let place =
+            pb::GroupPlace { group: GroupId::SHUCKLE.0.into(), voters: vec![3], ..Default::default() };
+        let map = pb::ClusterMapReply { stores, groups: vec![place], ..Default::default() };
+
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("registries");
+        let given = ["h1:5000".to_owned()];
+        assert_eq!(with_file(&given, &path), given);
+        write(&path, &registries(&map)).unwrap();
+        assert_eq!(with_file(&given, &path), ["h1:5000", "h3:5000", "h2:5000"]);
+        std::fs::write(&path, "\0\0\n\nh2:5000\n").unwrap();
+        assert_eq!(with_file(&given, &path), ["h1:5000", "h2:5000"]);
+    }
+}
