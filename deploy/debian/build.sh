@@ -20,28 +20,6 @@ if [[ $build ]]; then
         -p eggs-embedded -p eggs-s3
 fi
 
-# Licences of the libraries in the programs ask that their text comes along. Prints every text once, below the libraries that have it.
-licences() {
-    local platform
-    platform=$(rustc -vV | sed -n 's/^host: //p')
-    cargo metadata --locked --format-version 1 --filter-platform "$platform" |
-        grep -o '"manifest_path":"[^"]*/registry/src/[^"]*"' | cut -d '"' -f 4 |
-        while read -r manifest; do
-            find "${manifest%/*}" -type f -iregex '.*/\(licen[cs]e\|copying\|copyright\|notice\|unlicense\)[^/]*' -exec sha256sum {} +
-        done | sort | {
-        local sum file last='' text=/dev/null
-        while read -r sum file; do
-            if [[ $sum != "$last" ]]; then
-                cat "$text"
-                printf '\n%s\n' ----------------------------------------
-            fi
-            echo "${file#*/registry/src/*/}"
-            last=$sum text=$file
-        done
-        cat "$text"
-    }
-}
-
 # The manual page of a service is its --help, in which the text of an option is indented by ten blanks.
 manual() { # program, what it is
     printf '.TH %s 1\n.na\n.nh\n.SH NAME\n%s \\- %s\n.SH DESCRIPTION\n' "${1^^}" "$1" "$2"
@@ -75,7 +53,7 @@ gzip --best --no-name "$made"/man/* "$made"/man8/*
 "$target/release/eggsctl" completions bash >"$made/eggsctl.bash"
 "$target/release/eggsctl" completions zsh >"$made/_eggsctl"
 "$target/release/eggsctl" completions fish >"$made/eggsctl.fish"
-licences | gzip --best --no-name >"$made/libraries.gz"
+deploy/dist/licences.sh | gzip --best --no-name >"$made/libraries.gz"
 
 # For dpkg, 0.4.0~dev comes before 0.4.0, and 0.4.0-dev after it.
 version=$("$target/release/eggsctl" --version | cut -d ' ' -f 2 | tr - '~')

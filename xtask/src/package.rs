@@ -96,6 +96,35 @@ mod tests {
         check().unwrap();
     }
 
+    /// The pages for users. Those of docs/internals also link to the source code.
+    #[test]
+    fn the_package_has_the_pages_that_its_pages_link_to() {
+        let root = crate::steps::root().canonicalize().unwrap();
+        let manifest = std::fs::read_to_string(root.join("client/eggsctl/Cargo.toml")).unwrap();
+        let is_packaged = |file: &Path| {
+            let file = file.strip_prefix(&root).unwrap();
+            let pattern = file.with_file_name("*").with_extension(file.extension().unwrap());
+            [file, pattern.as_path()]
+                .iter()
+                .any(|source| manifest.contains(&format!("[\"../../{}\"", source.display())))
+        };
+        let folders = ["docs", "docs/start", "docs/use", "docs/operate", "docs/reference"];
+        let files = folders.iter().flat_map(|folder| root.join(folder).read_dir().unwrap());
+        let pages = files
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.extension().is_some_and(|kind| kind == "md"));
+        for page in pages {
+            let text = std::fs::read_to_string(&page).unwrap();
+            let links = text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+            let targets = links.filter_map(|link| page.with_file_name(link).canonicalize().ok());
+            for target in
+                targets.filter(|target| target.extension().is_some_and(|kind| kind == "md" || kind == "png"))
+            {
+                assert!(is_packaged(&target), "{} links to {}", page.display(), target.display());
+            }
+        }
+    }
+
     #[test]
     fn what_is_missing_is_found() {
         let workspace = r#"{"packages": [{

@@ -21,6 +21,12 @@ pub struct Rest {
     arguments: Vec<OsString>,
 }
 
+impl Rest {
+    pub fn arguments(&self) -> &[OsString] {
+        &self.arguments
+    }
+}
+
 /// What `cargo run` builds.
 pub const FIRST: &[&str] = &["eggsctl"];
 pub const BENCH: &[&str] = &["eggsctl", "eggs-blockd", "eggs-bench"];

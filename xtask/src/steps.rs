@@ -20,8 +20,13 @@ pub fn cargo(arguments: &[&str]) -> Command {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root()).stdin(Stdio::null());
-    // Cargo sets these for the program it runs, which is this one. `ring` is built again when they change, and so is
-    // everything above it.
+    forget_own_package(&mut command);
+    command
+}
+
+/// Removes the variables that cargo sets for the program it runs, which is this one. `ring` is built again when they change, and so is
+/// everything above it.
+pub fn forget_own_package(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CARGO_PKG_")
             || name.to_string_lossy().starts_with("CARGO_MANIFEST_")
@@ -29,7 +34,6 @@ pub fn cargo(arguments: &[&str]) -> Command {
             command.env_remove(name);
         }
     }
-    command
 }
 
 /// What git says, without the line's end.
