@@ -92,6 +92,7 @@ impl Service {
                 .closed(secret.gate().is_closed())
                 .upgraded(secret.trust().is_upgraded())
                 .owned_by(secret.owner());
+            let shuckle = eggs_daemon::registry::with_remembered(&shuckle);
             let options = Options { shuckle, secret: Some(shown), ..Options::default() };
             let client = tokio::select! {
                 client = connect(options) => client?,
