@@ -197,6 +197,12 @@ impl ClientError {
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
 
+    /// A closed cluster does not know who asks, and this process has no home directory to find a login in.
+    pub(crate) fn login_without_home() -> ClientError {
+        let reason = "permission denied: this cluster is closed, and HOME is not set (mount(8) removes it), so what `eggsctl login` has stored is not found; name the login's file in EGGS_LOGIN_FILE";
+        ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
+    }
+
     /// A closed cluster does not accept the login of this user.
     pub(crate) fn login_refused(name: &str) -> ClientError {
         let reason = format!(

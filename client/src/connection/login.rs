@@ -93,6 +93,9 @@ impl Login {
 
     /// Explains why these addresses have refused a client without a login, if there is one for others.
     pub(crate) fn explain(refusal: ClientError) -> ClientError {
+        if refusal.is_shut_out() && Login::file().is_none() {
+            return ClientError::login_without_home();
+        }
         let file = usual_file().filter(|_| refusal.is_shut_out() && named_file().is_none());
         match file.as_deref().map(|file| (Login::load(file), file)) {
             Some((Ok(login), file)) => ClientError::login_elsewhere(&login.addresses, file),
