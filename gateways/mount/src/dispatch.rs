@@ -29,8 +29,8 @@ use crate::dispatch::syncing::LateErrors;
 use crate::dispatch::waiting::Waiting;
 use crate::eager;
 use crate::follow::Moves;
-use crate::kernel::Responder;
 use crate::kernel::notices::Notices;
+use crate::kernel::{Gate, Responder};
 use crate::process::record::Record;
 use crate::read::ReadFiles;
 use crate::write::WritableFiles;
@@ -53,6 +53,7 @@ pub(crate) struct Mount {
     pub waiting: Arc<Waiting>,
     pub error_log: ErrorLog,
     pub notices: Notices,
+    pub gate: Gate,
     late: Mutex<LateErrors>,
     names: Mutex<Names>,
     /// Set when the kernel is answered.
@@ -77,6 +78,7 @@ impl Mount {
             waiting: Arc::default(),
             error_log: ErrorLog::default(),
             notices: Notices::default(),
+            gate: Gate::default(),
             late: Mutex::default(),
             names: Mutex::new(names),
             record: OnceLock::new(),
@@ -117,6 +119,11 @@ impl Mount {
         self.requests.load(Ordering::Relaxed)
     }
 
+    /// Whether no request waits and no file is open.
+    pub fn is_unused(&self) -> bool {
+        self.waiting.len() == 0 && self.names().open_files().next().is_none()
+    }
+
     /// Takes a request about names. It is answered now, or by a task.
     pub fn ask(self: &Arc<Self>, request: Request, responder: Responder) {
         let id = self.next_request();
@@ -155,6 +162,8 @@ impl Mount {
                 Output::Release { node, handle } => self.release(node, handle),
                 Output::Ended { node, first } => self.writable.ended(node, first),
                 Output::Follow { node } => self.follow_in_background(node),
+                // A notice could wait for a request that only the next process reads.
+                Output::Notice(_) if self.gate.is_closed() => {}
                 Output::Notice(notice) => self.notices.send(notice),
             }
         }

@@ -3,6 +3,7 @@
 //! Every function here is called by a thread that reads requests. It hands the request on and returns (MT-7).
 
 mod connection;
+mod gate;
 mod init;
 mod locks;
 pub(crate) mod notices;
@@ -41,9 +42,10 @@ use crate::dispatch::Mount;
 use crate::eager;
 
 pub(crate) use connection::Connection;
+pub(crate) use gate::Gate;
 pub(crate) use init::terms;
 pub(crate) use reply::Responder;
-pub(crate) use session::{Notifier, Session};
+pub(crate) use session::{Notifier, Session, mount_device};
 
 const PERMISSIONS: u32 = 0o7777;
 /// Longer reads and writes go to the runtime, because their copies would delay the next requests.
@@ -108,6 +110,11 @@ impl Kernel {
             Incarnation(0) => self.mount.ask(request, responder),
             _ => self.mount.ask_after_others(request, responder),
         });
+        self.pass_gate();
+    }
+
+    fn pass_gate(&self) {
+        self.mount.gate.pass(|| self.mount.is_unused());
     }
 
     fn ask_file(&self, (ino, fh): (INodeNo, FileHandle), request: FileRequest, responder: Responder) {
@@ -122,7 +129,12 @@ impl Kernel {
             _ => 0,
         };
         let ask = || self.mount.ask_file((node(ino), handle(fh)), request, responder);
-        if bytes <= EAGER_BYTES_MAX { eager::scope(ask) } else { ask() }
+        if bytes <= EAGER_BYTES_MAX {
+            eager::scope(ask);
+        } else {
+            ask();
+        }
+        self.pass_gate();
     }
 
     fn list(&self, fh: FileHandle, wanted: Wanted, responder: Responder) {
@@ -532,6 +544,10 @@ impl Filesystem for Kernel {
     }
 
     fn getxattr(&self, header: &fuser::Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if name == gate::WAKE {
+            reply.error(fuser::Errno::from_i32(libc::ENODATA));
+            return self.pass_gate();
+        }
         let request = Request::Xattr { node: node(ino), name: bytes(name), room: size };
         self.ask(request, Slot::Xattr(reply).of("getxattr", header));
     }

@@ -21,14 +21,14 @@
 //! Invariants, cited where they are kept:
 //!
 //! - **MT-7** Threads that read requests of the kernel never wait: not for the cluster, a disk, a lock that is held over either, or
-//!   memory.
+//!   memory. They stop for good when the process leaves its mount to the next one.
 //! - **MT-8** The kernel is notified from threads that hold nothing. Only calls for locks wait for notices about names,
 //!   and these calls hold no directory.
 //! - **MT-9** Every request is answered once, before its deadline. One that is dropped is answered EIO, and logged. A call
 //!   that waits for the holder of a lock has no deadline.
 //! - **MT-11** A mount process never touches a path in a mount of ours. Of the programs that call it, it reads only `status`, `statm` and
 //!   `fdinfo` in /proc, `stat` if they are exiting, and `syscall` if they wait for a look-up. Except for a first look at `statm`, this is
-//!   done on threads that no answer waits for longer than a second.
+//!   done on threads that no answer waits for longer than a second. The one exception is `Gate::wake_readers`, just before the exit.
 //! - **MT-12** Read-ahead, written bytes and publications have a budget each, for all files together. When the budget is used up, a read
 //!   fetches only what it needs, a write that does not fit the staging directory is refused, and a publication waits for others.
 //! - **MT-18** Requests are read only from clones of the device, and no thread that waits in the kernel for a request keeps a clone open.
@@ -53,12 +53,14 @@ mod write;
 
 pub use eggs_mount_point::{Mounted, Unfit, full, is_dead, split_source, this_host, unmount, users};
 pub use options::{MoreOptions, Options, ReadTime, Stage};
+pub use process::guard::guard;
 pub use process::health::Health;
-pub use process::manager::ServiceManager;
+pub use process::held::HeldConnection;
+pub use process::manager::{ServiceManager, receive, send};
 pub use process::mountpoint::{outside_mounts, prepare};
 pub use process::pending::PendingMount;
 pub use process::record::{Progress, Running};
-pub use process::supervisor::{LOST, keep_running, stay_alive, supervise, terminate};
+pub use process::supervisor::{LOST, keep_mounted, keep_running, stay_alive, supervise, terminate};
 pub use process::umount::{UmountError, umount};
 pub use process::user::{default_cache, default_log, only_owner};
 pub use process::{ServeError, serve, serve_at};

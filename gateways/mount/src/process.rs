@@ -1,7 +1,9 @@
 //! A mount from its beginning to its end.
 
+pub(crate) mod guard;
 pub(crate) mod health;
 mod heartbeat;
+pub(crate) mod held;
 pub(crate) mod manager;
 pub(crate) mod mountpoint;
 pub(crate) mod pending;
@@ -30,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::backend::{Cluster, found, leads_nowhere};
 use crate::dispatch::Mount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
-use crate::kernel::{Connection, Session};
+use crate::kernel::{Connection, Gate, Session};
 use crate::options::{MoreOptions, Options};
 use crate::process::heartbeat::{first_report, heartbeat};
 use crate::process::mountpoint::{is_left_behind, prepare_stage};
@@ -47,6 +49,9 @@ const NAMED_MAX: usize = 5;
 const HOLDER_CHARS_MAX: usize = HOLDER_BYTES_MAX / 4;
 /// How often a mount that ends looks whether files are still open, or not yet stored.
 const LOOKED_EVERY: Duration = Duration::from_millis(20);
+
+/// How long a process that leaves its mount waits for a moment without open files, and then for its threads to stop.
+const LEAVING_STEP: Duration = Duration::from_secs(3);
 
 /// Why there is no mount, or how it has ended.
 #[derive(Debug, thiserror::Error)]
@@ -84,8 +89,8 @@ pub fn serve<'a>(
 }
 
 /// Mounts a directory of a cluster, or takes over its mount from a former process, and serves it until it and all its copies are
-/// unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do so for another `options.grace`. `ready` is
-/// called once it is mounted.
+/// unmounted. When `stop` is cancelled, the mount is detached: programs that use it may do so for another `options.grace`. Under
+/// [`keep_mounted`](crate::keep_mounted), it stays for the next process instead. `ready` is called once it is mounted.
 ///
 /// # Errors
 /// See [`ServeError`]. After `ready` was called, only the last two come.
@@ -98,6 +103,7 @@ pub fn serve_at<'a>(
 ) -> LocalBoxFuture<'a, Result<(), ServeError>> {
     Box::pin(async move {
         let (mountpoint, manager) = (&pending.mountpoint().to_owned(), Arc::clone(&pending.manager));
+        let keeps_mounted = manager.keeps_mounted;
         let health = pending.health();
         client.make_calls_on(calls_thread().map_err(ServeError::Kernel)?);
         let mount = Arc::new(find(client, &pending, options, more).await?);
@@ -119,8 +125,10 @@ pub fn serve_at<'a>(
             () = stop.cancelled() => {}
             () = answering => {}
         }
-        if !session.ended.is_cancelled() {
-            detach(&mount, mountpoint, &session, options.grace).await;
+        match (session.ended.is_cancelled(), keeps_mounted) {
+            (true, _) => {}
+            (false, true) => leave(&mount, mountpoint, &session, options.grace).await,
+            (false, false) => detach(&mount, mountpoint, &session, options.grace).await,
         }
         // It notes the state, too.
         watching.abort();
@@ -329,11 +337,25 @@ async fn detach(mount: &Mount, mountpoint: &Path, session: &Session, grace: Dura
         Ok(is_used) => is_used,
         Err(error) => return tracing::error!(%error, mountpoint = %mountpoint.display(), "cannot unmount"),
     };
-    let is_idle = || mount.waiting.len() == 0 && mount.names().open_files().next().is_none();
-    let idle = until(|| !is_used && session.connection.is_alive() && is_idle());
+    let idle = until(|| !is_used && session.connection.is_alive() && mount.is_unused());
     if tokio::time::timeout(grace, session.ended.run_until_cancelled(idle)).await.is_err() {
         tracing::warn!("the grace time is over; disconnecting programs that still use the mount");
     }
+}
+
+/// Stops reading requests, and answers those that were read. The mount stays, and later requests wait for the next process.
+async fn leave(mount: &Mount, mountpoint: &Path, session: &Session, grace: Duration) {
+    mount.gate.close_when_unused();
+    let unused = until(|| mount.gate.is_closed() || mount.is_unused());
+    if tokio::time::timeout(LEAVING_STEP, unused).await.is_err() {
+        tracing::warn!("programs still use the mount; their open files will fail");
+    }
+    mount.gate.close();
+    if session.connection.is_at(mountpoint) {
+        Gate::wake_readers(mountpoint);
+        let _ = tokio::time::timeout(LEAVING_STEP, until(|| mount.gate.has_stopped_all())).await;
+    }
+    while_rising(&mount.writable.shared.moved, grace, until(|| mount.waiting.len() == 0)).await;
 }
 
 #[cfg(test)]

@@ -2,7 +2,10 @@
 //!
 //! By default there are three processes. The command returns when the mount is ready. A small process in the background looks after
 //! the one that has the mount, and starts another one if that dies or hangs. With `--foreground` the command has the mount itself.
-//! `deploy/systemd/eggs-mount@.service` runs it so, and then systemd looks after it.
+//! `deploy/systemd/eggs-mount@.service` runs it so, and then systemd looks after it. Containers have no systemd, and
+//! add `--keep-mounted`.
+
+mod kept;
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
@@ -115,6 +118,10 @@ pub struct Mount {
     /// unmount. Unfinished files do not count, since they can be undeleted
     #[arg(long)]
     foreground: bool,
+    /// For containers, as root: never uncover the mountpoint. A process that dies or hangs is replaced, and SIGTERM stores without
+    /// unmounting. Until the next start, programs get "transport endpoint is not connected" instead of an empty directory
+    #[arg(long, requires = "foreground")]
+    keep_mounted: bool,
     /// Where a mount in the background logs [default: /var/log/eggsfs/mount.log; of users other than root: $XDG_STATE_HOME/eggsfs/mount.log]
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
@@ -157,6 +164,8 @@ enum Process {
     Parent,
     /// Has the mount.
     Child,
+    /// Has the mount, logs to standard error, and never unmounts. `eggs-csi mounter` starts it, too.
+    Kept,
 }
 
 async fn log_progress(client: Client, every: u64) {
@@ -197,6 +206,14 @@ impl Mount {
         match self.process {
             None if self.foreground => {
                 crate::logs::start(context.global.verbose.max(1));
+                if self.keep_mounted {
+                    self.keep(context, &stop).await
+                } else {
+                    self.serve(context, &stop, None).await
+                }
+            }
+            Some(Process::Kept) => {
+                crate::logs::start(context.global.verbose.max(1));
                 self.serve(context, &stop, None).await
             }
             None => self.begin(context, &stop).await,
@@ -223,13 +240,7 @@ impl Mount {
     async fn begin(&self, context: &Context, stop: &CancellationToken) -> Outcome {
         // They look at the log first. If that is below `/` or `/var`, it is the mountpoint that is wrong.
         eggs_mount::prepare(&self.mountpoint).map_err(|error| self.unfit(error))?;
-        let at = match self.at.typed() {
-            None => None,
-            // `10min` stays the same instant, whenever a process begins.
-            Some(_) => Some(
-                self.at.time(context.client().await?, std::slice::from_ref(&self.path)).await?.0.to_string(),
-            ),
-        };
+        let at = self.instant(context).await?;
         let command = std::env::current_exe()
             .and_then(|program| self.command(&program, context, Process::Parent, at.as_deref()));
         let mut command = command.map_err(|error| self.refused(&error))?;
@@ -255,6 +266,15 @@ impl Mount {
         context.out.flush()
     }
 
+    /// The value of `--at` for other processes: `10min` stays the same instant, whenever one begins.
+    async fn instant(&self, context: &Context) -> Outcome<Option<String>> {
+        if self.at.typed().is_none() {
+            return Ok(None);
+        }
+        let time = self.at.time(context.client().await?, std::slice::from_ref(&self.path)).await?;
+        Ok(Some(time.0.to_string()))
+    }
+
     /// This command once more, as another process.
     fn command(
         &self,
@@ -275,7 +295,11 @@ impl Mount {
         command.arg("--staging-size").arg(self.staging_size.to_string());
         command.arg("--prune-every").arg(milliseconds(self.prune_every)).args(self.cache.arguments());
         command.arg("--log-progress").arg(self.log_progress.to_string()).args(self.peers.arguments());
-        command.arg("--process").arg(if process == Process::Parent { "parent" } else { "child" });
+        command.arg("--process").arg(match process {
+            Process::Parent => "parent",
+            Process::Child => "child",
+            Process::Kept => "kept",
+        });
         let flags = [
             (self.read_only, "--read-only"),
             (self.allow_other, "--allow-other"),
@@ -390,8 +414,11 @@ impl Mount {
         // Half a mount would let programs wait for ever.
         eggs_daemon::logging::abort_on_panic();
         eggs_daemon::descriptors::raise_limit();
-        let manager =
-            if log.is_some() { ServiceManager::supervisor(self.grace) } else { ServiceManager::systemd() };
+        let manager = match self.process {
+            None => ServiceManager::systemd(),
+            Some(Process::Kept) => ServiceManager::keeper(),
+            Some(_) => ServiceManager::supervisor(self.grace),
+        };
         let pending =
             PendingMount::new(&self.mountpoint, manager, stop).map_err(|error| self.unfit(error))?;
         let mountpoint = pending.mountpoint().to_owned();

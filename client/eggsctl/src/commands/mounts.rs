@@ -134,7 +134,7 @@ impl JsonMount {
 fn mounted_here() -> Outcome<Vec<JsonMount>> {
     let all = Mounted::all().about("/proc")?;
     let (host, running) = (this_host(), Running::all());
-    let mounts = all.into_iter().filter(Mounted::is_ours).map(|mounted| {
+    let mounts = all.into_iter().filter(|mounted| mounted.is_ours() && !mounted.is_guard()).map(|mounted| {
         let running = running.iter().find(|running| running.serves(&mounted));
         JsonMount::here(&host, mounted, running)
     });

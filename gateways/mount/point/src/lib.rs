@@ -16,7 +16,7 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
-pub use table::{Mounted, SUBTYPE, split_source};
+pub use table::{GUARD, Mounted, SUBTYPE, split_source};
 
 /// Unmounts for users who are not root; of the Debian package fuse3.
 const HELPER: &str = "fusermount3";

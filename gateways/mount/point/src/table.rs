@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// What the table shows as the type of a cluster's mount, after `fuse.`.
 pub const SUBTYPE: &str = "eggsfs";
 
+/// The source of a dead mount that protects a mountpoint while nothing else is mounted there.
+pub const GUARD: &str = "eggsfs-guard";
+
 /// A mount of this host, of any kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mounted {
@@ -27,6 +30,11 @@ impl Mounted {
     /// Whether it is a directory of an EggsFS cluster.
     pub fn is_ours(&self) -> bool {
         self.is_fuse(SUBTYPE)
+    }
+
+    /// Whether it only protects the mountpoint: see [`GUARD`].
+    pub fn is_guard(&self) -> bool {
+        self.is_ours() && self.source == GUARD
     }
 
     /// Whether its type is `fuse.SUBTYPE`.

@@ -70,7 +70,7 @@ pub(crate) async fn report_alive(
     loop {
         wait_for_locks(&mount);
         let before = taken.replace(mount.requests_so_far());
-        if taken != before || !connection.has_unread() {
+        if taken != before || !connection.has_unread() || mount.gate.is_closed() {
             manager.tell(ALIVE, &[]);
         }
         tokio::time::sleep(hung_after / REPORTS).await;

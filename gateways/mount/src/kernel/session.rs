@@ -1,24 +1,28 @@
 //! The time in which this process answers the kernel: from mounting, or from taking over a connection, to the end of the mount.
 
-use std::ffi::OsStr;
+use std::ffi::{CString, OsStr};
+use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, RawFd};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use eggs_mount_core::NodeId;
 use eggs_mount_core::names::Doubted;
 use eggs_mount_core::numbers::Incarnation;
 use eggs_mount_point::{Mounted, SUBTYPE};
 use fuser::{BackgroundSession, INodeNo, MountOption, SessionACL};
+use rustix::mount::MountFlags;
+use rustix::process::{getegid, geteuid};
 use tokio_util::sync::CancellationToken;
 
 use super::{Connection, Kernel};
 use crate::dispatch::Mount;
 use crate::options::Options;
+use crate::process::guard::is_guarded;
 
 /// On hosts with up to two processors, one thread reads requests faster than two do.
 const ONE_THREAD_UP_TO: usize = 2;
@@ -49,7 +53,16 @@ impl Session {
     ) -> io::Result<(Session, bool)> {
         let kernel = Kernel::new(mount, Incarnation::default());
         let (ended, offer) = (kernel.ended.clone(), Arc::clone(&kernel.offer));
-        let session = fuser::Session::new(kernel, mountpoint, &config(options))?;
+        let config = config(options);
+        let session = if is_guarded(mountpoint)? {
+            let mut flags = MountFlags::empty();
+            flags.set(MountFlags::RDONLY, options.read_only);
+            flags.set(MountFlags::NOEXEC, options.no_exec);
+            let device = mount_device(&options.source, mountpoint, flags, options.allow_other)?;
+            fuser::Session::from_fd(kernel, device, config.acl, config)?
+        } else {
+            fuser::Session::new(kernel, mountpoint, &config)?
+        };
         let mounted =
             Mounted::at(mountpoint)?.ok_or_else(|| io::Error::other("it was unmounted immediately"))?;
         let (device, offer) =
@@ -97,6 +110,35 @@ impl Session {
     }
 }
 
+/// Mounts a new connection, and returns its device. Unlike `fuser`, this does not look into the mountpoint, which may be a dead mount.
+pub(crate) fn mount_device(
+    source: &str,
+    mountpoint: &Path,
+    flags: MountFlags,
+    allow_other: bool,
+) -> io::Result<OwnedFd> {
+    let device = File::options().read(true).write(true).open("/dev/fuse")?;
+    let words = CString::new(format!(
+        "fd={},rootmode=40000,user_id={},group_id={},subtype={SUBTYPE},default_permissions{}",
+        device.as_raw_fd(),
+        geteuid().as_raw(),
+        getegid().as_raw(),
+        if allow_other { ",allow_other" } else { "" }
+    ))?;
+    let flags = flags | MountFlags::NOSUID | MountFlags::NODEV;
+    rustix::mount::mount(source, mountpoint, "fuse", flags, words.as_c_str())?;
+    Ok(device.into())
+}
+
+/// How many threads read requests.
+pub(super) fn threads() -> usize {
+    static THREADS: OnceLock<usize> = OnceLock::new();
+    *THREADS.get_or_init(|| {
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        if processors <= ONE_THREAD_UP_TO { 1 } else { processors.min(THREADS_MAX) }
+    })
+}
+
 /// Puts a clone of the device in the place of the session's descriptor (MT-18).
 fn read_from_clone(session: &fuser::Session<Kernel>, connection: &Connection) -> io::Result<()> {
     replace(session.as_fd().as_raw_fd(), connection.clone_device(0)?.as_fd())
@@ -122,9 +164,7 @@ fn config(options: &Options) -> fuser::Config {
     let flags = [(options.read_only, MountOption::RO), (options.no_exec, MountOption::NoExec)];
     config.mount_options.extend(flags.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)));
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = if processors <= ONE_THREAD_UP_TO { 1 } else { processors.min(THREADS_MAX) };
-    (config.n_threads, config.clone_fd) = (Some(threads), threads > 1);
+    (config.n_threads, config.clone_fd) = (Some(threads()), threads() > 1);
     config
 }
 

@@ -28,6 +28,8 @@ pub(crate) const REPORTS: u32 = 5;
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(10);
 /// Those of a connection.
 const DESCRIPTORS_MAX: usize = 2;
+/// Has room for an error message.
+const MESSAGE_BYTES_MAX: usize = 2048;
 const FIRST_OF_SYSTEMD: RawFd = 3;
 
 /// How long the supervisor waits for a report. Programs should not wait longer for a hung process than for the cluster.
@@ -41,6 +43,8 @@ pub struct ServiceManager {
     supervisor: Option<UnixDatagram>,
     /// Its socket is found through the environment.
     is_systemd: bool,
+    /// The process must not unmount when it is asked to end.
+    pub(crate) keeps_mounted: bool,
     pub(crate) hung_after: Option<Duration>,
     /// What it has kept of the former process.
     pub(crate) kept: Vec<OwnedFd>,
@@ -58,7 +62,13 @@ impl ServiceManager {
             descriptor
         });
         let hung_after = systemd::watchdog_period();
-        ServiceManager { supervisor: None, is_systemd: true, hung_after, kept: kept.collect() }
+        ServiceManager {
+            supervisor: None,
+            is_systemd: true,
+            keeps_mounted: false,
+            hung_after,
+            kept: kept.collect(),
+        }
     }
 
     /// Of a process that [`keep_running`](crate::keep_running) has started with the same `grace`.
@@ -68,6 +78,7 @@ impl ServiceManager {
             Ok(ServiceManager {
                 supervisor: Some(socket),
                 is_systemd: false,
+                keeps_mounted: false,
                 hung_after: Some(hung_after(grace)),
                 kept,
             })
@@ -76,8 +87,19 @@ impl ServiceManager {
         greeted.unwrap_or(ServiceManager::none())
     }
 
+    /// Of a process that [`keep_mounted`](crate::keep_mounted) has started. It reports often enough for any grace time.
+    pub fn keeper() -> ServiceManager {
+        ServiceManager { keeps_mounted: true, ..ServiceManager::supervisor(Duration::ZERO) }
+    }
+
     pub(crate) fn none() -> ServiceManager {
-        ServiceManager { supervisor: None, is_systemd: false, hung_after: None, kept: Vec::new() }
+        ServiceManager {
+            supervisor: None,
+            is_systemd: false,
+            keeps_mounted: false,
+            hung_after: None,
+            kept: Vec::new(),
+        }
     }
 
     pub(crate) fn is_supervisor(&self) -> bool {
@@ -110,7 +132,11 @@ impl ServiceManager {
     }
 }
 
-pub(crate) fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+/// Sends a short message over a Unix socket, with the descriptors of at most one connection.
+///
+/// # Errors
+/// Also if that would have to wait.
+pub fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !descriptors.is_empty() {
@@ -122,9 +148,12 @@ pub(crate) fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[Borrowe
 }
 
 /// A message that has arrived, and its descriptors.
-pub(crate) fn receive(socket: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
+///
+/// # Errors
+/// Also if none has arrived.
+pub fn receive(socket: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; 128]);
+    let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; MESSAGE_BYTES_MAX]);
     let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
     let length =
         rustix::net::recvmsg(socket, &mut [IoSliceMut::new(&mut message)], &mut control, flags)?.bytes;

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::Mount;
 use crate::kernel::{Connection, Session, terms};
 use crate::options::Options;
+use crate::process::guard::uncover;
 use crate::process::health::Health;
 use crate::process::manager::{KEEP, LET_GO, STOPPING, ServiceManager};
 use crate::process::mountpoint::{clear, is_left_behind, prepare, widen_read_ahead};
@@ -166,7 +167,10 @@ impl PendingMount {
         self.manager.tell(LET_GO, &[]);
         self.record = None;
         // Not before all is found: a mount whose process has died keeps programs from the directory below it.
-        clear(&self.mountpoint, was_mounted).map_err(io::Error::other)?;
+        let is_guarded = self.manager.keeps_mounted && uncover(&self.mountpoint).map_err(io::Error::other)?;
+        if !is_guarded {
+            clear(&self.mountpoint, was_mounted).map_err(io::Error::other)?;
+        }
         let (session, can_be_kept) =
             Session::begin(Arc::clone(mount), &self.mountpoint, terms, options).map_err(explained)?;
         self.record = record(&self.mountpoint, &session.connection);

@@ -10,13 +10,16 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, configure_io_flusher_behavior, kill_process};
+use rustix::process::{
+    Pid, Signal, configure_io_flusher_behavior, kill_process, set_parent_process_death_signal,
+};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::kernel::Connection;
+use crate::process::held::HeldConnection;
 use crate::process::manager::{self, ALIVE, KEEP, LET_GO, REPORTS, STOPPING, hung_after};
 
 /// The exit code of a mount process that has ended because it was unmounted, or asked to, and has lost something that programs had
@@ -59,7 +62,8 @@ pub async fn keep_running(
 ) -> io::Result<ExitStatus> {
     // The path is asked for only now. After an upgrade the kernel would name the file that was deleted.
     let program = std::env::current_exe()?;
-    let mut supervisor = Supervisor { command, program, grace, stop, connection: None };
+    let held = &HeldConnection::default();
+    let supervisor = Supervisor { command, program, is_own_program: true, grace, stop, held };
     let mut first = supervisor.start(Stdio::piped)?;
     let mut said = Vec::new();
     if let Some(mut stdout) = first.child.stdout.take() {
@@ -84,12 +88,57 @@ pub async fn keep_running(
     }
 }
 
+/// As [`keep_running`], for processes of `program` that use [`ServiceManager::keeper`](crate::ServiceManager::keeper). When `stop` is
+/// cancelled, the process stores what programs have written, and leaves the mount in place. The first process takes over what is `held`.
+/// Returns at once if that one fails before it has served the mount.
+///
+/// Processes are killed when the thread that has polled this ends, so that two never serve one connection.
+///
+/// # Errors
+/// The first process cannot be started.
+pub async fn keep_mounted(
+    command: impl Fn(&Path) -> io::Result<std::process::Command>,
+    program: PathBuf,
+    grace: Duration,
+    held: &HeldConnection,
+    stop: &CancellationToken,
+) -> io::Result<ExitStatus> {
+    let command = |program: &Path| -> io::Result<std::process::Command> {
+        let mut command = command(program)?;
+        // SAFETY: the closure makes one system call, and allocates nothing.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
+        Ok(command)
+    };
+    if !held.is_alive() {
+        held.let_go();
+    }
+    let is_own_program = std::env::current_exe().is_ok_and(|own| own == program);
+    let supervisor = Supervisor { command, program, is_own_program, grace, stop, held };
+    let (mut process, mut starts) = (supervisor.start(Stdio::inherit)?, VecDeque::from([Instant::now()]));
+    let mut has_served = false;
+    loop {
+        let status = supervisor.watch(&mut process).await?;
+        has_served |= process.has_reported;
+        let was_unmounted = !process.is_stopping && (status.success() || status.code() == Some(LOST.into()));
+        if stop.is_cancelled() || was_unmounted || !has_served {
+            return Ok(status);
+        }
+        tracing::error!(%status, "the mount process exited; restarting it");
+        match stop.run_until_cancelled(supervisor.replace(&mut starts)).await {
+            Some(next) => process = next,
+            None => return Ok(status),
+        }
+    }
+}
+
 struct Supervisor<'a, C> {
     command: C,
     program: PathBuf,
+    /// This process runs `program`, too.
+    is_own_program: bool,
     grace: Duration,
     stop: &'a CancellationToken,
-    connection: Option<Connection>,
+    held: &'a HeldConnection,
 }
 
 /// A mount process.
@@ -106,7 +155,8 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
     fn start(&self, stdout: fn() -> Stdio) -> io::Result<Process> {
         let start = |program: &Path| {
             let (socket, theirs) = UnixDatagram::pair()?;
-            let kept: Vec<_> = self.connection.iter().flat_map(Connection::descriptors).collect();
+            let copies = self.held.descriptors()?;
+            let kept: Vec<_> = copies.iter().map(OwnedFd::as_fd).collect();
             manager::send(socket.as_fd(), KEEP, &kept)?;
             let (socket, mut command) = (manager::listen(socket)?, (self.command)(program)?);
             if program == Path::new(RUNNING) {
@@ -120,7 +170,9 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                 is_stopping: false,
             })
         };
-        start(&self.program).or_else(|_: io::Error| start(Path::new(RUNNING)))
+        start(&self.program).or_else(
+            |error: io::Error| if self.is_own_program { start(Path::new(RUNNING)) } else { Err(error) },
+        )
     }
 
     /// Starts the next process as soon as one may begin. `starts`: when the last ones began.
@@ -134,13 +186,13 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                     Err(error) => tracing::error!(%error, "cannot start a mount process"),
                 }
             }
-            self.connection.iter().for_each(Connection::refuse_unread);
+            self.held.refuse_unread();
             tokio::time::sleep(REFUSED_EVERY).await;
         }
     }
 
     /// Waits for the end of a process, and kills it if it hangs.
-    async fn watch(&mut self, process: &mut Process) -> io::Result<ExitStatus> {
+    async fn watch(&self, process: &mut Process) -> io::Result<ExitStatus> {
         // Missed reports are counted, not timed: if the whole host stands still, no process is to blame.
         let mut missed = 0;
         let status = loop {
@@ -163,7 +215,7 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
                         let _ = process.child.start_kill();
                     } else if missed >= REPORTS {
                         // It takes long to begin or to die.
-                        self.connection.iter().for_each(Connection::refuse_unread);
+                        self.held.refuse_unread();
                     }
                 }
             }
@@ -171,16 +223,18 @@ impl<C: Fn(&Path) -> io::Result<std::process::Command>> Supervisor<'_, C> {
         while let Ok(message) = manager::receive(process.socket.as_fd()) {
             self.hear(process, message);
         }
+        self.held.set_served(false);
         Ok(status)
     }
 
-    fn hear(&mut self, process: &mut Process, (message, descriptors): (String, Vec<OwnedFd>)) {
+    fn hear(&self, process: &mut Process, (message, descriptors): (String, Vec<OwnedFd>)) {
         match &message[..] {
-            KEEP | LET_GO => self.connection = Connection::of(descriptors),
+            KEEP | LET_GO => self.held.set(Connection::of(descriptors)),
             ALIVE => process.has_reported = true,
             STOPPING => process.is_stopping = true,
             _ => {}
         }
+        self.held.set_served(process.has_reported && !process.is_stopping);
     }
 }
 

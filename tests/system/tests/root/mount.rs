@@ -6,6 +6,7 @@ mod costs;
 mod crowd;
 mod ends;
 mod following;
+mod guarded;
 mod holds;
 mod in_use;
 mod kept;

@@ -1,0 +1,70 @@
+//! The guard: a dead mount that lies below the real one (ADR 0072). While no process serves the place, programs get `ENOTCONN` there,
+//! and neither see an empty directory nor write to it.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use eggs_mount_point::{GUARD, Mounted, Unfit, check_directory, explained, full, unmount};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use rustix::mount::MountFlags;
+
+use crate::kernel::mount_device;
+use crate::process::mountpoint::is_left_behind;
+
+/// Puts a guard on a directory, unless it has one. The directory is made if it is missing.
+///
+/// # Errors
+/// A live mount is there, or this process may not call mount(2).
+pub fn guard(mountpoint: &Path) -> Result<PathBuf, Unfit> {
+    if full(mountpoint).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        std::fs::create_dir_all(mountpoint)?;
+    }
+    let place = full(mountpoint)?;
+    if uncover(&place)? {
+        return Ok(place);
+    }
+    match check_directory(&place) {
+        // Without a mount, all other programs would write there as well.
+        Err(Unfit::NotEmpty) => {
+            tracing::warn!(mountpoint = %place.display(), "the mount hides files that were written below it");
+        }
+        Err(error) => return Err(error),
+        Ok(()) => {
+            if let Err(error) = seal(&place) {
+                tracing::warn!(%error, "cannot make the mountpoint immutable, so root can write there after a boot");
+            }
+        }
+    }
+    // The connection ends with its only descriptor.
+    drop(mount_device(GUARD, &place, MountFlags::RDONLY, true).map_err(explained)?);
+    Ok(place)
+}
+
+/// Removes the mounts of dead processes down to the guard. Returns whether there is one.
+pub(crate) fn uncover(place: &Path) -> Result<bool, Unfit> {
+    while is_left_behind(place)? {
+        if is_guarded(place)? {
+            return Ok(true);
+        }
+        unmount(place, true)?;
+    }
+    Ok(false)
+}
+
+/// Whether the top mount at a place is a guard.
+pub(crate) fn is_guarded(place: &Path) -> io::Result<bool> {
+    Ok(Mounted::at(place)?.is_some_and(|mounted| mounted.is_guard()))
+}
+
+/// A guard ends with the kernel. The mode and the flag protect the directory from the next boot until the next guard.
+fn seal(place: &Path) -> io::Result<()> {
+    let directory = File::open(place)?;
+    let flags = ioctl_getflags(&directory);
+    if flags.as_ref().is_ok_and(|flags| flags.contains(IFlags::IMMUTABLE)) {
+        return Ok(());
+    }
+    directory.set_permissions(Permissions::from_mode(0o000))?;
+    Ok(ioctl_setflags(&directory, flags? | IFlags::IMMUTABLE)?)
+}

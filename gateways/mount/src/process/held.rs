@@ -1,0 +1,67 @@
+//! A connection in the hands of a process that does not serve it: a supervisor, or a process that keeps a copy for the next supervisor.
+
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::kernel::Connection;
+
+/// Holds at most one connection with the kernel. As long as any process holds it, calls of programs wait instead of failing.
+#[derive(Debug, Default)]
+pub struct HeldConnection {
+    connection: Mutex<Option<Connection>>,
+    is_served: AtomicBool,
+}
+
+impl HeldConnection {
+    /// Takes the [descriptors](HeldConnection::descriptors) of another holder, if they are those of the live mount at `mountpoint`.
+    pub fn adopt(&self, descriptors: Vec<OwnedFd>, mountpoint: &Path) {
+        let Some(offered) = Connection::of(descriptors).filter(Connection::is_alive) else { return };
+        let mut held = self.connection.lock();
+        let is_known = held.as_ref().is_some_and(|held| held.number == offered.number && held.is_alive());
+        if !is_known && offered.is_at(mountpoint) {
+            *held = Some(offered);
+        }
+    }
+
+    /// Copies for another holder. There are none if no connection is held.
+    ///
+    /// # Errors
+    /// This process has too many descriptors.
+    pub fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
+        let held = self.connection.lock();
+        let descriptors: Vec<_> = held.iter().flat_map(Connection::descriptors).collect();
+        descriptors.iter().map(BorrowedFd::try_clone_to_owned).collect()
+    }
+
+    /// Whether a connection is held that the kernel still uses.
+    pub fn is_alive(&self) -> bool {
+        self.connection.lock().as_ref().is_some_and(Connection::is_alive)
+    }
+
+    /// Whether a process of this supervisor answers the kernel.
+    pub fn is_served(&self) -> bool {
+        self.is_served.load(Ordering::SeqCst)
+    }
+
+    /// Ends the calls that wait for a process with `ECONNABORTED`.
+    pub fn refuse_unread(&self) {
+        self.connection.lock().iter().for_each(Connection::refuse_unread);
+    }
+
+    /// Closes this process's descriptors of the connection.
+    pub fn let_go(&self) {
+        self.set(None);
+    }
+
+    pub(crate) fn set(&self, connection: Option<Connection>) {
+        *self.connection.lock() = connection;
+    }
+
+    pub(crate) fn set_served(&self, is_served: bool) {
+        self.is_served.store(is_served, Ordering::SeqCst);
+    }
+}
