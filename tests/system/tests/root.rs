@@ -4,6 +4,7 @@ mod access;
 mod chaos;
 mod containers;
 mod copies;
+mod csi_node;
 mod cuts;
 pub mod encrypted;
 mod full_disk;

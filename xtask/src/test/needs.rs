@@ -40,6 +40,7 @@ pub const ALL: &[Need] = &[
             "^upgrade::",
             "^root::(chaos|containers|manual|monitoring|mount|mounts|sync)::",
             "^root::access::areas::a_mount",
+            "^root::csi_node::",
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_are_copied",
             "^foreign::cloud::others::.*s3fs",

@@ -1,11 +1,162 @@
-//! `eggs-csi mounter`.
+//! `eggs-csi mounter`: runs one mount process for each staged volume of this machine (ADR 0072).
+//!
+//! It starts a mount only when the node plugin names the volume, because the plugin may hold the connection of a former mounter.
+//! It never unmounts: on SIGTERM its processes store what programs have written, and later calls wait for the next mounter.
 
+pub(crate) mod link;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
 use eggs_daemon::CancellationToken;
+use eggs_mount::HeldConnection;
+use tokio::net::UnixStream;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use self::link::{EXCHANGE_TIMEOUT, Progress};
+use self::volume::Volume;
+use crate::node::state::{Folder, StateArgs, StateDir};
+
+/// How long a process that was asked to end waits for the other one to take the connections.
+pub(crate) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a mounter that starts or ends checks whether it can go on.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Args {}
+pub struct Args {
+    #[command(flatten)]
+    state: StateArgs,
+    /// The cache of all mounts, and where written data waits
+    #[arg(long, value_name = "DIR", default_value = "/var/cache/eggsfs")]
+    cache_dir: PathBuf,
+    /// The size of that cache, for all volumes together [default: that of `eggsctl mount`]
+    #[arg(long, value_name = "SIZE", value_parser = eggs_trees::sizes::typed)]
+    cache_size: Option<u64>,
+    /// The program that mounts
+    #[arg(long, value_name = "PROGRAM", default_value = "eggsctl")]
+    eggsctl: PathBuf,
+    /// A flag for every `eggsctl mount`, as in --mount-arg=--meta-ttl=5s. The mount options of a volume override it
+    #[arg(long = "mount-arg", value_name = "FLAG", allow_hyphen_values = true)]
+    mount_args: Vec<String>,
+}
 
-pub async fn run(_args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    stop.cancelled().await;
+struct Mounter {
+    args: Arc<Args>,
+    state: StateDir,
+    stop: CancellationToken,
+    running: BTreeMap<String, Running>,
+}
+
+struct Running {
+    volume: Arc<Volume>,
+    task: JoinHandle<()>,
+    /// A plugin has got the connection, and knows that this mounter ends.
+    is_handed_over: bool,
+}
+
+pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    let state = StateDir::open(&args.state)?;
+    let Some(lock) = stop.run_until_cancelled(lock(&state)).await else { return Ok(()) };
+    let _lock = lock.with_context(|| format!("cannot lock {}", state.lock().display()))?;
+    let listener = crate::grpc::bind(&state.socket())?;
+    tracing::info!("ready to mount");
+    let mut mounter = Mounter { args: Arc::new(args), state, stop: stop.clone(), running: BTreeMap::new() };
+    let mut deadline = None;
+    while !deadline.is_some_and(|deadline| mounter.can_exit(deadline)) {
+        tokio::select! {
+            accepted = listener.accept() => {
+                if let Err(error) = async { mounter.answer(&accepted?.0).await }.await {
+                    tracing::warn!(%error, "cannot answer the node plugin");
+                    tokio::time::sleep(CHECK_INTERVAL).await;
+                }
+            }
+            () = stop.cancelled(), if deadline.is_none() => deadline = Some(Instant::now() + HANDOVER_TIMEOUT),
+            () = tokio::time::sleep(CHECK_INTERVAL), if deadline.is_some() => {}
+        }
+    }
+    if mounter.running.values().any(Running::is_only_holder) {
+        tracing::error!("no node plugin has taken the connections, so pods lose their mounts");
+    }
     Ok(())
+}
+
+/// Waits until the former mounter has ended.
+async fn lock(state: &StateDir) -> io::Result<File> {
+    let file = File::create(state.lock())?;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => tokio::time::sleep(CHECK_INTERVAL).await,
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+}
+
+impl Running {
+    fn is_only_holder(&self) -> bool {
+        !self.is_handed_over && self.volume.held.is_alive()
+    }
+}
+
+impl Mounter {
+    fn can_exit(&self, deadline: Instant) -> bool {
+        let has_stored = self.running.values().all(|running| running.task.is_finished());
+        has_stored && (Instant::now() >= deadline || !self.running.values().any(Running::is_only_holder))
+    }
+
+    async fn answer(&mut self, stream: &UnixStream) -> io::Result<()> {
+        let (key, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, link::receive(stream)).await??;
+        let folder = self.state.of_key(&key).ok_or_else(|| io::Error::other("it names no volume"))?;
+        let progress =
+            if self.stop.is_cancelled() { Progress::Leaving } else { self.follow(folder, descriptors) };
+        let answer = serde_json::to_string(&progress)?;
+        let Some(running) = self.running.get_mut(&key) else {
+            return link::send(stream, &answer, &HeldConnection::default());
+        };
+        link::send(stream, &answer, &running.volume.held)?;
+        running.is_handed_over = progress == Progress::Leaving;
+        Ok(())
+    }
+
+    /// Starts or stops the mount of a volume, as its record demands.
+    fn follow(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) -> Progress {
+        // A task that has ended because the mounter does still holds a connection.
+        self.running.retain(|_, running| !running.task.is_finished() || self.stop.is_cancelled());
+        // A record that cannot be read is no reason to take a mount away.
+        let is_staged = !matches!(folder.read(), Ok(None));
+        let Some(Running { volume, .. }) = self.running.get(&folder.key) else {
+            if !is_staged {
+                return Progress::Gone;
+            }
+            self.start(folder, descriptors);
+            return Progress::Starting(String::new());
+        };
+        if !is_staged {
+            volume.stop.cancel();
+        }
+        if volume.stop.is_cancelled() {
+            Progress::Storing
+        } else if volume.held.is_served() {
+            volume.reason.lock().clear();
+            Progress::Serving
+        } else {
+            Progress::Starting(volume.reason.lock().clone())
+        }
+    }
+
+    fn start(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) {
+        let (key, held) = (folder.key.clone(), HeldConnection::default());
+        held.adopt(descriptors, &folder.mountpoint());
+        let volume = Arc::new(Volume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
+        let task = tokio::spawn(Arc::clone(&volume).run(Arc::clone(&self.args)));
+        self.running.insert(key, Running { volume, task, is_handed_over: false });
+    }
 }

@@ -1,11 +1,169 @@
-//! `eggs-csi node`.
+//! `eggs-csi node`: answers the kubelet of this machine (ADR 0072).
+//!
+//! Staging writes a record, by which the [mounter](crate::mounter) mounts the volume in the state directory. The kubelet's staging
+//! path stays empty, so the kubelet never waits there for a cluster that is down. Publishing makes a bind mount. This process serves
+//! no mount, so pods do not notice its restart.
+
+mod binds;
+mod registration;
+mod request;
+pub(crate) mod state;
+mod stats;
+mod upkeep;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use eggs_daemon::CancellationToken;
+use parking_lot::Mutex;
+
+use self::state::{Folder, StateArgs, StateDir};
+use self::volume::Volume;
+use crate::grpc::{self, Routes, Status};
+use crate::identity::{self, DriverArgs};
+use crate::pb;
+use crate::pb::node_service_capability::{self as capability, rpc};
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Args {}
+pub struct Args {
+    /// The name of this node in Kubernetes
+    #[arg(long, value_name = "NAME")]
+    node_id: String,
+    /// The socket to listen at, with or without unix://. The kubelet must see it at the same path
+    #[arg(long, alias = "socket", value_name = "PATH", value_parser = socket)]
+    endpoint: PathBuf,
+    /// Register with the kubelet through this directory, usually /var/lib/kubelet/plugins_registry
+    #[arg(long, value_name = "DIR")]
+    registration_dir: Option<PathBuf>,
+    #[command(flatten)]
+    state: StateArgs,
+    #[command(flatten)]
+    driver: DriverArgs,
+}
 
-pub async fn run(_args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    stop.cancelled().await;
+fn socket(text: &str) -> io::Result<PathBuf> {
+    std::path::absolute(text.strip_prefix("unix://").unwrap_or(text))
+}
+
+#[derive(Debug)]
+struct Node {
+    id: String,
+    state: StateDir,
+    /// By their keys: those that have a folder, or a call in progress.
+    volumes: Mutex<BTreeMap<String, Arc<Volume>>>,
+}
+
+pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    let state = StateDir::open(&args.state)?;
+    let node = Arc::new(Node { id: args.node_id, state, volumes: Mutex::default() });
+    let serving = grpc::serve(grpc::bind(&args.endpoint)?, routes(&args.driver, &node), stop.clone());
+    let name = &args.driver.driver_name;
+    let socket = args.registration_dir.map(|directory| directory.join(format!("{name}-reg.sock")));
+    let listener = socket.as_deref().map(grpc::bind).transpose()?;
+    let registering = async {
+        let Some((listener, socket)) = listener.zip(socket) else { return };
+        grpc::serve(listener, registration::routes(name, &args.endpoint), stop.clone()).await;
+        // The kubelet stops calling when the socket is gone.
+        let _ = std::fs::remove_file(socket);
+    };
+    tracing::info!(endpoint = %args.endpoint.display(), "ready for the kubelet");
+    tokio::join!(serving, registering, upkeep::run(&node, &stop));
     Ok(())
+}
+
+fn routes(driver: &DriverArgs, node: &Arc<Node>) -> Routes {
+    identity::routes(driver)
+        .with("/csi.v1.Node/NodeGetInfo", node, |node, _: pb::NodeGetInfoRequest| async move {
+            Ok(pb::NodeGetInfoResponse { node_id: node.id.clone(), ..Default::default() })
+        })
+        .with("/csi.v1.Node/NodeGetCapabilities", node, |_, _: pb::NodeGetCapabilitiesRequest| async {
+            Ok(capabilities())
+        })
+        .with("/csi.v1.Node/NodeStageVolume", node, Node::stage)
+        .with("/csi.v1.Node/NodeUnstageVolume", node, Node::unstage)
+        .with("/csi.v1.Node/NodePublishVolume", node, Node::publish)
+        .with("/csi.v1.Node/NodeUnpublishVolume", node, Node::unpublish)
+        .with("/csi.v1.Node/NodeGetVolumeStats", node, Node::stats)
+}
+
+fn capabilities() -> pb::NodeGetCapabilitiesResponse {
+    let all = [
+        rpc::Type::StageUnstageVolume,
+        rpc::Type::GetVolumeStats,
+        rpc::Type::VolumeCondition,
+        rpc::Type::VolumeMountGroup,
+    ];
+    let all = all.map(|kind| capability::Type::Rpc(capability::Rpc { r#type: kind.into() }));
+    pb::NodeGetCapabilitiesResponse {
+        capabilities: all.map(|one| pb::NodeServiceCapability { r#type: Some(one) }).into(),
+    }
+}
+
+impl Node {
+    fn volume(&self, id: &str) -> Result<Arc<Volume>, Status> {
+        Ok(self.in_folder(self.state.of_volume(request::id(id)?)))
+    }
+
+    fn in_folder(&self, folder: Folder) -> Arc<Volume> {
+        let mut volumes = self.volumes.lock();
+        let volume = volumes.entry(folder.key.clone());
+        Arc::clone(volume.or_insert_with(|| Arc::new(Volume::new(self.state.clone(), folder))))
+    }
+
+    /// The volumes that have a folder. Forgets the others.
+    fn volumes(&self) -> io::Result<Vec<Arc<Volume>>> {
+        let found = self.state.folders()?.into_iter().map(|folder| self.in_folder(folder)).collect();
+        self.volumes.lock().retain(|_, volume| Arc::strong_count(volume) > 1 || volume.folder.exists());
+        Ok(found)
+    }
+
+    async fn stage(
+        self: Arc<Self>,
+        asked: pb::NodeStageVolumeRequest,
+    ) -> Result<pb::NodeStageVolumeResponse, Status> {
+        let (record, login) = request::staged(&asked)?;
+        self.volume(&asked.volume_id)?.stage(record, login).await?;
+        Ok(pb::NodeStageVolumeResponse {})
+    }
+
+    async fn unstage(
+        self: Arc<Self>,
+        asked: pb::NodeUnstageVolumeRequest,
+    ) -> Result<pb::NodeUnstageVolumeResponse, Status> {
+        let staging = request::place(&asked.staging_target_path, "staging path")?;
+        self.volume(&asked.volume_id)?.unstage(&staging).await?;
+        Ok(pb::NodeUnstageVolumeResponse {})
+    }
+
+    async fn publish(
+        self: Arc<Self>,
+        asked: pb::NodePublishVolumeRequest,
+    ) -> Result<pb::NodePublishVolumeResponse, Status> {
+        let target = request::place(&asked.target_path, "target path")?;
+        let usage = request::usage(asked.volume_capability.as_ref())?;
+        let group = request::group(&usage)?;
+        self.volume(&asked.volume_id)?.publish(target, asked.readonly || usage.is_read_only, group).await?;
+        Ok(pb::NodePublishVolumeResponse {})
+    }
+
+    async fn unpublish(
+        self: Arc<Self>,
+        asked: pb::NodeUnpublishVolumeRequest,
+    ) -> Result<pb::NodeUnpublishVolumeResponse, Status> {
+        let target = request::place(&asked.target_path, "target path")?;
+        self.volume(&asked.volume_id)?.unpublish(target).await?;
+        Ok(pb::NodeUnpublishVolumeResponse {})
+    }
+
+    async fn stats(
+        self: Arc<Self>,
+        asked: pb::NodeGetVolumeStatsRequest,
+    ) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
+        let place = request::place(&asked.volume_path, "volume path")?;
+        let volume = self.volume(&asked.volume_id)?;
+        stats::of(&volume, &place).await
+    }
 }

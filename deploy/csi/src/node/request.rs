@@ -1,0 +1,105 @@
+//! Checks what the kubelet asks for.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use eggs_client::Login;
+use tonic::Status;
+
+use super::state::Record;
+use crate::pb;
+use crate::volume::{LOGIN, Source, Usage, is_plain_path};
+
+/// Mount options that are flags of `eggsctl mount`. The others name files or ports of the mounter.
+const FLAGS: &str =
+    "durable gid grace lock-ttl locks meta-ttl no-cache no-exec no-holds offline uid whole-files";
+/// Mount options that say what mounts do anyway.
+const IGNORED: &str = "defaults noatime nodev nodiratime nosuid relatime rw";
+
+pub(super) fn id(id: &str) -> Result<&str, Status> {
+    if id.is_empty() { Err(Status::invalid_argument("the volume id is missing")) } else { Ok(id) }
+}
+
+/// A path as the table of mounts has it. What is mounted there is not touched.
+pub(super) fn place(path: &str, what: &str) -> Result<PathBuf, Status> {
+    let (typed, is_plain) = (Path::new(path), is_plain_path(path));
+    let Some((parent, name)) = typed.parent().zip(typed.file_name()).filter(|_| is_plain) else {
+        return Err(Status::invalid_argument(format!("the {what} must be an absolute path, not {path:?}")));
+    };
+    Ok(parent.canonicalize().unwrap_or_else(|_| parent.to_owned()).join(name))
+}
+
+pub(super) fn usage(capability: Option<&pb::VolumeCapability>) -> Result<Usage<'_>, Status> {
+    let usage =
+        Usage::of(capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?)?;
+    let has_option = options(&usage).any(|option| option == "ro");
+    Ok(Usage { is_read_only: usage.is_read_only || has_option, ..usage })
+}
+
+/// The pod's `fsGroup`.
+pub(super) fn group(usage: &Usage<'_>) -> Result<Option<u32>, Status> {
+    let text = &usage.mount.volume_mount_group;
+    let wrong = |_| Status::invalid_argument(format!("the mount group must be a number, not {text:?}"));
+    Some(text).filter(|text| !text.is_empty()).map(|text| text.parse().map_err(wrong)).transpose()
+}
+
+/// The record of a volume that has no targets yet, and its login.
+pub(super) fn staged(request: &pb::NodeStageVolumeRequest) -> Result<(Record, Login), Status> {
+    let id = id(&request.volume_id)?.to_owned();
+    let staging = place(&request.staging_target_path, "staging path")?;
+    let usage = usage(request.volume_capability.as_ref())?;
+    let Source { path, at } = Source::of(&id, &request.volume_context)?;
+    let mut flags = flags(options(&usage))?;
+    flags.extend(at.iter().map(|at| format!("--at={at}")));
+    let login = request.secrets.get(LOGIN).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "the volume needs a nodeStageSecretRef to a Secret with the key {LOGIN}"
+        ))
+    })?;
+    let login = Login::parse(login)
+        .map_err(|error| Status::invalid_argument(format!("the stage Secret: {error}")))?;
+    let is_read_only = usage.is_read_only || at.is_some();
+    Ok((Record { id, staging, path, flags, is_read_only, targets: BTreeMap::new() }, login))
+}
+
+fn options<'a>(usage: &Usage<'a>) -> impl Iterator<Item = &'a str> + use<'a> {
+    usage.mount.mount_flags.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty())
+}
+
+fn flags<'a>(options: impl Iterator<Item = &'a str>) -> Result<Vec<String>, Status> {
+    let mut flags = BTreeMap::new();
+    for option in options {
+        let option = if option == "noexec" { "no-exec" } else { option };
+        let name = option.split_once('=').map_or(option, |(name, _)| name);
+        if FLAGS.split(' ').any(|known| known == name) {
+            flags.insert(name, format!("--{option}"));
+        } else if option != "ro" && !IGNORED.split(' ').any(|known| known == option) {
+            return Err(Status::invalid_argument(format!(
+                "{name:?} is not a mount option; there are ro {FLAGS}"
+            )));
+        }
+    }
+    Ok(flags.into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_harmless_mount_options_become_flags() {
+        let typed = ["ro", "noatime", "noexec", "meta-ttl=1s", "meta-ttl=5s"];
+        assert_eq!(flags(typed.into_iter()).unwrap(), ["--meta-ttl=5s", "--no-exec"]);
+        for option in ["log=/etc/passwd", "cache-dir=/", "shuckle=a:1", "suid", "--uid=0"] {
+            assert!(flags([option].into_iter()).is_err(), "{option}");
+        }
+    }
+
+    #[test]
+    fn a_place_is_absolute_and_not_the_root() {
+        assert_eq!(place("/nowhere/a/", "path").unwrap(), Path::new("/nowhere/a"));
+        for path in ["", "/", "a", "/a/.."] {
+            assert!(place(path, "path").is_err(), "{path}");
+        }
+    }
+}

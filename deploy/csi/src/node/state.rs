@@ -1,0 +1,192 @@
+//! What a node knows of its staged volumes. The plugin writes it, and the mounter reads it.
+//!
+//! `volumes/KEY` in the state directory has the record `volume.json`, the `login`, and the mountpoint `mount`. A folder without a
+//! record is what an interrupted call has left. The mounter may be older than the plugin, so records only gain optional fields.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+
+const KEY_DIGITS: usize = 32;
+
+/// The flag that the plugin and the mounter share.
+#[derive(Debug, Clone, clap::Args)]
+pub struct StateArgs {
+    /// A directory of the machine for mounts, logins and records. The node plugin and the mounter need the same one, with mounts
+    /// propagated in both directions
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/eggsfs-csi")]
+    state_dir: PathBuf,
+}
+
+/// The state directory.
+#[derive(Debug, Clone)]
+pub(crate) struct StateDir(PathBuf);
+
+/// The folder of one volume. It need not exist.
+#[derive(Debug, Clone)]
+pub(crate) struct Folder {
+    pub key: String,
+    path: PathBuf,
+}
+
+/// A staged volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub id: String,
+    pub staging: PathBuf,
+    pub path: String,
+    /// For `eggsctl mount`.
+    pub flags: Vec<String>,
+    pub is_read_only: bool,
+    pub targets: BTreeMap<PathBuf, Target>,
+}
+
+/// A bind mount for a pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    pub is_read_only: bool,
+    /// Its mount died and was replaced. Containers that ran at that time still have the dead one.
+    pub was_lost: bool,
+}
+
+impl StateDir {
+    pub fn open(args: &StateArgs) -> anyhow::Result<StateDir> {
+        let open = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(args.state_dir.join("volumes"))?;
+            // The kubelet makes it readable for all.
+            fs::set_permissions(&args.state_dir, Permissions::from_mode(0o700))?;
+            args.state_dir.canonicalize()
+        };
+        open().map(StateDir).with_context(|| format!("cannot use {}", args.state_dir.display()))
+    }
+
+    /// Where the mounter listens.
+    pub fn socket(&self) -> PathBuf {
+        self.0.join("mounter.sock")
+    }
+
+    /// Locked while a mounter runs.
+    pub fn lock(&self) -> PathBuf {
+        self.0.join("mounter.lock")
+    }
+
+    /// An id may have any characters, so its hash names the folder.
+    pub fn of_volume(&self, id: &str) -> Folder {
+        self.folder(&blake3::hash(id.as_bytes()).to_hex()[..KEY_DIGITS])
+    }
+
+    pub fn of_key(&self, key: &str) -> Option<Folder> {
+        let is_key = key.len() == KEY_DIGITS && key.bytes().all(|byte| byte.is_ascii_hexdigit());
+        is_key.then(|| self.folder(key))
+    }
+
+    pub fn folders(&self) -> io::Result<Vec<Folder>> {
+        let entries = fs::read_dir(self.0.join("volumes"))?.collect::<io::Result<Vec<_>>>()?;
+        Ok(entries.iter().filter_map(|entry| self.of_key(entry.file_name().to_str()?)).collect())
+    }
+
+    fn folder(&self, key: &str) -> Folder {
+        Folder { key: key.to_owned(), path: self.0.join("volumes").join(key) }
+    }
+}
+
+impl Folder {
+    pub fn mountpoint(&self) -> PathBuf {
+        self.path.join("mount")
+    }
+
+    pub fn login(&self) -> PathBuf {
+        self.path.join("login")
+    }
+
+    fn record(&self) -> PathBuf {
+        self.path.join("volume.json")
+    }
+
+    fn new_record(&self) -> PathBuf {
+        self.path.join("volume.new")
+    }
+
+    pub fn exists(&self) -> bool {
+        self.path.exists()
+    }
+
+    /// Never looks into the mount.
+    pub fn create(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+        tolerate(fs::create_dir(self.mountpoint()), ErrorKind::AlreadyExists)
+    }
+
+    /// `None`: the volume is not staged.
+    pub fn read(&self) -> io::Result<Option<Record>> {
+        match fs::read(self.record()) {
+            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn write(&self, record: &Record) -> io::Result<()> {
+        let mut file = File::create(self.new_record())?;
+        file.write_all(&serde_json::to_vec(record)?)?;
+        file.sync_all()?;
+        fs::rename(self.new_record(), self.record())
+    }
+
+    /// From now on the volume is not staged.
+    pub fn forget(&self) -> io::Result<()> {
+        tolerate(fs::remove_file(self.record()), ErrorKind::NotFound)
+    }
+
+    /// Removes the folder of a forgotten volume. Fails if something is mounted, and deletes nothing there.
+    pub fn remove(&self) -> io::Result<()> {
+        tolerate(fs::remove_dir(self.mountpoint()), ErrorKind::NotFound)?;
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            fs::remove_file(entry?.path())?;
+        }
+        fs::remove_dir(&self.path)
+    }
+}
+
+/// Success, if the error says that the work was done before.
+pub(crate) fn tolerate(result: io::Result<()>, done: ErrorKind) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == done { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_by_older_programs_and_removal_spares_files() {
+        let scratch = tempfile::tempdir().unwrap();
+        let state = StateDir::open(&StateArgs { state_dir: scratch.path().to_owned() }).unwrap();
+        let folder = state.of_volume("../a:b");
+        assert!(state.of_key(&folder.key).is_some() && state.of_key("..").is_none());
+        folder.create().unwrap();
+        assert_eq!(folder.read().unwrap(), None);
+        let golden = r#"{"id":"v","staging":"/s","path":"/p","flags":["--at=x"],"is_read_only":true,"later":1,
+            "targets":{"/t":{"is_read_only":true,"was_lost":false}}}"#;
+        fs::write(folder.record(), golden).unwrap();
+        let record = folder.read().unwrap().unwrap();
+        folder.write(&record).unwrap();
+        assert_eq!(folder.read().unwrap(), Some(record));
+        folder.forget().unwrap();
+        let file = folder.mountpoint().join("file");
+        fs::write(&file, "").unwrap();
+        assert!(folder.remove().is_err());
+        fs::remove_file(file).unwrap();
+        folder.remove().unwrap();
+        folder.remove().unwrap();
+        assert!(state.folders().unwrap().is_empty());
+    }
+}

@@ -1,0 +1,132 @@
+//! What the plugin does without being called: it exchanges connections with the mounter, replaces dead bind mounts, and removes what
+//! interrupted calls or a boot have left.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_daemon::CancellationToken;
+use eggs_mount::Mounted;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::volume::{Volume, blocking};
+use super::{Node, binds};
+use crate::mounter::HANDOVER_TIMEOUT;
+use crate::mounter::link::Progress;
+
+/// A new mounter waits at most this long for its connections.
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// When no mounter has answered for this long, the calls of programs fail instead of waiting.
+const ABSENCE_MAX: Duration = Duration::from_secs(600);
+
+/// Runs until `stop` is cancelled and a mounter that stays has all connections.
+pub(super) async fn run(node: &Node, stop: &CancellationToken) {
+    let mut repairs = JoinSet::new();
+    let (mut handed_at, mut deadline) = (Instant::now(), None);
+    loop {
+        if stop.is_cancelled() {
+            deadline.get_or_insert_with(|| Instant::now() + HANDOVER_TIMEOUT);
+        }
+        while repairs.try_join_next().is_some() {}
+        let only_here = round(node, &mut repairs).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the volumes of this node");
+            Vec::new()
+        });
+        if only_here.is_empty() {
+            handed_at = Instant::now();
+        } else if handed_at.elapsed() >= ABSENCE_MAX {
+            only_here.iter().for_each(|volume| volume.held.refuse_unread());
+        }
+        match deadline {
+            Some(_) if only_here.is_empty() => return,
+            Some(deadline) if Instant::now() >= deadline => {
+                return tracing::error!("no mounter has taken the connections, so pods lose their mounts");
+            }
+            Some(_) => tokio::time::sleep(ROUND_INTERVAL).await,
+            None => drop(stop.run_until_cancelled(tokio::time::sleep(ROUND_INTERVAL)).await),
+        }
+    }
+}
+
+/// Returns the volumes whose connections would end with this process.
+async fn round(node: &Node, repairs: &mut JoinSet<()>) -> io::Result<Vec<Arc<Volume>>> {
+    let volumes = node.volumes()?;
+    let table = if volumes.is_empty() { Vec::new() } else { Mounted::all()? };
+    let mut only_here = Vec::new();
+    for volume in volumes {
+        let progress = volume.exchange().await;
+        let is_served = matches!(progress, Ok(Progress::Serving));
+        if matches!(progress, Ok(Progress::Leaving) | Err(_)) && volume.held.is_alive() {
+            only_here.push(Arc::clone(&volume));
+        }
+        if needs_repair(&volume, &table, is_served) {
+            // A repair may wait, and the exchanges must not.
+            repairs.spawn(async move {
+                if let Err(error) = repair(&volume).await {
+                    tracing::warn!(
+                        key = volume.folder.key,
+                        error = error.message(),
+                        "cannot repair a volume"
+                    );
+                }
+            });
+        }
+    }
+    Ok(only_here)
+}
+
+fn device_at<'a>(table: &'a [Mounted], place: &Path) -> Option<&'a str> {
+    table.iter().rfind(|mounted| mounted.mountpoint == place).map(Mounted::device)
+}
+
+/// For places that have no mount.
+fn is_missing(place: &Path) -> bool {
+    place.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+}
+
+fn needs_repair(volume: &Volume, table: &[Mounted], is_served: bool) -> bool {
+    let Ok(record) = volume.record() else { return false };
+    let device = device_at(table, &volume.folder.mountpoint());
+    record.is_none_or(|record| {
+        let is_wrong = |target: &Path| device_at(table, target) != device;
+        is_missing(&record.staging) || (is_served && record.targets.keys().any(|target| is_wrong(target)))
+    })
+}
+
+/// Does nothing while a call works on the volume.
+async fn repair(volume: &Volume) -> Result<(), Status> {
+    let Ok(_turn) = volume.turn.try_lock() else { return Ok(()) };
+    let Some(mut record) = volume.record()? else { return volume.dismantle().await };
+    let is_served = matches!(volume.exchange().await, Ok(Progress::Serving));
+    let table = blocking(Mounted::all).await?;
+    let before = record.clone();
+    record.targets.retain(|target, _| device_at(&table, target).is_some() || !is_missing(target));
+    if record.targets.is_empty() && is_missing(&record.staging) {
+        tracing::info!(volume = record.id, "the kubelet has forgotten the volume; unmounting it");
+        return volume.dismantle().await;
+    }
+    let mountpoint = volume.folder.mountpoint();
+    let mount = table.iter().rfind(|mounted| mounted.mountpoint == mountpoint).filter(|_| is_served);
+    let Some(mount) = mount else { return Ok(()) };
+    let mut wrong = Vec::new();
+    for (place, target) in &mut record.targets {
+        let found = device_at(&table, place);
+        if found != Some(mount.device()) {
+            // After a boot there is no mount, and no container that has a dead one.
+            target.was_lost = found.is_some();
+            wrong.push((place.clone(), target.is_read_only));
+        }
+    }
+    if record != before {
+        volume.write(record).await?;
+    }
+    for (place, is_read_only) in wrong {
+        tracing::warn!(volume = before.id, place = %place.display(), "mounting a target again");
+        let source = mount.clone();
+        blocking(move || binds::bind(&source, &place, is_read_only)).await?;
+    }
+    Ok(())
+}
