@@ -36,9 +36,11 @@ pub fn routes(driver: &DriverArgs) -> Routes {
             let vendor_version = eggs_daemon::VERSION.to_owned();
             Ok(pb::GetPluginInfoResponse { name: name.to_string(), vendor_version, ..Default::default() })
         })
-        .with("/csi.v1.Identity/GetPluginCapabilities", &name, |_, _: pb::GetPluginCapabilitiesRequest| async {
-            Ok(capabilities())
-        })
+        .with(
+            "/csi.v1.Identity/GetPluginCapabilities",
+            &name,
+            |_, _: pb::GetPluginCapabilitiesRequest| async { Ok(capabilities()) },
+        )
         .with("/csi.v1.Identity/Probe", &name, |_, _: pb::ProbeRequest| async {
             Ok(pb::ProbeResponse { ready: Some(true) })
         })

@@ -50,7 +50,7 @@ pub fn is_plain_path(path: &str) -> bool {
 }
 
 /// How a claim wants to use a volume.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub struct Usage<'a> {
     pub is_read_only: bool,
     pub mount: &'a pb::volume_capability::MountVolume,
@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn a_path_is_in_the_context_or_is_the_id() {
-        let context = HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
+        let context =
+            HashMap::from([(PATH.to_owned(), "/a".to_owned()), ("other".to_owned(), String::new())]);
         assert_eq!(Source::of("/b", &context).unwrap(), Source { path: "/a".to_owned(), at: None });
         assert_eq!(Source::of("/b", &HashMap::new()).unwrap().path, "/b");
         for id in ["", "b", "--all", "/a/../b", "/a/.", "/a\n"] {

@@ -1,11 +1,168 @@
-//! `eggs-csi controller`.
+//! `eggs-csi controller`: makes, expands and deletes volumes and snapshots.
+//!
+//! It keeps nothing itself. Each volume and snapshot has a [record](records) in the cluster, which is written before anything else is
+//! made and removed after everything else. So a call that was cut off can be repeated, and the [sweeper](sweep) finds what is left to
+//! delete. What a request means is decided in [`plan`], without the cluster.
 
+mod args;
+mod create;
+mod error;
+mod logins;
+mod names;
+mod plan;
+mod records;
+mod secrets;
+mod snapshots;
+mod sweep;
+mod volumes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client::{Client, ClientBuilder};
 use eggs_daemon::CancellationToken;
+use parking_lot::Mutex;
+use tokio::sync::{MutexGuard, Notify, OnceCell};
+use tokio::time::timeout;
+use tonic::Code;
 
-#[derive(Debug, Clone, clap::Args)]
-pub struct Args {}
+pub use args::Args;
+use error::{CallError, Result, unless_missing};
+use records::Root;
+use secrets::Secrets;
 
-pub async fn run(_args: Args, stop: CancellationToken) -> anyhow::Result<()> {
-    stop.cancelled().await;
+use crate::grpc::{self, Routes};
+use crate::pb::controller_service_capability::{self, rpc};
+use crate::{identity, pb};
+
+/// The longest wait of a call for the cluster's first answer, or for other calls. Its caller then repeats it.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The paths of the calls.
+pub mod call {
+    pub const CAPABILITIES: &str = "/csi.v1.Controller/ControllerGetCapabilities";
+    pub const CREATE_VOLUME: &str = "/csi.v1.Controller/CreateVolume";
+    pub const DELETE_VOLUME: &str = "/csi.v1.Controller/DeleteVolume";
+    pub const EXPAND_VOLUME: &str = "/csi.v1.Controller/ControllerExpandVolume";
+    pub const VALIDATE_VOLUME: &str = "/csi.v1.Controller/ValidateVolumeCapabilities";
+    pub const LIST_VOLUMES: &str = "/csi.v1.Controller/ListVolumes";
+    pub const CREATE_SNAPSHOT: &str = "/csi.v1.Controller/CreateSnapshot";
+    pub const DELETE_SNAPSHOT: &str = "/csi.v1.Controller/DeleteSnapshot";
+    pub const LIST_SNAPSHOTS: &str = "/csi.v1.Controller/ListSnapshots";
+}
+
+/// Serves until `stop`. It listens at once, also while the cluster is down.
+pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    let controller = Arc::new(Controller {
+        root: args.root.clone(),
+        cluster: args.cluster()?,
+        client: OnceCell::new(),
+        secrets: Secrets::new(&args.kubernetes, &args.driver.driver_name)?,
+        busy: Mutex::default(),
+        references: tokio::sync::Mutex::new(()),
+        has_garbage: Notify::new(),
+    });
+    let listener = grpc::bind(&args.socket)?;
+    tracing::info!(socket = %args.socket.display(), version = eggs_daemon::VERSION, "ready");
+    let routes = routes(identity::routes(&args.driver), &controller);
+    let sweeping = stop.run_until_cancelled(Box::pin(controller.sweep()));
+    tokio::join!(grpc::serve(listener, routes, stop.clone()), sweeping);
     Ok(())
+}
+
+fn routes(routes: Routes, controller: &Arc<Controller>) -> Routes {
+    macro_rules! to {
+        ($method:ident) => {
+            |controller: Arc<Controller>, request| async move {
+                Box::pin(controller.$method(request)).await.map_err(tonic::Status::from)
+            }
+        };
+    }
+    routes
+        .with(call::CAPABILITIES, controller, |_, _: pb::ControllerGetCapabilitiesRequest| async {
+            Ok(capabilities())
+        })
+        .with(call::CREATE_VOLUME, controller, to!(create_volume))
+        .with(call::DELETE_VOLUME, controller, to!(delete_volume))
+        .with(call::EXPAND_VOLUME, controller, to!(expand_volume))
+        .with(call::VALIDATE_VOLUME, controller, to!(validate_volume))
+        .with(call::LIST_VOLUMES, controller, to!(list_volumes))
+        .with(call::CREATE_SNAPSHOT, controller, to!(create_snapshot))
+        .with(call::DELETE_SNAPSHOT, controller, to!(delete_snapshot))
+        .with(call::LIST_SNAPSHOTS, controller, to!(list_snapshots))
+}
+
+fn capabilities() -> pb::ControllerGetCapabilitiesResponse {
+    let all = [
+        rpc::Type::CreateDeleteVolume,
+        rpc::Type::ListVolumes,
+        rpc::Type::ExpandVolume,
+        rpc::Type::CloneVolume,
+        rpc::Type::CreateDeleteSnapshot,
+        rpc::Type::ListSnapshots,
+        rpc::Type::SingleNodeMultiWriter,
+    ];
+    let capabilities = all.map(|kind| {
+        let rpc = controller_service_capability::Rpc { r#type: kind.into() };
+        pb::ControllerServiceCapability { r#type: Some(controller_service_capability::Type::Rpc(rpc)) }
+    });
+    pb::ControllerGetCapabilitiesResponse { capabilities: capabilities.into() }
+}
+
+struct Controller {
+    /// The directory of the volumes, without a slash at its end.
+    root: String,
+    cluster: ClientBuilder,
+    client: OnceCell<Client>,
+    secrets: Secrets,
+    /// The ids on which a call is working.
+    busy: Mutex<BTreeSet<String>>,
+    /// Held from the check that a source is not deleted until something keeps its contents, and while a record is marked as deleted.
+    references: tokio::sync::Mutex<()>,
+    /// Wakes the sweeper.
+    has_garbage: Notify,
+}
+
+/// The right of one call to work on an id.
+struct Turn<'a> {
+    controller: &'a Controller,
+    id: String,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.controller.busy.lock().remove(&self.id);
+    }
+}
+
+impl Controller {
+    /// Refuses with `Aborted` while another call has the id, as CSI demands.
+    fn turn(&self, id: String) -> Result<Turn<'_>> {
+        if !self.busy.lock().insert(id.clone()) {
+            return Err(CallError::new(Code::Aborted, format!("an earlier call is still working on {id}")));
+        }
+        Ok(Turn { controller: self, id })
+    }
+
+    async fn hold_references(&self) -> Result<MutexGuard<'_, ()>> {
+        let held = timeout(WAIT_MAX, self.references.lock()).await;
+        held.map_err(|_| CallError::new(Code::Unavailable, "other calls are waiting for the cluster"))
+    }
+
+    /// The directory of the volumes. It is made if it is missing.
+    async fn root(&self) -> Result<Root> {
+        let connecting = self.client.get_or_try_init(|| self.cluster.clone().connect());
+        let connected = timeout(WAIT_MAX, connecting).await;
+        let client =
+            connected.map_err(|_| CallError::new(Code::Unavailable, "the cluster does not answer"))??;
+        let directory = match unless_missing(client.directory(&self.root).await)? {
+            Some(directory) => directory,
+            None => {
+                client.mkdir_all(&self.root).await?;
+                client.directory(&self.root).await?
+            }
+        };
+        Ok(Root { client: client.clone(), directory, path: self.root.clone() })
+    }
 }

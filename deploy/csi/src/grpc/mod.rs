@@ -9,5 +9,6 @@ mod codec;
 mod server;
 
 pub use caller::Caller;
+pub use prost::Message;
 pub use server::{Routes, bind, serve};
 pub use tonic::{Code, Status};

@@ -202,3 +202,65 @@ fn log(call: &str, reply: &Result<Bytes, Status>) {
         Err(status) => tracing::warn!(call, code = ?status.code(), why = status.message(), "refused"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+    use crate::grpc::Caller;
+
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+
+    fn start(socket: &Path) {
+        let routes = Routes::default().with("/s/Echo", &Arc::new(()), |_, text: String| async { Ok(text) });
+        tokio::spawn(serve(bind(socket).unwrap(), routes, CancellationToken::new()));
+    }
+
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+    }
+
+    #[tokio::test]
+    async fn a_socket_is_taken_over_only_if_nothing_listens() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("csi.sock");
+        drop(bind(&socket).unwrap());
+        let caller = Caller::new(&socket);
+        assert_eq!(caller.call::<()>("/s/Echo", &()).await.unwrap_err().code(), Code::Unavailable);
+        start(&socket);
+        assert!(bind(&socket).is_err());
+        assert_eq!(caller.call::<String>("/s/Echo", &"text".to_owned()).await.unwrap(), "text");
+        assert_eq!(caller.call::<()>("/s/Echo", &7_u32).await.unwrap_err().code(), Code::InvalidArgument);
+        assert_eq!(caller.call::<()>("/s/Other", &()).await.unwrap_err().code(), Code::Unimplemented);
+        let file = folder.path().join("file");
+        std::fs::write(&file, "stays").unwrap();
+        assert!(bind(&file).is_err() && file.is_file());
+    }
+
+    #[tokio::test]
+    async fn a_client_that_names_the_socket_as_its_authority_is_answered() {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("csi.sock");
+        start(&socket);
+        let mut stream = UnixStream::connect(&socket).await.unwrap();
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        stream.write_all(&frame(SETTINGS, 0, 0, b"")).await.unwrap();
+        // The second request takes the authority from the dynamic table.
+        for (number, authority) in [(1, &b"\x41\x09/csi.sock"[..]), (3, b"\xbe")] {
+            let fields = [b"\x83\x86\x04\x07/s/Echo", authority].concat();
+            stream.write_all(&frame(HEADERS, 4, number, &fields)).await.unwrap();
+            stream.write_all(&frame(DATA, 1, number, &[0; 5])).await.unwrap();
+            let mut head = [0xff; 9];
+            while (head[3], head[8]) != (DATA, number) {
+                stream.read_exact(&mut head).await.unwrap();
+                assert_ne!(head[3], RESET);
+                let mut payload = vec![0; u16::from_be_bytes([head[1], head[2]]).into()];
+                stream.read_exact(&mut payload).await.unwrap();
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The settings of the controller.
+
+use std::path::PathBuf;
+
+use eggs_client::{Client, ClientBuilder, ClusterSecret, Login};
+use eggs_daemon::Secret;
+use eggs_daemon::args::advertised_address;
+
+use super::secrets::KubernetesArgs;
+use crate::identity::DriverArgs;
+use crate::operator::SOCKET;
+use crate::volume::is_plain_path;
+
+#[derive(Debug, Clone, clap::Args)]
+#[group(id = "controller")]
+pub struct Args {
+    /// The socket on which the sidecars call
+    #[arg(long, env = "EGGS_CSI_SOCKET", value_name = "PATH", default_value = SOCKET)]
+    pub(super) socket: PathBuf,
+
+    /// The directory of the cluster in which volumes are made. Each driver needs its own
+    #[arg(long, value_name = "PATH", default_value = "/volumes", value_parser = root)]
+    pub(super) root: String,
+
+    /// File with the login of an admin. It has the addresses of the cluster
+    #[arg(long, env = "EGGS_LOGIN_FILE", value_name = "FILE")]
+    login_file: Option<PathBuf>,
+
+    /// File with the cluster secret, which is used if there is no login
+    #[arg(long, env = "EGGS_SECRET_FILE", value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+
+    /// Addresses of shuckle, the registry, separated by commas. A login has its own
+    #[arg(long, env = "EGGS_SHUCKLE", value_name = "HOST:PORT,…", default_value = "127.0.0.1:5000", value_parser = advertised_address, value_delimiter = ',')]
+    shuckle: Vec<String>,
+
+    #[command(flatten)]
+    pub(super) driver: DriverArgs,
+
+    #[command(flatten)]
+    pub(super) kubernetes: KubernetesArgs,
+}
+
+impl Args {
+    pub(super) fn cluster(&self) -> anyhow::Result<ClientBuilder> {
+        match (&self.login_file, &self.secret_file) {
+            (Some(file), _) => Ok(Client::builder().login(Login::load(file)?)),
+            (None, Some(file)) => {
+                let secret = Secret::load(file)?;
+                let secret = ClusterSecret::new(secret.to_bytes()).closed(secret.gate().is_closed());
+                Ok(Client::builder().addresses(&self.shuckle).secret(secret))
+            }
+            (None, None) => anyhow::bail!(
+                "either --login-file or --secret-file is needed; `eggsctl user add NAME --role admin` makes a login"
+            ),
+        }
+    }
+}
+
+fn root(text: &str) -> Result<String, String> {
+    let names = text.split('/').filter(|name| !name.is_empty());
+    let path = String::from_iter(names.flat_map(|name| ["/", name]));
+    if is_plain_path(text) && !path.is_empty() {
+        return Ok(path);
+    }
+    Err("a directory below / is expected, as in /volumes".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_root_is_a_directory_below_the_top() {
+        assert_eq!(root("//k8s//volumes/").as_deref(), Ok("/k8s/volumes"));
+        for path in ["", "/", "//", "volumes", "/volumes/..", "/."] {
+            assert!(root(path).is_err(), "{path}");
+        }
+    }
+}

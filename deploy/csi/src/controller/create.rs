@@ -1,0 +1,200 @@
+//! `CreateVolume`. Each step can be repeated:
+//!
+//! 1. Check that the names are free and the source exists, and write the record.
+//! 2. Make the user and the Secret. The login opens nothing yet.
+//! 3. Make the directory and copy the source into it. A read-only claim of a snapshot becomes a view of that instead, if it can.
+//! 4. Set the quota, and grant the directory.
+//!
+//! The copy comes before the grant, because a file in a granted directory may not borrow bytes from outside it (ADR 0055).
+
+use eggs_client::{ListOptions, NewAttributes, UserRole};
+use eggs_proto::{InodeId, Time};
+use eggs_trees::{CopyOptions, Location, SyncOptions, Trees};
+use tonic::Code;
+
+use super::error::{CallError, Result};
+use super::names::Name;
+use super::plan::{Claim, Content, Parameters, Range};
+use super::records::{Origin, OriginSnapshot, Root, Stage, Stored, VolumeRecord, cluster_path};
+use super::{Controller, logins, snapshots, volumes};
+use crate::pb;
+
+impl Controller {
+    pub(super) async fn create_volume(
+        &self,
+        request: pb::CreateVolumeRequest,
+    ) -> Result<pb::CreateVolumeResponse> {
+        let name = Name::requested(&request.name)?;
+        let claim = Claim::parse(&request)?;
+        let range = Range::parse(request.capacity_range.as_ref())?;
+        let _turn = self.turn(name.volume_id())?;
+        let root = self.root().await?;
+        let mut volume = match root.volume(&name).await? {
+            Some(volume) if volume.record.stage == Stage::Deleted => {
+                let why = format!("an earlier {} is still being deleted", volume.id);
+                return Err(CallError::new(Code::Aborted, why));
+            }
+            Some(volume) => {
+                volume.record.claim.check_same(volume.record.bytes, &claim, range)?;
+                volume
+            }
+            None => self.begin_volume(&root, &name, claim, range).await?,
+        };
+        match self.finish_volume(&root, &name, &mut volume).await {
+            Ok(()) => {
+                Ok(pb::CreateVolumeResponse { volume: Some(self.describe(&root, &name, &volume.record)) })
+            }
+            // The source has gone since an earlier attempt, so no later one can succeed.
+            Err(error) if error.code == Code::NotFound && volume.record.stage == Stage::Filling => {
+                self.give_up_volume(&root, &name, volume).await.map_err(CallError::unfinished)?;
+                Err(error)
+            }
+            Err(error) => Err(error.unfinished()),
+        }
+    }
+
+    async fn begin_volume(
+        &self,
+        root: &Root,
+        name: &Name,
+        claim: Claim,
+        range: Range,
+    ) -> Result<Stored<VolumeRecord>> {
+        if root.inode_of(name).await?.is_some() {
+            return Err(logins::taken(&root.path_of(name)));
+        }
+        self.check_login_is_free(&root.client, name).await?;
+        let _references = self.hold_references().await?;
+        let (origin, source_bytes) = match &claim.content {
+            None => (None, 0),
+            Some(content) => {
+                let (origin, bytes) = find_origin(root, content).await?;
+                (Some(origin), bytes)
+            }
+        };
+        let bytes = range.of_new(source_bytes)?;
+        let record =
+            VolumeRecord { stage: Stage::Filling, bytes, claim, origin, directory: None, is_view: false };
+        let mut volume = Stored::new(name.volume_id(), record);
+        root.save(&mut volume).await?;
+        Ok(volume)
+    }
+
+    /// For a volume that is ready, this brings back a user, Secret or grant that was lost.
+    async fn finish_volume(&self, root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
+        self.give_login(&root.client, name).await?;
+        if volume.record.stage == Stage::Filling {
+            volume.record.is_view = self.try_view(root, name, &volume.record).await?;
+            if !volume.record.is_view {
+                make_directory(root, name, volume).await?;
+                self.fill(root, name, &volume.record).await?;
+            }
+            volume.record.stage = Stage::Granting;
+            root.save(volume).await?;
+            // A deleted snapshot may have been kept for the copy.
+            self.has_garbage.notify_one();
+        }
+        let is_new = volume.record.stage == Stage::Granting;
+        if is_new {
+            snapshots::remove_clone_pin(root, name, &volume.record).await?;
+            volumes::set_quota(root, name, &volume.record).await?;
+        }
+        let path = volume.record.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
+        let role = if volume.record.claim.is_read_only { UserRole::Reader } else { UserRole::Writer };
+        if volume.record.is_view && logins::grant_of(&root.client, name).await?.is_none() {
+            // Another directory may have the path by now.
+            return Err(CallError::new(Code::Internal, format!("the grant of {} was revoked", name.user())));
+        }
+        logins::grant(&root.client, name, &path, role).await?;
+        if is_new {
+            volume.record.stage = Stage::Ready;
+            root.save(volume).await?;
+            tracing::info!(id = volume.id, path, bytes = volume.record.bytes, "made a volume");
+        }
+        Ok(())
+    }
+
+    /// Grants a read-only claim the directory of its snapshot, and returns whether it has. A deleted directory cannot be granted. A
+    /// directory that is not the driver's is not granted either, because a grant changes what can be moved out of it.
+    async fn try_view(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result<bool> {
+        let may_view = volume.claim.is_read_only && volume.directory.is_none();
+        let Some(origin) = volume.origin.as_ref().filter(|_| may_view) else { return Ok(false) };
+        let Some(source) = Name::of_volume(&origin.volume) else { return Ok(false) };
+        if logins::grant_of(&root.client, name).await?.is_some() {
+            return Ok(true);
+        }
+        let _references = self.hold_references().await?;
+        let is_ready = root.volume(&source).await?.is_some_and(|source| source.record.stage == Stage::Ready);
+        if !is_ready || root.inode_of(&source).await? != Some(InodeId(origin.directory)) {
+            return Ok(false);
+        }
+        root.client.grant(&name.user(), &origin.path, UserRole::Reader).await?;
+        Ok(true)
+    }
+
+    /// Copies the origin, if there is one. A repeated copy skips the files that have arrived.
+    async fn fill(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+        let Some(origin) = &volume.origin else { return Ok(()) };
+        let instant = match &origin.snapshot {
+            Some(snapshot) => Time(snapshot.instant),
+            None => self.pin(root, &name.clone_pin(), &origin.volume, origin.directory).await?,
+        };
+        if root.client.at(instant).directory(&origin.path).await?.inode() != InodeId(origin.directory) {
+            let why = format!("{} was moved while its snapshot was made", origin.path);
+            return Err(CallError::new(Code::NotFound, why));
+        }
+        let from = cluster_path(&origin.path)?;
+        let to = cluster_path(&root.path_of(name))?;
+        let trees = Trees::new(&root.client);
+        if from == to {
+            // A sync from the past of its own path is a rollback, which would undelete the directories of the earlier volume.
+            trees.copy(&from, &to, &CopyOptions::new().recursive(true).preserve(true).at(instant)).await?;
+        } else {
+            trees
+                .sync(&Location::Cluster(from), &Location::Cluster(to), &SyncOptions::new().at(instant))
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// The directory that a source stands for, and the size of its volume.
+async fn find_origin(root: &Root, content: &Content) -> Result<(Origin, u64)> {
+    match content {
+        Content::Volume(id) => volumes::find_source(root, id).await,
+        Content::Snapshot(id) => {
+            let name = Name::of_snapshot(id).ok_or_else(|| CallError::not_found(id))?;
+            let found = root.snapshot(&name).await?.filter(|snapshot| !snapshot.record.is_deleted);
+            let record = found.ok_or_else(|| CallError::not_found(id))?.record;
+            // An admin may have removed it with eggsctl.
+            let instant = snapshots::find_pin(root, &name.snapshot_pin(), record.directory).await?;
+            let instant = instant.ok_or_else(|| CallError::not_found(id))?.0;
+            let snapshot = Some(OriginSnapshot { id: id.clone(), instant });
+            let origin =
+                Origin { path: record.path, directory: record.directory, volume: record.volume, snapshot };
+            Ok((origin, record.bytes))
+        }
+    }
+}
+
+/// Makes the volume's directory, and notes its inode in the record.
+async fn make_directory(root: &Root, name: &Name, volume: &mut Stored<VolumeRecord>) -> Result {
+    let inode = match root.inode_of(name).await? {
+        Some(inode) if volume.record.directory == Some(inode.0) => return Ok(()),
+        // An earlier attempt has made it, and ended before it wrote the record.
+        Some(inode) if is_empty_directory(root, inode).await? => inode,
+        Some(_) => return Err(logins::taken(&root.path_of(name))),
+        None => {
+            let Parameters { mode, uid, gid, .. } = volume.record.claim.parameters;
+            let attributes = NewAttributes { mode, uid, gid, mtime: None };
+            root.directory.make(name.as_str()).attributes(Some(attributes)).directory().await?.inode()
+        }
+    };
+    volume.record.directory = Some(inode.0);
+    root.save(volume).await
+}
+
+pub(super) async fn is_empty_directory(root: &Root, inode: InodeId) -> Result<bool> {
+    let options = ListOptions { page: 1, ..ListOptions::default() };
+    Ok(inode.is_directory() && root.client.list_inode(inode, options).next().await?.is_none())
+}

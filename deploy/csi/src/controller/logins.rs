@@ -1,0 +1,95 @@
+//! The user of a volume: its login, which only the stage Secret has, and its one grant.
+
+use std::time::{Duration, Instant};
+
+use eggs_client::{Client, ClusterRole, Grant, UserRole};
+use tonic::Code;
+
+use super::error::{CallError, Result, unless_missing};
+use super::names::Name;
+use super::secrets::Owner;
+use super::{Controller, WAIT_MAX};
+
+/// The first pause between two looks at a grant. It doubles up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+impl Controller {
+    /// Refuses a new volume whose user or Secret is somebody else's, since both would be deleted with it.
+    pub(super) async fn check_login_is_free(&self, client: &Client, name: &Name) -> Result {
+        if !client.cluster_map().await?.access.is_some_and(|access| access.closed) {
+            let why = "the cluster is open, so a login cannot be limited to its volume: run `eggsctl close`";
+            return Err(CallError::new(Code::FailedPrecondition, why));
+        }
+        if has_user(client, name).await? {
+            return Err(taken(&format!("the user {}", name.user())));
+        }
+        self.has_secret(name).await.map(drop)
+    }
+
+    /// Makes the user and the Secret, unless both exist. A login that a node may be using is never replaced.
+    pub(super) async fn give_login(&self, client: &Client, name: &Name) -> Result {
+        let has_secret = self.has_secret(name).await?;
+        let login = match has_user(client, name).await? {
+            true if has_secret => return Ok(()),
+            // The cluster has only a hash of the login that never reached a Secret.
+            true => client.renew_user(&name.user()).await?,
+            false => {
+                // A Secret of an earlier installation goes first, or a retry would take it for that of the new user.
+                if has_secret {
+                    self.secrets.remove(name).await?;
+                }
+                client.add_user_as(&name.user(), ClusterRole::None).await?
+            }
+        };
+        self.secrets.create(name, &login).await
+    }
+
+    /// Removes the user with its grant, and the Secret.
+    pub(super) async fn take_login(&self, client: &Client, name: &Name) -> Result {
+        unless_missing(client.remove_user(&name.user()).await)?;
+        self.secrets.remove(name).await
+    }
+
+    async fn has_secret(&self, name: &Name) -> Result<bool> {
+        match self.secrets.owner(name).await? {
+            Owner::Other => Err(taken(&format!("the Secret {}", self.secrets.place(name)))),
+            owner => Ok(owner == Owner::Driver),
+        }
+    }
+}
+
+pub(super) fn taken(what: &str) -> CallError {
+    let why = format!("{what} exists, and this driver has not made it: choose another name for the volume");
+    CallError::new(Code::FailedPrecondition, why)
+}
+
+async fn has_user(client: &Client, name: &Name) -> Result<bool> {
+    let user = name.user();
+    Ok(client.accounts().await?.iter().any(|account| account.name == user))
+}
+
+pub(super) async fn grant_of(client: &Client, name: &Name) -> Result<Option<Grant>> {
+    Ok(client.grants(Some(&name.user())).await?.pop())
+}
+
+/// Grants the directory to the volume's user, and waits until the janitor has marked all that is in it.
+pub(super) async fn grant(client: &Client, name: &Name, path: &str, role: UserRole) -> Result {
+    let began = Instant::now();
+    let mut pause = PAUSE_MIN;
+    loop {
+        let grant = match grant_of(client, name).await? {
+            Some(grant) => grant,
+            // The same grant again would start the marking again.
+            None => client.grant(&name.user(), path, role).await?,
+        };
+        if grant.is_ready {
+            return Ok(());
+        }
+        if began.elapsed() > WAIT_MAX {
+            return Err(CallError::new(Code::Aborted, format!("waiting for a janitor to mark {path}")));
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}

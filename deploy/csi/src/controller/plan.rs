@@ -1,0 +1,325 @@
+//! What requests mean, and whether they agree with what exists. Nothing here asks the cluster.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use tonic::Code;
+
+use super::error::{CallError, Result};
+use crate::pb;
+use crate::pb::volume_content_source::{self, SnapshotSource, VolumeSource};
+use crate::volume::Usage;
+
+/// Parameters with this prefix are for the sidecars, which may also add some.
+const OF_KUBERNETES: &str = "csi.storage.k8s.io/";
+/// Like an `emptyDir`, a volume can be written by a pod of any user.
+const USUAL_MODE: u32 = 0o777;
+const MODE_MAX: u32 = 0o7777;
+/// A reply with this many entries stays far below the 4 MiB that clients of gRPC accept.
+const PAGE_ENTRIES_MAX: usize = 1024;
+
+/// The parameters of a StorageClass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Parameters {
+    /// Of the top directory, as are the owner and group. A clone has those of its source instead.
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// The quota of files.
+    pub files: Option<u64>,
+}
+
+impl Parameters {
+    pub fn parse(given: &HashMap<String, String>) -> Result<Parameters> {
+        let mut parameters = Parameters { mode: USUAL_MODE, uid: 0, gid: 0, files: None };
+        for (key, value) in own(given) {
+            let wrong =
+                |what: &str| CallError::invalid(format!("the parameter {key} is {value:?}, not {what}"));
+            let id = || value.parse().ok().filter(|id| *id != u32::MAX).ok_or_else(|| wrong("a numeric id"));
+            match key.as_str() {
+                "mode" => {
+                    let mode = u32::from_str_radix(value, 8).ok().filter(|mode| *mode <= MODE_MAX);
+                    parameters.mode = mode.ok_or_else(|| wrong("an octal mode such as 0770"))?;
+                }
+                "uid" => parameters.uid = id()?,
+                "gid" => parameters.gid = id()?,
+                "files" => {
+                    let files = value.parse().ok().filter(|files| *files > 0);
+                    parameters.files = Some(files.ok_or_else(|| wrong("a number above 0"))?);
+                }
+                _ => {
+                    let why = format!("there is no parameter {key:?}: a volume has mode, uid, gid and files");
+                    return Err(CallError::invalid(why));
+                }
+            }
+        }
+        Ok(parameters)
+    }
+}
+
+/// The parameters that are meant for the driver.
+pub(super) fn own(given: &HashMap<String, String>) -> impl Iterator<Item = (&String, &String)> {
+    given.iter().filter(|(key, _)| !key.starts_with(OF_KUBERNETES))
+}
+
+/// What a new volume is filled from, by its id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Content {
+    Snapshot(String),
+    Volume(String),
+}
+
+impl Content {
+    fn parse(source: &pb::VolumeContentSource) -> Result<Content> {
+        match &source.r#type {
+            Some(volume_content_source::Type::Snapshot(source)) if !source.snapshot_id.is_empty() => {
+                Ok(Content::Snapshot(source.snapshot_id.clone()))
+            }
+            Some(volume_content_source::Type::Volume(source)) if !source.volume_id.is_empty() => {
+                Ok(Content::Volume(source.volume_id.clone()))
+            }
+            _ => Err(CallError::invalid("the source of the contents names no snapshot and no volume")),
+        }
+    }
+
+    pub fn to_wire(&self) -> pb::VolumeContentSource {
+        let source = match self.clone() {
+            Content::Snapshot(snapshot_id) => {
+                volume_content_source::Type::Snapshot(SnapshotSource { snapshot_id })
+            }
+            Content::Volume(volume_id) => volume_content_source::Type::Volume(VolumeSource { volume_id }),
+        };
+        pb::VolumeContentSource { r#type: Some(source) }
+    }
+}
+
+/// All of a request for a volume that never changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    pub parameters: Parameters,
+    pub content: Option<Content>,
+    /// It is of a snapshot, and has no access mode that writes. Its user is only a reader.
+    pub is_read_only: bool,
+}
+
+impl Claim {
+    pub fn parse(request: &pb::CreateVolumeRequest) -> Result<Claim> {
+        let only_reads = only_reads(&request.volume_capabilities)?;
+        if !request.mutable_parameters.is_empty() {
+            return Err(CallError::invalid(
+                "no parameter can be changed: leave volumeAttributesClassName out",
+            ));
+        }
+        let content = request.volume_content_source.as_ref().map(Content::parse).transpose()?;
+        let is_read_only = only_reads && matches!(content, Some(Content::Snapshot(_)));
+        Ok(Claim { parameters: Parameters::parse(&request.parameters)?, content, is_read_only })
+    }
+
+    /// Whether a volume that was made for this claim, and has `bytes` now, is what a repeated request asks for.
+    pub fn check_same(&self, bytes: u64, again: &Claim, range: Range) -> Result {
+        let differs = if self.content != again.content {
+            "another source".to_owned()
+        } else if self.parameters != again.parameters {
+            "other parameters".to_owned()
+        } else if self.is_read_only != again.is_read_only {
+            "other access modes".to_owned()
+        } else if !range.has(bytes) {
+            format!("a size of {bytes} bytes")
+        } else {
+            return Ok(());
+        };
+        Err(CallError::new(Code::AlreadyExists, format!("a volume of this name exists, with {differs}")))
+    }
+}
+
+/// Checks the capabilities. Returns whether none of them writes.
+pub(super) fn only_reads(capabilities: &[pb::VolumeCapability]) -> Result<bool> {
+    if capabilities.is_empty() {
+        return Err(CallError::invalid("the request has no volume capabilities"));
+    }
+    let mut only_reads = true;
+    for capability in capabilities {
+        only_reads &= Usage::of(capability)?.is_read_only;
+    }
+    Ok(only_reads)
+}
+
+/// The sizes that a request accepts. As in CSI, 0 stands for a bound that is not given, and for the size of a volume without a quota.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Range {
+    required: u64,
+    limit: u64,
+}
+
+impl Range {
+    pub fn parse(range: Option<&pb::CapacityRange>) -> Result<Range> {
+        let Some(range) = range else { return Ok(Range::default()) };
+        let bytes = |bytes: i64| u64::try_from(bytes).map_err(|_| CallError::invalid("a size is negative"));
+        let range = Range { required: bytes(range.required_bytes)?, limit: bytes(range.limit_bytes)? };
+        if range.limit != 0 && range.limit < range.required {
+            return Err(CallError::invalid("the limit of the size is below the required size"));
+        }
+        Ok(range)
+    }
+
+    fn has(self, bytes: u64) -> bool {
+        bytes >= self.required && (self.limit == 0 || (1..=self.limit).contains(&bytes))
+    }
+
+    /// The size of a new volume whose source has the size `source`.
+    pub fn of_new(self, source: u64) -> Result<u64> {
+        let bytes = [self.required, source, self.limit].into_iter().find(|bytes| *bytes != 0).unwrap_or(0);
+        if bytes < source || !self.has(bytes) {
+            let why = format!("the source has a size of {source} bytes: ask for at least that");
+            return Err(CallError::new(Code::OutOfRange, why));
+        }
+        Ok(bytes)
+    }
+
+    /// The size after an expansion of a volume of the size `now`. A volume never shrinks.
+    pub fn of_expanded(self, now: u64) -> Result<u64> {
+        if self == Range::default() {
+            return Err(CallError::invalid("the new size is missing"));
+        }
+        let bytes = now.max(if self.required == 0 { self.limit } else { self.required });
+        if !self.has(bytes) {
+            let why = format!("the volume has a size of {now} bytes, and cannot shrink");
+            return Err(CallError::new(Code::OutOfRange, why));
+        }
+        Ok(bytes)
+    }
+}
+
+/// A part of a list. The token of a page is the id of its first entry, so it stays valid while entries come and go.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Page<'a> {
+    first: &'a str,
+    entries_max: usize,
+}
+
+impl<'a> Page<'a> {
+    pub fn parse(token: &'a str, max_entries: i32, is_id: impl Fn(&str) -> bool) -> Result<Page<'a>> {
+        let entries_max = match usize::try_from(max_entries) {
+            Ok(0) => PAGE_ENTRIES_MAX,
+            Ok(entries) => entries.min(PAGE_ENTRIES_MAX),
+            Err(_) => return Err(CallError::invalid("the number of entries is negative")),
+        };
+        if !token.is_empty() && !is_id(token) {
+            return Err(CallError::new(Code::Aborted, "the token is not valid: list from the start"));
+        }
+        Ok(Page { first: token, entries_max })
+    }
+
+    /// Takes the page from entries in the order of their ids. Returns it with the next token, which is empty at the end.
+    pub fn of<T>(&self, all: impl Iterator<Item = T>, id: impl Fn(&T) -> &str) -> (Vec<T>, String) {
+        let mut rest = all.filter(|entry| id(entry) >= self.first);
+        let page = Vec::from_iter(rest.by_ref().take(self.entries_max));
+        (page, rest.next().map(|entry| id(&entry).to_owned()).unwrap_or_default())
+    }
+}
+
+/// A size as CSI has it.
+pub(super) fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::volume_capability::access_mode::Mode;
+    use crate::volume::capability;
+
+    fn parameters(given: &[(&str, &str)]) -> Result<Parameters> {
+        Parameters::parse(&given.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect())
+    }
+
+    fn range(required: u64, limit: u64) -> Range {
+        Range { required, limit }
+    }
+
+    fn claim(modes: &[Mode], content: Option<Content>) -> Result<Claim> {
+        Claim::parse(&pb::CreateVolumeRequest {
+            volume_capabilities: modes.iter().copied().map(capability).collect(),
+            volume_content_source: content.as_ref().map(Content::to_wire),
+            ..Default::default()
+        })
+    }
+
+    #[test]
+    fn a_wrong_parameter_is_named() {
+        let given = [("mode", "2770"), ("gid", "100"), ("files", "5"), ("csi.storage.k8s.io/pv/name", "a")];
+        assert_eq!(parameters(&given), Ok(Parameters { mode: 0o2770, uid: 0, gid: 100, files: Some(5) }));
+        for wrong in [
+            ("mode", "778"),
+            ("mode", "10000"),
+            ("uid", "-1"),
+            ("gid", "users"),
+            ("files", "0"),
+            ("size", "1"),
+        ] {
+            let error = parameters(&[wrong]).unwrap_err();
+            assert_eq!(error.code, Code::InvalidArgument);
+            assert!(error.message.contains(wrong.0), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_a_claim_of_a_snapshot_that_never_writes_is_read_only() {
+        let snapshot = Some(Content::Snapshot("snapshot:s".to_owned()));
+        let is_read_only = |modes: &[Mode], content| claim(modes, content).unwrap().is_read_only;
+        assert!(is_read_only(&[Mode::MultiNodeReaderOnly], snapshot.clone()));
+        assert!(!is_read_only(&[Mode::MultiNodeReaderOnly, Mode::SingleNodeWriter], snapshot));
+        assert!(!is_read_only(&[Mode::MultiNodeReaderOnly], None));
+        assert!(claim(&[], None).is_err());
+        assert!(claim(&[Mode::SingleNodeWriter], Some(Content::Volume(String::new()))).is_err());
+    }
+
+    #[test]
+    fn a_repeated_request_must_fit_the_volume() {
+        let empty = claim(&[Mode::SingleNodeWriter], None).unwrap();
+        for fitting in [range(0, 0), range(10, 10), range(5, 0), range(0, 20)] {
+            assert_eq!(empty.check_same(10, &empty, fitting), Ok(()));
+        }
+        let clone = Claim { content: Some(Content::Volume("/a".to_owned())), ..empty.clone() };
+        let private = Claim { parameters: parameters(&[("mode", "700")]).unwrap(), ..empty.clone() };
+        for (again, range) in
+            [(&empty, range(11, 0)), (&empty, range(0, 9)), (&clone, range(0, 0)), (&private, range(0, 0))]
+        {
+            assert_eq!(empty.check_same(10, again, range).unwrap_err().code, Code::AlreadyExists);
+        }
+    }
+
+    #[test]
+    fn a_volume_is_no_smaller_than_its_source_and_never_shrinks() {
+        let code = |result: Result<u64>| result.map_err(|error| error.code);
+        for (range, source, expected) in [
+            (range(0, 0), 0, Ok(0)),
+            (range(0, 0), 7, Ok(7)),
+            (range(0, 9), 0, Ok(9)),
+            (range(8, 9), 7, Ok(8)),
+            (range(6, 0), 7, Err(Code::OutOfRange)),
+            (range(0, 6), 7, Err(Code::OutOfRange)),
+        ] {
+            assert_eq!(code(range.of_new(source)), expected, "{range:?} {source}");
+        }
+        assert_eq!(code(range(9, 0).of_expanded(7)), Ok(9));
+        assert_eq!(code(range(5, 0).of_expanded(7)), Ok(7));
+        assert_eq!(code(range(5, 6).of_expanded(7)), Err(Code::OutOfRange));
+        assert_eq!(code(range(0, 0).of_expanded(7)), Err(Code::InvalidArgument));
+        for (required_bytes, limit_bytes) in [(-1, 0), (0, -1), (2, 1)] {
+            assert!(Range::parse(Some(&pb::CapacityRange { required_bytes, limit_bytes })).is_err());
+        }
+    }
+
+    #[test]
+    fn a_token_outlives_its_entry() {
+        let page = |token, entries, ids: &[&'static str]| {
+            Page::parse(token, entries, |id| id.len() == 1).map(|page| page.of(ids.iter().copied(), |id| id))
+        };
+        assert_eq!(page("", 2, &["a", "b", "c", "d"]), Ok((vec!["a", "b"], "c".to_owned())));
+        assert_eq!(page("c", 0, &["a", "b", "d"]), Ok((vec!["d"], String::new())));
+        assert_eq!(page("other", 0, &[]).unwrap_err().code, Code::Aborted);
+        assert_eq!(page("", -1, &[]).unwrap_err().code, Code::InvalidArgument);
+    }
+}

@@ -1,0 +1,220 @@
+//! What the controller remembers: one key of its root directory for each volume and snapshot, named by the id, with JSON in it.
+//!
+//! No user of a volume can read or change these keys. Each change names the number of the key that it has read, so two controllers
+//! cannot overwrite each other's records.
+
+use eggs_client::{Client, Directory, KeyValue};
+use eggs_proto::InodeId;
+use eggs_trees::ClusterPath;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tonic::Code;
+
+use super::error::{CallError, Result, unless_missing};
+use super::names::Name;
+use super::plan::Claim;
+
+/// How far a volume has come. It only moves forwards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    /// Its directory is made, and its source is copied.
+    Filling,
+    /// It has its contents, and gets its quota and grant.
+    Granting,
+    Ready,
+    /// The sweeper removes what it has.
+    Deleted,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct VolumeRecord {
+    pub stage: Stage,
+    /// The quota. 0 is none.
+    pub bytes: u64,
+    pub claim: Claim,
+    pub origin: Option<Origin>,
+    /// The inode that the controller has made for it. No other directory is deleted with it.
+    pub directory: Option<u64>,
+    /// It has no directory of its own, and nodes mount its origin.
+    pub is_view: bool,
+}
+
+/// The directory whose contents a volume gets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub path: String,
+    pub directory: u64,
+    /// The id of the volume that it is or was.
+    pub volume: String,
+    /// `None`: it is cloned as it is when the copy begins.
+    pub snapshot: Option<OriginSnapshot>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OriginSnapshot {
+    pub id: String,
+    pub instant: u64,
+}
+
+impl VolumeRecord {
+    /// Whether the snapshot with this id must stay for the volume, even if Kubernetes has deleted it.
+    pub fn needs_snapshot(&self, id: &str) -> bool {
+        let still_reads = self.stage == Stage::Filling || (self.is_view && self.stage != Stage::Deleted);
+        still_reads && self.origin_snapshot().is_some_and(|snapshot| snapshot.id == id)
+    }
+
+    pub fn origin_snapshot(&self) -> Option<&OriginSnapshot> {
+        self.origin.as_ref()?.snapshot.as_ref()
+    }
+
+    /// The origin of a view.
+    pub fn viewed(&self) -> Option<&Origin> {
+        self.origin.as_ref().filter(|_| self.is_view)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SnapshotRecord {
+    /// The id of its volume.
+    pub volume: String,
+    pub path: String,
+    pub directory: u64,
+    /// The size of its volume then.
+    pub bytes: u64,
+    /// `None` until the cluster has the snapshot.
+    pub instant: Option<u64>,
+    pub is_deleted: bool,
+}
+
+/// A record, and the key that it was read from.
+#[derive(Debug, Clone)]
+pub(super) struct Stored<T> {
+    pub id: String,
+    pub record: T,
+    /// 0: there is no such key yet.
+    number: u64,
+}
+
+impl<T: DeserializeOwned> Stored<T> {
+    pub fn new(id: String, record: T) -> Stored<T> {
+        Stored { id, record, number: 0 }
+    }
+
+    fn read(key: &KeyValue) -> Result<Stored<T>> {
+        let id = String::from_utf8_lossy(&key.name).into_owned();
+        match serde_json::from_slice(&key.value) {
+            Ok(record) => Ok(Stored { id, record, number: key.number }),
+            Err(error) => Err(CallError::new(Code::Internal, format!("the key {id} is no record: {error}"))),
+        }
+    }
+}
+
+/// The directory of the volumes, during one call.
+#[derive(Debug)]
+pub(super) struct Root {
+    pub client: Client,
+    pub directory: Directory,
+    pub path: String,
+}
+
+impl Root {
+    pub fn path_of(&self, name: &Name) -> String {
+        format!("{}/{name}", self.path)
+    }
+
+    /// What has the name of a volume now. A link is not followed.
+    pub async fn inode_of(&self, name: &Name) -> Result<Option<InodeId>> {
+        Ok(unless_missing(self.directory.lookup(name.as_str()).await)?.map(|found| found.inode))
+    }
+
+    pub async fn volume(&self, name: &Name) -> Result<Option<Stored<VolumeRecord>>> {
+        self.get(&name.volume_id()).await
+    }
+
+    /// A volume that can be used.
+    pub async fn ready_volume(&self, name: &Name) -> Result<Stored<VolumeRecord>> {
+        let ready = self.volume(name).await?.filter(|volume| volume.record.stage == Stage::Ready);
+        ready.ok_or_else(|| CallError::not_found(&name.volume_id()))
+    }
+
+    pub async fn snapshot(&self, name: &Name) -> Result<Option<Stored<SnapshotRecord>>> {
+        self.get(&name.snapshot_id()).await
+    }
+
+    /// All volumes, in the order of their ids.
+    pub async fn volumes(&self) -> Result<Vec<(Name, Stored<VolumeRecord>)>> {
+        self.all(Name::of_volume).await
+    }
+
+    pub async fn snapshots(&self) -> Result<Vec<(Name, Stored<SnapshotRecord>)>> {
+        self.all(Name::of_snapshot).await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, id: &str) -> Result<Option<Stored<T>>> {
+        self.directory.key(id)?.get().await?.as_ref().map(Stored::read).transpose()
+    }
+
+    /// One damaged record does not stop the work on all others.
+    async fn all<T: DeserializeOwned>(
+        &self,
+        name: fn(&str) -> Option<Name>,
+    ) -> Result<Vec<(Name, Stored<T>)>> {
+        let read = |key: &KeyValue| {
+            let name = name(str::from_utf8(&key.name).ok()?)?;
+            let stored =
+                Stored::read(key).inspect_err(|error| tracing::warn!(%error, "leaving out a record"));
+            Some((name, stored.ok()?))
+        };
+        Ok(self.directory.keys().await?.iter().filter_map(read).collect())
+    }
+
+    pub async fn save<T: Serialize>(&self, stored: &mut Stored<T>) -> Result {
+        let json = serde_json::to_vec(&stored.record);
+        let json = json.map_err(|error| CallError::new(Code::Internal, error.to_string()))?;
+        stored.number = self.directory.key(&stored.id)?.if_number(stored.number).put(json).await?;
+        Ok(())
+    }
+
+    pub async fn forget<T>(&self, stored: &Stored<T>) -> Result {
+        unless_missing(self.directory.key(&stored.id)?.if_number(stored.number).remove().await)?;
+        Ok(())
+    }
+}
+
+pub(super) fn cluster_path(path: &str) -> Result<ClusterPath> {
+    ClusterPath::parse(path.as_bytes()).map_err(CallError::invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Later versions must read these.
+    const VOLUME: &str = concat!(
+        r#"{"stage":"ready","bytes":1024,"claim":{"parameters":{"mode":511,"uid":0,"gid":0,"files":null},"#,
+        r#""content":{"snapshot":"snapshot:s"},"is_read_only":true},"origin":{"path":"/volumes/a","directory":7,"#,
+        r#""volume":"volume:a","snapshot":{"id":"snapshot:s","instant":9}},"directory":null,"is_view":true}"#
+    );
+    const SNAPSHOT: &str = r#"{"volume":"volume:a","path":"/volumes/a","directory":7,"bytes":1024,"instant":9,"is_deleted":false}"#;
+
+    #[test]
+    fn records_keep_their_text() {
+        let volume: VolumeRecord = serde_json::from_str(VOLUME).unwrap();
+        assert_eq!(serde_json::to_string(&volume).unwrap(), VOLUME);
+        let snapshot: SnapshotRecord = serde_json::from_str(SNAPSHOT).unwrap();
+        assert_eq!(serde_json::to_string(&snapshot).unwrap(), SNAPSHOT);
+    }
+
+    #[test]
+    fn a_snapshot_is_needed_by_views_and_by_unfinished_copies() {
+        let view: VolumeRecord = serde_json::from_str(VOLUME).unwrap();
+        assert!(!view.needs_snapshot("snapshot:other"));
+        let needs = |is_view| {
+            [Stage::Filling, Stage::Granting, Stage::Ready, Stage::Deleted]
+                .map(|stage| VolumeRecord { stage, is_view, ..view.clone() }.needs_snapshot("snapshot:s"))
+        };
+        assert_eq!(needs(true), [true, true, true, false]);
+        assert_eq!(needs(false), [true, false, false, false]);
+    }
+}

@@ -1,0 +1,87 @@
+//! The sweeper: removes what the records of deleted volumes and snapshots name, and then those records.
+//!
+//! It runs at every start, so a kill loses nothing. It removes a tree only if its top is the inode that the controller made, under the
+//! name that it gave. A directory that was moved or replaced stays, and so does whatever a link in a volume leads to.
+
+use std::time::Duration;
+
+use eggs_trees::{RemoveOptions, Trees};
+
+use super::error::{Result, unless_missing};
+use super::names::Name;
+use super::records::{Root, Stage, Stored, VolumeRecord, cluster_path};
+use super::{Controller, create, snapshots};
+
+/// The pause after a round that has failed. It doubles up to `PAUSE_MAX`.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+impl Controller {
+    /// Never ends. While nothing is deleted, it asks the cluster nothing.
+    pub(super) async fn sweep(&self) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            match Box::pin(self.sweep_once()).await {
+                Ok(()) => {
+                    pause = PAUSE_MIN;
+                    self.has_garbage.notified().await;
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot look for deleted volumes, or delete all; trying again");
+                    let _ = tokio::time::timeout(pause, self.has_garbage.notified()).await;
+                    pause = PAUSE_MAX.min(2 * pause);
+                }
+            }
+        }
+    }
+
+    /// Goes on after a failure, and returns the first one.
+    async fn sweep_once(&self) -> Result {
+        let root = self.root().await?;
+        // A deleted snapshot that no volume needs at this moment is never needed again.
+        let references = self.hold_references().await?;
+        let snapshots = root.snapshots().await?;
+        let volumes = root.volumes().await?;
+        drop(references);
+        let mut outcome = Ok(());
+        for (name, snapshot) in snapshots.iter().filter(|(_, snapshot)| snapshot.record.is_deleted) {
+            if !volumes.iter().any(|(_, volume)| volume.record.needs_snapshot(&snapshot.id)) {
+                outcome = outcome.and(snapshots::remove_snapshot(&root, name, snapshot).await);
+            }
+        }
+        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.record.stage == Stage::Deleted) {
+            outcome = outcome.and(self.remove_volume(&root, name, volume).await);
+        }
+        outcome
+    }
+
+    pub(super) async fn remove_volume(
+        &self,
+        root: &Root,
+        name: &Name,
+        volume: &Stored<VolumeRecord>,
+    ) -> Result {
+        self.take_login(&root.client, name).await?;
+        snapshots::remove_clone_pin(root, name, &volume.record).await?;
+        let path = root.path_of(name);
+        match (root.inode_of(name).await?, volume.record.directory) {
+            (Some(found), Some(made)) if found.0 == made => {
+                let options = RemoveOptions::new().recursive(true).ignore_missing(true);
+                Trees::new(&root.client).remove(&cluster_path(&path)?, &options).await?;
+            }
+            // The controller may have been killed before it noted the inode.
+            (Some(found), None)
+                if !volume.record.is_view && create::is_empty_directory(root, found).await? =>
+            {
+                unless_missing(root.directory.rmdir(name.as_str()).await)?;
+            }
+            (Some(_), _) => {
+                tracing::warn!(id = volume.id, path, "the driver has not made this directory, so it stays")
+            }
+            (None, _) => {}
+        }
+        root.forget(volume).await?;
+        tracing::info!(id = volume.id, "deleted a volume");
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! The calls on volumes that exist.
+
+use std::collections::HashMap;
+
+use eggs_client::Quota;
+use eggs_proto::InodeId;
+use tonic::Code;
+
+use super::Controller;
+use super::error::{CallError, Result, unless_missing};
+use super::names::{Name, VolumeId};
+use super::plan::{self, Page, Parameters, Range, signed};
+use super::records::{Origin, Root, Stage, Stored, VolumeRecord};
+use crate::pb;
+use crate::pb::validate_volume_capabilities_response::Confirmed;
+use crate::volume::{AT, PATH, SECRET, Source, Usage};
+
+impl Controller {
+    pub(super) fn describe(&self, root: &Root, name: &Name, volume: &VolumeRecord) -> pb::Volume {
+        let path = volume.viewed().map_or_else(|| root.path_of(name), |origin| origin.path.clone());
+        let mut context =
+            HashMap::from([(PATH.to_owned(), path), (SECRET.to_owned(), self.secrets.place(name))]);
+        if let Some(snapshot) = volume.origin_snapshot().filter(|_| volume.is_view) {
+            context.insert(AT.to_owned(), snapshot.instant.to_string());
+        }
+        pb::Volume {
+            volume_id: name.volume_id(),
+            capacity_bytes: signed(volume.bytes),
+            volume_context: context,
+            content_source: volume.claim.content.as_ref().map(plan::Content::to_wire),
+            accessible_topology: Vec::new(),
+        }
+    }
+
+    /// Ends the volume's login, and leaves its files to the sweeper. CSI wants success for an id that is not known, and so an existing
+    /// directory simply stays.
+    pub(super) async fn delete_volume(
+        &self,
+        request: pb::DeleteVolumeRequest,
+    ) -> Result<pb::DeleteVolumeResponse> {
+        if let VolumeId::Claimed(name) = VolumeId::parse(&request.volume_id)? {
+            let _turn = self.turn(name.volume_id())?;
+            let root = self.root().await?;
+            if let Some(volume) = root.volume(&name).await? {
+                self.give_up_volume(&root, &name, volume).await?;
+                self.take_login(&root.client, &name).await?;
+            }
+        }
+        Ok(pb::DeleteVolumeResponse {})
+    }
+
+    /// Marks a volume for the sweeper.
+    pub(super) async fn give_up_volume(
+        &self,
+        root: &Root,
+        name: &Name,
+        mut volume: Stored<VolumeRecord>,
+    ) -> Result {
+        if volume.record.stage != Stage::Deleted {
+            let _references = self.hold_references().await?;
+            volume.record.stage = Stage::Deleted;
+            match root.save(&mut volume).await {
+                // A full disk of metadata takes no key, and deleting is the way to make room.
+                Err(error) if error.code == Code::ResourceExhausted => {
+                    self.remove_volume(root, name, &volume).await?;
+                }
+                saved => saved?,
+            }
+        }
+        self.has_garbage.notify_one();
+        Ok(())
+    }
+
+    pub(super) async fn expand_volume(
+        &self,
+        request: pb::ControllerExpandVolumeRequest,
+    ) -> Result<pb::ControllerExpandVolumeResponse> {
+        let id = VolumeId::parse(&request.volume_id)?;
+        let range = Range::parse(request.capacity_range.as_ref())?;
+        range.of_expanded(0)?;
+        request.volume_capability.as_ref().map(Usage::of).transpose()?;
+        let name = match id {
+            VolumeId::Claimed(name) => name,
+            VolumeId::Existing(path) => {
+                let why =
+                    format!("the driver has not made {path}: change its quota with `eggsctl quota set`");
+                return Err(CallError::invalid(why));
+            }
+            VolumeId::Unknown => return Err(CallError::not_found(&request.volume_id)),
+        };
+        let _turn = self.turn(name.volume_id())?;
+        let root = self.root().await?;
+        let mut volume = root.ready_volume(&name).await?;
+        let bytes = range.of_expanded(volume.record.bytes)?;
+        if bytes != volume.record.bytes {
+            volume.record.bytes = bytes;
+            // The record comes last, so that a repeated call sets the quota again.
+            set_quota(&root, &name, &volume.record).await?;
+            root.save(&mut volume).await?;
+            tracing::info!(id = volume.id, bytes, "expanded a volume");
+        }
+        Ok(pb::ControllerExpandVolumeResponse {
+            capacity_bytes: signed(bytes),
+            node_expansion_required: false,
+        })
+    }
+
+    pub(super) async fn validate_volume(
+        &self,
+        request: pb::ValidateVolumeCapabilitiesRequest,
+    ) -> Result<pb::ValidateVolumeCapabilitiesResponse> {
+        let id = VolumeId::parse(&request.volume_id)?;
+        if request.volume_capabilities.is_empty() {
+            return Err(CallError::invalid("the request has no volume capabilities"));
+        }
+        let root = self.root().await?;
+        let is_read_only = match id {
+            VolumeId::Claimed(name) => root.ready_volume(&name).await?.record.claim.is_read_only,
+            VolumeId::Existing(_) | VolumeId::Unknown => {
+                let source = Source::of(&request.volume_id, &request.volume_context);
+                let source = source.map_err(|_| CallError::not_found(&request.volume_id))?;
+                // A directory that is mounted from its past may be gone now.
+                if source.at.is_none() {
+                    existing_directory(&root, &source.path).await?;
+                }
+                source.at.is_some()
+            }
+        };
+        let checked = Parameters::parse(&request.parameters)
+            .and_then(|_| plan::only_reads(&request.volume_capabilities));
+        let message = match checked {
+            Err(error) => error.message,
+            Ok(false) if is_read_only => "a volume that shows a snapshot can only be read".to_owned(),
+            Ok(_) => String::new(),
+        };
+        let confirmed = message.is_empty().then(|| Confirmed {
+            volume_context: request.volume_context,
+            volume_capabilities: request.volume_capabilities,
+            parameters: request.parameters,
+            mutable_parameters: HashMap::new(),
+        });
+        Ok(pb::ValidateVolumeCapabilitiesResponse { confirmed, message })
+    }
+
+    pub(super) async fn list_volumes(
+        &self,
+        request: pb::ListVolumesRequest,
+    ) -> Result<pb::ListVolumesResponse> {
+        let page =
+            Page::parse(&request.starting_token, request.max_entries, |id| Name::of_volume(id).is_some())?;
+        let root = self.root().await?;
+        let all = root.volumes().await?;
+        let ready = all.iter().filter(|(_, volume)| volume.record.stage == Stage::Ready);
+        let (volumes, next_token) = page.of(ready, |(_, volume)| &volume.id);
+        let entries = volumes.into_iter().map(|(name, volume)| pb::list_volumes_response::Entry {
+            volume: Some(self.describe(&root, name, &volume.record)),
+            status: None,
+        });
+        Ok(pb::ListVolumesResponse { entries: entries.collect(), next_token })
+    }
+}
+
+/// Sets the quota of the directory that nodes mount. After an `eggsctl publish` that is not the one in the record.
+pub(super) async fn set_quota(root: &Root, name: &Name, volume: &VolumeRecord) -> Result {
+    let quota =
+        Quota { bytes: Some(volume.bytes).filter(|bytes| *bytes != 0), files: volume.claim.parameters.files };
+    if volume.is_view || quota == Quota::default() {
+        return Ok(());
+    }
+    Ok(root.client.set_quota(claimed_directory(root, name).await?, quota).await?)
+}
+
+/// What a snapshot or a clone of the volume with this id would read, and the size of that volume.
+pub(super) async fn find_source(root: &Root, id: &str) -> Result<(Origin, u64)> {
+    let origin = |path, directory: InodeId| Origin {
+        path,
+        directory: directory.0,
+        volume: id.to_owned(),
+        snapshot: None,
+    };
+    match VolumeId::parse(id)? {
+        VolumeId::Claimed(name) => {
+            let volume = root.ready_volume(&name).await?.record;
+            if let Some(viewed) = volume.viewed() {
+                return Ok((viewed.clone(), volume.bytes));
+            }
+            Ok((origin(root.path_of(&name), claimed_directory(root, &name).await?), volume.bytes))
+        }
+        VolumeId::Existing(path) => {
+            let directory = existing_directory(root, &path).await?;
+            // A snapshot keeps the names on the directory's own path, but no links that lead there.
+            let real = String::from_utf8(root.client.real_path(&path).await?);
+            let real =
+                real.map_err(|_| CallError::invalid(format!("{path} leads to a name that is not UTF-8")))?;
+            Ok((origin(real, directory), 0))
+        }
+        VolumeId::Unknown => {
+            let why =
+                format!("{id} does not exist; an existing directory needs its path as its volumeHandle");
+            Err(CallError::new(Code::NotFound, why))
+        }
+    }
+}
+
+async fn claimed_directory(root: &Root, name: &Name) -> Result<InodeId> {
+    let directory = root.inode_of(name).await?.filter(|inode| inode.is_directory());
+    directory.ok_or_else(|| CallError::not_found(&root.path_of(name)))
+}
+
+async fn existing_directory(root: &Root, path: &str) -> Result<InodeId> {
+    let directory = unless_missing(root.client.directory(path).await)?;
+    directory.map(|directory| directory.inode()).ok_or_else(|| CallError::not_found(path))
+}
