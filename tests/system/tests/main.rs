@@ -3,6 +3,7 @@
 //! A test fails if the machine lacks what it needs. `cargo xtask test` leaves such tests out, by the table in
 //! `xtask/src/test/needs.rs`. Short tests that need only `eggsctl up` are in `tests/quick`.
 
+mod csi;
 mod foreign;
 mod hosts;
 mod root;

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use eggs_daemon::metrics::{Kind, SECTIONS};
 use eggs_tests::{TOO_LONG, checkout, files_below, program, run};
 
-pub const PROGRAMS: [&str; 8] = [
+pub const PROGRAMS: [&str; 9] = [
     "eggsctl",
     "eggs-shuckle",
     "eggs-shard",
@@ -15,6 +15,7 @@ pub const PROGRAMS: [&str; 8] = [
     "eggs-janitor",
     "eggs-host",
     "eggs-s3",
+    "eggs-csi",
 ];
 const TOP: &str = "# Commands and settings
 
