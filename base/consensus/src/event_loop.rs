@@ -286,7 +286,7 @@ where
 
     /// Whether the bulk writes of a group must wait: for its state to be written, or for its followers.
     fn is_behind(replicas: &FileReplicas<M>, group: GroupId) -> bool {
-        replicas.state().is_behind(group) || replicas.is_ahead_of_all(group)
+        replicas.state().is_behind(group) || replicas.holds_bulk_writes(group)
     }
 
     /// Lets the ticks pass that went by while the thread was idle.

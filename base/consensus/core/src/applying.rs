@@ -21,6 +21,9 @@ pub(crate) const BACKLOG_BYTES: u64 = 128 << 10;
 const SHORT_RUNS_PER_TURN: u64 = 4;
 /// A store *lags* while the groups that it follows have more committed entries than this to apply (CO-19).
 const LAG_ENTRIES: u64 = 1024;
+/// Bulk writes that wait for followers pass in `OPEN_TICKS` of every `HOLD_TICKS`. An idle host wakes at least once in the former.
+const HOLD_TICKS: u64 = 50;
+const OPEN_TICKS: u64 = 3;
 
 /// The jobs of a store.
 pub(crate) struct Jobs<M: Machine, T> {
@@ -103,6 +106,12 @@ impl<M: Machine, L: LogStore, S: StateStore, P: SnapshotStore> Replicas<M, L, S,
         let Some(replica) = self.replicas.get(&id) else { return false };
         let is_fit = |&store: &StoreId| store != replica.me && self.peers.is_staying(store);
         replica.is_raft_leader() && !replica.is_alone() && !replica.membership().voters.iter().any(is_fit)
+    }
+
+    /// Whether the bulk writes of a group wait for its followers now. A few always pass: a store may lag for ever because of groups
+    /// that are not slowed, since their other followers keep up.
+    pub fn holds_bulk_writes(&self, id: GroupId) -> bool {
+        self.ticks % HOLD_TICKS >= OPEN_TICKS && self.is_ahead_of_all(id)
     }
 
     /// The first half of a turn: results of jobs, and entries that change no members, of the groups that are led here.

@@ -48,7 +48,7 @@
 //! - **CO-17** A turn applies a bounded number of bytes. Longer runs are jobs, which see the state that their entries follow. A job's result
 //!   counts only if the replica still has that state.
 //! - **CO-18** A group serves as soon as its own rows are checked. Until then its replica does not vote, and does not count as missing.
-//! - **CO-19** No group is handed over to a store that lags in applying. While all other voters of a group lag, its bulk writes wait.
+//! - **CO-19** No group is handed over to a store that lags in applying. While all other voters of a group lag, its bulk writes trickle.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

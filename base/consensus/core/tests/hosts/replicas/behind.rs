@@ -95,3 +95,16 @@ fn a_leader_knows_while_all_followers_lag() {
     net.ticks(4);
     assert!(!net.hosts[&leader].is_ahead_of_all(GROUP));
 }
+
+#[test]
+fn bulk_writes_trickle_while_all_followers_go_on_lagging() {
+    let (mut net, leader, follower) = led();
+    outrun(&mut net, leader, &[follower, 6 - leader - follower]);
+    let mut open = 0;
+    for _ in 0..100 {
+        net.tick();
+        assert!(net.hosts[&leader].is_ahead_of_all(GROUP));
+        open += u32::from(!net.hosts[&leader].holds_bulk_writes(GROUP));
+    }
+    assert_eq!(open, 6);
+}
