@@ -6,22 +6,24 @@
 //!
 //! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So they divide one large directory, too.
 
+mod directory;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Need, kept_on_disks_for};
-use eggs_client::{Census, ClientError, Directory, Entry, ListOptions, Refusal, Span};
+use eggs_client::{Census, ClientError, Directory, Entry, Refusal, Span};
 use eggs_janitor_core::Share;
-use eggs_janitor_core::glance::{Glance, Sight, UNFINISHED_MAX};
+use eggs_janitor_core::glance::{Agenda, Glance};
 use eggs_janitor_core::tiers::{Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
 use crate::claims::RecentClaims;
-use crate::context::{Context, PAGE};
+use crate::context::Context;
 use crate::repair::scan::present;
 
 /// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds their bytes.
@@ -74,6 +76,8 @@ struct Round<'a> {
     context: &'a Context,
     /// When the directory that is being listed has something to do next.
     next: Mutex<Option<Time>>,
+    /// Which of its names have.
+    agenda: Mutex<Agenda>,
     /// Its files that need another look for a reason other than their age.
     unfinished: Mutex<BTreeSet<InodeId>>,
     share: Share,
@@ -110,6 +114,7 @@ pub(crate) async fn run(context: &Context) {
         let round = Round {
             context,
             next: Mutex::default(),
+            agenda: Mutex::default(),
             unfinished: Mutex::default(),
             share: context.upkeep_share().among_few(),
             counted: Mutex::default(),
@@ -262,87 +267,6 @@ impl Round<'_> {
         self.context.upkeep_share().among_few() == self.share && has_bucket(&self.context.map.get())
     }
 
-    /// Does what is due for the files of a directory. Returns the directories in it, the anchors of its hard links, and what the next
-    /// look can leave out.
-    async fn directory(
-        &self,
-        directory: InodeId,
-        policies: &Directory,
-        glance: Option<Glance>,
-    ) -> Result<(Vec<InodeId>, Option<Glance>), ClientError> {
-        let (began, tiers) = (self.context.now(), pb::Tiers::of(policies.policies()));
-        let glance = glance.filter(|glance| began < glance.thorough_at);
-        let (mut below, mut listed) = (Vec::new(), 0);
-        self.unfinished.lock().clear();
-        for dead in [false, true] {
-            let options =
-                ListOptions { dead, page: PAGE, attributes: glance.is_some(), ..ListOptions::default() };
-            let mut listing = self.context.client.list_inode(directory, options);
-            while self.goes_on() {
-                let page = listing
-                    .next_page()
-                    .await
-                    .or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })?;
-                let Some(page) = page else { break };
-                *self.full.lock() = full_classes(&self.context.disks());
-                listed += page.len() as u64;
-                let owned = page.iter().filter(|entry: &&Entry| !dead || entry.owned);
-                let directories = Vec::from_iter(
-                    owned.clone().map(|entry| entry.target).filter(|target| target.is_directory()),
-                );
-                let files = Vec::from_iter(
-                    owned
-                        .filter(|entry| {
-                            entry.target.is_file() && self.examines(entry, glance.as_ref(), &tiers)
-                        })
-                        .map(|entry| self.file(directory, entry, policies)),
-                );
-                let anchors: Vec<_> =
-                    stream::iter(files).buffer_unordered(FILES_IN_FLIGHT).try_collect().await?;
-                below.extend(directories.into_iter().chain(anchors.into_iter().flatten()));
-            }
-        }
-        if let Some(glance) = &glance {
-            self.again_in(glance.thorough_at.since(self.context.now()));
-        }
-        let glance =
-            glance.or_else(|| Glance::after_thorough(began, listed, self.context.settings.tier_interval));
-        let unfinished = std::mem::take(&mut *self.unfinished.lock());
-        Ok((below, glance.and_then(|glance| glance.looked(began, unfinished))))
-    }
-
-    /// Whether this janitor asks for the spans of a listed file now. All janitors follow hard links, to find the anchors.
-    fn examines(&self, entry: &Entry, glance: Option<&Glance>, tiers: &pb::Tiers) -> bool {
-        if entry.target.is_link() {
-            return true;
-        }
-        if !self.share.has(entry.target) {
-            return false;
-        }
-        let (Some(glance), Some(file)) = (glance, &entry.metadata) else { return true };
-        let (named_at, now) = (entry.died_at.unwrap_or(entry.created_at), self.context.now());
-        let sight = glance.at(entry.target, file.created_at, named_at, tiers, now);
-        if let Sight::Later(at) = sight {
-            self.again_in(at.since(now));
-        }
-        sight == Sight::Examine
-    }
-
-    /// A listed file needs another look after this time, whatever its age.
-    fn leave_unfinished(&self, file: InodeId, time: Duration) {
-        self.again_in(time);
-        let mut unfinished = self.unfinished.lock();
-        if unfinished.len() < UNFINISHED_MAX {
-            unfinished.insert(file);
-        }
-    }
-
-    /// The directory that is being listed has something to do after this time.
-    fn again_in(&self, time: Duration) {
-        let (at, mut next) = (self.context.now().saturating_add(time), self.next.lock());
-        *next = Some(next.map_or(at, |next| next.min(at)));
-    }
-
     /// A hard link has no spans. Then this returns the directory with the versions of its file.
     async fn file(
         &self,
@@ -378,12 +302,12 @@ impl Round<'_> {
             let waits: Vec<Option<Duration>> =
                 stream::iter(moves).buffer_unordered(SPANS_IN_FLIGHT).collect().await;
             match waits.into_iter().flatten().min() {
-                Some(Duration::ZERO) => self.leave_unfinished(file, Duration::ZERO),
-                Some(wait) => self.again_in(wait),
+                Some(Duration::ZERO) => self.leave_unfinished(entry, Duration::ZERO),
+                Some(wait) => self.again_in(entry, wait),
                 None => {}
             }
             if found.own_size.is_some() {
-                self.leave_unfinished(file, self.context.settings.tier_interval * PIECES_INTERVALS);
+                self.leave_unfinished(entry, self.context.settings.tier_interval * PIECES_INTERVALS);
                 let lenders = upkeep
                     .lenders(next)
                     .await
@@ -413,7 +337,7 @@ impl Round<'_> {
         let claims = self.claims.on(self.context, file, Some(listed)).await?;
         let Some(need) = kept_on_disks_for(&claims, leaves) else { return Ok(false) };
         self.count(0, |counted| *counted.spared.entry(need).or_default() += 1);
-        self.leave_unfinished(listed.1.target, self.context.settings.tier_interval * PIECES_INTERVALS);
+        self.leave_unfinished(listed.1, self.context.settings.tier_interval * PIECES_INTERVALS);
         Ok(true)
     }
 

@@ -88,6 +88,9 @@ impl Handler {
         if let Some(subject) = subject {
             subject.count(&result, &self.loads);
         }
+        if let Answer::List(page) = &result {
+            eggs_daemon::metrics::count_listed(page.entries.len());
+        }
         for directory in holds::wanted(&result) {
             self.recall(directory).await;
         }

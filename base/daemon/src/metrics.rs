@@ -43,6 +43,12 @@ pub fn install() {
     });
 }
 
+/// Counts the entries of a page that a shard has listed.
+#[doc(hidden)]
+pub fn count_listed(entries: usize) {
+    metrics::counter!("eggs_shard_listed_entries_total").increment(entries as u64);
+}
+
 fn describe() {
     for metric in SECTIONS.iter().flat_map(|section| section.metrics) {
         match metric.kind {

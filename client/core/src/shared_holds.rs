@@ -131,7 +131,7 @@ pub fn covers(op: &Op) -> bool {
     match op {
         Op::Walk(walk) => walk.at == 0,
         Op::Stat(stat) => stat.at == 0,
-        Op::List(list) => list.at == 0 && !list.dead,
+        Op::List(list) => list.at == 0 && !list.dead && list.only.is_none(),
         _ => false,
     }
 }

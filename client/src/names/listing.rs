@@ -121,7 +121,7 @@ impl Listing {
         Listing { keeps_links: true, ..self }
     }
 
-    /// Limits a listing of the past to names that [`Census::changed_names`](crate::Census::changed_names) has given.
+    /// Limits the listing to some names. Hosts of 0.3.0 cannot, so use it only where an index has answered.
     #[doc(hidden)]
     #[must_use]
     pub fn only(self, only: Option<SomeNames>) -> Listing {

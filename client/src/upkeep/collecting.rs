@@ -1,7 +1,7 @@
 //! The requests of the collector to the shards: which directories are due, what decides about their dead entries, and
 //! the removal. Most of them need the cluster secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -181,6 +181,15 @@ impl Upkeep {
         }
         let only = Some(SomeNames::new(gathered.names));
         Ok(Some((DeadEntries { only, ..self.dead_entries(directory) }, next_deaths)))
+    }
+
+    /// The names of a directory that may have changed after `since`. `None`: it has no index, or that cannot tell.
+    #[doc(hidden)]
+    pub async fn changed_names(&self, directory: InodeId, since: Time) -> Result<Option<BTreeSet<Bytes>>> {
+        let mut gathered = Gathered::default();
+        let wanted = pb::ChangesWanted { since: since.0, ..Default::default() };
+        let is_known = gathered.ask(&self.client, directory, wanted).await?;
+        Ok(is_known.then_some(gathered.names))
     }
 
     /// Whether a dead entry with this name, death and target still exists.

@@ -26,6 +26,8 @@ const DAY: u64 = 24 * HOUR;
 const VISIT_MAX: u64 = 30 * DAY;
 /// A look at entries that this many different snapshots keep leaves no [`Outcome`] (JA-5).
 const HOLDERS_MAX: usize = 64;
+/// No look goes on from one that has postponed more entries (JA-5).
+const POSTPONED_MAX: usize = 1024;
 
 /// The instants of snapshots, in order. Many snapshots have the same one.
 pub fn instants(pins: &[Pin]) -> Vec<u64> {
@@ -128,7 +130,10 @@ pub struct Visit {
     /// The snapshots that keep entries.
     holders: Vec<Pin>,
     pub pinned: Sum,
-    has_postponed: bool,
+    /// The deaths and targets of entries that were due and are still there.
+    postponed: BTreeSet<(u64, u64)>,
+    /// There may be others.
+    has_postponed_more: bool,
     /// Set if this look reads only the names that may have another verdict since that one.
     follows: Option<LastLook>,
 }
@@ -147,7 +152,8 @@ impl Visit {
             last_death: Time::ZERO,
             holders: Vec::new(),
             pinned: Sum::default(),
-            has_postponed: false,
+            postponed: BTreeSet::new(),
+            has_postponed_more: false,
             follows: None,
         }
     }
@@ -233,10 +239,19 @@ impl Visit {
         }
     }
 
-    /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older name.
+    /// Notes that some entries may be due and were not removed.
     pub fn postpone(&mut self) {
         self.next = self.now;
-        self.has_postponed = true;
+        self.has_postponed_more = true;
+    }
+
+    /// Notes that an entry was due and could not be removed yet: a reader holds it, or its inode has an older name.
+    pub fn postpone_entry(&mut self, entry: &Entry) {
+        if self.postponed.len() >= POSTPONED_MAX {
+            return self.postpone();
+        }
+        self.next = self.now;
+        self.postponed.insert((entry.died_at, entry.target));
     }
 
     /// Only entries that died before this time can be removed. The verdicts on those do not depend on the others.

@@ -3,6 +3,8 @@
 //! To examine a file takes two requests. So a directory that has changed, or in which a file has come of age, gets only a glance: its
 //! listing shows which files are new or have reached the age of a policy. The listing does not show that a file got other spans. So a
 //! thorough look follows, after a time that grows with the directory.
+//!
+//! Where the directory has an index, a glance only skims: it lists the names that have changed, and those that its [`Agenda`] has for now.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,12 +17,49 @@ const FILES_PER_INTERVAL: u64 = 1024;
 pub const UNFINISHED_MAX: usize = 1024;
 /// A name may appear this much later than its time says.
 const LATE_NAMES: Duration = Duration::from_secs(10);
+/// The most names in an agenda (JA-5).
+const AGENDA_MAX: usize = 1 << 15;
+/// An agenda has one name for this many entries. So a listing that fills it again costs that much for each file that comes of age.
+const ENTRIES_PER_NAME: u64 = 32;
+
+/// The names of a directory that have something to do soonest.
+#[derive(Debug, Clone, Default)]
+pub struct Agenda {
+    names: BTreeSet<(Time, Vec<u8>)>,
+    /// The earliest time of a name that had no room. Only a listing of all names finds it.
+    ends_at: Option<Time>,
+}
+
+impl Agenda {
+    pub fn note(&mut self, at: Time, name: &[u8]) {
+        if self.ends_at.is_none_or(|end| at < end) {
+            self.names.insert((at, name.to_vec()));
+            self.shorten(AGENDA_MAX);
+        }
+    }
+
+    /// When the next look is due.
+    pub fn first_at(&self) -> Option<Time> {
+        self.names.first().map(|&(at, _)| at).or(self.ends_at)
+    }
+
+    fn shorten(&mut self, room: usize) {
+        while self.names.len() > room {
+            self.ends_at = self.names.pop_last().map(|(at, _)| at);
+        }
+    }
+}
 
 /// What the last look at a large directory has left.
 #[derive(Debug, Clone)]
 pub struct Glance {
-    /// When the last look began.
+    /// When the last listing of all names began.
     since: Time,
+    /// When the last look of any kind began.
+    looked_at: Time,
+    agenda: Agenda,
+    /// The most names that `agenda` keeps between looks.
+    room: usize,
     pub thorough_at: Time,
     /// Files whose steps have failed, that a need keeps on the disks, or that have pieces.
     unfinished: BTreeSet<InodeId>,
@@ -39,12 +78,53 @@ impl Glance {
     pub fn after_thorough(began: Time, files: u64, interval: Duration) -> Option<Glance> {
         let intervals = u32::try_from(files / FILES_PER_INTERVAL).unwrap_or(u32::MAX);
         let thorough_at = began.saturating_add(interval.saturating_mul(intervals));
-        (intervals > 1).then(|| Glance { since: began, thorough_at, unfinished: BTreeSet::new() })
+        (intervals > 1).then(|| Glance {
+            since: began,
+            looked_at: began,
+            agenda: Agenda::default(),
+            room: usize::try_from(files / ENTRIES_PER_NAME).unwrap_or(AGENDA_MAX),
+            thorough_at,
+            unfinished: BTreeSet::new(),
+        })
     }
 
-    /// Notes what a look of either kind has left.
+    /// A look may skim if it knows the names that have changed after this time. `None`: it must list all names.
+    pub fn skims_since(&self, now: Time) -> Option<Time> {
+        let since = Time(self.looked_at.0.saturating_sub(LATE_NAMES.as_secs() * 1_000_000_000));
+        self.agenda.ends_at.is_none_or(|end| now < end).then_some(since)
+    }
+
+    /// Begins to skim. Returns the names to list, and the agenda of the others.
+    pub fn skim(&mut self, mut changed: BTreeSet<Vec<u8>>, now: Time) -> (BTreeSet<Vec<u8>>, Agenda) {
+        let mut agenda = std::mem::take(&mut self.agenda);
+        let due = agenda.names.iter().take_while(|(at, _)| *at <= now);
+        changed.extend(due.map(|(_, name)| name.clone()));
+        agenda.names.retain(|(_, name)| !changed.contains(name));
+        (changed, agenda)
+    }
+
+    /// Notes what skimming has left. `since` stays, since the next listing must find what has come of age without room in the agenda.
+    pub fn skimmed(mut self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
+        self.unfinished.extend(unfinished);
+        self.looked_at = began;
+        (self.unfinished.len() < UNFINISHED_MAX).then_some(self)
+    }
+
+    /// Keeps the agenda that a look has left.
+    #[must_use]
+    pub fn with_agenda(self, mut agenda: Agenda) -> Glance {
+        agenda.shorten(self.room);
+        Glance { agenda, ..self }
+    }
+
+    /// Notes what a listing of all names has left.
     pub fn looked(self, began: Time, unfinished: BTreeSet<InodeId>) -> Option<Glance> {
-        (unfinished.len() < UNFINISHED_MAX).then_some(Glance { since: began, unfinished, ..self })
+        (unfinished.len() < UNFINISHED_MAX).then_some(Glance {
+            since: began,
+            looked_at: began,
+            unfinished,
+            ..self
+        })
     }
 
     /// Judges a file that was made at `made_at`, and whose name began or ended at `named_at`.
@@ -91,6 +171,32 @@ mod tests {
             let seen = glance.at(InodeId(file), minute(made), minute(named), &tiers, minute(102));
             assert_eq!(seen, sight, "file {file}, made at {made}, named at {named}");
         }
+    }
+
+    #[test]
+    fn skimming_lists_what_has_changed_or_is_due_until_the_agenda_ends() {
+        let mut agenda = Agenda::default();
+        for name in (0..100u8).rev() {
+            agenda.note(minute(200 + u64::from(name)), &[name]);
+        }
+        // It has room for 64 names.
+        let mut glance = Glance::after_thorough(minute(100), 2048, MINUTE).unwrap().with_agenda(agenda);
+        assert!(glance.skims_since(minute(201)).unwrap() < minute(100));
+        let (names, mut agenda) = glance.skim([vec![2], vec![200]].into(), minute(201));
+        assert_eq!(Vec::from_iter(names), [[0], [1], [2], [200]]);
+        assert_eq!(agenda.first_at(), Some(minute(203)));
+
+        agenda.note(minute(400), &[200]);
+        let mut glance = glance.skimmed(minute(201), BTreeSet::new()).unwrap().with_agenda(agenda);
+        assert!(glance.skims_since(minute(263)).unwrap() > minute(200));
+        assert_eq!(glance.skims_since(minute(264)), None);
+        let (names, agenda) = glance.skim(BTreeSet::new(), minute(263));
+        assert_eq!((names.len(), agenda.first_at()), (61, Some(minute(264))));
+
+        // The listing finds a file that had no room, although it came of age just before the last look.
+        let glance = glance.skimmed(minute(263), BTreeSet::new()).unwrap();
+        let tiers = pb::Tiers { cloud_ns: Some(minute(262).0), local_ns: None, spill: None };
+        assert_eq!(glance.at(InodeId(1), minute(1), minute(1), &tiers, minute(264)), Sight::Examine);
     }
 
     #[test]

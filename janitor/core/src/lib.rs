@@ -51,6 +51,7 @@
 //! - **TI-4** A finished round of an export leaves the bucket with the tree as it was at the round's instant.
 //! - **TI-5** A janitor works on an export only within `TENURE` of a map that gives it the export. Its successor waits for longer than that.
 //! - **TI-6** In a large directory, a round examines only files that are new, unfinished or have come of age. The others follow at a bounded rate.
+//!   With an index, it lists only their names, until its agenda ends.
 //!
 //! Collection removes deleted files and old versions that no policy and no snapshot keeps any more:
 //!

@@ -326,9 +326,9 @@ impl<'a> Look<'a> {
                 Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
                 Fate::Filled => {
                     self.left.filled(InodeId(entry.target));
-                    self.visit.postpone();
+                    self.visit.postpone_entry(&entry);
                 }
-                Fate::Local | Fate::Postponed => self.visit.postpone(),
+                Fate::Local | Fate::Postponed => self.visit.postpone_entry(&entry),
             }
         }
         if gone.entries == 0 {

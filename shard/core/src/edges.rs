@@ -140,6 +140,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         other: Option<pb::OtherName>,
     ) -> Result<(), TableError> {
         self.add_dead_edge(directory, name, old, false, at, other.clone())?;
+        // The birth is dated back, and the target may have changed since then.
+        if old.transaction != 0 {
+            self.index_unlock(directory)?;
+        }
         let row = pb::EdgeRow { target: target.0, created_at: at.0, came_from: other, ..Default::default() };
         self.give(directory, name, row)
     }

@@ -75,7 +75,7 @@ pub(crate) fn list<T: Table + ?Sized>(
         page.reply.is_indexed = index.is_some();
         page.reply.may_lack_moves = may_have_locked_names(view)?;
     } else if now {
-        page.living(directory)?;
+        page.of_wanted_names(|page| page.living(directory))?;
         if let Some(ahead) = op.ahead.as_ref().filter(|_| !page.reply.more) {
             page.reply.ahead = list_ahead(shard, view, &page.reply, (ahead, op.token))?;
         }

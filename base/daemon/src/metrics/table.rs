@@ -171,6 +171,8 @@ sections! {
     "Names and files: eggs-shard" {
         Histogram "eggs_shard_request_seconds" ["op", "outcome"] "seconds":
             "Time to answer a request, by operation; the outcome is ok or error";
+        Counter "eggs_shard_listed_entries_total" [] "names":
+            "Entries of directories that were listed for clients and janitors";
     }
     "Directory operations: eggs-crossdir" {
         Histogram "eggs_crossdir_request_seconds" ["op", "outcome"] "seconds":

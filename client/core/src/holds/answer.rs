@@ -20,7 +20,7 @@ impl Known {
             })),
             Op::Walk(walk) if walk.at == 0 => self.walk(walk).map(Reply::Walk),
             // History asks with a prefix, and needs to know where a name came from.
-            Op::List(list) if list.at == 0 && !list.dead && list.prefix.is_empty() => {
+            Op::List(list) if list.at == 0 && !list.dead && list.prefix.is_empty() && list.only.is_none() => {
                 self.list(list).map(Reply::List)
             }
             _ => None,

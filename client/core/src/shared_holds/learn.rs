@@ -55,7 +55,7 @@ impl Known {
                     self.learn_walk(&sight, walk, reply);
                 }
             }
-            (Op::List(list), Reply::List(reply)) if list.prefix.is_empty() => {
+            (Op::List(list), Reply::List(reply)) if list.prefix.is_empty() && list.only.is_none() => {
                 let directory = InodeId(list.directory);
                 let page =
                     Page { directory, after: &list.after_name, entries: &reply.entries, more: reply.more };

@@ -1,10 +1,11 @@
 //! Lets a look at a large directory go on from the last one, and read only names that may have another verdict now (GC-16).
 //!
-//! After a complete look, every entry that policies had released is gone, or a snapshot keeps it. Under the same policies, a verdict changes
-//! only if the entry's time ends, if its name gets a newer version, or if that snapshot goes. Each of these is a window of times of death.
-//! A name is still judged with all its deaths, by today's policies and snapshots. So a mistake here could only put a removal off.
+//! After a complete look, every entry that policies had released is gone, is postponed, or a snapshot keeps it. Under the same policies,
+//! a verdict changes only if the entry's time ends, if its name gets a newer version, or if that snapshot goes. Each of these is a window
+//! of times of death. A name is still judged with all its deaths, by today's policies and snapshots.
+//! So a mistake here could only put a removal off.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_client_core::retention::{Rule, Verdict, pin_ends};
 use eggs_proto::pb::{Entry, Pin};
@@ -22,6 +23,8 @@ pub struct LastLook {
     rule: Rule,
     at: Time,
     holders: Vec<Pin>,
+    /// As in [`Visit`].
+    postponed: BTreeSet<(u64, u64)>,
     pinned: Sum,
     last_death: Time,
     /// All entries are read again at this time. That corrects `pinned` for what people have purged or undeleted.
@@ -62,6 +65,9 @@ impl LastLook {
         if let Some(instant) = gone.map(|holder| holder.instant).min() {
             windows.push(Window { since: Time(instant), until: visit.due_before(), kept_ns: None });
         }
+        if let Some((&(first, _), &(last, _))) = self.postponed.first().zip(self.postponed.last()) {
+            windows.push(Window { since: before(Time(first), 1), until: Time(last), kept_ns: None });
+        }
         Some(windows)
     }
 }
@@ -85,10 +91,13 @@ impl Visit {
         self.follows.is_some()
     }
 
-    /// Whether the sum that this look began with includes an entry. It does if policies had released the entry, since it is still there.
+    /// Whether the sum that this look began with includes an entry. It does if policies had released the entry, and it was not postponed.
     /// The newer deaths of its name are waiting.
     pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
         let Some(last) = &self.follows else { return false };
+        if last.postponed.contains(&(entry.died_at, entry.target)) {
+            return false;
+        }
         let newer = self.waiting.partition_point(|newer| newer.died_at <= last.at.0);
         let newer = u32::try_from(newer).unwrap_or(u32::MAX);
         last.rule.judge(Time(entry.created_at), Time(entry.died_at), newer, last.at) == Verdict::Goes
@@ -118,9 +127,9 @@ impl LastLooks {
         self.0.remove(&directory)
     }
 
-    /// Remembers a look that has ended. After one that has postponed entries, the look before still counts, so they are read again.
+    /// Remembers a look that has ended. After one that has postponed too many entries, the look before still counts, so they are read again.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
-        if visit.has_postponed {
+        if visit.has_postponed_more {
             return;
         }
         self.0.retain(|&other, last| other != directory && visit.now < last.ends_at);
@@ -132,6 +141,7 @@ impl LastLooks {
             rule: without_pins(&visit.rule),
             at: visit.now,
             holders: visit.holders.clone(),
+            postponed: visit.postponed.clone(),
             pinned: visit.pinned,
             last_death: visit.last_death,
             ends_at: ends_at.unwrap_or(Time(visit.now.0.saturating_add(VISIT_MAX))),
@@ -142,8 +152,6 @@ impl LastLooks {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use eggs_client_core::retention::Said;
     use eggs_proto::retention::ALL_VERSIONS;
     use proptest::prelude::*;
@@ -224,6 +232,22 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_held_file_is_read_again_without_the_others() {
+        let pin = Pin { instant: 2, ..Pin::default() };
+        let rule = Rule { pins: vec![pin], ..rule(0, ALL_VERSIONS) };
+        let (held, kept) = (entry(1, 3, 900 * HOUR), entry(2, 1, 800 * HOUR));
+        let mut first = Visit::new(rule.clone(), Time(1000 * HOUR));
+        assert_eq!(first.entry(held.clone())[0].1, Verdict::Goes);
+        first.entry(kept.clone());
+        first.postpone_entry(&held);
+        let mut collector = Collector { dead: vec![held, kept.clone()], ..Collector::default() };
+        collector.looks.remember(DIRECTORY, &first);
+        let second = collector.look(&rule, Time(1001 * HOUR), true);
+        assert_eq!((collector.read, collector.dead), (1, vec![kept]));
+        assert_eq!(second.pinned.entries, 1);
     }
 
     #[test]

@@ -183,3 +183,32 @@ fn a_check_finds_missing_and_stray_rows() {
     let findings = shard.findings();
     assert_eq!(findings.iter().filter(|found| found.starts_with("SH-28")).count(), 4, "{findings:?}");
 }
+
+#[test]
+fn a_birth_that_is_dated_back_leaves_the_time_between_to_a_listing() {
+    let mut shard = indexed();
+    let (directory, transaction, target) = (ROOT, 3, shard.put(ROOT, "name", b""));
+    let lock = pb::LockEdge { transaction, directory, name: "name".into(), target, ..Default::default() };
+    let (Time(exchanged_at), _) = shard.one(Op::LockEdge(lock));
+    let since = exchanged_at + SECOND;
+    shard.now += 60 * SECOND;
+    shard.ok(Op::SettleEdge(pb::SettleEdge {
+        transaction,
+        directory,
+        name: "name".into(),
+        target,
+        new_target: InodeId::new(InodeType::File, ShardId(9), 5).0,
+        exchanged_at,
+        ..Default::default()
+    }));
+    assert_eq!(changed(&shard, since, 0), None, "its target may have changed while it was on the way");
+    assert!(changed(&shard, shard.now, 0).is_some());
+}
+
+#[test]
+fn a_listing_of_the_present_can_be_limited_to_some_names() {
+    let shard = indexed();
+    let only = Some(pb::NamesWanted { names: names(&["f1", "f10", "f2", "none"]).into_iter().collect() });
+    let listed = list_all(&shard, &pb::List { only, limit: 2, ..Default::default() });
+    assert_eq!(Vec::from_iter(listed.into_iter().map(|entry| entry.name)), ["f1", "f10", "f2"]);
+}

@@ -8,6 +8,7 @@ mod encrypted;
 mod export;
 mod holds;
 mod janitors;
+mod large;
 mod needs;
 mod others;
 mod peers;
