@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use tonic::Status;
 
 use crate::pb;
-use crate::pb::volume_capability::AccessType;
 use crate::pb::volume_capability::access_mode::Mode;
+use crate::pb::volume_capability::{AccessMode, AccessType};
 
 /// In the context: the directory in the cluster.
 pub const PATH: &str = "path";
@@ -70,7 +70,7 @@ impl Usage<'_> {
             let why = format!("a volume cannot be formatted as {:?}: leave fsType out", mount.fs_type);
             return Err(Status::invalid_argument(why));
         }
-        let is_read_only = match capability.access_mode.as_ref().map(|access| access.mode()) {
+        let is_read_only = match capability.access_mode.as_ref().map(AccessMode::mode) {
             None | Some(Mode::Unknown) => {
                 return Err(Status::invalid_argument("the volume capability has no known access mode"));
             }
@@ -83,7 +83,7 @@ impl Usage<'_> {
 /// The capability of a mounted volume with this access mode.
 pub fn capability(mode: Mode) -> pb::VolumeCapability {
     pb::VolumeCapability {
-        access_mode: Some(pb::volume_capability::AccessMode { mode: mode.into() }),
+        access_mode: Some(AccessMode { mode: mode.into() }),
         access_type: Some(AccessType::Mount(pb::volume_capability::MountVolume::default())),
     }
 }

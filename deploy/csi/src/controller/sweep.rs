@@ -76,7 +76,7 @@ impl Controller {
                 unless_missing(root.directory.rmdir(name.as_str()).await)?;
             }
             (Some(_), _) => {
-                tracing::warn!(id = volume.id, path, "the driver has not made this directory, so it stays")
+                tracing::warn!(id = volume.id, path, "the driver has not made this directory, so it stays");
             }
             (None, _) => {}
         }
