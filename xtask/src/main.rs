@@ -1,14 +1,16 @@
-//! What developers run daily: `cargo xtask ci | test | soak | sim | dev | bench | docs | api | proto | old`.
+//! What developers run daily: `cargo xtask ci | test | soak | sim | dev | dist | bench | docs | api | proto | old | lab`.
 //!
 //! Reading order: this file (what can be typed), `steps` (running cargo with names and timings), then `test`, `ci` and what it
-//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `dev`, `proto`, `old`, and `programs`: those behind `sim`
+//! checks by itself (`layers`, `features`, `docs`, `api`, `package`), `soak`, `dev`, `proto`, `old`, `lab`, and `programs`: those behind `sim`
 //! (tests/simulation/) and `bench` (tests/bench/).
 
 mod api;
 mod ci;
 mod dev;
+mod dist;
 mod docs;
 mod features;
+mod lab;
 mod layers;
 mod modules;
 mod old;
@@ -42,6 +44,8 @@ enum Command {
     Sim(programs::Sim),
     /// Build eggsctl and run a cluster in a directory that is thrown away
     Dev(dev::Dev),
+    /// Make what people download: a tarball, the Debian package, the image and the chart, with checksums
+    Dist(programs::Rest),
     /// Gather the crates' invariants in docs/internals/invariants.md
     Docs(docs::Docs),
     /// List the public Rust API in client/api.txt, and check that it keeps what releases have promised
@@ -52,6 +56,8 @@ enum Command {
     Bench(programs::Rest),
     /// Build the programs of an earlier version beside today's, and print the folder they are in
     Old(old::Old),
+    /// Run the chart on three Kubernetes nodes in namespaces, through what operators do to it (needs root)
+    Lab(lab::Lab),
 }
 
 fn main() -> ExitCode {
@@ -61,11 +67,13 @@ fn main() -> ExitCode {
         Command::Soak(command) => command.run(),
         Command::Sim(command) => command.run(),
         Command::Dev(command) => command.run(),
+        Command::Dist(rest) => dist::make(&rest),
         Command::Docs(command) => command.run(),
         Command::Api => api::write(),
         Command::Proto => proto::write(),
         Command::Bench(rest) => programs::bench(&rest),
         Command::Old(command) => command.run(),
+        Command::Lab(command) => command.run(),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -53,7 +53,7 @@ impl Old {
 #[derive(Debug, Clone)]
 pub struct Release {
     pub name: String,
-    commit: String,
+    pub commit: String,
 }
 
 /// The releases in the table of the changelog, the newest first.
@@ -71,7 +71,8 @@ pub fn releases() -> Result<Vec<Release>> {
 }
 
 impl Release {
-    fn folder(&self) -> Result<PathBuf> {
+    /// Where its programs are, once they are built.
+    pub fn folder(&self) -> Result<PathBuf> {
         Ok(binary("old", &self.name)?.join("release"))
     }
 
