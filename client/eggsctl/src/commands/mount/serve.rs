@@ -1,0 +1,187 @@
+//! The process that has the mount: it connects, opens the cache, and answers the kernel.
+
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client::{Cache, Client, ClientError, Durable};
+use eggs_daemon::CancellationToken;
+use eggs_daemon::server::{self, BindError};
+use eggs_mount::{Health, MoreOptions, Options, PendingMount, ServeError, ServiceManager, Stage};
+use eggs_proto::Time;
+use eggs_trees::path::quoted;
+use eggs_trees::posix_words;
+use eggs_trees::times::Typed;
+
+use super::{INTERRUPTED, Locks, Mount, Process, When};
+use crate::context::{Context, failure};
+use crate::failure::{Failure, Outcome};
+use crate::logs::leave_terminal;
+
+const CACHE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+async fn log_progress(client: Client, every: u64) {
+    let mut logged = (0, 0);
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let all = client.metrics();
+        let (from_cache, from_peers, from_cluster, written) =
+            (all.cache.hit_bytes, all.cache.peer_bytes, all.block_bytes_read, all.block_bytes_written);
+        let steps = ((from_cache + from_peers + from_cluster) / every, written / every);
+        if std::mem::replace(&mut logged, steps) != steps {
+            tracing::info!(from_cache, from_peers, from_cluster, written, "progress");
+        }
+    }
+}
+
+/// A time in a path of `.eggs/at`.
+fn read_time(text: &str, now: Time) -> Option<Time> {
+    Typed::parse(text).ok()?.past(now).ok()
+}
+
+impl Mount {
+    /// Tries for the grace time, as all calls of the mount do, or for that of `--timeout` if it is shorter.
+    async fn connect(&self, context: &Context, shuckle: &[String]) -> Result<Client, ClientError> {
+        let connecting = Client::builder().addresses(shuckle).timeout(self.grace).connect();
+        let Some(timeout) = context.global.typed_timeout.filter(|typed| *typed < self.grace) else {
+            return context.patiently(shuckle, self.grace, connecting).await;
+        };
+        let connecting = tokio::time::timeout(timeout, connecting);
+        context.patiently(shuckle, timeout, connecting).await.unwrap_or_else(|_| {
+            let tried = format!("no answer from {}", shuckle.join(", "));
+            Err(ClientError::Unreachable { tried, after: timeout })
+        })
+    }
+
+    /// Gives the client its cache as soon as that is open. A mount works without it, and waits only briefly for a disk that hangs.
+    async fn open_cache(&self, client: &Client, mountpoint: &Path) {
+        let (client, mountpoint, directory) = (client.clone(), mountpoint.to_owned(), self.cache_dir.path());
+        let (settings, period) = (self.cache.settings(), self.prune_every);
+        let open = move || {
+            eggs_mount::outside_mounts(&directory, &mountpoint)?;
+            let cache = Cache::open(directory, settings)?;
+            client.use_cache(&cache);
+            if period.is_zero() { Ok(()) } else { cache.prune_every(period) }
+        };
+        let opened = tokio::time::timeout(CACHE_TIMEOUT, tokio::task::spawn_blocking(open)).await;
+        if let Ok(Ok(Err(error))) = opened {
+            tracing::warn!(directory = %self.cache_dir.path().display(), %error, "this mount has no cache");
+        }
+    }
+
+    async fn serve_metrics(
+        &self,
+        client: Client,
+        health: Arc<Health>,
+        stop: CancellationToken,
+    ) -> Result<(), BindError> {
+        let Some(address) = self.metrics else { return Ok(()) };
+        let listener = server::bind(address).await?;
+        let router = eggs_daemon::metrics::router_with(move || client.metrics().to_prometheus())
+            .merge(eggs_daemon::metrics::health_router(move || health.check().map_err(str::to_owned)));
+        tokio::spawn(server::serve(listener, router, stop));
+        Ok(())
+    }
+
+    /// Has the mount, until it is unmounted. `log`: of a process in the background.
+    pub(super) async fn serve(
+        &self,
+        context: &Context,
+        stop: &CancellationToken,
+        log: Option<&Path>,
+    ) -> Outcome {
+        // Half a mount would let programs wait for ever.
+        eggs_daemon::logging::abort_on_panic();
+        eggs_daemon::descriptors::raise_limit();
+        let manager = match self.process {
+            None => ServiceManager::systemd(),
+            Some(Process::Kept) => ServiceManager::keeper(),
+            Some(_) => ServiceManager::supervisor(self.grace),
+        };
+        let pending =
+            PendingMount::new(&self.mountpoint, manager, stop).map_err(|error| self.unfit(error))?;
+        let mountpoint = pending.mountpoint().to_owned();
+        let cache_dir = self.cache_dir.path();
+        let shuckle = context.global.shuckle();
+        let client = tokio::select! {
+            client = self.connect(context, &shuckle) => client?,
+            () = stop.cancelled() => return Err(Failure::refused(mountpoint.display(), INTERRUPTED)),
+            () = pending.unmounted() => return Ok(()),
+        };
+        // It goes on after `stop`, while the mount stores what programs have written.
+        let metrics = CancellationToken::new();
+        let _until_the_end = metrics.drop_guard_ref();
+        match self.serve_metrics(client.clone(), pending.health(), metrics.clone()).await {
+            // Programs wait for this process, and need no metrics.
+            Err(error) if pending.is_restart() => tracing::warn!(%error, "metrics are not served"),
+            served => served.map_err(|error| Failure::refused("--metrics", error))?,
+        }
+        if self.offline {
+            client.answer_offline();
+        }
+        if !self.no_cache {
+            self.open_cache(&client, &mountpoint).await;
+            self.peers.settings().into_iter().for_each(|settings| client.use_peers(settings));
+        }
+        if self.log_progress > 0 {
+            tokio::spawn(
+                metrics.clone().run_until_cancelled_owned(log_progress(client.clone(), self.log_progress)),
+            );
+        }
+        let (only_user, only_group) = eggs_mount::only_owner();
+        let options = Options {
+            host: eggs_mount::this_host(),
+            source: format!("{}:{}", shuckle.join(","), self.path),
+            path: self.path.as_bytes().to_vec(),
+            at: self.at.time(&client, std::slice::from_ref(&self.path)).await?,
+            read_only: self.read_only,
+            allow_other: self.allow_other,
+            no_exec: self.no_exec,
+            uid: self.uid.or(only_user),
+            gid: self.gid.or(only_group),
+            believed: self.meta_ttl,
+            grace: self.grace,
+            stage: Stage { directory: cache_dir.join("staging"), limit: self.staging_size },
+            read_time,
+        };
+        let ready = || {
+            if let Err(error) = say_ready(&options.source, &mountpoint, log) {
+                tracing::warn!(%error, "cannot detach from the terminal");
+            }
+            eggs_daemon::systemd::ready();
+        };
+        let mut more = MoreOptions::default();
+        (more.whole_files, more.no_holds) = (self.whole_files, self.no_holds);
+        more.durable = if self.durable == When::Fsync { Durable::AtSync } else { Durable::AtOnce };
+        (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
+        let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;
+        eggs_daemon::systemd::stopping();
+        served.map_err(|error| match error {
+            ServeError::Cluster(error) => failure(&self.path, error),
+            ServeError::Kernel(error) => Failure::refused(mountpoint.display(), posix_words(&error)),
+            ServeError::Stage(error) => {
+                let reason = format!("cannot be used as the cache directory: {}", posix_words(&error));
+                Failure::refused(cache_dir.display(), reason)
+            }
+            ServeError::CutOff => Failure::refused(mountpoint.display(), error),
+            ServeError::Lost(_) => {
+                Failure::refused(mountpoint.display(), error).print(context.out.command);
+                Failure::Ended(eggs_mount::LOST)
+            }
+        })
+    }
+}
+
+fn say_ready(source: &str, mountpoint: &Path, log: Option<&Path>) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    let place = mountpoint.display().to_string();
+    writeln!(out, "mounted {source} at {place}\n  stop  eggsctl umount {}", quoted(&place))?;
+    if let Some(log) = log {
+        writeln!(out, "  log   {}", log.display())?;
+    }
+    out.flush()?;
+    drop(out);
+    log.map_or(Ok(()), leave_terminal)
+}
