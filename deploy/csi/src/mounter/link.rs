@@ -51,6 +51,13 @@ pub(crate) async fn exchange(
         receive(&stream).await
     };
     let (answer, descriptors) = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await??;
+    let has_none = descriptors.is_empty();
     held.adopt(descriptors, &folder.mountpoint());
-    Ok(serde_json::from_str(&answer)?)
+    let progress: Progress = serde_json::from_str(&answer)?;
+    // The mounter has given the connection up, for example because its flags have changed. While a copy lives, programs wait for
+    // ever, and no new mount can replace the old one.
+    if has_none && matches!(progress, Progress::Starting(_) | Progress::Serving) {
+        held.let_go();
+    }
+    Ok(progress)
 }

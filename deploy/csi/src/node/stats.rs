@@ -9,8 +9,7 @@ use super::volume::{Volume, obstacle};
 use crate::pb;
 use crate::pb::volume_usage::Unit;
 
-const LOST: &str =
-    "the mount was lost, because the node plugin and the mounter were both down; delete the pod";
+const LOST: &str = "the mount was lost, because no mounter could take it over; delete the pod";
 
 pub(super) async fn of(volume: &Volume, place: &Path) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
     let record =

@@ -61,9 +61,13 @@ fn start_plugin(folder: &Path) -> Process {
 }
 
 fn start_mounter(folder: &Path) -> Process {
+    start_mounter_with(folder, &[])
+}
+
+fn start_mounter_with(folder: &Path, flags: &[&str]) -> Process {
     let mut command = program("eggs-csi");
     command.args(["mounter", "--state-dir=state", "--cache-dir=cache", "--cache-size=1G", "--eggsctl"]);
-    Process::spawn("mounter", command.arg(binary("eggsctl")).current_dir(folder))
+    Process::spawn("mounter", command.arg(binary("eggsctl")).args(flags).current_dir(folder))
 }
 
 fn capability(options: &[&str]) -> Option<pb::VolumeCapability> {
@@ -295,6 +299,21 @@ fn when_both_are_killed_targets_are_mounted_again_and_reported() {
     assert_eq!(fs::write(node.path("reader/g"), "").unwrap_err().kind(), ErrorKind::ReadOnlyFilesystem);
     node.publish("a", "next", false).unwrap();
     assert!(!node.is_abnormal("a", "next"));
+}
+
+#[test]
+fn a_mounter_that_cannot_take_a_mount_over_replaces_it() {
+    let mut node = Node::start();
+    let _watchdog = node.mount(&["no-holds"]);
+    fs::write(node.path("pod/f"), "kept").unwrap();
+    node.mounter.stop();
+    node.mounter = start_mounter_with(node.folder.path(), &["--mount-arg=--locks=host"]);
+    let is_reported = || {
+        let condition = node.stats("a", "pod").unwrap().volume_condition.unwrap();
+        condition.message.contains("the mount was lost")
+    };
+    until("the report", TOO_LONG, || is_reported().then_some(()));
+    assert_eq!(until("a new mount", TOO_LONG, || fs::read(node.path("pod/f")).ok()), b"kept");
 }
 
 #[test]
