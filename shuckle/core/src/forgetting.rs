@@ -2,7 +2,8 @@
 
 use eggs_machine::Table;
 use eggs_proto::flags::{DECOMMISSIONED, LOST, STALE};
-use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, pb};
+use eggs_proto::tiers::is_bucket;
+use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, pb};
 use pb::registry_command::Command;
 
 use crate::health::{Health, Step, log};
@@ -28,6 +29,31 @@ impl Health {
             self.forget_service(id);
         }
         Ok(log(Command::ForgetBlockServices(op.clone())))
+    }
+
+    /// Refuses an unknown disk that was in use, if another machine serves disks under its host's name. A machine that was replaced
+    /// would otherwise get new blocks, which are lost when somebody empties it. A disk that is being opened may have blocks.
+    pub(crate) fn check_not_replaced(
+        &self,
+        op: &pb::RegisterBlockServices,
+        report: &pb::BlockServiceReport,
+        now: Time,
+    ) -> Result<(), Stop> {
+        let was_used = report.blocks > 0 || report.opening;
+        if op.host.is_empty() || !was_used || is_bucket(report.storage_class, &report.path) {
+            return Ok(());
+        }
+        let successor = self.services.values().find(|heard| {
+            let is_elsewhere = address::host(&heard.address) != address::host(&op.address);
+            heard.host == op.host && is_elsewhere && Self::fresh(heard.last_seen, now)
+        });
+        let Some(successor) = successor else { return Ok(()) };
+        let text = format!(
+            "host {} is at {}, and the cluster does not list this disk: if this machine was replaced, keep its services off, and empty \
+             its data and disks before it joins again; otherwise give each host its own --host",
+            op.host, successor.address
+        );
+        Err(conflict(text).into())
     }
 }
 

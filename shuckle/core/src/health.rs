@@ -321,7 +321,7 @@ impl Health {
             }
             let is_bucket = is_bucket(report.storage_class, &report.path);
             let admitted = match &known {
-                None => buckets::admit(view, report),
+                None => self.check_not_replaced(op, report, now).and_then(|()| buckets::admit(view, report)),
                 Some(row) if is_bucket => machine::same_disk(id, row, report)
                     .map_err(Stop::from)
                     .and_then(|()| self.one_bucket(view, row, &op.address, report, now)),

@@ -114,6 +114,19 @@ fn a_disk_with_anothers_id_is_refused_and_disturbs_nothing() {
     assert_eq!(registry.map().block_services[0].address, "b:1");
 }
 
+#[test]
+fn used_disks_of_a_replaced_machine_are_refused() {
+    let mut registry = Registry::new(Duration::ZERO);
+    let of_host_a = |address: &str, disk: pb::BlockServiceReport| {
+        let Op::RegisterBlockServices(op) = disks(address, vec![disk]) else { panic!("another request") };
+        Op::RegisterBlockServices(pb::RegisterBlockServices { host: "a".to_owned(), ..op })
+    };
+    registry.ok(&of_host_a("new:1", report(1)));
+    registry.refused(&of_host_a("old:1", report(2)), RegistryError::Conflict, "if this machine was replaced");
+    registry.ok(&of_host_a("new:2", report(3)));
+    registry.ok(&of_host_a("other:1", pb::BlockServiceReport { blocks: 0, ..report(4) }));
+}
+
 /// The block services that are to blame, and where the registry says that block service 1 is then.
 fn conflict(registry: &mut Registry, op: &Op) -> (Vec<u64>, String) {
     registry.refused(op, RegistryError::Conflict, "two copies of one disk?");
