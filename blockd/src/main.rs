@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use clap::Parser;
 use eggs_blockd::args::{BlockdArgs, InspectArgs};
@@ -9,7 +10,12 @@ use eggs_blockd::{Config, Service, known_cluster};
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::server::{self, Routes};
 use eggs_daemon::{CancellationToken, Secret, metrics, systemd};
-use eggs_proto::ClusterId;
+use eggs_proto::pb::registry_reply::Result as Answer;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{ClusterId, GroupId, pb};
+
+/// The pause between two questions whether the registry has other replicas.
+const FOLLOW_PAUSE: Duration = Duration::from_secs(5);
 
 #[global_allocator]
 static ALLOCATOR: eggs_daemon::Allocator = eggs_daemon::Allocator;
@@ -41,6 +47,33 @@ async fn serve(args: BlockdArgs, stop: CancellationToken) -> anyhow::Result<()> 
 
 fn join_error(result: &anyhow::Result<()>) -> Option<&JoinError> {
     result.as_ref().err()?.downcast_ref()
+}
+
+/// Learns the registries of hosts that have joined later, which heartbeats need when the listed ones are down. It never ends.
+///
+/// The whole map of a busy cluster changes all the time, and its routes do not. So the map is fetched only when the voters have changed.
+async fn follow_registries(registry: &Registry) {
+    let mut known_version = 0;
+    let mut learned: Vec<String> = Vec::new();
+    loop {
+        let op = Op::Map(pb::ClusterMap { known_version, routes_only: true, ..Default::default() });
+        if let Ok(Answer::Map(routes)) = registry.call(op).await
+            && !routes.unchanged
+        {
+            let voters = registry_voters(&routes);
+            if voters == learned || registry.map(false).await.is_ok() {
+                learned = voters;
+                known_version = routes.version;
+            }
+        }
+        tokio::time::sleep(FOLLOW_PAUSE).await;
+    }
+}
+
+fn registry_voters(routes: &pb::ClusterMapReply) -> Vec<String> {
+    let place = routes.groups.iter().find(|place| place.group == u32::from(GroupId::SHUCKLE.0));
+    let votes = |store: &&pb::StoreInfo| place.is_some_and(|place| place.voters.contains(&store.id));
+    routes.stores.iter().filter(votes).map(|store| store.address.clone()).collect()
 }
 
 /// Serves the disks for the cluster `known`, or else for that of shuckle.
@@ -87,13 +120,12 @@ async fn serve_cluster(
             return Ok(());
         };
         opened?;
-        // The map names the registries of hosts that have joined later, which heartbeats need when the listed ones are down.
-        let _map = registry.watch(false, stop.clone());
         // With --failure-domain, the host needs no name.
         let host = args.host.name().unwrap_or_default();
         tokio::select! {
             ended = service.run_registration(&registry, host, advertised, stop.clone()) => Ok(ended?),
             why = service.run_buckets(&registry, &secret) => Err(anyhow::Error::msg(why)),
+            () = follow_registries(&registry) => Ok(()),
         }
     };
     let result: anyhow::Result<()> = result.await;

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use eggs_daemon::registry::{JoinError, Registry};
 use eggs_daemon::{CancellationToken, Secret};
-use eggs_proto::ClusterId;
+use eggs_proto::pb::registry_reply::Result as Answer;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{ClusterId, pb};
 use eggs_report::stopping::{Obstacle, Readiness};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -51,8 +53,9 @@ impl Judge {
             Registry::join(shuckles, Some(secret), Some(cluster), &CancellationToken::new()).await?;
         let began = Instant::now();
         let mut readiness = Readiness::new(host);
+        let mut known = None;
         loop {
-            let map = registry.map(false).await.ok();
+            let map = next_map(&registry, known.take()).await;
             let obstacle = readiness.step(map.as_ref(), began.elapsed());
             let was_ready = self.obstacle.send_replace(obstacle.clone()).is_none();
             match &obstacle {
@@ -60,7 +63,17 @@ impl Judge {
                 Some(why) if was_ready => tracing::warn!(host, %why, "/readyz fails"),
                 _ => {}
             }
+            // The time of the shards' counts, which an unready host waits for, does not change the version of a map.
+            known = map.filter(|_| obstacle.is_none());
             tokio::time::sleep(if obstacle.is_none() { WHILE_READY } else { WHILE_UNREADY }).await;
         }
     }
+}
+
+/// The registry builds a map for each caller that knows none, and asks its replicas. Callers that know one share a recent map.
+async fn next_map(registry: &Registry, known: Option<pb::ClusterMapReply>) -> Option<pb::ClusterMapReply> {
+    let Some(known) = known else { return registry.map(false).await.ok() };
+    let op = Op::Map(pb::ClusterMap { known_version: known.version, ..Default::default() });
+    let Ok(Answer::Map(map)) = registry.call(op).await else { return None };
+    Some(if map.unchanged { known } else { map })
 }

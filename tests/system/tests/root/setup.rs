@@ -118,6 +118,14 @@ fn three_hosts_and_a_replacement(options: &str) {
     until("the first host knows the later ones", TOO_LONG, || {
         (first.run("cat /var/lib/eggsfs/registries").text().lines().count() == 3).then_some(())
     });
+    if !options.contains("--one-process") {
+        first.ok("systemctl stop eggs-shuckle.service && systemctl stop eggs-blockd.service");
+        first.ok("rm /run/eggs-blockd.service.log && systemctl start eggs-blockd.service");
+        until("its disks find another registry", TOO_LONG, || {
+            first.ok("cat /run/eggs-blockd.service.log").contains("registered").then_some(())
+        });
+        first.ok("systemctl start eggs-shuckle.service && eggsctl status --wait --timeout 60s");
+    }
     third.refused(&joins[1].replace("join", "replace eggs2"), "is set up already");
     third.refused(&joins[1].replace("/srv/0", "/srv/9"), "is set up already");
 
