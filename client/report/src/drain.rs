@@ -1,11 +1,12 @@
 //! Drains a host, and waits until its replicas and leaders are gone.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::ops::ControlFlow::{Break, Continue};
 
 use eggs_client::Client;
-use eggs_proto::{flags, pb};
+use eggs_proto::{address, flags, pb};
 use eggs_shuckle_core::hosts;
 use eggs_shuckle_core::repairs::{Emptying, count, emptying};
 
@@ -26,7 +27,7 @@ pub async fn drain_host(client: &Client, host: &str, undo: bool) -> eggs_client:
 /// Begins to move the blocks of a host's disks to others, or (`undo`) ends that. Disks that were removed stay so. Returns the ids of all.
 pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client::Result<Vec<u64>> {
     let map = client.cluster_map().await?;
-    let disks = Vec::from_iter(map.block_services.iter().filter(|disk| is_on(disk, host)));
+    let disks = leaving_disks(&map, host);
     let kept =
         Vec::from_iter(disks.iter().filter(|disk| disk.flags & flags::NO_READ == 0).map(|disk| disk.id));
     let (set, clear) = if undo { (0, flags::DECOMMISSIONED) } else { (flags::DECOMMISSIONED, 0) };
@@ -34,6 +35,22 @@ pub async fn drain_disks(client: &Client, host: &str, undo: bool) -> eggs_client
         client.set_flags(&kept, set, clear).await?;
     }
     Ok(disks.iter().map(|disk| disk.id).collect())
+}
+
+/// The disks that go with a host. Their service may have another name than its stores, so a machine that is only this host's counts, too.
+fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::BlockServiceInfo> {
+    let machines = |here: bool| {
+        let stores = map.stores.iter().filter(|store| (store.host == host) == here);
+        BTreeSet::from_iter(stores.map(|store| address::host(&store.address)))
+    };
+    let (own, others) = (machines(true), machines(false));
+    let leaves = |disk: &&pb::BlockServiceInfo| {
+        let machine = address::host(&disk.address);
+        let is_beside = own.contains(machine) && !others.contains(machine);
+        let is_below = disk.failure_domain.strip_prefix(host).is_some_and(|rest| rest.starts_with('/'));
+        is_on(disk, host) || (!flags::is_bucket(disk.flags) && (is_beside || is_below))
+    };
+    map.block_services.iter().filter(leaves).collect()
 }
 
 /// What keeps a host from being removed permanently.
@@ -58,11 +75,24 @@ impl BeforeRemoval {
         let states = emptying(map);
         let is_empty =
             |id: u64| states.iter().any(|(disk, state)| disk.id == id && *state == Emptying::Empty);
-        let full = map.block_services.iter().filter(|disk| is_on(disk, host) && !is_empty(disk.id)).count();
+        let full = leaving_disks(map, host).iter().filter(|disk| !is_empty(disk.id)).count();
         if full > 0 {
             problems.push(format!("{} not drained", count(full as u64, "disk is", "disks are")));
         }
-        let command = format!("eggsctl host drain {host} --disks");
+        let is_only_here = |info: &&pb::BlockServiceInfo| {
+            flags::is_bucket(info.flags) && info.host == host && info.also_at.is_empty() && !is_empty(info.id)
+        };
+        let bucket = map.block_services.iter().find(is_only_here);
+        let command = match bucket {
+            Some(bucket) if problems.is_empty() => format!("eggsctl disk drain --wait {}", bucket.path),
+            _ if map.stores.iter().any(|store| store.host == host) => {
+                format!("eggsctl host drain {host} --disks")
+            }
+            _ => format!("eggsctl disk drain --wait --host {host}"),
+        };
+        problems.extend(
+            bucket.map(|bucket| format!("no other host serves {}: add it to one, or drain it", bucket.path)),
+        );
         (!problems.is_empty()).then(|| BeforeRemoval { what: problems.join("; "), command })
     }
 }
@@ -195,6 +225,25 @@ mod tests {
             ..Default::default()
         });
         assert_eq!(what(&map), None);
+    }
+
+    #[test]
+    fn disks_of_another_name_and_a_bucket_keep_a_host() {
+        let mut map = map();
+        map.groups.clear();
+        for store in &mut map.stores {
+            store.draining = true;
+            store.address = format!("10.0.0.{}:5000", store.id % 10);
+        }
+        let left = |map: &pb::ClusterMapReply, host: &str| BeforeRemoval::of(map, host).unwrap();
+        map.block_services = vec![disk(1, "10.0.0.1:5003", "rack"), disk(2, "10.9.9.9:5003", "d")];
+        assert_eq!(left(&map, "a").what, "1 disk is not drained");
+        assert_eq!(left(&map, "d").command, "eggsctl disk drain --wait --host d");
+        map.block_services[0].flags = flags::BUCKET;
+        map.block_services[0].host = "a".to_owned();
+        assert!(left(&map, "a").what.starts_with("no other host serves"));
+        map.block_services[0].also_at.push("10.0.0.2:5003".to_owned());
+        assert_eq!(BeforeRemoval::of(&map, "a"), None);
     }
 
     #[test]

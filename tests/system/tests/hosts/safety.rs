@@ -152,7 +152,7 @@ fn the_next_host_may_stop_when_status_has_waited() {
     wait(&ctl);
     println!("{files} files: safe {:.1?} after the host was started", back.elapsed());
     assert!(asked(&hosts, &[0, 1, 2]) > 0);
-    ctl.ok(&format!("host may-stop {} --wait", hosts.name(0)));
+    let _ = ctl.run(["host", "may-stop", &hosts.name(0), "--wait"]).code(0);
     assert_a_host_may_fail(&ctl);
     assert!(ctl.ok("stat /data/0").text().contains(" crowded ("));
 
@@ -161,6 +161,24 @@ fn the_next_host_may_stop_when_status_has_waited() {
     assert!(ctl.ok("cat /open/file").stdout == contents);
     let _ = ctl.run(["get", "-r", "/data", "back"]).code(0);
     assert_same_tree(&source, &folder.path().join("back"));
+}
+
+#[test]
+fn a_host_may_be_removed_once_it_is_drained_with_its_disks() {
+    let folder = scratch();
+    let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
+    let (ctl, name, contents) = (hosts.ctl(), hosts.name(1), bytes(200 << 10, 1));
+    let _janitor = janitor(&hosts);
+    ctl.ok("policy set / span=64K:mirror2");
+    let _ = ctl.run_with(["put", "-", "/f"], &contents).code(0);
+    let may_remove = |code| ctl.run(["host", "may-remove", &name]).code(code).text();
+    let _ = ctl.run(["host", "drain", &name]).code(0);
+    assert!(may_remove(1).contains("must not be removed: 3 disks are not drained"));
+    let _ = run(&mut ctl.command(["host", "drain", &name, "--disks"]), b"", LIMIT).code(0);
+    may_remove(0);
+    hosts.stop_host(1);
+    assert!(ctl.run(["cat", "/f"]).code(0).stdout == contents);
+    let _ = ctl.run(["verify", "/f"]).code(0);
 }
 
 #[test]
