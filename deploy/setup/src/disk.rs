@@ -275,7 +275,11 @@ impl Setup<'_> {
 
     async fn restart(&mut self, change: &DiskChange, plan: &Plan) -> Result {
         if change.is_careful && plan.restarts() {
-            let wait = Wait::new(&change.client, self.timeout).on_progress(&mut self.on_progress);
+            // The repair that this waits for may need the room of the new disk.
+            let flag = if change.old.is_some() { "--yes" } else { "--now" };
+            let on_progress = &mut self.on_progress;
+            let say = move |left: &str| on_progress(&format!("{left} ({flag} does not wait)"));
+            let wait = Wait::new(&change.client, self.timeout).on_progress(say);
             wait.until_may_stop(&change.host).await?;
         }
         plan.apply(false)
