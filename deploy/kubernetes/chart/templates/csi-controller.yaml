@@ -52,7 +52,7 @@ metadata:
 driver: {{ $csi.driverName }}
 deletionPolicy: {{ $csi.snapshotClass.deletionPolicy }}
 {{- end }}
-{{- $rules := list (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get" "create" "update" "delete")) }}
+{{- $rules := list (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "get" "create" "delete")) }}
 {{- include "eggsfs.account" (dict "root" . "part" "csi-controller" "rules" $rules) }}
 ---
 # What the sidecars need. They read no Secret.
