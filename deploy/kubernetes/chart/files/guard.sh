@@ -21,6 +21,7 @@ if ((${#leaving[@]})); then
             echo "  kubectl -n $NAMESPACE exec $NAME-0 -c host -- eggsctl host drain $host --disks --no-wait" >&2
         done
         echo "Without --no-wait, the command waits until the host is drained." >&2
+        echo "If this was a rollback, Helm now refuses upgrades. To end that, roll back to the revision that helm history calls deployed." >&2
         exit 1
     fi
     # The admission policy asks for this. The generation makes it void after any change of the StatefulSet.
