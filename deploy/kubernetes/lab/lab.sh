@@ -10,7 +10,7 @@ here=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
 # shellcheck source=machine.sh
 . "$here/machine.sh"
 
-ACTS=(upgrade rollout host-down drain more-hosts fewer-hosts lost-volumes mount-restart csi csi-restarts csi-outage new-install compose)
+ACTS=(upgrade more-hosts fewer-hosts lost-volumes rollout host-down drain mount-restart csi csi-restarts csi-outage new-install compose)
 PROGRAMS=(eggs-host eggs-s3 eggsctl eggs-csi)
 
 fail() {

@@ -73,7 +73,7 @@ daemons_are_ready() {
 settle() {
     within 900 is_rolled_out
     within 300 daemons_are_ready
-    ctl status --wait --timeout 10m >"$LOGS/status" || fail "the cluster is not healthy: $(<"$LOGS/status")"
+    ctl status --wait --timeout 10m &>"$LOGS/status" || fail "the cluster is not healthy: $(<"$LOGS/status")"
 }
 
 # One line for each pod, which changes if the pod is replaced or restarts.

@@ -10,14 +10,15 @@ fi
 start_load
 watch_hosts
 before=$(lives "$HOSTS")
-with_three=$(($(helm history eggsfs --output json | jq '.[-1].revision') - 1))
+revision=$(helm history eggsfs --output json | jq '.[-1].revision')
 
 refused 'guard' upgrade --set hosts.count=3
-kubectl logs job/eggsfs-guard | tee "$LOGS/guard" | sed 's/^/        /'
+kubectl logs job/eggsfs-guard >"$LOGS/guard"
 grep -q 'host drain eggsfs-4' "$LOGS/guard" || fail "the guard does not name the next step"
 refused 'drain' upgrade --set hosts.count=3 --no-hooks
 refused 'drain' kubectl scale statefulset eggsfs --replicas 3
-refused 'guard' helm rollback eggsfs "$with_three"
+refused 'guard' helm rollback eggsfs $((revision - 1))
+helm rollback eggsfs "$revision" >/dev/null
 [[ $(lives "$HOSTS") == "$before" ]] || fail "a host was stopped"
 
 for host in eggsfs-{3,4}; do ctl host drain "$host" --disks --no-wait >/dev/null; done
