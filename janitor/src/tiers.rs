@@ -15,7 +15,7 @@ use eggs_client::upkeep::{Need, kept_on_disks_for};
 use eggs_client::{Census, ClientError, Directory, Entry, Refusal, Span};
 use eggs_janitor_core::Share;
 use eggs_janitor_core::glance::{Agenda, Glance};
-use eggs_janitor_core::tiers::{Step, full_classes, leaves_disks, next_step};
+use eggs_janitor_core::tiers::{Pace, Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
 use futures_util::stream::{self, StreamExt};
@@ -29,8 +29,6 @@ use crate::repair::scan::present;
 /// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds their bytes.
 const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A round that has found nothing to do is followed by a pause of this many times its length.
-const IDLE_TIMES: u32 = 10;
 /// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
 const WHOLE_INTERVALS: u32 = 1440;
 /// A file with pieces is looked at again after this many intervals, because its lenders may lose their names. So is a file that a
@@ -100,6 +98,7 @@ struct Counted {
 
 pub(crate) async fn run(context: &Context) {
     let mut walked = BTreeMap::new();
+    let mut pace = Pace::default();
     let mut pause = context.settings.tier_interval;
     // Rounds until the files that were spared are looked at again. The report on them stays meanwhile.
     let mut shown_for = 0u32;
@@ -132,11 +131,8 @@ pub(crate) async fn run(context: &Context) {
         if is_idle && counted.waiting == 0 && shown_for == 0 {
             context.board.retain(Tier, |_| false);
         }
-        pause = context.settings.tier_interval.max(if is_idle {
-            began.elapsed() * IDLE_TIMES
-        } else {
-            Duration::ZERO
-        });
+        let idle_for = if is_idle { began.elapsed() } else { Duration::ZERO };
+        pause = pace.pause_after(idle_for, context.settings.tier_interval);
     }
 }
 

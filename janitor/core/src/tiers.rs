@@ -18,6 +18,24 @@ pub const DROPPED_BYTES_MIN: u32 = 1 << 20;
 const FULL_PERCENT: u128 = 90;
 /// A copy takes a request for each part of this size, and a few more.
 const PART_BYTES: u64 = 8 << 20;
+/// Rounds that find nothing to do are followed by a pause of this many times their length.
+const IDLE_TIMES: u32 = 10;
+
+/// The pauses between rounds. Rounds that are all long and idle take a tenth of the time. A single long one, such as the daily walk, does
+/// not delay the next.
+#[derive(Debug, Default)]
+pub struct Pace {
+    /// The length of the round before, if that was idle.
+    idle_before: Duration,
+}
+
+impl Pace {
+    /// `idle_for` is the length of a round that has found nothing to do, and zero for any other.
+    pub fn pause_after(&mut self, idle_for: Duration, interval: Duration) -> Duration {
+        let before = std::mem::replace(&mut self.idle_before, idle_for);
+        interval.max(idle_for.min(before) * IDLE_TIMES)
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
@@ -159,6 +177,14 @@ mod tests {
         let one = pb::Blocks { data: 1, blocks: vec![pb::Block::default()], ..Default::default() };
         let blocks = Some(pb::Blocks { copy: has_copy.then(|| Box::new(one.clone())), ..one });
         pb::Span { size, storage_class: 3, blocks, ..Default::default() }
+    }
+
+    #[test]
+    fn only_long_rounds_in_a_row_make_long_pauses() {
+        let mut pace = Pace::default();
+        let pause =
+            |seconds| pace.pause_after(Duration::from_secs(seconds), Duration::from_secs(60)).as_secs();
+        assert_eq!([3600, 1, 3600, 100, 100, 0, 100].map(pause), [60, 60, 60, 1000, 1000, 60, 60]);
     }
 
     #[test]
