@@ -45,7 +45,12 @@ pub(crate) struct Responder {
 
 impl Responder {
     /// Answers the request.
-    pub fn send(self, reply: Result<Reply, Errno>) {
+    pub fn send(self, mut reply: Result<Reply, Errno>) {
+        // The kubelet calls `stat` before it unmounts a `subPath`. It goes on after EIO, but after ETIMEDOUT the pod cannot be deleted.
+        let is_stat = matches!(self.slot, Slot::Attributes(_) | Slot::Statx(_));
+        if is_stat && reply.as_ref().err() == Some(&Errno::TIMEDOUT) {
+            reply = Err(Errno::IO);
+        }
         let errno = if let Ok(Reply::Missing(_)) = reply {
             Some(Errno::NOENT)
         } else {

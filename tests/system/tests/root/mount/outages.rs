@@ -20,6 +20,23 @@ const STAGED: usize = 1 << 20;
 /// Longer than a writer waits for room.
 const OUTAGE: Duration = Duration::from_secs(7);
 
+/// The kubelet unmounts a directory after this error, but not after ETIMEDOUT.
+#[test]
+fn stat_fails_with_eio_while_the_cluster_is_silent() {
+    let folder = scratch();
+    let mut up = Up::start(&folder.path().join("data"));
+    up.ctl().ok("mkdir /d");
+    let options = ["--grace", "1s", "--no-holds"];
+    let mount = MountedDirectory::start(up.address(), &folder.path().join("m"), &options);
+    let directory = File::open(mount.path().join("d")).unwrap();
+    up.process().hold();
+    let error = until("an error", TOO_LONG, || directory.metadata().err());
+    up.process().signal(Signal::CONT);
+    assert_eq!(Errno::from_io_error(&error), Some(Errno::IO));
+    drop(directory);
+    mount.stop();
+}
+
 #[test]
 fn a_read_times_out_and_the_next_one_works() {
     let folder = scratch();
