@@ -9,7 +9,7 @@ use eggs_tests::{
     Ctl, Daemons, Process, TOO_LONG, assert_same_tree, bytes, metric, program, reserve_port, until,
 };
 
-use super::tiers::{put, until_all_in};
+use super::tiers::until_all_in;
 use super::{Cloud, MIB, QUICK, write};
 
 const JANITORS: usize = 3;
@@ -73,14 +73,12 @@ impl Cluster {
 
 /// Stores a batch of files in `/data` and in the folder `tree`. Returns their paths.
 fn store(cloud: &Cloud, ctl: &Ctl, batch: usize) -> Vec<String> {
-    let store = |n: usize| {
-        let contents = bytes(2 * MIB, n as u64);
-        write(&cloud.path(&format!("tree/{n}")), &contents);
-        let path = format!("/data/{n}");
-        put(ctl, &path, &contents);
-        path
-    };
-    (batch * BATCH..(batch + 1) * BATCH).map(store).collect()
+    let numbers = batch * BATCH..(batch + 1) * BATCH;
+    for n in numbers.clone() {
+        write(&cloud.path(&format!("tree/{n}")), bytes(2 * MIB, n as u64));
+    }
+    ctl.ok("sync tree eggs:/data");
+    numbers.map(|n| format!("/data/{n}")).collect()
 }
 
 #[test]
