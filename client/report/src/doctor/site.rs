@@ -68,9 +68,8 @@ impl Site {
             flags::is_bucket(disk.flags) && finding.disks.iter().any(|id| id.0 == disk.id)
         };
         let ids = Vec::from_iter(finding.disks.iter().map(ToString::to_string)).join(" ");
-        let rebuild = |disks: &str| {
-            format!("  eggsctl disk remove --yes --wait {disks}\n  eggsctl disk forget {disks}")
-        };
+        // Two findings may advise this. With --host in place of the ids, the second run would remove the host's new disks.
+        let rebuild = format!("  eggsctl disk remove --yes --wait {ids}\n  eggsctl disk forget {ids}");
         let are_disks_gone = !map.block_services.iter().any(|disk| flags::readable(disk.flags));
         Some(match finding.kind {
             // Without a command, the host runs again and gets its replicas back.
@@ -86,13 +85,11 @@ impl Site {
             Kind::DisksDown | Kind::DisksLost if !map.block_services.iter().any(is_bucket) => format!(
                 "if the volumes are intact, start the {unit} with them: nothing else is needed\n\
                  if they are gone permanently, files that cannot be read now are lost with them. Rebuild the other blocks, and take \
-                 the disks off the list; the {unit} then uses new, empty volumes in their place:\n{}",
-                rebuild(&ids)
+                 the disks off the list; the {unit} then uses new, empty volumes in their place:\n{rebuild}"
             ),
             Kind::HostReplaced => format!(
                 "if the {unit} has the wrong volumes, start it with its own: nothing else is needed\n\
-                 if they were replaced, it uses the new ones after both of these:\n{}",
-                rebuild(&format!("--host {}", finding.hosts.first()?))
+                 if they were replaced, it uses the new ones after both of these:\n{rebuild}"
             ),
             Kind::NoDisks if are_disks_gone => format!("start the {unit}s with the volumes of their disks; see {look}"),
             Kind::MetadataFull => format!("grow the volume of /var/lib/eggsfs there ({PAGE}): the other hosts keep working"),
@@ -157,7 +154,8 @@ mod tests {
         }
         assert!(advice(Site::Usual, &map).contains("eggs-blockd"));
         assert!(!advice(Site::OneProcess, &map).contains("eggs-blockd"));
-        let steps = "  eggsctl disk remove --yes --wait --host b\n  eggsctl disk forget --host b";
-        assert!(advice(Site::Containers, &map).contains(steps));
+        let in_containers = advice(Site::Containers, &map);
+        assert!(in_containers.contains("after both of these:\n  eggsctl disk remove --yes --wait 0x"));
+        assert!(!in_containers.contains("--host b"));
     }
 }
