@@ -24,7 +24,7 @@ refused() { # pattern, command
     local said
     if said=$("${@:2}" 2>&1); then fail "not refused: ${*:2}: $said"; fi
     grep -Eq -- "$1" <<<"$said" || fail "refused without '$1': ${*:2}: $said"
-    say "refused: $(tail -n 1 <<<"$said" | cut -c-200)"
+    say "refused: $(grep -E -- "$1" <<<"$said" | tail -n 1 | cut -c-200)"
 }
 
 first_process() { # node

@@ -12,12 +12,17 @@ claim() {
         apps create --filename - >/dev/null
 }
 
+unclaim() { # name
+    apps delete pvc "$1" --timeout 2m >/dev/null
+    kubectl delete pv "$1" --timeout 2m >/dev/null
+}
+
 make_volume() { # name, options
     csi volume create "$@" | claim
 }
 
 delete_volume() { # name
-    apps delete pvc,pv "$1" --timeout 2m >/dev/null
+    unclaim "$1"
     csi volume delete "volume:$1" >/dev/null
 }
 

@@ -13,7 +13,7 @@ fill() { apps exec "$small" -- dd if=/dev/urandom of=/volume/large bs=1M count=3
 refused 'quota exceeded' fill
 csi volume expand "volume:$small" --size 128M >/dev/null
 within 60 fill
-say "expanded: $(apps exec "$small" -- df -h /volume | tail -n 1)"
+say "expanded: $(apps exec "$small" -- df -h --output=size,used /volume | xargs)"
 
 judge_answers
 csi snapshot create "$source" --of "volume:$source" >/dev/null
@@ -47,7 +47,7 @@ judge_volume "$source-restored"
 say "the snapshot was restored after its volume was deleted"
 
 remove_load
-apps delete pvc,pv "$source-existing" >/dev/null
+unclaim "$source-existing"
 for volume in "$small" "$source"-{view,clone,restored}; do delete_volume "$volume"; done
 csi snapshot delete "snapshot:$source" >/dev/null
 for node in n1 n2 n3; do within 120 on $node sh -c '! grep /var/lib/.*fuse.eggsfs /proc/self/mounts'; done

@@ -40,7 +40,7 @@ append() { # number
         echo "logged $(($(now_ms) - began)) $1"
     else
         complain "open log" "$said"
-        exec 3>&-
+        { exec 3>&-; } 2>/dev/null
     fi
 }
 
