@@ -52,7 +52,7 @@ fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
     let found = until("doctor names a hot shard", 3 * TOO_LONG, || note(&ctl));
     let what = found["what"].as_str().unwrap();
     assert!(what.starts_with(&format!("shard {} is hot: it gets ", hot.shard().0)), "{what}");
-    assert!(what.ends_with(&format!(" a second, mostly for directory {hot}")), "{what}");
+    assert!(what.ends_with(" a second, mostly for directory /home/hot"), "{what}");
     for command in ["eggsctl stat DIR", "eggsctl mkdir -p --spread DIR", "eggsctl cp -r"] {
         assert!(found["advice"].as_str().unwrap().contains(command), "{found}");
     }
