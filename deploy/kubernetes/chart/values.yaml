@@ -46,6 +46,8 @@ hosts:
 cloud:
   # A bucket that all hosts serve as a disk, such as s3://bucket/prefix. See docs/use/cloud.md.
   bucket: ""
+  # Confirms that this bucket is drained, so that the hosts may stop serving it.
+  drainedBucket: ""
   # Variables for the hosts, such as AWS_ACCESS_KEY_ID. The chart puts them into a Secret.
   credentials: {}
   # A Secret with such variables.

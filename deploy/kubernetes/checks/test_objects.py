@@ -64,6 +64,10 @@ class Rendered(unittest.TestCase):
             self.assertNotIn("eggsfs", [volume.get("secret", {}).get("secretName") for volume in pod["volumes"]], name)
             self.assertFalse(pod["automountServiceAccountToken"], name)
 
+    def test_only_gke_gets_a_quota_for_critical_pods(self) -> None:
+        self.assertNotIn("ResourceQuota/eggsfs-critical", self.objects)
+        self.assertIn("ResourceQuota/eggsfs-critical", render("--api-versions=networking.gke.io/v1"))
+
     def test_probes_allow_for_a_busy_node(self) -> None:
         for container in [container for pod in self.pods.values() for container in pod["containers"]]:
             for probe in [key for key in container if key.endswith("Probe")]:
@@ -131,7 +135,7 @@ class Live(unittest.TestCase):
         self.assertIn(refusal or "", result.stderr)
 
     def test_a_new_install_keeps_all_hosts_and_disks_that_have_claims(self) -> None:
-        live = {"PersistentVolumeClaim": {"data-eggsfs-3": {"spec": {}}}}
+        live: Object = {"PersistentVolumeClaim": {"data-eggsfs-3": {"spec": {}}}}
         self.expect("hosts.count must include", live)
         self.expect(None, live, "--set=hosts.count=4")
         self.expect("hosts.disks must include", {"PersistentVolumeClaim": {"disk-3-eggsfs-0": {"spec": {}}}})
@@ -140,6 +144,13 @@ class Live(unittest.TestCase):
         live = {"StatefulSet": {"eggsfs": render()["StatefulSet/eggsfs"]}}
         self.expect(None, live)
         self.expect("--cascade=orphan", live, "--set=hosts.data.size=20Gi")
+
+    def test_a_bucket_stays_until_it_is_drained(self) -> None:
+        live = {"StatefulSet": {"eggsfs": render("--set=cloud.bucket=s3://old")["StatefulSet/eggsfs"]}}
+        self.expect("cloud.drainedBucket=s3://old", live)
+        self.expect("cloud.drainedBucket=s3://old", live, "--set=cloud.bucket=s3://new")
+        for kept in ["cloud.bucket=s3://old", "cloud.drainedBucket=s3://old", "hosts.extraArgs={--disk=s3://old:CLOUD}"]:
+            self.expect(None, live, f"--set={kept}")
 
     def test_without_the_policy_fewer_hosts_need_a_confirmation(self) -> None:
         live = {"StatefulSet": {"eggsfs": {"spec": {"replicas": 5}}}}

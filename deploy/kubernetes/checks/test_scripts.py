@@ -16,7 +16,7 @@ FILES = Path(__file__).parent.parent / "chart/files"
 EGGSCTL = """#!/bin/sh
 case "$*" in
 *--help) exit "${HELP:-0}" ;;
-"host may-stop"*) exit "${MAY_STOP:-0}" ;;
+"host may-stop"*) echo "$3: ${WHY:-}" >&2; exit "${MAY_STOP:-0}" ;;
 "host may-remove eggsfs-3 eggsfs-4") exit "${MAY_REMOVE:-0}" ;;
 "stat /") grep -q good "$EGGS_LOGIN_FILE" || { echo "${STAT:-does not accept the login}" >&2; exit 1; } ;;
 "user add"*) echo good ;;
@@ -110,11 +110,11 @@ class Scripts(unittest.TestCase):
     def test_one_outdated_host_is_evicted_and_only_when_it_may_stop(self) -> None:
         self.assertEqual(self.run_script("supervisor"), [])
         Api.objects |= {"pods/eggsfs-1": pod("old"), "pods/eggsfs-2": pod("old")}
-        for code in ["0", "2"]:
-            self.assertEqual(self.run_script("supervisor", MAY_STOP=code), ["POST pods/eggsfs-2/eviction"])
-        for code in ["1", "3"]:
+        for code, why in [("0", ""), ("2", "no such host")]:
+            self.assertEqual(self.run_script("supervisor", MAY_STOP=code, WHY=why), ["POST pods/eggsfs-2/eviction"])
+        for code in ["1", "2", "3"]:
             self.assertEqual(self.run_script("supervisor", MAY_STOP=code), [])
-        self.assertEqual(self.run_script("supervisor", HELP="2", MAY_STOP="2"), [])
+        self.assertEqual(self.run_script("supervisor", HELP="2"), [])
         Api.has_budget = False
         self.assertEqual(self.run_script("supervisor"), [])
         self.assertIn("must wait", self.result.stdout)

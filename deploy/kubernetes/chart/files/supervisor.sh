@@ -8,10 +8,9 @@ user=kubernetes-nodes
 
 # Prints why a running host must stay, or evicts it. An eviction obeys the disruption budget, so it cannot coincide with a node's drain.
 evict() { # pod
-    local why status=0
-    why=$(eggsctl host may-stop "$1" 2>&1) || status=$?
-    # 2: the host has never joined.
-    if ((status != 0 && status != 2)); then
+    local why
+    # A host that has never joined has no files. Its exit code would not do, because every wrong usage has the same.
+    if ! why=$(eggsctl host may-stop "$1" 2>&1) && [[ $why != *"$1: no such host"* ]]; then
         echo "$1 is outdated, and must wait: $why"
         return 1
     fi
@@ -59,7 +58,6 @@ keep_login() {
     api PATCH "$path" "{\"data\": {\"login\": \"$(base64 -w0 <<<"$login")\"}}" >/dev/null && echo "the mounts have a new login"
 }
 
-# An older eggsctl would exit with 2 for the unknown command, which means "may stop".
 eggsctl host may-stop --help >/dev/null || { echo "the image is older than the chart" >&2 && exit 1; }
 trap exit TERM
 before=

@@ -16,6 +16,19 @@
 {{- if and $claims (ne $claims (include "eggsfs.claims" .)) }}
 {{- fail (printf "hosts.data and hosts.disks must stay as they are (%s) while the StatefulSet exists. Grow the claims with `kubectl patch`, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which stops no pod, and upgrade again" $claims $namespace $name) }}
 {{- end }}
+{{- /* No host waits for a bucket before it stops, so the supervisor would restart them all without it. */}}
+{{- $buckets := list (printf "%v:CLOUD" .Values.cloud.bucket) (printf "%v:CLOUD" .Values.cloud.drainedBucket) }}
+{{- range .Values.hosts.extraArgs }}
+{{- $buckets = append $buckets (trimPrefix "--disk=" (toString .)) }}
+{{- end }}
+{{- range dig "spec" "template" "spec" "containers" list $set }}
+{{- range .args }}
+{{- $disk := trimPrefix "--disk=" . }}
+{{- if and (hasSuffix ":CLOUD" $disk) (not (has $disk $buckets)) }}
+{{- fail (printf "cloud.bucket must keep %[1]s, or its files cannot be read. To give it up, run `eggsctl disk drain --wait %[1]s`, and add --set cloud.drainedBucket=%[1]s" (trimSuffix ":CLOUD" $disk)) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $csi := .Values.csi | default dict }}
 {{- $mounter := (lookup "apps/v1" "DaemonSet" $namespace (printf "%s-csi-mounter" $name)) }}
 {{- $driver := dig "metadata" "annotations" "eggsfs/driver" "" $mounter }}
