@@ -10,7 +10,8 @@ lab=$1
 is_wanted() {
     local owner
     owner=$(cat "$lab/owner" 2>/dev/null) || return
-    [[ $owner == kept ]] || kill -0 "$owner" 2>/dev/null
+    # A killed process stays as a zombie until its parent waits for it.
+    [[ $owner == kept ]] || grep -qs "^State:.[^ZX]" "/proc/$owner/status"
 }
 
 main() {
