@@ -14,7 +14,8 @@ impl Ctl {
     /// # Panics
     /// When it fails.
     pub fn back_up(&self) -> Vec<Value> {
-        let backups = self.ok("backup now --json").json();
+        // A backup that takes long reports its progress.
+        let backups = self.run(["backup", "now", "--json"]).code(0).json();
         backups["places"].as_array().expect("places").clone()
     }
 
