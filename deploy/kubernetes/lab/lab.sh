@@ -46,8 +46,8 @@ parse() {
 # The lab removes directories in there, so it takes none that has other contents.
 claim_directory() {
     mkdir -p "$lab"
-    [[ -e $lab/lock || -z $(ls -A "$lab") ]] || fail "$lab is not empty, and is no lab"
-    touch "$lab/lock"
+    [[ -f $lab/eggsfs-lab || -z $(ls -A "$lab") ]] || fail "$lab is not empty, and is no lab"
+    touch "$lab/eggsfs-lab" "$lab/lock"
     chmod 700 "$lab"
 }
 
