@@ -1442,7 +1442,7 @@ pub struct List {
     /// With `dead`: asks for `ListReply.changed` instead of entries. Hosts of 0.3.0 ignore this.
     #[prost(message, optional, tag = "400")]
     pub changes: ::core::option::Option<ChangesWanted>,
-    /// Dead map, or living map at an instant: only these names. Hosts of 0.3.0 ignore this.
+    /// Only these names. Hosts of 0.3.0 ignore this.
     #[prost(message, optional, tag = "401")]
     pub only: ::core::option::Option<NamesWanted>,
 }
