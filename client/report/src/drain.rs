@@ -43,7 +43,8 @@ fn leaving_disks<'a>(map: &'a pb::ClusterMapReply, host: &str) -> Vec<&'a pb::Bl
         let stores = map.stores.iter().filter(|store| (store.host == host) == here);
         BTreeSet::from_iter(stores.map(|store| address::host(&store.address)))
     };
-    let (own, others) = (machines(true), machines(false));
+    let own = machines(true);
+    let others = machines(false);
     let leaves = |disk: &&pb::BlockServiceInfo| {
         let machine = address::host(&disk.address);
         let is_beside = own.contains(machine) && !others.contains(machine);

@@ -169,7 +169,8 @@ impl Upkeep {
         directory: InodeId,
         windows: &[(Time, Time)],
     ) -> Result<Option<(DeadEntries, Vec<Option<Time>>)>> {
-        let (mut gathered, mut next_deaths) = (Gathered::default(), Vec::new());
+        let mut gathered = Gathered::default();
+        let mut next_deaths = Vec::new();
         for (since, until) in windows {
             // 0 would ask for births, too.
             let wanted =

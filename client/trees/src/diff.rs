@@ -259,7 +259,8 @@ impl Visitor for Differ {
     const IN_ORDER: bool = true;
 
     async fn enter(&self, node: &mut Node, entered: &mut Entered<Node>) -> Result {
-        let (mut unchanged, mut only) = (HashSet::new(), None);
+        let mut unchanged = HashSet::new();
+        let mut only = None;
         if let [Some(before), Some(after)] = node
             && before.inode == after.inode
             && let since = self.views[0].time().min(self.views[1].time())

@@ -120,7 +120,8 @@ impl<'a> Look<'a> {
     /// The entries to read: those whose verdict may have changed since the last look, if the directory's index tells (GC-16).
     async fn entries(&mut self) -> Result<DeadEntries, ClientError> {
         let Round { context, keepers, job, .. } = self.round;
-        let (upkeep, pins) = (&context.upkeep, keepers.pins());
+        let upkeep = &context.upkeep;
+        let pins = keepers.pins();
         let last = context.last_looks.lock().begin(self.directory, pins);
         if let Some(last) = last.filter(|_| job.is_none())
             && let Some(windows) = last.windows(&self.visit, pins)

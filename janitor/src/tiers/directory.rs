@@ -22,14 +22,16 @@ impl Round<'_> {
         policies: &Directory,
         glance: Option<Glance>,
     ) -> Result<(Vec<InodeId>, Option<Glance>), ClientError> {
-        let (began, tiers) = (self.context.now(), pb::Tiers::of(policies.policies()));
+        let began = self.context.now();
+        let tiers = pb::Tiers::of(policies.policies());
         let mut glance = glance.filter(|glance| began < glance.thorough_at);
         let (only, agenda) = match &mut glance {
             Some(glance) => self.skim(directory, glance, began).await?.unzip(),
             None => (None, None),
         };
         *self.agenda.lock() = agenda.unwrap_or_default();
-        let (mut below, mut listed) = (Vec::new(), 0);
+        let mut below = Vec::new();
+        let mut listed = 0;
         self.unfinished.lock().clear();
         for dead in [false, true] {
             let options =
@@ -97,7 +99,8 @@ impl Round<'_> {
             return false;
         }
         let (Some(glance), Some(file)) = (glance, &entry.metadata) else { return true };
-        let (named_at, now) = (entry.died_at.unwrap_or(entry.created_at), self.context.now());
+        let named_at = entry.died_at.unwrap_or(entry.created_at);
+        let now = self.context.now();
         let sight = glance.at(entry.target, file.created_at, named_at, tiers, now);
         if let Sight::Later(at) = sight {
             self.again_in(entry, at.since(now));

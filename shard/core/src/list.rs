@@ -64,7 +64,8 @@ pub(crate) fn list<T: Table + ?Sized>(
         return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
-    let (limit, index) = (page_limit(op.limit), name_index::of(&row));
+    let limit = page_limit(op.limit);
+    let index = name_index::of(&row);
     let mut page = Page { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
     if let Some(wanted) = op.changes.as_ref().filter(|_| op.dead) {
         if let Some(index) = index {

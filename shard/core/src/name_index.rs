@@ -59,7 +59,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(());
         }
         let Some(mut index) = self.index(directory)? else { return Ok(()) };
-        let (named_at, now) = (file.created_at.max(file.counted_since), self.time.0);
+        let named_at = file.created_at.max(file.counted_since);
+        let now = self.time.0;
         if named_at > index.since && named_at.saturating_add(AMENDED_WITHIN_NS) > now {
             index.amended_at = now;
         } else {

@@ -153,7 +153,8 @@ impl Mounter {
     }
 
     fn start(&mut self, folder: Folder, descriptors: Vec<OwnedFd>) {
-        let (key, held) = (folder.key.clone(), HeldConnection::default());
+        let key = folder.key.clone();
+        let held = HeldConnection::default();
         held.adopt(descriptors, &folder.mountpoint());
         let volume = Arc::new(Volume { folder, held, stop: self.stop.child_token(), reason: Arc::default() });
         let task = tokio::spawn(Arc::clone(&volume).run(Arc::clone(&self.args)));

@@ -49,7 +49,8 @@ impl Volume {
             return Ok(());
         };
         let (reader, log) = io::pipe()?;
-        let (id, reason) = (record.id.clone(), Arc::clone(&self.reason));
+        let id = record.id.clone();
+        let reason = Arc::clone(&self.reason);
         // It ends with the last process that has the pipe.
         std::thread::Builder::new().name("eggs-log".to_owned()).spawn(move || relay(reader, &id, &reason))?;
         let command = |program: &Path| self.command(program, args, &record, &log);
@@ -87,7 +88,8 @@ fn shortened(text: &str) -> String {
 
 /// Copies the log of a volume's processes to ours, and keeps their last failure.
 fn relay(log: PipeReader, id: &str, reason: &Mutex<String>) {
-    let (mut log, mut bytes) = (BufReader::new(log), Vec::new());
+    let mut log = BufReader::new(log);
+    let mut bytes = Vec::new();
     while log.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).is_ok_and(|length| length > 0) {
         let line = String::from_utf8_lossy(&bytes).trim_end().to_owned();
         if line.starts_with(FAILURE) || line.starts_with("error: ") {

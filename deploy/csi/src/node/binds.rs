@@ -42,7 +42,8 @@ pub(super) fn bind(source: &Mounted, target: &Path, is_read_only: bool) -> io::R
 fn make_read_only(tree: &OwnedFd) -> io::Result<()> {
     let attributes =
         libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
-    let (descriptor, size) = (tree.as_raw_fd(), size_of::<libc::mount_attr>());
+    let descriptor = tree.as_raw_fd();
+    let size = size_of::<libc::mount_attr>();
     // SAFETY: the kernel reads an empty string, and `size` bytes of `attributes`.
     let result = unsafe {
         libc::syscall(

@@ -22,7 +22,8 @@ pub(super) fn id(id: &str) -> Result<&str, Status> {
 
 /// A path as the table of mounts has it. What is mounted there is not touched.
 pub(super) fn place(path: &str, what: &str) -> Result<PathBuf, Status> {
-    let (typed, is_plain) = (Path::new(path), is_plain_path(path));
+    let typed = Path::new(path);
+    let is_plain = is_plain_path(path);
     let Some((parent, name)) = typed.parent().zip(typed.file_name()).filter(|_| is_plain) else {
         return Err(Status::invalid_argument(format!("the {what} must be an absolute path, not {path:?}")));
     };

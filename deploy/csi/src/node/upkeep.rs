@@ -25,7 +25,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(600);
 /// Runs until `stop` is cancelled and a mounter that stays has all connections.
 pub(super) async fn run(node: &Node, stop: &CancellationToken) {
     let mut repairs = JoinSet::new();
-    let (mut handed_at, mut deadline) = (Instant::now(), None);
+    let mut handed_at = Instant::now();
+    let mut deadline = None;
     loop {
         if stop.is_cancelled() {
             deadline.get_or_insert_with(|| Instant::now() + HANDOVER_TIMEOUT);

@@ -153,7 +153,8 @@ pub fn send(socket: BorrowedFd<'_>, message: &str, descriptors: &[BorrowedFd<'_>
 /// Also if none has arrived.
 pub fn receive(socket: BorrowedFd<'_>) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-    let (mut control, mut message) = (RecvAncillaryBuffer::new(&mut space), [0; MESSAGE_BYTES_MAX]);
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut message = [0; MESSAGE_BYTES_MAX];
     let flags = RecvFlags::DONTWAIT | RecvFlags::CMSG_CLOEXEC;
     let length =
         rustix::net::recvmsg(socket, &mut [IoSliceMut::new(&mut message)], &mut control, flags)?.bytes;

@@ -114,7 +114,8 @@ pub async fn keep_mounted(
     }
     let is_own_program = std::env::current_exe().is_ok_and(|own| own == program);
     let supervisor = Supervisor { command, program, is_own_program, grace, stop, held };
-    let (mut process, mut starts) = (supervisor.start(Stdio::inherit)?, VecDeque::from([Instant::now()]));
+    let mut process = supervisor.start(Stdio::inherit)?;
+    let mut starts = VecDeque::from([Instant::now()]);
     let mut has_served = false;
     loop {
         let status = supervisor.watch(&mut process).await?;

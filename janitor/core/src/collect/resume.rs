@@ -43,7 +43,8 @@ pub struct Window {
 impl LastLook {
     /// The names with a death in one of these windows must be read. `None`: all must. `pins` are all snapshots.
     pub fn windows(&self, visit: &Visit, pins: &[Pin]) -> Option<Vec<Window>> {
-        let (rule, now) = (&self.rule, visit.now);
+        let rule = &self.rule;
+        let now = visit.now;
         let holds = (self.at..self.ends_at.min(rule.changes_at(self.at))).contains(&now);
         if !holds || *rule != without_pins(&visit.rule) {
             return None;
@@ -172,7 +173,8 @@ mod tests {
     impl Collector {
         fn look(&mut self, rule: &Rule, now: Time, goes_on: bool) -> Visit {
             self.dead.sort_by_key(|entry| (entry.name.clone(), entry.died_at));
-            let (mut visit, mut read) = (Visit::new(rule.clone(), now), self.dead.clone());
+            let mut visit = Visit::new(rule.clone(), now);
+            let mut read = self.dead.clone();
             if let Some(last) = self.looks.begin(DIRECTORY, &rule.pins).filter(|_| goes_on)
                 && let Some(windows) = last.windows(&visit, &rule.pins)
             {
@@ -210,8 +212,11 @@ mod tests {
             versions in prop::sample::select(vec![0, 1, 3, ALL_VERSIONS]),
             steps in prop::collection::vec((0..8u8, 1..6u8, 1..5u64), 0..120),
         ) {
-            let (mut rule, mut now) = (rule(keep, versions), 1000 * HOUR);
-            let (mut whole, mut partial, mut born) = (Collector::default(), Collector::default(), [1; 6]);
+            let mut rule = rule(keep, versions);
+            let mut now = 1000 * HOUR;
+            let mut whole = Collector::default();
+            let mut partial = Collector::default();
+            let mut born = [1; 6];
             for (step, name, quarters) in steps {
                 now += quarters * HOUR / 4;
                 match step {
@@ -238,7 +243,8 @@ mod tests {
     fn a_held_file_is_read_again_without_the_others() {
         let pin = Pin { instant: 2, ..Pin::default() };
         let rule = Rule { pins: vec![pin], ..rule(0, ALL_VERSIONS) };
-        let (held, kept) = (entry(1, 3, 900 * HOUR), entry(2, 1, 800 * HOUR));
+        let held = entry(1, 3, 900 * HOUR);
+        let kept = entry(2, 1, 800 * HOUR);
         let mut first = Visit::new(rule.clone(), Time(1000 * HOUR));
         assert_eq!(first.entry(held.clone())[0].1, Verdict::Goes);
         first.entry(kept.clone());

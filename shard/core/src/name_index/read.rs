@@ -70,7 +70,8 @@ fn page<T: Table + ?Sized>(
     cursor: &[u8],
     limit: usize,
 ) -> Result<pb::ChangedNames, TableError> {
-    let (mut changed, mut room) = (pb::ChangedNames::default(), limit);
+    let mut changed = pb::ChangedNames::default();
+    let mut room = limit;
     for (from, to) in ranges {
         let from = after(cursor).max(from.clone());
         if from >= *to {

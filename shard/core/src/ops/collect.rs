@@ -20,7 +20,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if order.pins_read_at == 0 || op.deaths.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with("what is to be collected").into());
     }
-    let (mut left, mut absent) = (Vec::new(), Vec::new());
+    let mut left = Vec::new();
+    let mut absent = Vec::new();
     for (index, death) in (0..).zip(&op.deaths) {
         match collect(context, directory, death, &order)? {
             Fate::Left => left.push(index),

@@ -35,7 +35,8 @@ fn index_rows(shard: &Shard) -> usize {
 }
 
 fn changed(shard: &Shard, since: u64, died_until: u64) -> Option<BTreeSet<Bytes>> {
-    let (mut names, mut cursor) = (BTreeSet::new(), Bytes::new());
+    let mut names = BTreeSet::new();
+    let mut cursor = Bytes::new();
     loop {
         let changes = Some(pb::ChangesWanted { since, died_until, cursor });
         let list = pb::List { directory: ROOT, dead: true, limit: 3, changes, ..Default::default() };
@@ -54,7 +55,8 @@ fn names(names: &[&'static str]) -> BTreeSet<Bytes> {
 }
 
 fn list_all(shard: &Shard, list: &pb::List) -> Vec<pb::Entry> {
-    let (mut all, mut list) = (Vec::new(), pb::List { directory: ROOT, ..list.clone() });
+    let mut all = Vec::new();
+    let mut list = pb::List { directory: ROOT, ..list.clone() };
     loop {
         let page = shard.list(list.clone());
         let Some(last) = page.last() else { return all };
@@ -69,7 +71,9 @@ fn chmod(inode: u64) -> Op {
 
 #[test]
 fn the_index_has_the_names_in_which_listings_differ() {
-    let (mut shard, mut random, mut instants) = (indexed(), 7u64, Vec::new());
+    let mut shard = indexed();
+    let mut random = 7u64;
+    let mut instants = Vec::new();
     for step in 0..240 {
         if step % 60 == 0 {
             instants.push(shard.now);
@@ -87,7 +91,8 @@ fn the_index_has_the_names_in_which_listings_differ() {
     }
     let at = |at| pb::List { at, ..Default::default() };
     let dead_map = pb::List { dead: true, ..Default::default() };
-    let (now, dead) = (list_all(&shard, &at(shard.now)), list_all(&shard, &dead_map));
+    let now = list_all(&shard, &at(shard.now));
+    let dead = list_all(&shard, &dead_map);
     for since in instants {
         let born = now.iter().filter(|entry| entry.created_at > since);
         let died = dead.iter().filter(|entry| entry.died_at > since);
@@ -134,7 +139,8 @@ fn what_the_index_does_not_show_is_left_to_a_listing() {
     shard.ok(chmod(old));
     assert_eq!(changed(&shard, since, 0), None, "an old file has other attributes");
 
-    let (name, target) = ("far".into(), InodeId::new(InodeType::File, ShardId(9), 5).0);
+    let name = "far".into();
+    let target = InodeId::new(InodeType::File, ShardId(9), 5).0;
     shard.ok(Op::LinkEdge(pb::LinkEdge {
         transaction: 2,
         directory: ROOT,
@@ -187,7 +193,9 @@ fn a_check_finds_missing_and_stray_rows() {
 #[test]
 fn a_birth_that_is_dated_back_leaves_the_time_between_to_a_listing() {
     let mut shard = indexed();
-    let (directory, transaction, target) = (ROOT, 3, shard.put(ROOT, "name", b""));
+    let directory = ROOT;
+    let transaction = 3;
+    let target = shard.put(ROOT, "name", b"");
     let lock = pb::LockEdge { transaction, directory, name: "name".into(), target, ..Default::default() };
     let (Time(exchanged_at), _) = shard.one(Op::LockEdge(lock));
     let since = exchanged_at + SECOND;

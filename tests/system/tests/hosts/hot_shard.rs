@@ -16,7 +16,8 @@ const READERS: usize = 32;
 fn read(runtime: &Runtime, client: &Client, path: impl Fn(usize) -> String) -> JoinSet<()> {
     let mut readers = JoinSet::new();
     for reader in 0..READERS {
-        let (client, path) = (client.clone(), path(reader));
+        let client = client.clone();
+        let path = path(reader);
         let looks = async move {
             loop {
                 client.stat(&path).await.unwrap();
@@ -34,9 +35,11 @@ fn note(ctl: &Ctl) -> Option<Value> {
 
 #[test]
 fn doctor_names_a_hot_shard_and_its_advice_spreads_the_load() {
-    let (folder, runtime) = (scratch(), runtime());
+    let folder = scratch();
+    let runtime = runtime();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, client) = (up.ctl(), runtime.block_on(up.client()));
+    let ctl = up.ctl();
+    let client = runtime.block_on(up.client());
     // The directory is not on the shard of `/`, through which all paths lead.
     ctl.ok("mkdir --spread /home");
     ctl.ok("mkdir /home/hot");

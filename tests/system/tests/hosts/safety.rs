@@ -167,7 +167,9 @@ fn the_next_host_may_stop_when_status_has_waited() {
 fn a_host_may_be_removed_once_it_is_drained_with_its_disks() {
     let folder = scratch();
     let mut hosts = Hosts::start(folder.path(), HostsConfig { replicas: 1, ..HostsConfig::new(2) });
-    let (ctl, name, contents) = (hosts.ctl(), hosts.name(1), bytes(200 << 10, 1));
+    let ctl = hosts.ctl();
+    let name = hosts.name(1);
+    let contents = bytes(200 << 10, 1);
     let _janitor = janitor(&hosts);
     ctl.ok("policy set / span=64K:mirror2");
     let _ = ctl.run_with(["put", "-", "/f"], &contents).code(0);

@@ -33,7 +33,9 @@ struct Node {
 /// Makes a call of the node service twice, as a kubelet does that has missed the answer. Repeats it while it is told to.
 macro_rules! call {
     ($node:expr, $name:literal, $request:expr => $reply:ty) => {{
-        let (caller, runtime, request) = (Caller::new(&$node.path("csi.sock")), runtime(), $request);
+        let caller = Caller::new(&$node.path("csi.sock"));
+        let runtime = runtime();
+        let request = $request;
         let once = || {
             until($name, TOO_LONG, || {
                 let answer =
@@ -232,7 +234,8 @@ fn a_writer_outlives_restarts_of_the_plugin_and_of_the_mounter() {
     const WRITER: &str = "n=0; while [ ! -e stop ]; do n=$((n+1)); \
                           echo $n | dd of=pod/$n conv=fsync status=none 2>>errors && echo $n >>synced; done; true";
     let mut node = Node::start();
-    let (_watchdog, folder) = (node.mount(&["no-holds"]), node.folder.path().to_owned());
+    let _watchdog = node.mount(&["no-holds"]);
+    let folder = node.folder.path().to_owned();
     let read = |name: &str| fs::read_to_string(folder.join(name)).unwrap_or_default();
     let goes_on = || {
         let before = read("synced").lines().count();
@@ -338,7 +341,8 @@ fn without_a_cluster_old_pods_can_go_and_new_ones_wait() {
     node.unpublish("a", "pod").unwrap();
     node.unstage("a").unwrap();
     node.assert_nothing_is_left();
-    let (caller, request) = (Caller::new(&node.path("csi.sock")), node.staging("b", "", &["grace=1s"]));
+    let caller = Caller::new(&node.path("csi.sock"));
+    let request = node.staging("b", "", &["grace=1s"]);
     let answer = runtime().block_on(caller.call::<()>("/csi.v1.Node/NodeStageVolume", &request));
     assert_eq!(answer.unwrap_err().code(), Code::Unavailable);
     assert!(!is_mounted(&node.path("b")));

@@ -57,8 +57,11 @@ impl Mount {
 
     /// Gives the client its cache as soon as that is open. A mount works without it, and waits only briefly for a disk that hangs.
     async fn open_cache(&self, client: &Client, mountpoint: &Path) {
-        let (client, mountpoint, directory) = (client.clone(), mountpoint.to_owned(), self.cache_dir.path());
-        let (settings, period) = (self.cache.settings(), self.prune_every);
+        let client = client.clone();
+        let mountpoint = mountpoint.to_owned();
+        let directory = self.cache_dir.path();
+        let settings = self.cache.settings();
+        let period = self.prune_every;
         let open = move || {
             eggs_mount::outside_mounts(&directory, &mountpoint)?;
             let cache = Cache::open(directory, settings)?;

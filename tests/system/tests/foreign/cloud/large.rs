@@ -34,7 +34,8 @@ async fn deaths(client: &Client, prefix: &'static str) -> u64 {
 
 #[test]
 fn an_export_and_the_collector_read_only_what_has_changed() {
-    let (cloud, runtime) = (Cloud::start(Software::Minio), runtime());
+    let cloud = Cloud::start(Software::Minio);
+    let runtime = runtime();
     let (up, ctl) = cloud.up_with(&[], &[]);
     let client = runtime.block_on(up.client());
     let dead = |prefix| runtime.block_on(deaths(&client, prefix));
