@@ -1472,7 +1472,7 @@ pub struct ChangedNames {
     /// Empty: that was all.
     #[prost(bytes = "bytes", tag = "2")]
     pub cursor: ::prost::bytes::Bytes,
-    /// With `died_until`, in the last page: the first death after that; 0: there is none.
+    /// In the last page: the time of the first death after `died_until`, or 0 if no entry has died since.
     #[prost(fixed64, tag = "3")]
     pub next_death: u64,
 }

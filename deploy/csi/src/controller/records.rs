@@ -30,7 +30,7 @@ pub(super) enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VolumeRecord {
     pub stage: Stage,
-    /// The quota. 0 is none.
+    /// The quota, or 0 if the volume has no quota.
     pub bytes: u64,
     pub claim: Claim,
     pub origin: Option<Origin>,

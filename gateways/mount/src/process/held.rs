@@ -27,7 +27,7 @@ impl HeldConnection {
         }
     }
 
-    /// Copies for another holder. There are none if no connection is held.
+    /// Duplicates the descriptors for another holder. The result is empty if no connection is held.
     ///
     /// # Errors
     /// This process has too many descriptors.
