@@ -315,6 +315,7 @@ impl Context {
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
             upkeep: Some(self.upkeep_report()),
+            ..Default::default()
         })
     }
 }

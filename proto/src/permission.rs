@@ -61,6 +61,8 @@ impl registry_request::Op {
             Self::PutPin(_) => Needs::WRITER,
             Self::DeletePin(_) => Needs::ADMIN,
             Self::FindSettings(_) => Needs::READER,
+            // A link shows only what its maker may read.
+            Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_) => Needs::READER,
             // The janitor compares the sender's rights with the directories.
             Self::ChangeHandover(change) if change.is_of_sender() => Needs::WRITER,
             Self::ListHandovers(list) if list.id != 0 => Needs::WRITER,
@@ -81,6 +83,9 @@ impl registry_request::Op {
             | Self::SetRole(_)
             | Self::ChangeBackups(_)
             | Self::RenewUser(_)
+            | Self::SetUser(_)
+            | Self::ChangeUserGroup(_)
+            | Self::ListUserGroups(_)
             | Self::RaiseReplicas(_)
             | Self::ListUsers(_)
             | Self::SetGrant(_)
@@ -96,6 +101,9 @@ impl registry_request::Op {
             | Self::ReadRegistry(_)
             | Self::ListAreas(_)
             | Self::FinishArea(_)
+            | Self::TakeCredit(_)
+            | Self::PassOf(_)
+            | Self::OpenShareLink(_)
             | Self::GetAccessKey(_)
             | Self::ListBadBlocks(_) => Needs::DAEMON,
         }
@@ -120,6 +128,9 @@ impl registry_request::Op {
                 | Self::FindSettings(_)
                 | Self::ChangeHandover(_)
                 | Self::ListHandovers(_)
+                | Self::AddShareLink(_)
+                | Self::RemoveShareLink(_)
+                | Self::ListShareLinks(_)
                 | Self::PutPin(_)
                 | Self::DeletePin(_) => caller.has_grant(needs.role),
                 _ => false,
@@ -135,6 +146,7 @@ impl registry_request::Op {
             (Self::DeletePin(_), _) => "removing snapshots",
             (Self::ChangeHandover(_) | Self::ListHandovers(_), Role::Writer) => purpose::CHANGE_DIRECTORIES,
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
+            (Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_), _) => "sharing by links",
             (Self::ListActivity(_), _) => "seeing what others do",
             (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",
             (Self::ListUsers(_), _) => "seeing who has a login",

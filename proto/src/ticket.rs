@@ -87,6 +87,7 @@ impl Office<'_> {
             lenders: self.accept(TicketKind::TicketLender, shown),
             identities: self.accept(TicketKind::TicketIdentity, shown),
             purges: None,
+            ..Default::default()
         })
     }
 
@@ -106,6 +107,7 @@ impl Office<'_> {
             kind: kind.into(),
             subject,
             seal: self.seal((kind, subject)),
+            ..Default::default()
         };
         subjects.into_iter().map(ticket).collect()
     }

@@ -63,7 +63,16 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
         Op::ChangeBackups(op) => op.change.as_ref().map(backups),
         Op::NoteChange(op) => Some(format!("{}: {}", op.operation, op.object)),
+        Op::SetUser(op) => Some(op.name.clone()),
+        Op::ChangeUserGroup(op) => Some(op.name.clone()),
+        Op::AddShareLink(op) => Some(format!("link {:016x} to {}", op.id, String::from_utf8_lossy(&op.path))),
+        Op::RemoveShareLink(op) => Some(format!("link {:016x}", op.id)),
         Op::Hello(_)
+        | Op::TakeCredit(_)
+        | Op::PassOf(_)
+        | Op::ListUserGroups(_)
+        | Op::ListShareLinks(_)
+        | Op::OpenShareLink(_)
         | Op::ListCaches(_)
         | Op::ListExports(_)
         | Op::Whoami(_)

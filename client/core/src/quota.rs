@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn quota(bytes: u64) -> pb::Quota {
-        pb::Quota { directory: 0, bytes: Some(bytes), files: Some(10) }
+        pb::Quota { directory: 0, bytes: Some(bytes), files: Some(10), ..Default::default() }
     }
 
     fn ms(ms: u64) -> Duration {

@@ -114,7 +114,11 @@ impl Client {
     /// Adds a change that this client has made to the audit log, under its own name. The registry adds its own changes itself.
     /// `operation` is a word such as `set_quota`, and a long `object` is cut. A closed cluster allows this only to admins.
     pub async fn note_in_audit_log(&self, operation: &str, object: &str) -> Result<()> {
-        let note = pb::NoteChange { operation: operation.to_owned(), object: mount_text(object.as_bytes()) };
+        let note = pb::NoteChange {
+            operation: operation.to_owned(),
+            object: mount_text(object.as_bytes()),
+            ..Default::default()
+        };
         self.shared.ask_registry(note).await.map(drop)
     }
 }

@@ -95,11 +95,20 @@ impl Client {
     /// Reports that an area is marked or cleared, as `done` has asked for. Needs the cluster secret.
     #[doc(hidden)]
     pub async fn finish_area(&self, number: u64, done: pb::AreaState) -> Result<()> {
-        self.shared.ask_registry(pb::FinishArea { number, done: done.into() }).await.map(drop)
+        self.shared
+            .ask_registry(pb::FinishArea { number, done: done.into(), ..Default::default() })
+            .await
+            .map(drop)
     }
 
     async fn set_grant(&self, user: &str, directory: InodeId, path: Vec<u8>, role: i32) -> Result<()> {
-        let set = pb::SetGrant { user: user.to_owned(), directory: directory.0, path: path.into(), role };
+        let set = pb::SetGrant {
+            user: user.to_owned(),
+            directory: directory.0,
+            path: path.into(),
+            role,
+            ..Default::default()
+        };
         self.shared.ask_registry(set).await.map(drop)
     }
 
@@ -113,7 +122,7 @@ impl Client {
 
 pub(super) fn from_wire(pb::Grants { grants, areas }: pb::Grants) -> Vec<Grant> {
     let areas = BTreeMap::from_iter(areas.into_iter().map(|area| (area.number, area)));
-    let grant = |pb::UserGrant { user, grant }| {
+    let grant = |pb::UserGrant { user, grant, .. }| {
         let (area, role) = (areas.get(&grant?.area)?, UserRole::from_wire(grant?.role()));
         let is_ready = area.state() == pb::AreaState::Marked;
         Some(Grant { user, directory: InodeId(area.directory), path: area.path.to_vec(), role, is_ready })

@@ -92,7 +92,8 @@ impl Client {
         }
         let (addresses, secret) = (self.registry_addresses().await?, random()?);
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
-        let add = pb::AddUser { name: name.to_owned(), role: role.to_wire(), secret_hash };
+        let add =
+            pb::AddUser { name: name.to_owned(), role: role.to_wire(), secret_hash, ..Default::default() };
         let authority = self.ask_authority(add).await?;
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
@@ -103,7 +104,9 @@ impl Client {
         let addresses = self.registry_addresses().await?;
         let secret = random()?;
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
-        let authority = self.ask_authority(pb::RenewUser { name: name.to_owned(), secret_hash }).await?;
+        let authority = self
+            .ask_authority(pb::RenewUser { name: name.to_owned(), secret_hash, ..Default::default() })
+            .await?;
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 

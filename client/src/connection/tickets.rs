@@ -44,7 +44,7 @@ impl TicketCache {
         let ticket = |(kind, subject): Subject| {
             let seal = *seals.iter().find_map(|seals| seals.get(&(kind, subject)))?;
             keep(&mut seals, (kind, subject), seal);
-            Some(pb::Ticket { kind: kind.into(), subject, seal })
+            Some(pb::Ticket { kind: kind.into(), subject, seal, ..Default::default() })
         };
         wanted.into_iter().filter_map(ticket).collect()
     }

@@ -388,6 +388,7 @@ impl Snapshot {
             made_at: 0,
             successor: 0,
             is_protected: false,
+            ..Default::default()
         }
     }
 }

@@ -82,7 +82,7 @@ impl Policy {
             }
             Policy::Share(share) => policy::set_share(policies, Some(share)),
             Policy::Quota(Quota { bytes, files }) => {
-                totals::set_quota(policies, pb::Quota { directory: 0, bytes, files });
+                totals::set_quota(policies, pb::Quota { directory: 0, bytes, files, ..Default::default() });
             }
             Policy::Layout(..) | Policy::Tiers(_) => {}
         }

@@ -51,7 +51,7 @@ pub struct Claim {
 fn quota_and_amount(directory: InodeId, usage: &Usage) -> (pb::Quota, Amount) {
     let Quota { bytes, files } = usage.quota;
     let used = Amount { bytes: usage.bytes, entries: usage.entries() };
-    (pb::Quota { directory: directory.0, bytes, files }, used)
+    (pb::Quota { directory: directory.0, bytes, files, ..Default::default() }, used)
 }
 
 /// The directories whose quotas are among these policies.

@@ -84,7 +84,7 @@ impl Usage {
 impl Client {
     /// Sets the quota of a directory. One without limits removes it. It may be below what the directory holds already.
     pub async fn set_quota(&self, directory: InodeId, Quota { bytes, files }: Quota) -> Result<()> {
-        let quota = Some(pb::Quota { directory: directory.0, bytes, files });
-        self.change(directory, Op::SetQuota(pb::SetQuota { quota })).await
+        let quota = Some(pb::Quota { directory: directory.0, bytes, files, ..Default::default() });
+        self.change(directory, Op::SetQuota(pb::SetQuota { quota, ..Default::default() })).await
     }
 }

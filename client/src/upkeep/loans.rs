@@ -73,7 +73,11 @@ impl Upkeep {
     /// Takes the marks off versions of a shard.
     pub async fn unmark(&self, shard: ShardId, files: Vec<u64>) -> Result<()> {
         for files in files.chunks(BATCH_OPS_MAX) {
-            self.write(shard, write_op::Op::Unmark(pb::Unmark { files: files.to_vec() })).await?;
+            self.write(
+                shard,
+                write_op::Op::Unmark(pb::Unmark { files: files.to_vec(), ..Default::default() }),
+            )
+            .await?;
         }
         Ok(())
     }

@@ -211,6 +211,7 @@ impl RegistryService for FakeHost {
                         text,
                         role: pb::UserRole::Reader.into(),
                         grants: Vec::new(),
+                        ..Default::default()
                     }),
                     None => registry_reply::Result::Error(RegistryError::Unauthorized.bare()),
                 }

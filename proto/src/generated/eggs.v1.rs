@@ -147,6 +147,8 @@ pub struct Attributes {
     /// `areas`, and that an inode without a living name is purged.
     #[prost(fixed64, tag = "320")]
     pub home: u64,
+    #[prost(uint64, repeated, tag = "430")]
+    pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Linked {
@@ -255,6 +257,10 @@ pub struct Quota {
     /// Counts files, symlinks and directories.
     #[prost(uint64, optional, tag = "3")]
     pub files: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "430")]
+    pub history_bytes: ::core::option::Option<u64>,
+    #[prost(uint32, optional, tag = "431")]
+    pub parity_min: ::core::option::Option<u32>,
 }
 /// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from publication; 2^64 - 1 is never.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -540,6 +546,8 @@ pub struct Ticket {
     pub subject: u64,
     #[prost(fixed64, tag = "3")]
     pub seal: u64,
+    #[prost(uint64, tag = "430")]
+    pub area: u64,
 }
 /// What a caller without the needed role in the cluster has shown.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -559,6 +567,12 @@ pub struct Reach {
     /// Level 4: the registry's answer about the purges of the command.
     #[prost(message, optional, tag = "220")]
     pub purges: ::core::option::Option<PurgeCheck>,
+    #[prost(uint64, tag = "430")]
+    pub id: u64,
+    #[prost(fixed64, repeated, tag = "431")]
+    pub ways: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "432")]
+    pub identity_areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// Names an entry of a dead map.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -595,6 +609,13 @@ pub struct Spared {
     /// The same for people.
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Amount {
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub entries: u64,
 }
 /// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2169,6 +2190,8 @@ pub struct MarkedFile {
     /// Other files borrow from it.
     #[prost(bool, tag = "5")]
     pub is_lent: bool,
+    #[prost(uint64, repeated, tag = "430")]
+    pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// Takes files off that list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2176,6 +2199,8 @@ pub struct Unmark {
     /// At most `BATCH_OPS_MAX`.
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, tag = "430")]
+    pub checked_area: u64,
 }
 /// Sets the policy `share` of a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2201,6 +2226,8 @@ pub struct TakeLease {
     /// Not 0: the lease is for holds. Requests that show this number pass them.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
+    #[prost(uint64, tag = "430")]
+    pub area: u64,
 }
 /// Answers lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4067,6 +4094,8 @@ pub struct Told {
 pub struct SetQuota {
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
+    #[prost(bool, tag = "430")]
+    pub sets_all: bool,
 }
 /// Adds an area to the list of an inode. Of a directory, it also does so for a page of the files that its entries own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4081,6 +4110,10 @@ pub struct MarkArea {
     /// From the reply before.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "430")]
+    pub checks: bool,
+    #[prost(fixed64, repeated, tag = "431")]
+    pub hides: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MarkAreaReply {
@@ -4093,6 +4126,8 @@ pub struct MarkAreaReply {
     /// Empty: that was the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
+    #[prost(fixed64, repeated, tag = "430")]
+    pub departed: ::prost::alloc::vec::Vec<u64>,
 }
 /// Of the janitor, for both directories of a handover. From level 4 on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5978,6 +6013,14 @@ pub struct NoteChange {
     pub operation: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub object: ::prost::alloc::string::String,
+    #[prost(string, tag = "430")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "431")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "432")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "433")]
+    pub is_by_grant: bool,
 }
 /// The command by which the leader stores what it has seen.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6024,7 +6067,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -6146,6 +6189,24 @@ pub mod registry_request {
         RenewUser(super::RenewUser),
         #[prost(message, tag = "301")]
         RaiseReplicas(super::RaiseReplicas),
+        #[prost(message, tag = "430")]
+        TakeCredit(super::TakeCredit),
+        #[prost(message, tag = "431")]
+        SetUser(super::SetUser),
+        #[prost(message, tag = "432")]
+        PassOf(super::PassOf),
+        #[prost(message, tag = "433")]
+        ChangeUserGroup(super::ChangeUserGroup),
+        #[prost(message, tag = "434")]
+        ListUserGroups(super::ListUserGroups),
+        #[prost(message, tag = "435")]
+        AddShareLink(super::ShareLink),
+        #[prost(message, tag = "436")]
+        RemoveShareLink(super::RemoveShareLink),
+        #[prost(message, tag = "437")]
+        ListShareLinks(super::ListShareLinks),
+        #[prost(message, tag = "438")]
+        OpenShareLink(super::OpenShareLink),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6154,7 +6215,7 @@ pub struct RegistryReply {
     pub header: ::core::option::Option<ReplyHeader>,
     #[prost(
         oneof = "registry_reply::Result",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 220, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203, 235, 236, 280, 281"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 220, 10, 11, 12, 13, 14, 170, 171, 172, 173, 190, 191, 192, 200, 201, 202, 203, 235, 236, 280, 281, 430, 431, 432"
     )]
     pub result: ::core::option::Option<registry_reply::Result>,
 }
@@ -6221,6 +6282,12 @@ pub mod registry_reply {
         RegistryRows(super::RegistryRows),
         #[prost(message, tag = "281")]
         BackupSettings(super::BackupSettings),
+        #[prost(message, tag = "430")]
+        Credits(super::Credits),
+        #[prost(message, tag = "431")]
+        UserGroups(super::UserGroups),
+        #[prost(message, tag = "432")]
+        ShareLinks(super::ShareLinks),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6806,6 +6873,8 @@ pub struct RegisterJanitor {
     pub upkeep: ::core::option::Option<JanitorUpkeep>,
     #[prost(message, optional, tag = "370")]
     pub totals: ::core::option::Option<TotalsProgress>,
+    #[prost(message, optional, tag = "430")]
+    pub limits: ::core::option::Option<LimitsReport>,
 }
 /// Every change up to `current_to` in the shards of this share of upkeep has reached the totals of the root.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6921,6 +6990,8 @@ pub struct JanitorInfo {
     pub lost_directories: ::core::option::Option<LostDirectories>,
     #[prost(message, optional, tag = "280")]
     pub backups: ::core::option::Option<BackupReport>,
+    #[prost(message, optional, tag = "430")]
+    pub limits: ::core::option::Option<LimitsReport>,
 }
 /// What it is doing.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7070,6 +7141,8 @@ pub struct Pin {
     /// once it has passed. From level 4 on.
     #[prost(fixed64, tag = "270")]
     pub locked_until: u64,
+    #[prost(string, tag = "430")]
+    pub maker: ::prost::alloc::string::String,
 }
 /// Answers pin. The instant must not be older than three quarters of the cluster's grace. If the snapshot exists with this instant,
 /// only its lock is raised.
@@ -7455,6 +7528,12 @@ pub struct User {
     /// No other user of the cluster has it, nor will any have it later. A new role comes with a new number.
     #[prost(uint64, tag = "4")]
     pub number: u64,
+    #[prost(message, optional, tag = "430")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, tag = "431")]
+    pub expires_at: u64,
+    #[prost(fixed64, tag = "432")]
+    pub used_at: u64,
 }
 /// Exchanges the secret of a login for a pass. Anybody may ask.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7473,6 +7552,10 @@ pub struct Pass {
     pub role: i32,
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
+    #[prost(message, optional, tag = "430")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, tag = "431")]
+    pub expires_at: u64,
 }
 /// Answers authority. A user of that name must not exist.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7484,6 +7567,10 @@ pub struct AddUser {
     /// BLAKE3 of the login's secret, which the registry does not learn before it is used.
     #[prost(bytes = "bytes", tag = "3")]
     pub secret_hash: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "430")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, tag = "431")]
+    pub expires_at: u64,
 }
 /// Answers registered. Passes that the user has end with it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7507,6 +7594,8 @@ pub struct RenewUser {
     /// As in AddUser.
     #[prost(bytes = "bytes", tag = "2")]
     pub secret_hash: ::prost::bytes::Bytes,
+    #[prost(fixed64, optional, tag = "430")]
+    pub expires_at: ::core::option::Option<u64>,
 }
 /// Answers identity.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7544,6 +7633,10 @@ pub struct Area {
     /// How many users have a grant on it.
     #[prost(uint32, tag = "5")]
     pub grants: u32,
+    #[prost(fixed64, repeated, tag = "430")]
+    pub way: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "431")]
+    pub is_checked: bool,
 }
 /// Gives a user a role in a directory, or with USER_ROLE_NONE revokes it. Answers registered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7556,6 +7649,8 @@ pub struct SetGrant {
     pub path: ::prost::bytes::Bytes,
     #[prost(enumeration = "UserRole", tag = "4")]
     pub role: i32,
+    #[prost(string, tag = "430")]
+    pub group: ::prost::alloc::string::String,
 }
 /// Answers grants.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7582,6 +7677,8 @@ pub struct UserGrant {
     pub user: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub grant: ::core::option::Option<Grant>,
+    #[prost(string, tag = "430")]
+    pub group: ::prost::alloc::string::String,
 }
 /// Of the janitor. Answers areas.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7599,6 +7696,8 @@ pub struct FinishArea {
     pub number: u64,
     #[prost(enumeration = "AreaState", tag = "2")]
     pub done: i32,
+    #[prost(bool, tag = "430")]
+    pub is_checked: bool,
 }
 /// With it, programs act as a user through S3. Its secret follows from its id and the cluster secret, and is not stored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7840,6 +7939,166 @@ pub struct Handovers {
     /// Of a list.
     #[prost(bool, tag = "2")]
     pub has_janitor: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Owner {
+    #[prost(uint32, tag = "1")]
+    pub uid: u32,
+    #[prost(uint32, tag = "2")]
+    pub gid: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitsReport {
+    #[prost(message, optional, tag = "1")]
+    pub nearly_full: ::core::option::Option<CountedPaths>,
+    #[prost(message, optional, tag = "2")]
+    pub without_parity: ::core::option::Option<CountedPaths>,
+    #[prost(message, optional, tag = "3")]
+    pub unchecked: ::core::option::Option<CountedPaths>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetUser {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, optional, tag = "3")]
+    pub expires_at: ::core::option::Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub clears_owner: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PassOf {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UserGroup {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub grants: ::prost::alloc::vec::Vec<Grant>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeUserGroup {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "4")]
+    pub deletes: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUserGroups {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UserGroups {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<UserGroup>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShareLink {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub token_hash: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "4")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "6")]
+    pub identity: u64,
+    #[prost(fixed64, tag = "7")]
+    pub at: u64,
+    #[prost(fixed64, tag = "8")]
+    pub expires_at: u64,
+    #[prost(bytes = "bytes", tag = "9")]
+    pub path: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "10")]
+    pub made_at: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveShareLink {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListShareLinks {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(fixed64, tag = "2")]
+    pub after: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenShareLink {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub token_hash: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShareLinks {
+    #[prost(message, repeated, tag = "1")]
+    pub links: ::prost::alloc::vec::Vec<ShareLink>,
+    #[prost(message, optional, tag = "2")]
+    pub pass: ::core::option::Option<Pass>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeCredit {
+    #[prost(uint32, tag = "1")]
+    pub group: u32,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub tops: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub wanted: ::prost::alloc::vec::Vec<Credit>,
+    #[prost(message, repeated, tag = "4")]
+    pub returned: ::prost::alloc::vec::Vec<Credit>,
+    #[prost(fixed64, tag = "5")]
+    pub changes_quota: u64,
+    #[prost(fixed64, tag = "6")]
+    pub moved: u64,
+    #[prost(fixed64, tag = "7")]
+    pub moved_to: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Credit {
+    #[prost(fixed64, tag = "1")]
+    pub id: u64,
+    #[prost(fixed64, tag = "2")]
+    pub quota: u64,
+    #[prost(message, optional, tag = "3")]
+    pub amount: ::core::option::Option<Amount>,
+    #[prost(bool, tag = "4")]
+    pub is_for_holds: bool,
+    #[prost(message, optional, tag = "5")]
+    pub refusal: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotasAbove {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub quotas: ::prost::alloc::vec::Vec<Quota>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Credits {
+    #[prost(fixed64, tag = "1")]
+    pub until: u64,
+    #[prost(bool, tag = "2")]
+    pub has_no_quotas: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub above: ::prost::alloc::vec::Vec<QuotasAbove>,
+    #[prost(message, repeated, tag = "4")]
+    pub entering: ::prost::alloc::vec::Vec<QuotasAbove>,
+    #[prost(message, repeated, tag = "5")]
+    pub credits: ::prost::alloc::vec::Vec<Credit>,
 }
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
@@ -10161,6 +10420,10 @@ pub struct ChosenOp {
     /// From level 4 on.
     #[prost(message, optional, tag = "152")]
     pub unchanged: ::core::option::Option<Unchanged>,
+    #[prost(message, optional, tag = "430")]
+    pub charged: ::core::option::Option<Amount>,
+    #[prost(uint32, tag = "431")]
+    pub parity_min: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CrossdirCommand {
@@ -10276,7 +10539,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 430, 431, 432, 433, 434, 435"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -10354,14 +10617,28 @@ pub mod registry_command {
         /// Level 4: leaves out numbers of users, areas and jobs. A restore also leaves out epochs.
         #[prost(message, tag = "302")]
         SkipNumbers(super::SkipNumbers),
+        #[prost(message, tag = "430")]
+        SetUser(super::SetUser),
+        #[prost(string, tag = "431")]
+        ExpireUser(::prost::alloc::string::String),
+        #[prost(message, tag = "432")]
+        ChangeUserGroup(super::ChangeUserGroup),
+        #[prost(message, tag = "433")]
+        AddShareLink(super::ShareLink),
+        #[prost(message, tag = "434")]
+        RemoveShareLink(super::RemoveShareLink),
+        #[prost(message, tag = "435")]
+        ExtendWay(super::Area),
     }
 }
 /// Ends the passes of the oldest epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaiseEpoch {
     /// The new one. If the present epoch is not lower, this changes nothing.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
+    #[prost(string, repeated, tag = "430")]
+    pub used: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutJobProgress {
@@ -10625,6 +10902,8 @@ pub struct DeadEdgeRow {
     /// As in Entry.
     #[prost(string, tag = "14")]
     pub ended_by: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "430")]
+    pub hidden_from: ::prost::alloc::vec::Vec<u64>,
 }
 /// G has no fields.
 /// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.
@@ -10703,6 +10982,8 @@ pub struct FileRow {
     /// From level 4 on: when it last got a span without a copy in a bucket, if that may be after `changed_at`.
     #[prost(fixed64, tag = "280")]
     pub spans_changed_at: u64,
+    #[prost(uint64, repeated, tag = "430")]
+    pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// A: what the change of attributes at the instant in the key replaced. To read an earlier instant, the rows after it are taken
 /// back, the latest first. Fields that did not change are unset.
@@ -10802,6 +11083,8 @@ pub struct EdenRow {
     /// From level 4 on: the file has only reserved places. They are in `garbage`, in order, until LinkEden makes a span of them.
     #[prost(message, optional, tag = "350")]
     pub reserved: ::core::option::Option<ReservedLayout>,
+    #[prost(uint32, optional, tag = "430")]
+    pub least_parity: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -10961,6 +11244,8 @@ pub struct LeaseRow {
     /// Not 0: it is a reader's lease, with this token. It has only `holder` and `user` besides.
     #[prost(fixed64, tag = "320")]
     pub reader_token: u64,
+    #[prost(uint64, tag = "430")]
+    pub area: u64,
 }
 /// The locks of one kind on one file.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11123,6 +11408,18 @@ pub struct UserRow {
     /// By area.
     #[prost(message, repeated, tag = "5")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
+    #[prost(uint64, tag = "430")]
+    pub id: u64,
+    #[prost(message, optional, tag = "431")]
+    pub owner: ::core::option::Option<Owner>,
+    #[prost(fixed64, tag = "432")]
+    pub expires_at: u64,
+    #[prost(bool, tag = "433")]
+    pub is_expired: bool,
+    #[prost(fixed64, tag = "434")]
+    pub used_at: u64,
+    #[prost(string, repeated, tag = "435")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InvitationRow {

@@ -201,6 +201,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             transaction: 0,
             size,
             ended_by: if self.has_totals() { self.by.clone() } else { String::new() },
+            ..Default::default()
         };
         self.has_buried |= self.has_past();
         self.put(schema::dead_key(directory, name, died_at), &row)

@@ -76,7 +76,7 @@ pub(crate) fn changes<T: Table + ?Sized>(
 }
 
 pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeLease) -> Answer {
-    let pb::TakeLease { lifetime_ms, holder, lingers, token } = op;
+    let pb::TakeLease { lifetime_ms, holder, lingers, token, .. } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
     }

@@ -257,7 +257,7 @@ pub(crate) fn list_marked<T: Table + ?Sized>(
         let edge: Option<pb::EdgeRow> = schema::get(view, &schema::living_key(InodeId(directory), &name))?;
         let is_current = edge.is_some_and(|edge| edge.target == file);
         let is_lent = view.has_rows(schema::LOAN, file)?;
-        reply.files.push(pb::MarkedFile { file, directory, name, is_current, is_lent });
+        reply.files.push(pb::MarkedFile { file, directory, name, is_current, is_lent, ..Default::default() });
     }
     Ok(reply)
 }

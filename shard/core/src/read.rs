@@ -169,6 +169,7 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         later: false,
         areas: row.areas,
         home: 0,
+        ..Default::default()
     }
 }
 
@@ -201,6 +202,7 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         later: false,
         areas: row.areas,
         home: 0,
+        ..Default::default()
     }
 }
 

@@ -73,6 +73,15 @@ pub fn operation_name(op: &Op) -> &'static str {
         Op::ListCaches(_) => "list_caches",
         Op::ChangeExport(_) => "change_export",
         Op::ListExports(_) => "list_exports",
+        Op::TakeCredit(_) => "take_credit",
+        Op::SetUser(_) => "set_user",
+        Op::PassOf(_) => "pass_of",
+        Op::ChangeUserGroup(_) => "change_user_group",
+        Op::ListUserGroups(_) => "list_user_groups",
+        Op::AddShareLink(_) => "add_share_link",
+        Op::RemoveShareLink(_) => "remove_share_link",
+        Op::ListShareLinks(_) => "list_share_links",
+        Op::OpenShareLink(_) => "open_share_link",
     }
 }
 
@@ -155,7 +164,7 @@ impl Health {
         }
         self.epoch_at = now;
         let next = |epoch: u64| if is_behind { self.epoch_seen } else { epoch.saturating_add(1) };
-        Ok(meta.map(|meta| pb::RaiseEpoch { epoch: next(meta.epoch) }))
+        Ok(meta.map(|meta| pb::RaiseEpoch { epoch: next(meta.epoch), ..Default::default() }))
     }
 }
 
@@ -209,7 +218,11 @@ pub(crate) mod tests {
         };
         assert_eq!(counts(&table, 9), (0, 0));
         let (role, secret_hash) = (pb::UserRole::Reader.into(), vec![1; 32].into());
-        apply(&mut table, 3, Command::AddUser(pb::AddUser { name: "ann".to_owned(), role, secret_hash }));
+        apply(
+            &mut table,
+            3,
+            Command::AddUser(pb::AddUser { name: "ann".to_owned(), role, secret_hash, ..Default::default() }),
+        );
         for number in [b"1", b"2"] {
             let number_hash = blake3::hash(number).as_bytes().to_vec().into();
             apply(&mut table, 4, Command::Invite(pb::Invite { number_hash }));
@@ -235,7 +248,7 @@ pub(crate) mod tests {
         assert_eq!(next(&table, EPOCH / 2), Some(1));
         // One that was proposed by two leaders counts once.
         for epoch in [1, 1, 2, 0] {
-            apply(&mut table, 4, Command::RaiseEpoch(pb::RaiseEpoch { epoch }));
+            apply(&mut table, 4, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));
         }
         assert_eq!(access(&table).epoch, 2, "RG-24");
     }
@@ -248,7 +261,12 @@ pub(crate) mod tests {
         assert_eq!(health.next_epoch(&table, Time(1)).unwrap(), None, "the cluster is open");
         apply(&mut table, 3, Command::Close(pb::Close {}));
         let secret_hash = vec![1; 32].into();
-        let ann = pb::AddUser { name: "ann".to_owned(), role: pb::UserRole::Reader.into(), secret_hash };
+        let ann = pb::AddUser {
+            name: "ann".to_owned(),
+            role: pb::UserRole::Reader.into(),
+            secret_hash,
+            ..Default::default()
+        };
         apply(&mut table, 4, Command::AddUser(ann));
         apply(&mut table, 5, Command::RemoveUser(pb::RemoveUser { name: "ann".to_owned() }));
         let raise = health.next_epoch(&table, Time(2)).unwrap().unwrap();
@@ -257,9 +275,13 @@ pub(crate) mod tests {
         // Her last pass may be of epoch 90.
         for epoch in 91..90 + EPOCHS_GOOD {
             assert_eq!(access(&table), pb::Access { closed: true, epoch: epoch - 1, removed: vec![1] });
-            apply(&mut table, 7, Command::RaiseEpoch(pb::RaiseEpoch { epoch }));
+            apply(&mut table, 7, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));
         }
-        apply(&mut table, 8, Command::RaiseEpoch(pb::RaiseEpoch { epoch: 90 + EPOCHS_GOOD }));
+        apply(
+            &mut table,
+            8,
+            Command::RaiseEpoch(pb::RaiseEpoch { epoch: 90 + EPOCHS_GOOD, ..Default::default() }),
+        );
         assert!(access(&table).removed.is_empty());
         assert_eq!(health.next_epoch(&table, Time(3)).unwrap(), None);
     }

@@ -85,7 +85,12 @@ mod tests {
     }
 
     fn eve(secret_hash: Bytes) -> pb::AddUser {
-        pb::AddUser { name: "eve".to_owned(), role: pb::UserRole::Admin.into(), secret_hash }
+        pb::AddUser {
+            name: "eve".to_owned(),
+            role: pb::UserRole::Admin.into(),
+            secret_hash,
+            ..Default::default()
+        }
     }
 
     /// A login and an invitation are shown.

@@ -24,7 +24,7 @@ const ALL_GRANTS_MAX: u64 = 40_000;
 /// The area of grants on `/`. It has no row, and nothing is marked for it.
 fn whole() -> pb::Area {
     let (path, state) = (b"/"[..].into(), AreaState::Marked.into());
-    pb::Area { number: 0, directory: InodeId::ROOT.0, path, state, grants: 0 }
+    pb::Area { number: 0, directory: InodeId::ROOT.0, path, state, grants: 0, ..Default::default() }
 }
 
 fn area<T: Table + ?Sized>(view: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
@@ -189,8 +189,11 @@ pub(crate) fn described<'a, T: Table + ?Sized>(
     let (mut all, mut numbers) = (pb::Grants::default(), BTreeSet::new());
     for (user, grants) in users {
         numbers.extend(grants.iter().map(|grant| grant.area));
-        all.grants
-            .extend(grants.iter().map(|&grant| pb::UserGrant { user: user.to_owned(), grant: Some(grant) }));
+        all.grants.extend(grants.iter().map(|&grant| pb::UserGrant {
+            user: user.to_owned(),
+            grant: Some(grant),
+            ..Default::default()
+        }));
     }
     for number in numbers {
         all.areas.extend(area(view, number)?);
@@ -214,7 +217,8 @@ pub(crate) mod tests {
         apply(&mut table, 3, Command::Close(pb::Close {}));
         for (name, role) in [("ann", UserRole::None), ("bob", UserRole::None), ("gate", UserRole::Gateway)] {
             let secret_hash = blake3::hash(name.as_bytes()).as_bytes().to_vec().into();
-            let add = pb::AddUser { name: name.to_owned(), role: role.into(), secret_hash };
+            let add =
+                pb::AddUser { name: name.to_owned(), role: role.into(), secret_hash, ..Default::default() };
             assert_eq!(code(&apply(&mut table, 4, Command::AddUser(add))), 0);
         }
         table
@@ -234,7 +238,13 @@ pub(crate) mod tests {
     }
 
     fn op(user: &str, n: u64, role: UserRole) -> pb::SetGrant {
-        pb::SetGrant { user: user.to_owned(), directory: directory(n), path: "/d".into(), role: role.into() }
+        pb::SetGrant {
+            user: user.to_owned(),
+            directory: directory(n),
+            path: "/d".into(),
+            role: role.into(),
+            ..Default::default()
+        }
     }
 
     /// Returns the code of the error, or 0. A refusal must change nothing (RG-2).
@@ -250,7 +260,11 @@ pub(crate) mod tests {
     }
 
     fn finish(table: &mut MemoryTable, number: u64, done: AreaState) {
-        apply(table, 6, Command::FinishArea(pb::FinishArea { number, done: done.into() }));
+        apply(
+            table,
+            6,
+            Command::FinishArea(pb::FinishArea { number, done: done.into(), ..Default::default() }),
+        );
     }
 
     /// RG-35.

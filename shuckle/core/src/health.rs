@@ -263,6 +263,9 @@ impl Health {
             Op::RenewUser(op) => users::request_renewal(view, op),
             Op::RaiseReplicas(op) => self.raise_replicas(view, *op, now),
             Op::Close(op) => self.close(view, *op, now),
+            Op::TakeCredit(_) => Err(RegistryError::Internal.with("the shell gives credit").into()),
+            Op::SetUser(_) | Op::PassOf(_) | Op::ChangeUserGroup(_) | Op::ListUserGroups(_) => Err(RegistryError::Internal.with("not supported").into()),
+            Op::AddShareLink(_) | Op::RemoveShareLink(_) | Op::ListShareLinks(_) | Op::OpenShareLink(_) => Err(RegistryError::Malformed.with("links").into()),
         };
         step.or_else(|stop| stop.reply().map(Step::Answer))
     }

@@ -97,6 +97,8 @@ impl Machine for RegistryMachine {
             Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
             Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
             Some(Command::RecordHistory(op)) => history::record(tx, op),
+            Some(Command::SetUser(_) | Command::ExpireUser(_) | Command::ChangeUserGroup(_) | Command::ExtendWay(_)) => Err(RegistryError::Internal.with("not supported").into()),
+            Some(Command::AddShareLink(_) | Command::RemoveShareLink(_)) => Err(RegistryError::Malformed.with("links").into()),
             Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
             None => Err(RegistryError::Malformed.with("command").into()),
         };

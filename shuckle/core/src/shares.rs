@@ -118,6 +118,7 @@ impl Janitors {
             lost_directories: chosen.report.lost_directories.clone(),
             backups: chosen.report.backups.as_ref().map(|report| reports::shown(report, silent)),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
+            ..Default::default()
         })
     }
 

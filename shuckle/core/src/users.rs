@@ -50,6 +50,7 @@ pub(crate) fn add<T: Table + ?Sized>(
         added_at: time.0,
         number: meta.users_added,
         grants: Vec::new(),
+        ..Default::default()
     };
     tx.put(schema::META, meta.encode_to_vec())?;
     tx.put(schema::user_key(name), user.encode_to_vec())?;
@@ -158,6 +159,7 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<pb::ListUsersReply, Ta
         role: user.role,
         added_at: user.added_at,
         number: user.number,
+        ..Default::default()
     });
     Ok(pb::ListUsersReply { users: users.collect() })
 }
@@ -205,7 +207,7 @@ pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
         // No user has it.
         Role::Daemon => pb::UserRole::Unspecified,
     };
-    pb::Pass { text: pass.sign(key), role: role.into(), grants: pass.grants.clone() }
+    pb::Pass { text: pass.sign(key), role: role.into(), grants: pass.grants.clone(), ..Default::default() }
 }
 
 #[cfg(test)]
@@ -220,7 +222,7 @@ mod tests {
     fn add(name: &str, secret: &[u8]) -> Command {
         let secret_hash = Bytes::copy_from_slice(blake3::hash(secret).as_bytes());
         let role = pb::UserRole::Writer.into();
-        Command::AddUser(pb::AddUser { name: name.to_owned(), role, secret_hash })
+        Command::AddUser(pb::AddUser { name: name.to_owned(), role, secret_hash, ..Default::default() })
     }
 
     fn remove(name: &str) -> Command {
@@ -234,7 +236,7 @@ mod tests {
 
     fn raise(table: &mut MemoryTable) {
         let epoch = access(table).epoch + 1;
-        apply(table, 9, Command::RaiseEpoch(pb::RaiseEpoch { epoch }));
+        apply(table, 9, Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));
     }
 
     #[test]
@@ -312,7 +314,11 @@ mod tests {
         }
         let old = pass(&table, "ann", "one").unwrap();
         let secret_hash = Bytes::copy_from_slice(blake3::hash(b"two").as_bytes());
-        let op = |name: &str| pb::RenewUser { name: name.to_owned(), secret_hash: secret_hash.clone() };
+        let op = |name: &str| pb::RenewUser {
+            name: name.to_owned(),
+            secret_hash: secret_hash.clone(),
+            ..Default::default()
+        };
         let Err(Stop::Refused(refusal)) = request_renewal(&table, &op("ann")) else { panic!("not refused") };
         assert_eq!(refusal.message, "renewing a login is not possible until all hosts are upgraded");
 

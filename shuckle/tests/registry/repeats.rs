@@ -83,19 +83,33 @@ fn writes(now: u64) -> Vec<Op> {
             name: "ann".to_owned(),
             role: pb::UserRole::Reader.into(),
             secret_hash: hash(secret),
+            ..Default::default()
         })
     };
-    let renew =
-        |secret: &[u8]| Op::RenewUser(pb::RenewUser { name: "ann".to_owned(), secret_hash: hash(secret) });
+    let renew = |secret: &[u8]| {
+        Op::RenewUser(pb::RenewUser {
+            name: "ann".to_owned(),
+            secret_hash: hash(secret),
+            ..Default::default()
+        })
+    };
     let role = |role: pb::UserRole| Op::SetRole(pb::SetRole { name: "ann".to_owned(), role: role.into() });
     let export =
         pb::Export { directory, path: "/".to_owned(), bucket: "s3://b".to_owned(), ..Default::default() };
     let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
     let grant = |role: pb::UserRole| {
         let (user, directory) = ("ann".to_owned(), directory + 256);
-        Op::SetGrant(pb::SetGrant { user, directory, path: "/d".into(), role: role.into() })
+        Op::SetGrant(pb::SetGrant {
+            user,
+            directory,
+            path: "/d".into(),
+            role: role.into(),
+            ..Default::default()
+        })
     };
-    let marked = |number| Op::FinishArea(pb::FinishArea { number, done: pb::AreaState::Marking.into() });
+    let marked = |number| {
+        Op::FinishArea(pb::FinishArea { number, done: pb::AreaState::Marking.into(), ..Default::default() })
+    };
     let id = "EGAAAAAAAAAAAAAAAAAA".to_owned();
     let key = pb::AccessKey { id: id.clone(), user: "ann".to_owned(), root: directory, ..Default::default() };
     let add_key = Op::AddAccessKey(pb::AddAccessKey { key: Some(key) });
@@ -114,7 +128,11 @@ fn writes(now: u64) -> Vec<Op> {
             Op::Invite(pb::Invite { number_hash: hash(b"number") }),
             Op::Join(pb::Join { number: "number".into() }),
         ],
-        vec![Op::NoteChange(pb::NoteChange { operation: "purge".to_owned(), object: "/d".to_owned() })],
+        vec![Op::NoteChange(pb::NoteChange {
+            operation: "purge".to_owned(),
+            object: "/d".to_owned(),
+            ..Default::default()
+        })],
         vec![Op::ChangeHandover(pb::ChangeHandover {
             change: Some(pb::change_handover::Change::Add(pb::Handover::default())),
         })],

@@ -322,7 +322,12 @@ async fn a_closed_cluster_gives_passes_to_users_and_the_secret_to_invited_hosts(
     let secret = Bytes::from_static(b"of a login");
     let secret_hash = Bytes::copy_from_slice(blake3::hash(&secret).as_bytes());
     let (name, role) = ("ann".to_owned(), pb::UserRole::Admin.into());
-    let add = Op::AddUser(pb::AddUser { name: name.clone(), role, secret_hash: secret_hash.clone() });
+    let add = Op::AddUser(pb::AddUser {
+        name: name.clone(),
+        role,
+        secret_hash: secret_hash.clone(),
+        ..Default::default()
+    });
     let Answer::Authority(authority) = registry.call(add).await.unwrap() else { panic!("no authority") };
     assert_eq!(authority.key_hash, Secret::from_bytes(SECRET).trust().authority()[..]);
     let login = Op::GetPass(pb::GetPass { name: name.clone(), secret: secret.clone() });
@@ -358,7 +363,7 @@ async fn a_new_secret_ends_logins_and_invitations() {
     let shown = Bytes::from_static(b"by a login and a new host");
     let hash = Bytes::copy_from_slice(blake3::hash(&shown).as_bytes());
     let (name, role) = ("eve".to_owned(), pb::UserRole::Admin.into());
-    let add = pb::AddUser { name: name.clone(), role, secret_hash: hash.clone() };
+    let add = pb::AddUser { name: name.clone(), role, secret_hash: hash.clone(), ..Default::default() };
     registry.call(Op::AddUser(add)).await.unwrap();
     registry.call(Op::Invite(pb::Invite { number_hash: hash })).await.unwrap();
     let login = Op::GetPass(pb::GetPass { name, secret: shown.clone() });

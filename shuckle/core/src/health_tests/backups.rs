@@ -114,7 +114,12 @@ pub(super) fn add_bucket(block_service: u64, keep: Duration) -> Op {
 
 pub(super) fn add_user(name: &str) -> Op {
     let secret_hash = Bytes::copy_from_slice(blake3::hash(name.as_bytes()).as_bytes());
-    Op::AddUser(pb::AddUser { name: name.to_owned(), role: pb::UserRole::Reader.into(), secret_hash })
+    Op::AddUser(pb::AddUser {
+        name: name.to_owned(),
+        role: pb::UserRole::Reader.into(),
+        secret_hash,
+        ..Default::default()
+    })
 }
 
 pub(super) fn put_pin(name: &str, instant: u64) -> Op {
@@ -149,8 +154,10 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
     registry.change(&Op::RemoveUser(pb::RemoveUser { name: "gone".to_owned() }));
     let idle = registry.digest();
     let before = registry.table.clone();
-    registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 1 }));
-    (2..9).for_each(|epoch| drop(registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch }))));
+    registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 1, ..Default::default() }));
+    (2..9).for_each(|epoch| {
+        drop(registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() })))
+    });
     registry.apply(Command::RaisePurgeFence(START));
     let sample = Some(pb::Sample { start: START, ..Default::default() });
     registry.apply(Command::RecordHistory(pb::RecordHistory { sample, events: vec![Default::default()] }));

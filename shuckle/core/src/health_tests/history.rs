@@ -259,8 +259,13 @@ fn a_disk_that_comes_and_goes_makes_few_events() {
 #[test]
 fn only_changes_that_succeed_are_in_the_audit_log() {
     let mut watched = Watched::new();
-    let note =
-        |operation: &str| Op::NoteChange(pb::NoteChange { operation: operation.into(), object: "/".into() });
+    let note = |operation: &str| {
+        Op::NoteChange(pb::NoteChange {
+            operation: operation.into(),
+            object: "/".into(),
+            ..Default::default()
+        })
+    };
     assert_eq!(watched.audit(&note("purge")), ["a b"]);
     assert_eq!(watched.audit(&note("Purge")).len(), 1, "refused before the log");
     assert_eq!(

@@ -19,7 +19,11 @@ fn old_cluster() -> Registry {
     let mut old = cluster();
     old.change(&add_user("ann"));
     old.change(&grant("ann", DIRECTORY));
-    old.change(&Op::FinishArea(pb::FinishArea { number: 1, done: pb::AreaState::Marking.into() }));
+    old.change(&Op::FinishArea(pb::FinishArea {
+        number: 1,
+        done: pb::AreaState::Marking.into(),
+        ..Default::default()
+    }));
     old
 }
 
@@ -139,7 +143,7 @@ fn no_number_is_given_twice_and_no_old_pass_is_good() {
     let (backup, _) = old.backup();
     let cut = old.now;
     // The backup lacks the epochs of an idle year.
-    old.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 35_000 }));
+    old.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 35_000, ..Default::default() }));
     let mut recovered = old_cluster();
     assert_eq!(code(&apply_bytes(&mut recovered.table, cut, &skip_command(0))), 0);
     let first = start(&backup, &new_cluster(cut, 1));

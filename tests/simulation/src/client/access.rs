@@ -75,7 +75,7 @@ impl Keeper {
     async fn user(&self, name: String) {
         let secret = self.secret();
         let (role, secret_hash) = (pb::UserRole::Reader.into(), hash(&secret));
-        let add = pb::AddUser { name: name.clone(), role, secret_hash };
+        let add = pb::AddUser { name: name.clone(), role, secret_hash, ..Default::default() };
         if !matches!(self.ask(Op::AddUser(add)).await, Ok(Answer::Authority(_))) {
             return;
         }

@@ -191,7 +191,7 @@ fn marked_files_are_listed_until_they_are_plain_or_unmarked() {
         |shard: &Shard| ask!(shard, ListGarbage { with_loans: true, ..Default::default() }).has_marked;
     shard.make_plain(old, &[0]);
     assert!(has_marked(&shard));
-    shard.ok(Op::Unmark(pb::Unmark { files: vec![new] }));
+    shard.ok(Op::Unmark(pb::Unmark { files: vec![new], ..Default::default() }));
     assert!(!has_marked(&shard));
 }
 

@@ -113,7 +113,13 @@ async fn write(caller: &Plain, at: u64, op: Op) -> pb::WriteResult {
 }
 
 async fn lease(caller: &Plain, at: u64) -> u64 {
-    let take = pb::TakeLease { lifetime_ms: 600_000, holder: SECRET.into(), lingers: false, token: 7 };
+    let take = pb::TakeLease {
+        lifetime_ms: 600_000,
+        holder: SECRET.into(),
+        lingers: false,
+        token: 7,
+        ..Default::default()
+    };
     match write(caller, at, Op::TakeLease(take)).await.result {
         Some(Written::Lease(lease)) => lease.lease,
         other => panic!("{other:?}"),
@@ -297,7 +303,10 @@ fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
         Op::PutKey(pb::PutKey { directory, name: new(), ..Default::default() }),
         Op::RemoveKey(pb::RemoveKey { directory, name: format!("{SECRET}-key").into(), expected: None }),
         // These are refused in an own area, too.
-        Op::SetQuota(pb::SetQuota { quota: Some(pb::Quota { directory: other.top, ..Default::default() }) }),
+        Op::SetQuota(pb::SetQuota {
+            quota: Some(pb::Quota { directory: other.top, ..Default::default() }),
+            ..Default::default()
+        }),
         Op::ReturnLoans(pb::ReturnLoans { loans: vec![pb::Loan { lender: file, borrower: 0 }] }),
         Op::TrustLoans(pb::TrustLoans::default()),
         Op::ExpireEden(pb::ExpireEden { limit: 1 }),

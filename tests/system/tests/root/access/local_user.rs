@@ -108,7 +108,7 @@ fn whoever_has_gone_already_is_a_stranger() {
             ..pb::RequestHeader::default()
         };
         let (name, secret_hash) = (name.to_owned(), name.repeat(32)[..32].to_owned().into());
-        let user = pb::AddUser { name, role: pb::UserRole::Admin.into(), secret_hash };
+        let user = pb::AddUser { name, role: pb::UserRole::Admin.into(), secret_hash, ..Default::default() };
         let op = Some(pb::registry_request::Op::AddUser(user));
         grpc_message(&pb::RegistryRequest { header: Some(header), op }.encode_to_vec())
     };

@@ -122,6 +122,7 @@ impl Requests {
                 name: self.user(),
                 role: self.rng.random_range(-1..5),
                 secret_hash: self.hash(),
+                ..Default::default()
             }),
             11 => Op::RemoveUser(pb::RemoveUser { name: self.user() }),
             12 => Op::ListUsers(pb::ListUsers {}),
@@ -178,16 +179,25 @@ impl Requests {
             26 => Op::ListEvents(pb::ListEvents { before: self.u64(), limit: self.u32() }),
             27 => Op::ListProblems(pb::ListProblems {}),
             28 => Op::ListAudit(pb::ListAudit { before: self.u64(), limit: self.u32() }),
-            29 => Op::NoteChange(pb::NoteChange { operation: self.user(), object: self.user() }),
+            29 => Op::NoteChange(pb::NoteChange {
+                operation: self.user(),
+                object: self.user(),
+                ..Default::default()
+            }),
             30 => Op::SetGrant(pb::SetGrant {
                 user: self.user(),
                 directory: self.inode(),
                 path: self.bytes(),
                 role: self.rng.random_range(-1..7),
+                ..Default::default()
             }),
             31 => Op::ListGrants(pb::ListGrants { user: self.user(), own: self.rng.random() }),
             32 => Op::ListAreas(pb::ListAreas {}),
-            33 => Op::FinishArea(pb::FinishArea { number: self.u64(), done: self.rng.random_range(-1..5) }),
+            33 => Op::FinishArea(pb::FinishArea {
+                number: self.u64(),
+                done: self.rng.random_range(-1..5),
+                ..Default::default()
+            }),
             34 => Op::AddAccessKey(pb::AddAccessKey {
                 key: self.some(|this| pb::AccessKey {
                     id: this.key_id(),
@@ -216,7 +226,11 @@ impl Requests {
                 })
             }
             41 => Op::ReadRegistry(pb::ReadRegistry { known_digest: self.hash(), after: self.bytes() }),
-            42 => Op::RenewUser(pb::RenewUser { name: self.user(), secret_hash: self.hash() }),
+            42 => Op::RenewUser(pb::RenewUser {
+                name: self.user(),
+                secret_hash: self.hash(),
+                ..Default::default()
+            }),
             43 => Op::RaiseReplicas(pb::RaiseReplicas { replicas: self.u32() }),
             44 => {
                 let bucket =

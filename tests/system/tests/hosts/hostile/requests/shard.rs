@@ -425,7 +425,9 @@ impl Requests {
                     directory,
                     bytes: this.some(Self::u64),
                     files: this.some(Self::u64),
+                    ..Default::default()
                 }),
+                ..Default::default()
             }),
             48 => WriteOp::CountIn(pb::CountIn { inode: file, directory, since: self.u64() }),
             49 => WriteOp::CountEntries(pb::CountEntries { directory }),
@@ -443,6 +445,7 @@ impl Requests {
                 area: self.u64(),
                 clears: self.rng.random(),
                 cursor: self.bytes(),
+                ..Default::default()
             }),
             _ => return pb::WriteOp::default(),
         };
