@@ -17,7 +17,7 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Session'}}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Exchanges the token of a link for a cookie, once.
+      summary: Exchanges a login, or once the token of a link, for a cookie.
       x-role: anybody
       requestBody:
         required: true
@@ -25,9 +25,9 @@ paths:
           application/json:
             schema:
               type: object
-              required: [token]
               properties:
                 token: {type: string}
+                login: {type: string, description: As `eggsctl user add` prints it. Instead of a token.}
       responses:
         '200':
           description: OK
@@ -87,6 +87,8 @@ paths:
       - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
       - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
       - {name: deleted, in: query, description: 'Also names that were deleted before `at`, with the last death of each.', schema: {type: boolean}}
+      - {name: sort, in: query, description: 'With it, directories come first and the names are counted.', schema: {type: string, enum: [name, size, modified]}}
+      - {name: descending, in: query, schema: {type: boolean}}
       - {name: prefix, in: query, description: Only names that begin so. Written like a path., schema: {type: string}}
       - {name: after, in: query, description: '`next` of the page before.', schema: {type: string}}
       - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
@@ -199,10 +201,60 @@ paths:
               required: [path]
               properties:
                 path: {$ref: '#/components/schemas/Path'}
+                parents: {type: boolean, description: 'Also makes those above it, and it may exist.'}
       responses:
         '200':
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/move:
+    post:
+      summary: Moves or renames, in order, and replaces nothing. A refusal does not stop the other moves.
+      x-role: writer
+      x-grant: true
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [moves]
+              properties:
+                moves: {type: array, items: {$ref: '#/components/schemas/Move'}, description: At most 100.}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Moved'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/zip:
+    get:
+      summary: A directory as a zip of at most 100,000 entries. A failure cuts the connection.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: names, in: query, description: 'Only these names of the directory, joined by `/`. Written like a path.', schema: {type: string}}
+      - {name: check, in: query, description: 'Answers with JSON: what the zip would have.', schema: {type: boolean}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/ZipContents'}}, application/zip: {}}
+        default: {$ref: '#/components/responses/Error'}
+  /files/search:
+    get:
+      summary: Finds names below a directory, for at most ten seconds.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      - {name: text, in: query, required: true, description: 'A part of the name, in any case. With `*` or `?`, a pattern for all of it.', schema: {type: string}}
+      - {name: at, in: query, description: 'Default: now.', schema: {$ref: '#/components/schemas/Instant'}}
+      - {name: limit, in: query, description: 'Default 200, at most 1000.', schema: {type: integer}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Matches'}}}
         default: {$ref: '#/components/responses/Error'}
   /files/restore:
     post:
@@ -242,7 +294,63 @@ paths:
           description: OK
           content: {application/json: {schema: {$ref: '#/components/schemas/Diff'}}}
         default: {$ref: '#/components/responses/Error'}
+  /policies:
+    get:
+      summary: The policies that hold in a directory.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Policies'}}}
+        default: {$ref: '#/components/responses/Error'}
+    put:
+      summary: Sets and unsets policies. Sharing and how long the past is kept need an admin of the directory.
+      x-role: writer
+      x-grant: true
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                set: {type: array, items: {type: string}, description: 'As for `eggsctl policy set`, such as `keep=30d`.'}
+                unset: {type: array, items: {type: string}, description: Names of policies.}
+                at_once: {type: boolean, description: 'Otherwise a policy that keeps less takes effect a day later.'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Policies'}}}
+        default: {$ref: '#/components/responses/Error'}
   /snapshots:
+    get:
+      summary: Snapshots, oldest first.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, description: 'Those of this directory and above it. Default: all that the caller may see.', schema: {$ref: '#/components/schemas/Path'}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Snapshots'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Removes a snapshot. What only it has kept is soon removed for good.
+      x-role: admin
+      x-grant: true
+      parameters:
+      - {name: name, in: query, required: true, schema: {type: string}}
+      - {name: inode, in: query, required: true, description: That of the snapshot., schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
     post:
       summary: Makes a snapshot of a directory.
       x-role: writer
@@ -258,6 +366,7 @@ paths:
                 path: {$ref: '#/components/schemas/Path'}
                 name: {type: string}
                 at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: 'At most 45 minutes ago. Default: now.'}
+                seconds: {type: [integer, 'null'], description: 'Its lifetime. Default: until it is removed.'}
       responses:
         '200':
           description: OK
@@ -277,6 +386,17 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/DirectorySpace'}}}
         default: {$ref: '#/components/responses/Error'}
   /quota:
+    get:
+      summary: The quotas that hold in a directory, with their use.
+      x-role: reader
+      x-grant: true
+      parameters:
+      - {name: path, in: query, required: true, schema: {$ref: '#/components/schemas/Path'}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Quotas'}}}
+        default: {$ref: '#/components/responses/Error'}
     put:
       summary: Sets the quota of a directory. Null is no limit.
       x-role: admin
@@ -400,6 +520,8 @@ paths:
     get:
       summary: The grants of all users for an admin, and else those of the caller.
       x-role: none
+      parameters:
+      - {name: managed, in: query, description: The grants that the caller may revoke., schema: {type: boolean}}
       responses:
         '200':
           description: OK
@@ -413,17 +535,19 @@ paths:
                   now: {$ref: '#/components/schemas/Instant'}
         default: {$ref: '#/components/responses/Error'}
     put:
-      summary: Gives a user a role in a directory. It does not wait until the tree is marked.
+      summary: Gives a user or a group a role in a directory. It does not wait until the tree is marked.
       x-role: admin
+      x-grant: true
       requestBody:
         required: true
         content:
           application/json:
             schema:
               type: object
-              required: [user, path, role]
+              required: [path, role]
               properties:
                 user: {type: string}
+                group: {type: string, description: Instead of a user.}
                 path: {$ref: '#/components/schemas/Path'}
                 role: {$ref: '#/components/schemas/GrantedRole'}
       responses:
@@ -434,8 +558,10 @@ paths:
     delete:
       summary: Revokes a grant.
       x-role: admin
+      x-grant: true
       parameters:
-      - {name: user, in: query, required: true, schema: {type: string}}
+      - {name: user, in: query, schema: {type: string}}
+      - {name: group, in: query, description: Instead of a user., schema: {type: string}}
       - {name: inode, in: query, required: true, description: That of the grant. Several grants can have the same path., schema: {type: string}}
       responses:
         '200':
@@ -444,8 +570,8 @@ paths:
         default: {$ref: '#/components/responses/Error'}
   /access-keys:
     get:
-      summary: All access keys of S3, without their secrets.
-      x-role: admin
+      summary: The access keys of S3 without their secrets, all for an admin, and else those of the caller.
+      x-role: none
       responses:
         '200':
           description: OK
@@ -458,21 +584,22 @@ paths:
                   keys: {type: array, items: {$ref: '#/components/schemas/AccessKey'}}
         default: {$ref: '#/components/responses/Error'}
     post:
-      summary: Makes an access key. Its secret is shown only here.
-      x-role: admin
+      summary: Makes an access key. Its secret is shown only here. Only an admin can name another user or an owner.
+      x-role: reader
+      x-grant: true
       requestBody:
         required: true
         content:
           application/json:
             schema:
               type: object
-              required: [user, root, uid, gid]
+              required: [root]
               properties:
-                user: {type: string}
+                user: {type: string, description: 'Default: the caller.'}
                 root: {$ref: '#/components/schemas/Path'}
                 read_only: {type: boolean}
                 umask: {type: integer, description: 'The permission bits that new files do not get. Default: 18, which is octal 022.'}
-                uid: {type: integer, description: The owner of new files.}
+                uid: {type: integer, description: 'The owner of new files. Default: that of the user.'}
                 gid: {type: integer, description: Their group.}
       responses:
         '200':
@@ -487,8 +614,8 @@ paths:
                   secret: {type: string}
         default: {$ref: '#/components/responses/Error'}
     delete:
-      summary: Removes an access key.
-      x-role: admin
+      summary: Removes an access key. Only an admin can remove those of others.
+      x-role: none
       parameters:
       - {name: id, in: query, required: true, schema: {type: string}}
       responses:
@@ -788,7 +915,7 @@ components:
         closed: {type: boolean}
         user: {type: [string, 'null'], description: Null without a login in an open cluster.}
         role: {$ref: '#/components/schemas/Role'}
-        login: {type: string, enum: [link, local, pass, none], description: How the caller is known. Only a session of a link can log out.}
+        login: {type: string, enum: [link, local, pass, none], description: 'How the caller is known. `link` is any session with a cookie, and only that can log out.'}
         can: {$ref: '#/components/schemas/Abilities'}
         why_no_files: {type: [string, 'null'], description: 'Set if an open cluster is asked without a login, under a name that it does not know. Then only
             the answer and what the cluster map has are shown.'}
@@ -796,11 +923,14 @@ components:
         version: {type: string}
     Abilities:
       type: object
-      required: [write, set_quota, administer]
+      required: [write, set_quota, administer, grant, keys, share]
       properties:
         write: {type: boolean, description: 'Upload, mkdir, delete, restore and snapshots.'}
         set_quota: {type: boolean}
         administer: {type: boolean, description: 'Hosts, disks, users and the audit log.'}
+        grant: {type: boolean, description: In some directory.}
+        keys: {type: boolean, description: Own access keys.}
+        share: {type: boolean, description: Share links.}
     CanLose:
       type: object
       required: [text, hosts, disks, devices, metadata_devices, is_on_one_device, restore_age_ms, exposed]
@@ -937,22 +1067,103 @@ components:
         preview: {type: [string, 'null'], enum: [image, text, null], description: Guessed from the name.}
     Listing:
       type: object
-      required: [path, at, entries, next]
+      required: [path, at, role, entries, next, sorted, total, directories]
       properties:
         path: {$ref: '#/components/schemas/Path'}
         at: {$ref: '#/components/schemas/Instant', description: The instant that was listed.}
-        entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: By the bytes of their names.}
+        entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: 'Unless `sorted`, by the bytes of their names.'}
+        role: {$ref: '#/components/schemas/Role', description: The caller's in this directory.}
+        sorted: {type: boolean, description: 'False without `sort`, and for more than 10,000 names.'}
+        total: {type: [integer, 'null'], description: The entries of all pages. Null unless `sorted`.}
+        directories: {type: [integer, 'null'], description: How many of them are directories.}
         next: {type: [string, 'null'], description: Pass it as `after`. A page before the last may be short or empty.}
     Snapshot:
       type: object
-      required: [name, path, instant, until, locked_until, made_by]
+      required: [name, inode, path, instant, until, locked_until, made_by]
       properties:
+        inode: {type: string, description: Of its directory.}
         name: {type: string}
         path: {type: string, description: 'Of its directory, to show.'}
         instant: {$ref: '#/components/schemas/Instant'}
         until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
         locked_until: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: Until then no login can remove it.}
         made_by: {type: string}
+    Snapshots:
+      type: object
+      required: [snapshots, now]
+      properties:
+        snapshots: {type: array, items: {$ref: '#/components/schemas/Snapshot'}}
+        now: {$ref: '#/components/schemas/Instant'}
+    Move:
+      type: object
+      required: [from, to]
+      properties:
+        from: {$ref: '#/components/schemas/Path'}
+        to: {$ref: '#/components/schemas/Path', description: The whole new path.}
+    Moved:
+      type: object
+      required: [moved, refused]
+      properties:
+        moved: {type: integer}
+        refused: {type: array, items: {$ref: '#/components/schemas/RefusedMove'}}
+    RefusedMove:
+      type: object
+      required: [path, error, code]
+      properties:
+        path: {$ref: '#/components/schemas/Path'}
+        error: {type: string}
+        code: {type: string, description: As in an Error.}
+    ZipContents:
+      type: object
+      required: [files, directories, bytes]
+      properties:
+        files: {type: integer}
+        directories: {type: integer}
+        bytes: {type: integer}
+    Match:
+      type: object
+      required: [name, path, directory, kind, size, modified_at, at, preview]
+      properties:
+        name: {type: string, description: To show.}
+        path: {$ref: '#/components/schemas/Path'}
+        directory: {$ref: '#/components/schemas/Path'}
+        kind: {$ref: '#/components/schemas/Kind'}
+        size: {type: [integer, 'null']}
+        modified_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        preview: {type: [string, 'null'], enum: [image, text, null]}
+    Matches:
+      type: object
+      required: [entries, complete]
+      properties:
+        entries: {type: array, items: {$ref: '#/components/schemas/Match'}, description: By path.}
+        complete: {type: boolean, description: 'False: there may be more.'}
+    Policy:
+      type: object
+      required: [name, text, own]
+      properties:
+        name: {type: string}
+        text: {type: string, description: '`name=text` sets it.'}
+        own: {type: boolean, description: It is not inherited.}
+    Policies:
+      type: object
+      required: [policies, warnings]
+      properties:
+        policies: {type: array, items: {$ref: '#/components/schemas/Policy'}}
+        warnings: {type: array, items: {type: string}, description: 'About a change, one sentence each.'}
+    QuotaUse:
+      type: object
+      required: [path, quota, bytes, entries]
+      properties:
+        path: {$ref: '#/components/schemas/Path'}
+        quota: {$ref: '#/components/schemas/Quota'}
+        bytes: {type: integer}
+        entries: {type: integer}
+    Quotas:
+      type: object
+      required: [quotas]
+      properties:
+        quotas: {type: array, items: {$ref: '#/components/schemas/QuotaUse'}}
     Timeline:
       type: object
       required: [now, oldest, changes, complete, snapshots]
@@ -1057,9 +1268,10 @@ components:
         added_at: {$ref: '#/components/schemas/Instant'}
     Grant:
       type: object
-      required: [user, inode, path, role, ready, found]
+      required: [user, group, inode, path, role, ready, found]
       properties:
         user: {type: string}
+        group: {type: [string, 'null'], description: Set if the grant is that of a group.}
         inode: {type: string}
         path: {$ref: '#/components/schemas/Path'}
         role: {$ref: '#/components/schemas/GrantedRole'}
