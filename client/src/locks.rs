@@ -87,6 +87,21 @@ impl Client {
         })
     }
 
+    /// The area of the grant by which this user locks a file. A lease ends with each grant that it has used, so a caller that locks in
+    /// several areas takes a lease for each. 0 if the user needs only one. `None`: call [`Client::fetch_lock_ticket`] first.
+    #[doc(hidden)]
+    pub fn lock_area(&self, identity: u64) -> Option<u64> {
+        let grants = self.shared.rights().map_or(0, |(_, grants)| grants.len());
+        if grants < 2 || self.shared.writes_in(&[]) {
+            return Some(0);
+        }
+        self.shared
+            .tickets
+            .show(|| [(pb::TicketKind::TicketIdentity, identity)])
+            .pop()
+            .map(|ticket| ticket.area)
+    }
+
     /// A holder of a range that conflicts with `lock`, other than `lease`.
     #[doc(hidden)]
     pub fn test_lock(&self, lease: u64, lock: pb::FileLock) -> BoxFuture<'_, Result<Option<pb::LockHolder>>> {

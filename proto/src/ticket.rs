@@ -3,9 +3,13 @@
 //! A block service does not know the file of a block. A lender may be outside the area of its borrower. An identity may have no inode any
 //! more. So a shard that answers a user with grants adds a ticket for each of these, and the user's requests show them.
 //!
-//! A ticket is sealed for the number of its user. It needs no end of its own: a user who loses a grant gets another number.
+//! A ticket is sealed for the number of its user. It needs no end of its own: a user who loses a grant gets another number. A ticket for an
+//! identity is sealed for the user's id and one area instead, so that locks and new versions there outlast the revoke of another grant.
 
-use crate::access::{Caller, Role};
+use std::collections::BTreeMap;
+
+use crate::access::{Caller, Role, granted};
+use crate::limits::BATCH_OPS_MAX;
 use crate::pb::shard_reply::Result as Reply;
 use crate::pb::write_op::Op;
 use crate::pb::{self, TicketKind, shard_request};
@@ -17,6 +21,11 @@ const SHOWN_MAX: usize = 1 << 16;
 
 /// What a ticket is for.
 pub type Subject = (TicketKind, u64);
+
+/// The area of the grant by which a user writes in an inode that lists `areas`. Of several it is the newest, which more often stays.
+pub fn writing_area(grants: &[pb::Grant], areas: &[u64]) -> Option<u64> {
+    areas.iter().copied().filter(|&area| granted(grants, &[area]) >= Role::Writer).max()
+}
 
 /// The key that tickets are sealed with.
 #[derive(Clone, Copy)]
@@ -51,10 +60,39 @@ impl Office<'_> {
         if let Caller::Known { number, .. } = self.caller { *number } else { 0 }
     }
 
+    /// 0 in a pass from below level 4.
+    fn id(&self) -> u64 {
+        if let Caller::Known { id, .. } = self.caller { *id } else { 0 }
+    }
+
     fn seal(&self, (kind, subject): Subject) -> u64 {
-        let sealed = [kind as u64, subject, self.number()].map(u64::to_le_bytes);
-        let hash = blake3::keyed_hash(&self.key.0, sealed.as_flattened());
+        self.hash([kind as u64, subject, self.number()])
+    }
+
+    fn seal_in(&self, area: u64, identity: u64) -> u64 {
+        self.hash([TicketKind::TicketIdentity as u64, identity, self.id(), area])
+    }
+
+    fn hash<const N: usize>(&self, sealed: [u64; N]) -> u64 {
+        let hash = blake3::keyed_hash(&self.key.0, sealed.map(u64::to_le_bytes).as_flattened());
         u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+    }
+
+    /// The area of a good ticket for an identity; 0 if it is sealed for the number. Clients of 0.3.0 do not say which it is.
+    fn area_of(&self, ticket: &pb::Ticket) -> Option<u64> {
+        if ticket.seal == self.seal((TicketKind::TicketIdentity, ticket.subject)) {
+            return Some(0);
+        }
+        let writes = |grant: &&pb::Grant| Role::of_user(grant.role()) >= Some(Role::Writer);
+        let areas = self.caller.grants().iter().filter(writes).map(|grant| grant.area);
+        let mut meant = areas.filter(|&area| ticket.area == 0 || ticket.area == area);
+        meant.find(|&area| ticket.seal == self.seal_in(area, ticket.subject))
+    }
+
+    /// The identities of the good tickets, with their areas. Each operation of a request names at most one.
+    fn identities(&self, shown: &[pb::Ticket]) -> BTreeMap<u64, u64> {
+        let shown = shown.iter().filter(|ticket| ticket.kind() == TicketKind::TicketIdentity);
+        shown.take(BATCH_OPS_MAX).filter_map(|ticket| Some((ticket.subject, self.area_of(ticket)?))).collect()
     }
 
     /// The subjects of the good tickets of a kind, in ascending order.
@@ -80,14 +118,18 @@ impl Office<'_> {
             _ => Some(pb::UserRole::Writer),
         };
         let of_cluster = below.map(|role| pb::Grant { area: 0, role: role.into() });
+        let identities = self.identities(shown);
+        let has_id = self.id() != 0;
         Some(pb::Reach {
             user: self.caller.name().to_string(),
             number: self.number(),
             grants: self.caller.grants().iter().copied().chain(of_cluster).collect(),
             lenders: self.accept(TicketKind::TicketLender, shown),
-            identities: self.accept(TicketKind::TicketIdentity, shown),
+            identities: identities.keys().copied().collect(),
             purges: None,
-            ..Default::default()
+            id: self.id(),
+            ways: if role <= Role::Reader { self.caller.ways().to_vec() } else { Vec::new() },
+            identity_areas: if has_id { identities.into_values().collect() } else { Vec::new() },
         })
     }
 
@@ -97,17 +139,16 @@ impl Office<'_> {
         if everywhere >= Role::Writer || self.caller.grants().is_empty() {
             return Vec::new();
         }
-        let mut named = Named { caller: self.caller, subjects: Vec::new() };
+        let mut named = Named { caller: self.caller, subjects: Vec::new(), areas: BTreeMap::new() };
         named.reply(reply);
         let mut subjects = named.subjects;
         subjects.retain(|(kind, _)| *kind == TicketKind::TicketIdentity || everywhere < Role::Reader);
         subjects.sort_unstable();
         subjects.dedup();
-        let ticket = |(kind, subject): Subject| pb::Ticket {
-            kind: kind.into(),
-            subject,
-            seal: self.seal((kind, subject)),
-            ..Default::default()
+        let ticket = |(kind, subject): Subject| {
+            let area = named.areas.get(&(kind, subject)).copied().filter(|_| self.id() != 0);
+            let seal = area.map_or_else(|| self.seal((kind, subject)), |area| self.seal_in(area, subject));
+            pb::Ticket { kind: kind.into(), subject, seal, area: area.unwrap_or(0) }
         };
         subjects.into_iter().map(ticket).collect()
     }
@@ -117,6 +158,8 @@ impl Office<'_> {
 struct Named<'a> {
     caller: &'a Caller,
     subjects: Vec<Subject>,
+    /// Of the identities among them.
+    areas: BTreeMap<Subject, u64>,
 }
 
 impl Named<'_> {
@@ -157,8 +200,10 @@ impl Named<'_> {
         let is_writable = |file: &&pb::Attributes| self.caller.role_in(&file.areas) >= Role::Writer;
         if let Some(file) = attributes.filter(is_writable) {
             let version = file.linked.map_or(file.inode, |linked| linked.version);
-            self.subjects
-                .push((TicketKind::TicketIdentity, if file.identity == 0 { version } else { file.identity }));
+            let subject =
+                (TicketKind::TicketIdentity, if file.identity == 0 { version } else { file.identity });
+            self.subjects.push(subject);
+            self.areas.extend(writing_area(self.caller.grants(), &file.areas).map(|area| (subject, area)));
         }
         self.spans(spans);
         if let Some(composed) = composed {
@@ -227,7 +272,7 @@ mod tests {
 
     fn user(number: u64, role: Role, in_area: pb::UserRole) -> Caller {
         let grants = [pb::Grant { area: 4, role: in_area.into() }].into();
-        Caller::Known { name: "ann".into(), role, number, grants }
+        crate::pass::Pass { name: "ann".into(), role, number, grants, ..Default::default() }.caller()
     }
 
     fn tickets(caller: &Caller) -> Vec<pb::Ticket> {
@@ -261,6 +306,24 @@ mod tests {
         let contents = Some(pb::ReservedContents { more, ..Default::default() });
         let link = Op::LinkEden(pb::LinkEden { contents, ..Default::default() });
         assert_eq!(of_write(&link), [(TicketKind::TicketIdentity, 13)]);
+    }
+
+    #[test]
+    fn a_ticket_for_an_identity_lasts_as_long_as_its_grant() {
+        let writer = |id, number, areas: &[u64]| {
+            let grant = |&area: &u64| pb::Grant { area, role: pb::UserRole::Writer.into() };
+            let grants = areas.iter().map(grant).collect();
+            let (name, role) = ("ann".to_owned(), Role::Stranger);
+            crate::pass::Pass { name, role, id, number, grants, ..Default::default() }.caller()
+        };
+        let issued = tickets(&writer(1, 1, &[3, 4]));
+        // As a client of 0.3.0 shows them.
+        let shown = Vec::from_iter(issued.iter().map(|ticket| pb::Ticket { area: 0, ..*ticket }));
+        let reach = |caller: Caller| KEY.office(&caller).reach(Role::Writer, &shown).unwrap();
+        let kept = reach(writer(1, 2, &[4]));
+        assert_eq!((kept.identities, kept.identity_areas, kept.lenders), (vec![13], vec![4], vec![]));
+        assert!(reach(writer(1, 2, &[3])).identities.is_empty());
+        assert!(reach(writer(2, 2, &[4])).identities.is_empty());
     }
 
     #[test]

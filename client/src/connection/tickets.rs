@@ -9,17 +9,24 @@ use eggs_proto::pb;
 use eggs_proto::ticket::Subject;
 use parking_lot::Mutex;
 
-/// At least this many recent tickets are kept, and at most twice as many: some 10 MiB. No reply has more.
+/// At least this many recent tickets are kept, and at most twice as many: some 15 MiB. No reply has more.
 const RECENT: usize = 1 << 17;
 
 #[derive(Debug, Default)]
 pub(crate) struct TicketCache {
     is_used: AtomicBool,
     /// The seals that have come or were shown recently, and those before.
-    seals: Mutex<[HashMap<Subject, u64>; 2]>,
+    seals: Mutex<[HashMap<Subject, Seal>; 2]>,
 }
 
-fn keep(seals: &mut [HashMap<Subject, u64>; 2], subject: Subject, seal: u64) {
+/// As in [`pb::Ticket`].
+#[derive(Debug, Clone, Copy)]
+struct Seal {
+    seal: u64,
+    area: u64,
+}
+
+fn keep(seals: &mut [HashMap<Subject, Seal>; 2], subject: Subject, seal: Seal) {
     if seals[0].len() == RECENT {
         seals[1] = std::mem::take(&mut seals[0]);
     }
@@ -30,7 +37,13 @@ impl TicketCache {
     pub fn add(&self, tickets: Vec<pb::Ticket>) {
         if !tickets.is_empty() {
             let mut seals = self.seals.lock();
-            tickets.iter().for_each(|ticket| keep(&mut seals, (ticket.kind(), ticket.subject), ticket.seal));
+            for ticket in tickets {
+                keep(
+                    &mut seals,
+                    (ticket.kind(), ticket.subject),
+                    Seal { seal: ticket.seal, area: ticket.area },
+                );
+            }
             self.is_used.store(true, Ordering::Release);
         }
     }
@@ -44,7 +57,7 @@ impl TicketCache {
         let ticket = |(kind, subject): Subject| {
             let seal = *seals.iter().find_map(|seals| seals.get(&(kind, subject)))?;
             keep(&mut seals, (kind, subject), seal);
-            Some(pb::Ticket { kind: kind.into(), subject, seal, ..Default::default() })
+            Some(pb::Ticket { kind: kind.into(), subject, seal: seal.seal, area: seal.area })
         };
         wanted.into_iter().filter_map(ticket).collect()
     }

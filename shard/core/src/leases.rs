@@ -18,7 +18,7 @@ use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
 pub use timers::Timers;
 
 use crate::context::{Answer, Context, Stop, done};
-use crate::schema;
+use crate::{rights, schema};
 
 /// Operations in one command that may each rewrite the locks of a crowded file.
 pub(crate) const LOCK_OPS_MAX: usize = 16;
@@ -76,7 +76,7 @@ pub(crate) fn changes<T: Table + ?Sized>(
 }
 
 pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::TakeLease) -> Answer {
-    let pb::TakeLease { lifetime_ms, holder, lingers, token, .. } = op;
+    let pb::TakeLease { lifetime_ms, holder, lingers, token } = op;
     if holder.len() > HOLDER_BYTES_MAX {
         return Err(ShardError::NameTooLong.with("holder of a lease").into());
     }
@@ -144,7 +144,25 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         }
         bounded(self.meta().leases + 1, LEASES_MAX, "leases on one shard")?;
         self.change_meta().leases += 1;
-        self.extend_lease(self.time.0, pb::LeaseRow { user: self.user, ..row })
+        let user_id = self.reach.as_ref().map_or(0, |reach| reach.id);
+        self.extend_lease(self.time.0, pb::LeaseRow { user: self.user, user_id, ..row })
+    }
+
+    /// Makes a lease end with the grant by which it takes something in a directory, or in the file of an identity (AR-4). If that grant is
+    /// not known, the lease ends with any grant of its user.
+    pub fn bind_lease(&mut self, lease: u64, subject: u64) -> Result<(), TableError> {
+        let mut row: pb::LeaseRow = named(&*self.tx, &schema::lease_key(lease))?;
+        if row.user_id == 0 {
+            return Ok(());
+        }
+        let area =
+            self.reach.as_ref().map_or(Ok(None), |reach| rights::area_of(&*self.tx, reach, subject))?;
+        match area {
+            Some(area) if row.areas.contains(&area) => return Ok(()),
+            Some(area) => row.areas.push(area),
+            None => row = pb::LeaseRow { user: self.user, user_id: 0, areas: Vec::new(), ..row },
+        }
+        self.put(schema::lease_key(lease), &row)
     }
 
     fn extend_lease(&mut self, lease: u64, mut row: pb::LeaseRow) -> Answer {

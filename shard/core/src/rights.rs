@@ -1,4 +1,4 @@
-//! What a caller with grants may change (AR-2, ADR 0055). [`crate::sight`] has what it may read.
+//! What a caller with grants may change (AR-2, ADR 0055). [`crate::read_access`] has what it may read.
 //!
 //! Its [`pb::Reach`] is in the command, and is compared with the rows when the command is applied. A leader that prepares may not have the
 //! rows yet. An inode without a row is left to the operation, which finds nothing to change.
@@ -7,6 +7,7 @@ use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role, granted};
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::retention::{LOCKED, Word};
+use eggs_proto::ticket::writing_area;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
 use crate::context::{Context, Stop};
@@ -45,6 +46,9 @@ impl Rights<'_> {
     /// Whether the caller may have the contents of a file of any shard.
     pub fn may_borrow<T: Table + ?Sized>(self, view: &T, file: u64) -> Result<bool, TableError> {
         let reading = Rights { role: Role::Reader, ..self };
+        if crate::unchecked::is_closed(view, reading, InodeId(file))? {
+            return Ok(false);
+        }
         Ok(self.reach.lenders.binary_search(&file).is_ok()
             || reading.covers(&areas::of(view, InodeId(file))?.unwrap_or_default()))
     }
@@ -55,14 +59,30 @@ impl Rights<'_> {
             || self.covers(&areas::of(view, InodeId(identity))?.unwrap_or_default()))
     }
 
-    /// For all but the user who has taken it, a lease has ended. That includes the same user after a revoke.
+    /// For all but the user who has taken it, a lease has ended. For that user it ends with a grant that it has used (AR-4).
     pub fn check_lease<T: Table + ?Sized>(self, view: &T, lease: u64) -> Result<(), Stop> {
         let row: Option<pb::LeaseRow> = schema::get(view, &schema::lease_key(lease))?;
-        match row.is_some_and(|row| row.user == self.reach.number) {
+        let is_granted = |&area: &u64| granted(&self.reach.grants, &[area]) >= Role::Writer;
+        let is_kept = |row: &pb::LeaseRow| {
+            row.user_id != 0 && row.user_id == self.reach.id && row.areas.iter().all(is_granted)
+        };
+        match row.is_some_and(|row| row.user == self.reach.number || is_kept(&row)) {
             true => Ok(()),
             false => Err(ShardError::LeaseEnded.into()),
         }
     }
+}
+
+/// The area of the grant by which the caller writes in an inode of this shard, or in the file of an identity.
+pub(crate) fn area_of<T: Table + ?Sized>(
+    view: &T,
+    reach: &pb::Reach,
+    subject: u64,
+) -> Result<Option<u64>, TableError> {
+    let ticket = reach.identities.binary_search(&subject).ok();
+    let of_ticket = ticket.and_then(|at| reach.identity_areas.get(at)).copied().filter(|&area| area != 0);
+    let listed = areas::of(view, InodeId(subject))?.unwrap_or_default();
+    Ok(of_ticket.or_else(|| writing_area(&reach.grants, &listed)))
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
@@ -94,7 +114,10 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             }
             Op::LocalMove(op) => rights.check(view, &[op.old_directory, op.new_directory]),
             Op::LocalExchange(op) => rights.check(view, &[op.directory, op.other_directory]),
-            Op::HardLink(op) => rights.check(view, &[op.file, op.directory, op.new_directory]),
+            Op::HardLink(op) => {
+                rights.check(view, &[op.file, op.directory, op.new_directory])?;
+                self.check_named(rights, self.anchored(InodeId(op.file))?.map_or(0, |row| row.anchor))
+            }
             Op::HoldFiles(op) => rights.check(view, &op.files),
             Op::StartEden(op) => {
                 rights.check(view, &[op.directory])?;
@@ -176,7 +199,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     /// A version of a file with hard links goes to its anchor, whatever directory is named.
     fn check_destination(&self, rights: Rights<'_>, directory: u64, expected: u64) -> Result<(), Stop> {
         let anchor = if expected == 0 { None } else { self.anchored(InodeId(expected))? };
-        rights.check(&*self.tx, &[directory, anchor.map_or(directory, |version| version.anchor)])
+        let anchor = anchor.map_or(directory, |version| version.anchor);
+        rights.check(&*self.tx, &[directory, anchor])?;
+        [directory, anchor].into_iter().try_for_each(|anchor| self.check_named(rights, anchor))
     }
 
     /// A file with the identity of another one would give the right to lock that. Without the claim, a file continues what it replaces.

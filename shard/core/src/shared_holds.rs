@@ -335,7 +335,7 @@ impl Led {
     }
 }
 
-/// As in the row of a lease. A revoke gives the user another number, which ends its leases.
+/// As in the row of a lease. A revoke gives the user another number, so a reader forgets all that it holds, and takes a new lease.
 fn user(reach: Option<&pb::Reach>) -> u64 {
     reach.map_or(0, |reach| reach.number)
 }

@@ -238,13 +238,7 @@ impl Holder {
                 let holder = name.to_owned();
                 (
                     Purpose::Lease(now),
-                    Op::TakeLease(pb::TakeLease {
-                        lifetime_ms,
-                        holder,
-                        lingers: false,
-                        token: self.token,
-                        ..Default::default()
-                    }),
+                    Op::TakeLease(pb::TakeLease { lifetime_ms, holder, lingers: false, token: self.token }),
                 )
             }
             (Some((lease, _)), Phase::Ending | Phase::Late(_)) if self.queue.is_empty() => {

@@ -48,10 +48,19 @@ impl Mount {
         Ok(is_found)
     }
 
+    async fn lock_area(&self, key: Key) -> Result<u64, Failure> {
+        let client = &self.cluster.client;
+        if client.lock_area(key.identity).is_none() && self.writable.shared.wait_for_cluster().await.is_ok() {
+            self.fetch_tickets(key).await?;
+        }
+        Ok(client.lock_area(key.identity).unwrap_or(0))
+    }
+
     async fn job(self: &Arc<Self>, key: Key, job: Job) -> Result<pb::LockReply, Failure> {
         let LockedFile { family, mut lease, is_local, is_exclusive, .. } = self.locked_file(key);
         if lease.is_none() && !is_local && matches!(job, Job::Take(..)) {
-            lease = self.lease_for(key).await?;
+            let area = self.lock_area(key).await?;
+            lease = self.lease_for(key, area).await?;
             if let Some(file) = self.locks().state.lock().files.get_mut(&key) {
                 (file.is_local, file.lease) = (lease.is_none(), lease.clone());
             }

@@ -1,5 +1,8 @@
 //! The leases of a mount: one on each shard that has locks of it. Each has a task that hears what other hosts want.
+//!
+//! A user with several grants has one for each area, so that the revoke of one grant ends no lock in another (AR-4).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +24,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Leases {
     holder: String,
     lifetime: Duration,
-    by_shard: Vec<Mutex<Option<Arc<Lease>>>>,
+    /// Within a shard, by area.
+    by_shard: Vec<Mutex<BTreeMap<u64, Arc<Lease>>>>,
 }
 
 impl Leases {
@@ -32,9 +36,8 @@ impl Leases {
 
     pub async fn end(&self) {
         let ends = self.by_shard.iter().map(|slot| async {
-            if let Some(lease) = slot.lock().await.take() {
-                let _ = lease.end().await;
-            }
+            let leases = std::mem::take(&mut *slot.lock().await);
+            join_all(leases.into_values().map(|lease| async move { lease.end().await })).await;
         });
         let _ = tokio::time::timeout(END_TIMEOUT, join_all(ends)).await;
     }
@@ -42,23 +45,27 @@ impl Leases {
 
 impl Mount {
     /// The lease for a file's locks. `None`: the cluster has no leases yet, or the mount's user may only read.
-    pub(super) async fn lease_for(self: &Arc<Self>, key: Key) -> Result<Option<Arc<Lease>>, ClientError> {
+    pub(super) async fn lease_for(
+        self: &Arc<Self>,
+        key: Key,
+        area: u64,
+    ) -> Result<Option<Arc<Lease>>, ClientError> {
         let (client, leases, shard) = (&self.cluster.client, &self.locks().leases, shard_of(key.identity));
         let mut slot = leases.by_shard[usize::from(shard.0)].lock().await;
-        slot.take_if(|lease| lease.has_ended());
-        if slot.is_none()
+        slot.retain(|_, lease| !lease.has_ended());
+        if !slot.contains_key(&area)
             && self.writable.shared.wait_for_cluster().await.is_ok()
             && client.has_leases().await
         {
-            let lease =
-                slot.insert(Arc::new(client.lease(shard, leases.lifetime, &leases.holder, true).await?));
-            self.while_mounted(Arc::clone(self).listen(shard, Arc::clone(lease)));
+            let lease = Arc::new(client.lease(shard, leases.lifetime, &leases.holder, true).await?);
+            slot.insert(area, Arc::clone(&lease));
+            self.while_mounted(Arc::clone(self).listen(shard, area, lease));
         }
-        Ok(slot.clone())
+        Ok(slot.get(&area).cloned())
     }
 
     /// Runs until the lease has ended, or no file needs it.
-    async fn listen(self: Arc<Self>, shard: ShardId, lease: Arc<Lease>) {
+    async fn listen(self: Arc<Self>, shard: ShardId, area: u64, lease: Arc<Lease>) {
         let mut seen = 0;
         loop {
             let news = tokio::select! {
@@ -73,7 +80,9 @@ impl Mount {
             if std::mem::replace(&mut seen, news.version) == news.version {
                 let mut slot = self.locks().leases.by_shard[usize::from(shard.0)].lock().await;
                 // Only the slot and this task have it. It is given back when it is dropped.
-                if slot.take_if(|own| Arc::ptr_eq(own, &lease) && Arc::strong_count(own) == 2).is_some() {
+                if slot.get(&area).is_some_and(|own| Arc::ptr_eq(own, &lease) && Arc::strong_count(own) == 2)
+                {
+                    slot.remove(&area);
                     return;
                 }
             }

@@ -31,6 +31,9 @@ pub(crate) fn put<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: pb::P
             ..Default::default()
         })?,
     };
+    if lifetime_ms != 0 {
+        context.bind_lease(context.time.0, directory)?;
+    }
     let new = pb::KeyRow { value, number: context.time.0, lifetime_ms };
     context.replace_key(InodeId(directory), &name, old, Some(&new))?;
     Ok(reply)

@@ -63,6 +63,9 @@ pub(crate) fn set<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::
         None => {}
     }
     context.put(schema::lease_key(op.lease), &pb::LeaseRow { sequence: op.sequence, ..lease })?;
+    if matches!(action, LockAction::Try | LockAction::Wait) {
+        context.bind_lease(op.lease, file.identity)?;
+    }
     context.store_locks(file, &before, row, told)?;
     Ok(pb::write_result::Result::Lock(reply))
 }
