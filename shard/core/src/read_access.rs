@@ -2,21 +2,29 @@
 //!
 //! A read of one inode is refused before it runs. From the answers of the others, all that is foreign is taken out.
 //!
-//! Everybody may walk through foreign directories, as with the mode 0711. That shows their ids, their parents and their policies, and how
-//! much of a quota is used. It shows no file, and not whether there is one.
+//! The directories above a caller's areas are its [`ways`]. They show their policies, how much of a quota is used, and the names that lead
+//! to the areas. A walk that leaves them gets one refusal, whether the name exists or not (AR-3). By its id, another directory shows only
+//! its parents and how it stores files, which the writer of a hard link needs (JA-14).
+//!
+//! A pass from below level 4 has no ways. Its user walks through all directories, as with the mode 0711.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::Role;
 use eggs_proto::pb::shard_reply::Result as Reply;
 use eggs_proto::pb::shard_request::Op;
-use eggs_proto::{InodeId, ShardId, pb};
+use eggs_proto::{InodeId, ShardId, Time, pb};
 
 use crate::context::Stop;
+use crate::edges::{Lookup, resolve};
 use crate::rights::Rights;
 use crate::{areas, schema};
 
+mod ways;
+
 /// The mode that foreign directories show.
 const WALK_ONLY: u32 = 0o711;
+/// The mode of those on the caller's ways.
+const READ_ONLY: u32 = 0o555;
 
 /// Answers a read of `shard` with `read`, as far as `reach` allows. `views` gives the shards that `read` uses.
 ///
@@ -32,7 +40,7 @@ pub fn within<'a, T: Table + ?Sized + 'a>(
     let view = views(shard)?;
     let Some(reach) = reach else { return Some(read()) };
     let sight = Sight { rights: Rights { reach, role: Role::Reader }, views, view };
-    Some(match sight.check(op).and_then(|()| sight.show(op, read()?)) {
+    Some(match sight.answer(shard, op, read) {
         Ok(reply) => Ok(reply),
         Err(Stop::Refused(error)) => Ok(Reply::Error(error)),
         Err(Stop::Failed(error)) => Err(error),
@@ -47,6 +55,23 @@ struct Sight<'a, 'r, T: ?Sized, V> {
 }
 
 impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, T, V> {
+    fn answer(
+        &self,
+        shard: ShardId,
+        op: &Op,
+        read: impl FnOnce() -> Result<Reply, TableError>,
+    ) -> Result<Reply, Stop> {
+        if let Op::List(op) = op
+            && !op.dead
+            && self.is_on_way(op.directory)
+            && self.is_foreign(op.directory)?
+        {
+            return self.list_way(shard, op).map(Reply::List);
+        }
+        self.check(op)?;
+        crate::unchecked::check_answer(&self.views, self.rights, op, self.show(op, read()?)?)
+    }
+
     fn refuse_if(&self, is_foreign: bool) -> Result<(), Stop> {
         if is_foreign { Err(self.rights.refusal().into()) } else { Ok(()) }
     }
@@ -88,7 +113,7 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
             Op::TestLock(op) => {
                 self.refuse_if(!rights.has_identity(view, op.lock.unwrap_or_default().identity)?)
             }
-            // `StatEden` needs the cookie, and `GetPlaces` shows what a walk does.
+            // `StatEden` needs the cookie, and `GetPlaces` shows what `Stat` does.
             Op::StatEden(_) | Op::GetPlaces(_) => Ok(()),
             Op::Walk(_) | Op::Stat(_) | Op::OpenMany(_) | Op::GetTotals(_) | Op::ListUntold(_) => Ok(()),
             // So an operation that is added later is refused until it has a line here.
@@ -98,7 +123,19 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
 
     fn show(&self, op: &Op, mut reply: Reply) -> Result<Reply, Stop> {
         match (&mut reply, op) {
-            (Reply::Walk(walk), _) => self.walk(walk)?,
+            (Reply::Walk(walk), Op::Walk(op)) => self.walk(op, walk)?,
+            // That a directory is held would tell that it exists.
+            (Reply::Error(error), Op::Walk(_)) if error.held != 0 => {
+                self.refuse_if(self.is_hidden(error.held)?)?;
+            }
+            (Reply::GetPlaces(places), _) => {
+                for place in &mut places.directories {
+                    if self.is_hidden(place.directory)? {
+                        place.retention = None;
+                        place.keeps_all = false;
+                    }
+                }
+            }
             (Reply::Stat(stat), _) => self.attributes(&mut stat.attributes)?,
             (Reply::OpenMany(many), _) => many.inodes.iter_mut().for_each(|opened| self.opened(opened)),
             (Reply::List(list), Op::List(op)) => {
@@ -116,6 +153,8 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
                         // Writers need the policies of all names of a file (JA-14).
                         let pb::TotalsReport { inode, counted_in, .. } = report;
                         Some(pb::TotalsReport { inode, counted_in, ..Default::default() })
+                    } else if self.is_hidden(report.inode)? {
+                        None
                     } else {
                         of_quota(report)
                     });
@@ -130,9 +169,9 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
         Ok(reply)
     }
 
-    fn walk(&self, walk: &mut pb::WalkReply) -> Result<(), Stop> {
-        if let Some(mut second) = walk.second.take() {
-            match self.walk(&mut second) {
+    fn walk(&self, op: &pb::Walk, walk: &mut pb::WalkReply) -> Result<(), Stop> {
+        if let Some((mut second, op)) = walk.second.take().zip(op.second.as_deref()) {
+            match self.walk(op, &mut second) {
                 Ok(()) => walk.second = Some(second),
                 Err(Stop::Refused(_)) => {}
                 Err(failed) => return Err(failed),
@@ -140,10 +179,31 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
         }
         if InodeId(walk.inode).is_directory() {
             self.refuse_if(walk.stopped.is_some() && self.is_foreign(walk.inode)?)?;
+            self.refuse_if(self.has_ways() && self.leaves_ways(op, walk)?)?;
+            if self.is_hidden(walk.inode)? {
+                walk.policies = walk.policies.take().map(of_storage);
+            }
         } else {
             self.refuse_if(self.is_foreign(walk.directory)? || self.is_foreign(walk.inode)?)?;
         }
         self.attributes(&mut walk.attributes)
+    }
+
+    /// Whether a walk that ends at a directory has met a name that the caller may not know of. One that ends in an area has not, also if
+    /// a directory above was moved since the pass was made.
+    fn leaves_ways(&self, op: &pb::Walk, walk: &pb::WalkReply) -> Result<bool, TableError> {
+        if self.is_own(walk.inode)? {
+            return Ok(false);
+        }
+        let (walked, rest) = op.components.split_at((walk.consumed as usize).min(op.components.len()));
+        if let Some(locked) = rest.first().filter(|_| walk.locked_by != 0) {
+            let directory = InodeId(walk.inode);
+            let Some(view) = (self.views)(directory.shard()) else { return Ok(true) };
+            let Lookup::Edge(seen) = resolve(view, directory, locked, Time(op.at))? else { return Ok(true) };
+            return Ok(!self.leads_on(walk.inode, locked, seen.target.0)?);
+        }
+        let Some(last) = walked.last() else { return Ok(false) };
+        Ok(!self.is_own(walk.directory)? && !self.leads_on(walk.directory, last, walk.inode)?)
     }
 
     fn attributes(&self, attributes: &mut Option<pb::Attributes>) -> Result<(), Stop> {
@@ -151,8 +211,14 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
             return Ok(());
         };
         let pb::Attributes { inode, parent, policies, areas, .. } = foreign;
-        *attributes =
-            Some(pb::Attributes { inode, parent, policies, areas, mode: WALK_ONLY, ..Default::default() });
+        let bare = pb::Attributes { inode, parent, mode: WALK_ONLY, ..Default::default() };
+        *attributes = Some(if self.is_on_way(inode) {
+            pb::Attributes { policies, areas, mode: READ_ONLY, ..bare }
+        } else if self.has_ways() {
+            pb::Attributes { policies: policies.map(of_storage), ..bare }
+        } else {
+            pb::Attributes { policies, areas, ..bare }
+        });
         self.refuse_if(!InodeId(inode).is_directory())
     }
 
@@ -187,6 +253,13 @@ impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, 
         }
         Ok(())
     }
+}
+
+/// The policies that say how bytes are protected.
+fn of_storage(all: pb::Policies) -> pb::Policies {
+    let tiers = pb::Tiers::of(&all).if_set();
+    let retention = tiers.map(|_| pb::Retention { tiers, ..Default::default() });
+    pb::Policies { span: all.span, block: all.block, stripe: all.stripe, retention, ..Default::default() }
 }
 
 /// What writers below a foreign directory must know of it.

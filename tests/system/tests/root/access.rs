@@ -9,16 +9,20 @@ mod foreign;
 mod forger;
 mod invited;
 mod languages;
+mod lenders;
 mod local_ports;
 mod local_user;
 mod locked;
+mod members;
 mod needs;
 mod operations;
 mod passes;
 mod plain;
 mod python;
+mod revoke;
 mod rights;
 mod slow;
+mod ways;
 mod web_pages;
 
 /// What a person reads who is not let in, and what to type then.

@@ -85,12 +85,27 @@ def test_a_grant_inside_a_bucket(bucket):
     bobs = Bucket(connect(*add_key("bob")), bucket.name)
     bobs.put("team/a/b", b"new")
     assert bobs.keys(Prefix="team/") == ["team/a/b", "team/key"]
-    assert_cannot_read(bobs, "other/key")
+    assert bobs.keys() == ["team/a/b", "team/key"]
+    assert bobs.keys(Delimiter="/") == ["team/"]
+    for key in "other/key", "missing":
+        with refused("AccessDenied"):
+            bobs.get(key)
     assert_cannot_write(bobs, "other/key")
     rooted = Bucket(connect(*add_key(f"bob --root /{bucket.name}")), "team")
     upload, parts = rooted.start_upload("parts", [b"part"])
     rooted.complete_multipart_upload(MultipartUpload=parts, **upload)
     assert bucket.get("team/parts") == b"part"
+
+
+def test_a_member_lists_her_buckets_and_writes_with_her_uid(bucket):
+    bucket.put("team/key", b"ours")
+    eggsctl("user add cleo --role none --uid 2001 --gid 3000")
+    eggsctl(f"grant cleo /{bucket.name}/team writer")
+    cleo = connect(*add_key("cleo"))
+    (listed,) = cleo.list_buckets()["Buckets"]
+    assert (listed["Name"], "CreationDate" in listed) == (bucket.name, True)
+    Bucket(cleo, bucket.name).put("team/new", b"new")
+    assert b"\nuid=2001\ngid=3000\n" in eggsctl(f"stat /{bucket.name}/team/new")
 
 
 def test_a_key_that_only_reads(bucket):

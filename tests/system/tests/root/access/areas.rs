@@ -75,7 +75,6 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
         ann.ok(command);
     }
     for command in [
-        "ls /team",
         "ls /team/y",
         "cat /team/y/theirs",
         "stat /team/y/missing",

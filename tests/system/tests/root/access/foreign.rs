@@ -1,4 +1,4 @@
-//! A user with grants and a client of its own tries every operation on foreign inodes and blocks, now and in the past (AR-2).
+//! A user with a grant and a member of a group try every operation on foreign inodes and blocks, now and in the past (AR-2, AR-3).
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,11 @@ use eggs_proto::{InodeId, pb};
 use eggs_tests::{Up, runtime, scratch};
 use prost::Message;
 
+use self::table::{reads, transactions, writes};
 use super::operations::{NUMBER_MAX, with_operation};
-use super::plain::{Plain, key};
+use super::plain::{Plain, key, login};
+
+mod table;
 
 /// In all foreign names, contents, attributes and keys.
 const SECRET: &str = "secret";
@@ -43,7 +46,12 @@ struct Tree {
 /// The caller, the operator, and their trees.
 struct Scene {
     ann: Plain,
+    /// Has the same right as Ann, through a group.
+    member: Plain,
     operator: Plain,
+    /// The parent of both trees, and an instant at which it had them.
+    teams: u64,
+    planted: u64,
     own: Tree,
     foreign: Tree,
     /// An instant at which the dead files lived.
@@ -113,13 +121,7 @@ async fn write(caller: &Plain, at: u64, op: Op) -> pb::WriteResult {
 }
 
 async fn lease(caller: &Plain, at: u64) -> u64 {
-    let take = pb::TakeLease {
-        lifetime_ms: 600_000,
-        holder: SECRET.into(),
-        lingers: false,
-        token: 7,
-        ..Default::default()
-    };
+    let take = pb::TakeLease { lifetime_ms: 600_000, holder: SECRET.into(), lingers: false, token: 7 };
     match write(caller, at, Op::TakeLease(take)).await.result {
         Some(Written::Lease(lease)) => lease.lease,
         other => panic!("{other:?}"),
@@ -130,12 +132,22 @@ fn lock_of(identity: u64) -> Option<pb::FileLock> {
     Some(pb::FileLock { identity, kind: 0, range: Some(pb::LockRange::whole(true)) })
 }
 
+/// A user with the pass that the registry gives for a login.
+async fn log_in(stranger: &Plain, line: &str) -> Plain {
+    let pb::Login { name, secret, .. } = login(line);
+    let answer = stranger.registry(pb::registry_request::Op::GetPass(pb::GetPass { name, secret })).await;
+    match answer.unwrap() {
+        pb::registry_reply::Result::Pass(pass) if !pass.ways.is_empty() => stranger.with_pass(&pass.text),
+        other => panic!("{other:?}"),
+    }
+}
+
 /// Ann is an admin of `/teams/own`. `/teams/foreign` is on the same shard, where most can go wrong.
 async fn scene(up: &Up) -> Scene {
     let (client, stranger) = (up.client().await, Plain::connect(up.address()).await);
     let operator = stranger.in_role(up, Role::Admin);
     // Hard links need the level that a new cluster reaches a moment after its start.
-    eggs_tests::until_upgraded(&client).await;
+    eggs_tests::until_level(&client, eggs_proto::limits::LEVEL_NEEDS).await;
     client.mkdir_all("/all/teams").await.unwrap();
     let (foreign, past) = plant(&client, &operator, "/all/teams/foreign", SECRET).await;
     let (own, _) = plant(&client, &operator, "/all/teams/own", "plain").await;
@@ -143,227 +155,19 @@ async fn scene(up: &Up) -> Scene {
     // It has left Ann's directory before that became an area.
     client.make("/all/teams/own/left").file(SECRET).await.unwrap();
     client.rename("/all/teams/own/left", "/all/teams/foreign/secret-left", Replace::Refuse).await.unwrap();
-    up.ctl().add_user("ann", "none");
+    let teams = client.resolve("/all/teams").await.unwrap().0;
+    let planted = client.now().0;
+    let logins = ["ann", "max"].map(|name| up.ctl().add_user(name, "none"));
+    client.add_to_group("lab", &["max"]).await.unwrap();
     up.ctl().ok("grant ann /all/teams/own admin");
-    let grants = vec![pb::Grant { area: 1, role: pb::UserRole::Admin.into() }];
-    let pass = Pass { name: "ann".into(), grants, ..stranger.pass(up, Role::Stranger) };
+    up.ctl().ok("grant group:lab /all/teams/own admin");
+    let _ = up.ctl().run(["policy", "set", "/all/teams/foreign", "keep=77d"]).code(0);
+    let ann = log_in(&stranger, &logins[0]).await;
+    let member = log_in(&stranger, &logins[1]).await;
     let lease = lease(&operator, foreign.top).await;
     let lock = pb::SetLock { lease, sequence: 1, action: 0, lock: lock_of(foreign.file) };
     write(&operator, foreign.top, Op::SetLock(lock)).await;
-    Scene { ann: stranger.with_pass(&pass.sign(&key(up))), operator, own, foreign, past, lease }
-}
-
-/// Reads of a tree at an instant. `lease` has the lock of its file.
-fn reads(tree: &Tree, lease: u64, at: u64) -> Vec<Read> {
-    let Tree { top, below, file, link, dead, ref name, .. } = *tree;
-    let walk = |start, components: &[&Bytes]| {
-        let components = components.iter().map(|name| (*name).clone()).collect();
-        pb::Walk {
-            start,
-            components,
-            at,
-            want_attributes: true,
-            want_spans: true,
-            knows_links: true,
-            ..Default::default()
-        }
-    };
-    let list = pb::List { directory: top, at, want_attributes: true, ..Default::default() };
-    let mut reads = vec![
-        Read::Walk(walk(top, &[name])),
-        Read::Walk(walk(top, &[name, name])),
-        Read::Walk(walk(top, &[&tree.dead_name])),
-        Read::Walk(walk(below, &[name])),
-        Read::List(list.clone()),
-        Read::List(pb::List { dead: true, at: 0, ..list }),
-        Read::ListKeys(pb::ListKeys { directory: top, ..Default::default() }),
-        Read::ListChildren(pb::ListChildren { directory: top, ..Default::default() }),
-        Read::AwaitChange(pb::AwaitChange { directory: top, ..Default::default() }),
-        Read::AwaitChange(pb::AwaitChange { lease, ..Default::default() }),
-        Read::TestLock(pb::TestLock { lease: 0, lock: lock_of(file) }),
-        Read::ListLoans(pb::ListLoans { lender: file, ..Default::default() }),
-        Read::Stat(pb::Stat { inode: link, at }),
-    ];
-    for file in [file, dead, tree.linked.version] {
-        reads.extend([
-            Read::Walk(walk(file, &[])),
-            Read::Stat(pb::Stat { inode: file, at }),
-            Read::GetSpans(pb::GetSpans { file, knows_pieces: true, ..Default::default() }),
-            Read::GetPieces(pb::GetPieces { file, ..Default::default() }),
-        ]);
-    }
-    reads
-}
-
-/// Changes of a tree. Where an operation has two places, `other` is the second one.
-fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
-    let Tree { top: directory, file, dead, died_at, .. } = *tree;
-    let (name, new) = (|| tree.name.clone(), || Bytes::from("new"));
-    let put = pb::PutSmall { directory, name: new(), ..Default::default() };
-    let (old_directory, new_directory) = (directory, other.top);
-    vec![
-        Op::StartEden(pb::StartEden { directory, ..Default::default() }),
-        Op::StartEden(pb::StartEden { directory: file, ..Default::default() }),
-        Op::LinkEden(pb::LinkEden { file, directory, name: new(), ..Default::default() }),
-        Op::PutSmall(put.clone()),
-        // This would become a version of the linked file.
-        Op::PutSmall(pb::PutSmall {
-            directory: other.top,
-            replace: 1,
-            expected: tree.linked.version,
-            more: Some(pb::MoreAttributes { identity: other.file, ..Default::default() }),
-            ..put
-        }),
-        Op::Rename(pb::Rename { directory, old_name: name(), new_name: new(), replace: 0 }),
-        Op::Exchange(pb::Exchange {
-            directory,
-            name: name(),
-            other_name: tree.below_name.clone(),
-            ..Default::default()
-        }),
-        Op::Unlink(pb::Unlink { directory, name: name(), expected: 0, ..Default::default() }),
-        Op::HardLink(pb::HardLink {
-            file,
-            directory,
-            name: name(),
-            new_directory,
-            new_name: new(),
-            replace: 0,
-        }),
-        Op::HardLink(pb::HardLink {
-            file: tree.linked.version,
-            directory: other.top,
-            new_directory,
-            new_name: new(),
-            ..Default::default()
-        }),
-        Op::HardLink(pb::HardLink {
-            file: other.file,
-            directory: other.top,
-            name: other.name.clone(),
-            new_directory: directory,
-            new_name: new(),
-            replace: 0,
-        }),
-        Op::MarkLink(pb::MarkLink { link: tree.link, named: false, at: u64::MAX }),
-        Op::SetAttributes(pb::SetAttributes { inode: file, mode: Some(0), ..Default::default() }),
-        Op::SetAttributes(pb::SetAttributes { inode: tree.link, mode: Some(0), ..Default::default() }),
-        Op::SetAttributes(pb::SetAttributes { inode: directory, mode: Some(0), ..Default::default() }),
-        Op::SetPolicy(pb::SetPolicy { directory, kind: 4, value: None }),
-        Op::SetRetention(pb::SetRetention { directory, unset: vec![1], ..Default::default() }),
-        Op::SetSharing(pb::SetSharing { directory, share: Some(false) }),
-        Op::SetTiers(pb::SetTiers { directory, ..Default::default() }),
-        Op::Undelete(pb::Undelete {
-            directory,
-            name: tree.dead_name.clone(),
-            died_at,
-            target: dead,
-            new_name: new(),
-        }),
-        Op::Purge(pb::Purge {
-            directory,
-            name: tree.dead_name.clone(),
-            died_at,
-            target: dead,
-            ..Default::default()
-        }),
-        Op::LocalMkdir(pb::LocalMkdir { parent: directory, names: vec![new()], ..Default::default() }),
-        Op::LocalRmdir(pb::LocalRmdir {
-            parent: directory,
-            name: tree.below_name.clone(),
-            target: tree.below,
-        }),
-        Op::LocalMove(pb::LocalMove {
-            old_directory,
-            old_name: name(),
-            target: file,
-            new_directory,
-            new_name: new(),
-            replace: 0,
-        }),
-        Op::LocalMove(pb::LocalMove {
-            old_directory: other.top,
-            old_name: other.name.clone(),
-            target: other.file,
-            new_directory: directory,
-            new_name: new(),
-            replace: 0,
-        }),
-        Op::LocalExchange(pb::LocalExchange {
-            directory,
-            name: name(),
-            target: file,
-            other_directory: other.top,
-            other_name: other.name.clone(),
-            other_target: other.file,
-        }),
-        Op::HoldFiles(pb::HoldFiles { files: vec![dead], ..Default::default() }),
-        Op::TakeHold(pb::TakeHold { lease, directory }),
-        Op::SetLock(pb::SetLock { lease, sequence: 9, action: 1, lock: lock_of(file) }),
-        Op::PutKey(pb::PutKey { directory, name: new(), ..Default::default() }),
-        Op::RemoveKey(pb::RemoveKey { directory, name: format!("{SECRET}-key").into(), expected: None }),
-        // These are refused in an own area, too.
-        Op::SetQuota(pb::SetQuota {
-            quota: Some(pb::Quota { directory: other.top, ..Default::default() }),
-            ..Default::default()
-        }),
-        Op::ReturnLoans(pb::ReturnLoans { loans: vec![pb::Loan { lender: file, borrower: 0 }] }),
-        Op::TrustLoans(pb::TrustLoans::default()),
-        Op::ExpireEden(pb::ExpireEden { limit: 1 }),
-    ]
-}
-
-fn transactions(tree: &Tree, other: &Tree) -> Vec<Across> {
-    let Tree { top: directory, file, died_at, .. } = *tree;
-    let new = || Bytes::from("new");
-    let moved = |from: &Tree, to: &Tree| {
-        let (old_directory, old_name, target) = (from.top, from.name.clone(), from.file);
-        Across::Move(pb::Move {
-            old_directory,
-            old_name,
-            target,
-            new_directory: to.top,
-            new_name: new(),
-            ..Default::default()
-        })
-    };
-    let undeleted = |from: &Tree, to: &Tree| {
-        let (directory, name, died_at, target) = (from.top, from.dead_name.clone(), from.died_at, from.dead);
-        Across::UndeleteInode(pb::UndeleteInode {
-            directory,
-            name,
-            died_at,
-            target,
-            new_directory: to.top,
-            new_name: new(),
-        })
-    };
-    vec![
-        Across::Mkdir(pb::Mkdir { parent: directory, name: new(), ..Default::default() }),
-        Across::MkdirPath(pb::MkdirPath { parent: directory, names: vec![new()], ..Default::default() }),
-        Across::Rmdir(pb::Rmdir { parent: directory, name: tree.below_name.clone(), target: tree.below }),
-        moved(tree, other),
-        moved(other, tree),
-        undeleted(tree, other),
-        undeleted(other, tree),
-        Across::Exchange(pb::ExchangeAcross {
-            directory,
-            name: tree.name.clone(),
-            target: file,
-            other_directory: other.top,
-            other_name: other.name.clone(),
-            other_target: other.file,
-        }),
-        Across::PurgeInode(pb::PurgeInode {
-            directory,
-            name: tree.dead_name.clone(),
-            died_at,
-            target: tree.below,
-            removal: None,
-        }),
-        Across::Rmdir(pb::Rmdir { parent: other.top, name: other.below_name.clone(), target: tree.below }),
-        Across::ListTransactions(pb::ListTransactions {}),
-    ]
+    Scene { ann, member, operator, teams, planted, own, foreign, past, lease }
 }
 
 /// All that the operator sees of the foreign tree.
@@ -391,8 +195,8 @@ fn assert_tells_nothing(reply: &pb::ShardReply, foreign: &Tree) {
 }
 
 /// Returns the names of the operations that were tried.
-async fn try_reads(scene: &Scene) -> BTreeSet<&'static str> {
-    let Scene { ann, own, foreign, .. } = scene;
+async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
+    let Scene { own, foreign, .. } = scene;
     let mut tried = BTreeSet::new();
     let own_lease = lease(ann, own.top).await;
     for at in [0, scene.past] {
@@ -441,6 +245,11 @@ async fn try_reads(scene: &Scene) -> BTreeSet<&'static str> {
             assert_tells_nothing(&reply, foreign);
             match reply.result {
                 Some(Reply::GetTotals(totals)) => assert_eq!(totals.reports, []),
+                Some(Reply::GetPlaces(places)) => assert_eq!(places.directories[0].retention, None),
+                Some(Reply::Stat(stat)) => {
+                    assert_eq!(stat.attributes.unwrap().policies.unwrap().retention, None)
+                }
+                Some(Reply::Walk(walk)) => assert_eq!(walk.policies.unwrap().retention, None),
                 Some(Reply::ListUntold(page)) => {
                     assert!(page.untold.iter().all(|report| report.inode != foreign.top));
                 }
@@ -452,8 +261,43 @@ async fn try_reads(scene: &Scene) -> BTreeSet<&'static str> {
     tried
 }
 
-async fn try_writes(scene: &Scene) -> BTreeSet<&'static str> {
-    let Scene { ann, own, foreign, .. } = scene;
+/// The parent of both trees shows only the own one, and answers alike for the foreign name and a missing one.
+async fn try_ways(scene: &Scene, ann: &Plain) {
+    let teams = scene.teams;
+    for at in [0, scene.planted] {
+        let list = pb::List { directory: teams, at, want_attributes: true, limit: 1, ..Default::default() };
+        let reply = ann.about(teams, Read::List(list.clone())).await;
+        let Some(Reply::List(page)) = reply.result else { panic!("{reply:?}") };
+        assert_eq!(Vec::from_iter(page.entries.iter().map(|entry| entry.target)), [scene.own.top]);
+        assert!(!page.more && page.looked_at.is_empty(), "{page:?}");
+        let only = Some(pb::NamesWanted { names: vec!["foreign".into()] });
+        for list in [pb::List { prefix: "f".into(), ..list.clone() }, pb::List { only, ..list }] {
+            let reply = ann.about(teams, Read::List(list)).await;
+            assert_eq!(reply.result, Some(Reply::List(pb::ListReply::default())));
+        }
+        let walk = async |path: &str| {
+            let components = path.split('/').map(|name| Bytes::from(name.to_owned())).collect();
+            let walk = pb::Walk { start: teams, components, at, ..Default::default() };
+            ann.about(teams, Read::Walk(walk)).await
+        };
+        let missing = walk("missing").await;
+        assert!(is_denied(&missing), "{missing:?}");
+        for path in ["foreign", "foreign/secret-below", "foreign/secret-file", "foreign/missing"] {
+            assert_eq!(walk(path).await.result, missing.result, "{path}");
+        }
+        assert!(!is_denied(&walk("own/plain-below").await));
+    }
+    for read in [
+        Read::List(pb::List { directory: teams, dead: true, ..Default::default() }),
+        Read::ListChildren(pb::ListChildren { directory: teams, ..Default::default() }),
+        Read::ListKeys(pb::ListKeys { directory: teams, ..Default::default() }),
+    ] {
+        assert!(is_denied(&ann.about(teams, read.clone()).await), "{read:?}");
+    }
+}
+
+async fn try_writes(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
+    let Scene { own, foreign, .. } = scene;
     let code = async |op: &Op| match write(ann, own.top, op.clone()).await.result {
         Some(Written::Error(error)) => ShardError::from_code(error.code),
         Some(Written::Lend(lent)) if lent.receipts.is_empty() => Some(ShardError::NoLender),
@@ -516,7 +360,51 @@ async fn try_writes(scene: &Scene) -> BTreeSet<&'static str> {
         ..Default::default()
     };
     assert_tells_nothing(&ann.about(directory, Read::Walk(twin)).await, foreign);
+    let unlink = pb::Unlink { directory, name: "twin".into(), ..Default::default() };
+    assert_eq!(code(&Op::Unlink(unlink)).await, None);
     tried
+}
+
+async fn try_all(scene: &Scene, ann: &Plain) {
+    let read = try_reads(scene, ann).await;
+    let written = try_writes(scene, ann).await;
+    try_ways(scene, ann).await;
+    let asked = transactions(&scene.foreign, &scene.own);
+    for op in &asked {
+        let answer = ann.crossdir(op.clone()).await.unwrap();
+        let is_denied = matches!(&answer, pb::crossdir_reply::Result::Error(error) if error.code == CrossdirError::Unauthorized.code());
+        assert!(is_denied, "{op:?}: {answer:?}");
+    }
+    // They name no inode, or need the cookie of a file or the token of a lease.
+    let harmless = [
+        "TakeLease",
+        "TakeNumbers",
+        "CertifyEarly",
+        "ReplaceBlocks",
+        "ReleaseHolds",
+        "ReserveInodes",
+        "TakeReaderLease",
+        "EndReaderLease",
+    ];
+    for number in 1..=NUMBER_MAX {
+        let op = with_operation::<pb::ShardRequest>(number).op.filter(|op| !matches!(op, Read::Write(_)));
+        if let Some(op) = op.filter(|op| !read.contains(op.name())) {
+            assert!(is_denied(&ann.about(scene.own.top, op.clone()).await), "{op:?}");
+        }
+        let op = with_operation::<pb::WriteOp>(number).op;
+        if let Some(op) = op.filter(|op| !written.contains(op.name()) && !harmless.contains(&op.name())) {
+            let result = write(ann, scene.own.top, op.clone()).await.result;
+            assert!(
+                matches!(result, Some(Written::Error(error)) if error.code == ShardError::Unauthorized.code()),
+                "{op:?}"
+            );
+        }
+        if let Some(op) = with_operation::<pb::CrossdirRequest>(number).op {
+            let is_tried =
+                asked.iter().any(|asked| std::mem::discriminant(asked) == std::mem::discriminant(&op));
+            assert!(is_tried || matches!(op, Across::ResolveMove(_) | Across::ReadLog(_)), "{op:?}");
+        }
+    }
 }
 
 #[test]
@@ -526,29 +414,8 @@ fn every_operation_on_foreign_inodes_shows_nothing_and_changes_nothing() {
     runtime().block_on(async {
         let scene = scene(&up).await;
         let before = state(&scene).await;
-        let (read, written) = (try_reads(&scene).await, try_writes(&scene).await);
-        let asked = transactions(&scene.foreign, &scene.own);
-        for op in &asked {
-            let answer = scene.ann.crossdir(op.clone()).await.unwrap();
-            let is_denied = matches!(&answer, pb::crossdir_reply::Result::Error(error) if error.code == CrossdirError::Unauthorized.code());
-            assert!(is_denied, "{op:?}: {answer:?}");
-        }
-        // They name no inode, or need the cookie of a file or the token of a lease.
-        let harmless = ["TakeLease", "TakeNumbers", "CertifyEarly", "ReplaceBlocks", "ReleaseHolds", "ReserveInodes", "TakeReaderLease", "EndReaderLease"];
-        for number in 1..=NUMBER_MAX {
-            let op = with_operation::<pb::ShardRequest>(number).op.filter(|op| !matches!(op, Read::Write(_)));
-            if let Some(op) = op.filter(|op| !read.contains(op.name())) {
-                assert!(is_denied(&scene.ann.about(scene.own.top, op.clone()).await), "{op:?}");
-            }
-            let op = with_operation::<pb::WriteOp>(number).op;
-            if let Some(op) = op.filter(|op| !written.contains(op.name()) && !harmless.contains(&op.name())) {
-                let result = write(&scene.ann, scene.own.top, op.clone()).await.result;
-                assert!(matches!(result, Some(Written::Error(error)) if error.code == ShardError::Unauthorized.code()), "{op:?}");
-            }
-            if let Some(op) = with_operation::<pb::CrossdirRequest>(number).op {
-                let is_tried = asked.iter().any(|asked| std::mem::discriminant(asked) == std::mem::discriminant(&op));
-                assert!(is_tried || matches!(op, Across::ResolveMove(_) | Across::ReadLog(_)), "{op:?}");
-            }
+        for caller in [&scene.ann, &scene.member] {
+            Box::pin(try_all(&scene, caller)).await;
         }
         assert_eq!(state(&scene).await, before);
     });

@@ -24,19 +24,25 @@ use super::rights::limited;
 
 /// A copy of a file of this size borrows.
 const SIZE: usize = 70_000;
-/// In the names of all snapshots, and of all that is outside the areas.
+/// In the names of all that is outside the areas, and of its snapshots.
 const HIDDEN: &str = "hidden";
+/// In the names of all snapshots.
+const PINNED: &str = "pinned-";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Door {
     Command,
     Library,
     CommandWithGrant,
+    /// By a user whose group has the grant.
+    CommandOfMember,
     /// Without any check by the client, as from one of 0.3.0.
     RequestWithGrant,
     /// The same by an admin of the cluster, whom servers stop only for locked snapshots (BK-7).
     RequestOfAdmin,
     Janitor,
+    /// The janitor, under a quota that allows no history.
+    Limit,
 }
 
 fn doors(destroyer: Destroyer) -> &'static [Door] {
@@ -45,10 +51,12 @@ fn doors(destroyer: Destroyer) -> &'static [Door] {
             Door::Command,
             Door::Library,
             Door::CommandWithGrant,
+            Door::CommandOfMember,
             Door::RequestWithGrant,
             Door::RequestOfAdmin,
         ],
         Destroyer::Collection => &[Door::Janitor],
+        Destroyer::HistoryLimit => &[Door::Limit],
         // These columns need a bucket, and are in `foreign/cloud/needs.rs`.
         Destroyer::Restripe | Destroyer::Tiering => &[],
     }
@@ -116,10 +124,14 @@ async fn keep(client: &Client, directory: &str, days: u64) {
     client.set_retention(directory, kept, &[], true).await.unwrap();
 }
 
+fn snapshot_name(path: &str, instant: Time) -> String {
+    format!("{PINNED}{}{}", if path.contains(HIDDEN) { HIDDEN } else { "" }, instant.0)
+}
+
 async fn snapshot(client: &Client, path: &str) -> Time {
     let directory = client.resolve(path).await.unwrap();
     let instant = client.now();
-    let name = format!("{HIDDEN}-{}", instant.0);
+    let name = snapshot_name(path, instant);
     client
         .create_snapshot(Snapshot { name, directory, instant, ..Snapshot::default() })
         .await
@@ -130,7 +142,7 @@ async fn snapshot(client: &Client, path: &str) -> Time {
 async fn lock(client: &Client, path: &str) -> Time {
     let directory = client.resolve(path).await.unwrap();
     let until = Some(client.now().saturating_add(Duration::from_secs(24 * 3600)));
-    let new = Snapshot { name: HIDDEN.to_owned(), directory, until, ..Snapshot::default() };
+    let new = Snapshot { name: snapshot_name(path, client.now()), directory, until, ..Snapshot::default() };
     client.create_locked_snapshot(new).await.unwrap().snapshot.instant
 }
 
@@ -319,12 +331,17 @@ impl Cell {
         let is_spared = self.duty == Duty::Spare;
         let entries = if self.need == Need::HardLink { 2 } else { 1 };
         let spared = if is_spared { json!({ self.need.name(): entries }) } else { json!({}) };
-        let names_keeper =
-            self.door == Door::Command && matches!(self.need, Need::Snapshot | Need::LockedSnapshot);
+        // A user with a grant may learn of snapshots in the area and above it.
+        let names_are_right = match self.door {
+            Door::Command => {
+                said.contains(PINNED) == matches!(self.need, Need::Snapshot | Need::LockedSnapshot)
+            }
+            _ => !said.contains(HIDDEN),
+        };
         let is_right = !dry.stdout.is_empty()
             && dry.json()["spared"] == spared
             && real.text().contains(self.need.keeper()) == is_spared
-            && said.contains(HIDDEN) == names_keeper;
+            && names_are_right;
         (!is_right).then(|| format!("{}: {said}", self.work))
     }
 
@@ -379,6 +396,9 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     }
     let ann = limited(&ctl, folder.path(), "ann");
     ctl.ok("grant ann /near/area admin");
+    let member = limited(&ctl, folder.path(), "max");
+    runtime.block_on(client.add_to_group("lab", &["max"])).unwrap();
+    ctl.ok("grant group:lab /near/area admin");
     let stranger = runtime.block_on(Plain::connect(up.address()));
     // A reader cannot purge, so it raises no fence.
     let fence = || runtime.block_on(upkeep.pins()).unwrap().purge_fence;
@@ -396,6 +416,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     // A shorter retention is the other way in which an admin of a directory removes history.
     ann.ok("policy set /near/area/Janitor keep=0s --now");
     ctl.ok("gc run /near/area/Janitor");
+    ctl.ok("quota set /near/area/Limit --history 0 --yes");
 
     let mut faults = Vec::new();
     for cell in &cells {
@@ -403,6 +424,7 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
         match cell.door {
             Door::Command => faults.extend(cell.command(&ctl)),
             Door::CommandWithGrant => faults.extend(cell.command(&ann)),
+            Door::CommandOfMember => faults.extend(cell.command(&member)),
             Door::Library => dead.iter().for_each(|death| drop(runtime.block_on(client.purge(death)))),
             Door::RequestWithGrant => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&plain, death)));
@@ -410,13 +432,14 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
             Door::RequestOfAdmin => {
                 dead.into_iter().for_each(|death| runtime.block_on(request_purge(&admin, death)));
             }
-            Door::Janitor => {
+            Door::Janitor | Door::Limit => {
                 until(&cell.work, TOO_LONG, || (!runtime.block_on(cell.has_waste(&client))).then_some(()));
             }
         }
     }
     faults.extend(cells.iter().filter_map(|cell| runtime.block_on(cell.fault(&client))));
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+    ctl.ok("quota remove /near/area/Limit");
     // The backups need every block that they name, too.
     until("blocks are erased", TOO_LONG, || (blocks(&up) < stored).then_some(()));
     up.assert_backup_is_whole();

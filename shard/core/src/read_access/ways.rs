@@ -1,0 +1,101 @@
+//! The ways of a caller with grants: the tops of its areas, and the directories that are or were above them (AR-3).
+//!
+//! Such a directory may have millions of names, and the place at which a page ends would give one away. So its listing looks up only the
+//! names that lead on, which the C rows of its children have.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LISTED_NAMES_MAX;
+use eggs_proto::{InodeId, ShardId, pb};
+
+use super::Sight;
+use crate::context::{Stop, local_directory};
+use crate::list::list;
+use crate::read::page_limit;
+use crate::schema::{self, Key, ShardTable};
+
+/// Dead entries among which a listing of the past looks for former names: a few milliseconds. A walk finds any.
+const DEAD_ROWS_MAX: usize = 1 << 13;
+
+impl<'a, T: Table + ?Sized + 'a, V: Fn(ShardId) -> Option<&'a T>> Sight<'a, '_, T, V> {
+    pub(super) fn has_ways(&self) -> bool {
+        !self.rights.reach.ways.is_empty()
+    }
+
+    pub(super) fn is_on_way(&self, inode: u64) -> bool {
+        self.rights.reach.ways.binary_search(&inode).is_ok()
+    }
+
+    /// Whether the inode is known here, and is neither in the caller's areas nor on its ways.
+    pub(super) fn is_hidden(&self, inode: u64) -> Result<bool, TableError> {
+        Ok(self.has_ways() && !self.is_on_way(inode) && self.is_foreign(inode)?)
+    }
+
+    /// Whether the caller may see an entry of a foreign directory. Before `publish` replaced it, the name of an area led to a directory
+    /// that the ways may lack. If another host has that one, it decides there.
+    pub(super) fn leads_on(&self, directory: u64, name: &[u8], target: u64) -> Result<bool, TableError> {
+        if self.is_on_way(target) {
+            return Ok(true);
+        }
+        if !InodeId(target).is_directory() || self.is_foreign(target)? {
+            return Ok(false);
+        }
+        Ok(self.children(InodeId(directory))?.iter().any(|child| !child.dead && child.name == name))
+    }
+
+    /// The living and the deleted children of a directory that are on the ways.
+    fn children(&self, directory: InodeId) -> Result<Vec<pb::ChildRow>, TableError> {
+        let Some(view) = (self.views)(directory.shard()) else { return Ok(Vec::new()) };
+        let row = |&child: &u64| schema::get(view, &schema::child_key(directory, InodeId(child))).transpose();
+        self.rights.reach.ways.iter().filter_map(row).collect()
+    }
+
+    /// The names that lead on, or with `is_past` have done so at any time.
+    fn names(&self, directory: InodeId, is_past: bool) -> Result<BTreeSet<Bytes>, TableError> {
+        let mut names: BTreeSet<Bytes> =
+            self.children(directory)?.into_iter().map(|child| child.name).collect();
+        if !is_past {
+            return Ok(names);
+        }
+        for (key, value) in self.view.first_rows(schema::DEAD, directory.0, DEAD_ROWS_MAX)? {
+            let edge: pb::DeadEdgeRow = schema::decode(value)?;
+            if let Some(Key::Dead(_, name, _)) = Key::parse(&key).filter(|_| self.is_on_way(edge.target)) {
+                names.insert(Bytes::copy_from_slice(name));
+            }
+        }
+        Ok(names)
+    }
+
+    /// Lists the entries of a foreign directory that lead on, now or at an instant.
+    pub(super) fn list_way(&self, shard: ShardId, op: &pb::List) -> Result<pb::ListReply, Stop> {
+        let directory = local_directory(shard, op.directory)?;
+        let is_wanted = |name: &Bytes| {
+            *name > op.after_name
+                && name.starts_with(&op.prefix)
+                && op.only.as_ref().is_none_or(|only| only.names.contains(name))
+        };
+        let names = self.names(directory, op.at != 0)?.into_iter().filter(is_wanted);
+        let only = Some(pb::NamesWanted { names: names.take(LISTED_NAMES_MAX).collect() });
+        let mut page = list(shard, self.view, &pb::List { only, limit: 0, ahead: None, ..op.clone() })?;
+        super::keep(&mut page.entries, |entry| self.leads_on(op.directory, &entry.name, entry.target))?;
+        for entry in &mut page.entries {
+            entry.came_from = None;
+            self.attributes(&mut entry.attributes)?;
+        }
+        // The limit applies only now, so that a page does not end without an entry to go on from.
+        let limit = page_limit(op.limit);
+        if let Some(next) = page.entries.get(limit).map(|entry| entry.name.clone()) {
+            page.entries.truncate(limit);
+            page.unknown.retain(|name| *name < next);
+            page = pb::ListReply {
+                entries: page.entries,
+                unknown: page.unknown,
+                more: true,
+                ..Default::default()
+            };
+        }
+        Ok(page)
+    }
+}
