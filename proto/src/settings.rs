@@ -21,10 +21,11 @@ pub enum Setting {
     AccessKeyRoot,
     Keys,
     Mount,
+    ShareLinks,
 }
 
 impl Setting {
-    pub const ALL: [Setting; 8] = [
+    pub const ALL: [Setting; 9] = [
         Setting::Quota,
         Setting::Policies,
         Setting::Grants,
@@ -33,6 +34,7 @@ impl Setting {
         Setting::AccessKeyRoot,
         Setting::Keys,
         Setting::Mount,
+        Setting::ShareLinks,
     ];
 
     /// For people, as in "its quota".
@@ -46,6 +48,7 @@ impl Setting {
             Setting::AccessKeyRoot => "access keys",
             Setting::Keys => "keys",
             Setting::Mount => "mount",
+            Setting::ShareLinks => "share links",
         }
     }
 }

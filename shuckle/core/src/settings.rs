@@ -19,6 +19,8 @@ pub(crate) struct SettingsIndex {
     areas: BTreeMap<u64, u64>,
     /// When the last snapshot of each directory expires.
     snapshots_until: BTreeMap<u64, Time>,
+    /// The same for its share links.
+    links_until: BTreeMap<u64, Time>,
     exported: BTreeSet<u64>,
     roots: BTreeSet<u64>,
     changing: BTreeSet<u64>,
@@ -36,10 +38,16 @@ impl SettingsIndex {
             let last = snapshots_until.entry(pin.listed_at()).or_insert(until);
             *last = until.max(*last);
         }
+        let mut links_until = BTreeMap::new();
+        for link in share_links(view)? {
+            let last = links_until.entry(link.directory).or_insert(Time::ZERO);
+            *last = Time(link.expires_at).max(*last);
+        }
         *self = SettingsIndex {
             built_at,
             areas: granted_areas(view)?.map(|area| (area.directory, area.number)).collect(),
             snapshots_until,
+            links_until,
             exported: schema::exports(view)?.iter().map(|export| export.directory).collect(),
             roots: schema::access_keys(view)?.iter().map(|key| key.root).collect(),
             changing: handovers::unfinished(view)?.iter().flat_map(pb::Handover::tops).collect(),
@@ -59,7 +67,8 @@ impl Health {
             return Err(RegistryError::Malformed.with("too many directories at once").into());
         }
         self.settings_index.refresh(view)?;
-        let SettingsIndex { areas, snapshots_until, exported, roots, changing, .. } = &self.settings_index;
+        let SettingsIndex { areas, snapshots_until, links_until, exported, roots, changing, .. } =
+            &self.settings_index;
         let mounted = BTreeSet::from_iter(self.mounts.directories(now));
 
         let mut found = pb::FoundSettings::default();
@@ -71,6 +80,7 @@ impl Health {
                 has_export: exported.contains(&directory),
                 has_access_key: roots.contains(&directory),
                 has_mount: mounted.contains(&directory),
+                has_share_link: links_until.get(&directory).is_some_and(|&until| now < until),
             };
             if settings != (pb::RegisteredSettings { directory, ..Default::default() }) {
                 found.directories.push(settings);
@@ -88,6 +98,13 @@ fn granted_areas<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb:
 /// Those of exports are no settings: they say what a bucket has.
 fn snapshots<T: Table + ?Sized>(view: &T) -> Result<impl Iterator<Item = pb::Pin> + use<T>, TableError> {
     Ok(schema::pins(view)?.into_iter().filter(|pin| !pin.is_of_export()))
+}
+
+/// Those that show an instant are no settings: the past has no successor.
+fn share_links<T: Table + ?Sized>(
+    view: &T,
+) -> Result<impl Iterator<Item = pb::ShareLink> + use<T>, TableError> {
+    Ok(schema::share_links(view)?.into_iter().filter(|link| link.at == 0))
 }
 
 /// Binds all settings of some directories to their successors, at one instant.
@@ -136,6 +153,12 @@ fn rebind_kind<T: Table + ?Sized>(
             for key in schema::access_keys(tx)? {
                 let Some(&root) = successors.get(&key.root) else { continue };
                 tx.put(schema::access_key_key(&key.id), pb::AccessKey { root, ..key }.encode_to_vec())?;
+            }
+        }
+        Setting::ShareLinks => {
+            for link in share_links(tx)? {
+                let Some(&directory) = successors.get(&link.directory) else { continue };
+                tx.put(schema::share_link_key(link.id), pb::ShareLink { directory, ..link }.encode_to_vec())?;
             }
         }
         // Shards have these, and a mount finds its new directory itself.

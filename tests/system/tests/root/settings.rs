@@ -112,6 +112,12 @@ impl Cluster {
         run(Command::new("curl").args(words.split(' ')), b"", TOO_LONG).code == Some(0)
     }
 
+    /// Whether a route of a share link is served.
+    fn is_shared(&self, route: &str) -> bool {
+        let words = format!("--fail --silent --insecure --noproxy * https://{}{route}", self.up.address());
+        run(Command::new("curl").args(words.split(' ')), b"", TOO_LONG).code == Some(0)
+    }
+
     fn now(&self) -> u64 {
         runtime().block_on(async {
             let client = self.up.client().await;
@@ -127,6 +133,7 @@ struct Cell<'a> {
     name: String,
     /// `top` is in it.
     base: String,
+    /// An access key, or the route of a share link.
     key: String,
     mount: Option<MountedDirectory>,
 }
@@ -165,7 +172,7 @@ impl Cell<'_> {
         let name = &self.name;
         let directory = format!("{}/top/d", self.base);
         match self.setting {
-            Setting::Quota => succeed(admin, &format!("quota set {directory} --bytes 50K")),
+            Setting::Quota => succeed(admin, &format!("quota set {directory} --bytes 50K --history 1G --min-parity 1")),
             Setting::Policies => succeed(
                 admin,
                 &format!("policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on"),
@@ -184,6 +191,11 @@ impl Cell<'_> {
             Setting::AccessKeyRoot => {
                 self.key = add_key(admin, &directory);
                 assert!(self.cluster.s3(&self.key, "GET", "/sub/first"));
+            }
+            Setting::ShareLinks => {
+                let link = admin.ok(&format!("share {directory} --json")).json();
+                let url = link["url"].as_str().unwrap();
+                url[url.find("/s/").unwrap()..].clone_into(&mut self.key);
             }
             Setting::Keys => succeed(admin, &format!("key put {directory}/version 17")),
             Setting::Mount => {
@@ -273,6 +285,8 @@ impl Cell<'_> {
             Setting::Quota => {
                 writer.run_with(["put", "-", &probe], &bytes(100_000, 2)).refused(&["disk quota exceeded"]);
                 writer.refused(&format!("rm -r {directory}"), &["its quota"]);
+                let quota = admin.ok(&format!("quota get --json {directory}")).json();
+                assert_eq!([&quota["limit_history_bytes"], &quota["min_parity"]], [1 << 30, 1], "{quota}");
             }
             Setting::Policies => {
                 let stored = admin.ok(&format!("stat {probe}")).text();
@@ -286,7 +300,6 @@ impl Cell<'_> {
             Setting::Grants => {
                 ann.ok(&format!("rm {probe}"));
                 ann.refused(&format!("cat {base}/other"), &["permission denied"]);
-                // The registry allows this only on the top of an area.
                 ann.ok(&format!("snapshot create {name} {directory}"));
             }
             Setting::Snapshots => {
@@ -305,6 +318,7 @@ impl Cell<'_> {
                     cluster.s3(&self.key, "GET", "/sub/probe").then_some(())
                 });
             }
+            Setting::ShareLinks => assert!(cluster.is_shared(&format!("{}sub/probe", self.key))),
             Setting::Keys => {
                 assert_eq!(admin.ok(&format!("key get {directory}/version")).text().trim(), "17");
             }
@@ -337,6 +351,7 @@ impl Cell<'_> {
                 assert_eq!(admin.names(&format!("/exports/{name}/sub")), ["first"]);
             }
             Setting::AccessKeyRoot => assert!(!cluster.s3(&self.key, "GET", "/sub/probe")),
+            Setting::ShareLinks => assert!(!cluster.is_shared(&self.key)),
             Setting::Keys => drop(admin.refused(&format!("key get {directory}/version"), &["no such key"])),
         }
     }

@@ -1,0 +1,148 @@
+//! `share`: links that show a file or a directory without a login.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use eggs_client::{Client, NewShareLink, ShareLink, ShareOptions};
+use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
+use eggs_proto::{Time, pb};
+use eggs_trees::path::escape;
+use eggs_trees::{About, ClusterPath, times};
+use jiff::tz::TimeZone;
+use serde_json::{Value, json};
+
+use crate::args::{AtArg, JsonFlag};
+use crate::context::{Context, failure};
+use crate::failure::{Failure, Outcome};
+use crate::output::{extend, json_time, table, warn, with_path};
+
+/// Print a link that shows a file or a directory without a login
+///
+/// The dashboard's port serves it. It shows the file or directory as it is at each visit, or as it was with --at, and nothing else. It works
+/// only while you may read that yourself, and cannot be printed again. Example: eggsctl share /lab/results --for 7d
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct Share {
+    #[command(subcommand)]
+    command: Option<ShareCommand>,
+    /// The file or directory
+    #[arg(value_name = "PATH", value_parser = crate::args::path(), required = true)]
+    path: Option<ClusterPath>,
+    /// How long the link works: 12h, 30d; at most 366d
+    #[arg(long = "for", value_name = "TIME", value_parser = lifetime, default_value = "7d")]
+    lasts: Duration,
+    #[command(flatten)]
+    at: AtArg,
+    /// The address at which others reach the dashboard [default: that of a host of the registry]
+    #[arg(long, value_name = "HOST:PORT", value_parser = eggs_daemon::args::advertised_address)]
+    address: Option<String>,
+    #[command(flatten)]
+    json: JsonFlag,
+}
+
+#[derive(Debug, Subcommand)]
+enum ShareCommand {
+    /// List your links; for an admin of the cluster, all links
+    #[command(visible_alias = "list")]
+    Ls {
+        #[command(flatten)]
+        json: JsonFlag,
+    },
+    /// Revoke a link. Downloads that have begun end within ten seconds
+    #[command(visible_aliases = ["remove", "revoke"])]
+    Rm {
+        /// The id, as `eggsctl share ls` prints it
+        #[arg(value_name = "ID")]
+        id: String,
+    },
+}
+
+fn lifetime(text: &str) -> Result<Duration, String> {
+    let lifetimes = Duration::from_secs(1)..=SHARE_LINK_LIFETIME_MAX;
+    let lifetime = Some(times::typed_duration(text)?).filter(|lifetime| lifetimes.contains(lifetime));
+    lifetime.ok_or_else(|| "must be from 1s to 366d".to_owned())
+}
+
+impl Share {
+    pub async fn run(self, context: &Context) -> Outcome {
+        let client = context.client().await?;
+        match (&self.command, &self.path) {
+            (Some(ShareCommand::Ls { json }), _) => list(context, client, *json).await,
+            (Some(ShareCommand::Rm { id }), _) => {
+                client.revoke_share_link(id).await.map_err(|error| failure(id, error))
+            }
+            (None, Some(path)) => self.make(context, client, path).await,
+            (None, None) => Err(Failure::Usage("a path is expected".to_owned())),
+        }
+    }
+
+    async fn make(&self, context: &Context, client: &Client, path: &ClusterPath) -> Outcome {
+        let address = match &self.address {
+            Some(address) => address.clone(),
+            None => dashboard_address(client).await?,
+        };
+        let at = self.at.time(client, std::slice::from_ref(path)).await?;
+        let options = ShareOptions::default().lifetime(self.lasts).at(at);
+        let NewShareLink { link, route, kept_until, .. } = client.share(path, options).await.about(path)?;
+        let url = format!("https://{address}{route}");
+        if let Some(until) = kept_until {
+            warn(&format!(
+                "history may end before the link does, from {}: make a snapshot with the same --at, and share that",
+                local(until)
+            ));
+        }
+        if self.json.json {
+            let mut document = document(&link);
+            extend(&mut document, json!({ "url": url }));
+            return context.out.json(&document);
+        }
+        context.out.line(url)?;
+        context.out.flush()?;
+        context.out.remark(format_args!(
+            "everybody with this link can read it until {}; `eggsctl share rm {}` revokes it",
+            local(link.expires_at),
+            link.id
+        ));
+        Ok(())
+    }
+}
+
+/// The address that a host advertises means more to others than the one that this client was given.
+async fn dashboard_address(client: &Client) -> Outcome<String> {
+    let stores = client.cluster_map().await?.stores.into_iter();
+    let registries = stores.filter(|store| store.kind() == pb::StoreKind::StoreShuckle);
+    let advertised = registries.min_by_key(|store| !store.alive).map(|store| store.address);
+    let address = advertised.or_else(|| client.options().shuckle.first().cloned());
+    address.ok_or_else(|| Failure::Usage("the dashboard's address is not known: give --address".to_owned()))
+}
+
+async fn list(context: &Context, client: &Client, json: JsonFlag) -> Outcome {
+    let links = client.share_links().await?;
+    if json.json {
+        return context.out.json(&Value::from_iter(links.iter().map(document)));
+    }
+    if links.is_empty() {
+        return context.out.line("no links");
+    }
+    let rows = links.into_iter().map(|link| {
+        let user = link.user.unwrap_or_else(|| "-".to_owned());
+        let shows = link.at.map_or_else(|| "now".to_owned(), local);
+        [link.id, user, local(link.expires_at), shows, escape(&link.path)]
+    });
+    context.out.line(table(["ID", "BY", "UNTIL", "SHOWS", "PATH"], &[], rows))
+}
+
+fn local(time: Time) -> String {
+    times::local(time, &TimeZone::system())
+}
+
+fn document(link: &ShareLink) -> Value {
+    let fields = json!({
+        "id": link.id,
+        "user": link.user,
+        "at": link.at.and_then(json_time),
+        "made_at": json_time(link.made_at),
+        "expires_at": json_time(link.expires_at),
+    });
+    with_path(&link.path, fields)
+}

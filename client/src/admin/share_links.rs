@@ -1,0 +1,166 @@
+//! Share links, which show a file or a directory in a browser, without a login.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
+use eggs_proto::{Time, pb};
+
+use crate::Client;
+use crate::admin::grants::stored_path;
+use crate::admin::users::random;
+use crate::error::{ClientError, Refusal, Result, if_found};
+use crate::types::Resolved;
+
+/// The random bytes of a token.
+const TOKEN_BYTES: usize = 24;
+const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// A link as it is listed. Its address is not stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShareLink {
+    pub id: String,
+    /// As it was when the link was made. Empty if it has more than 1,024 bytes.
+    pub path: Vec<u8>,
+    /// `None`: it was made by the local user, or with the cluster secret.
+    pub user: Option<String>,
+    /// The instant that it shows. `None`: always the present.
+    pub at: Option<Time>,
+    pub made_at: Time,
+    pub expires_at: Time,
+}
+
+/// A link that was just made.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NewShareLink {
+    pub link: ShareLink,
+    /// The path of its address, as in `/s/TOKEN/report.pdf`. It is a secret, and works on every host of the registry.
+    pub route: String,
+    /// Links keep no history. This is set if what the link shows may be collected from then on, before the link ends.
+    pub kept_until: Option<Time>,
+}
+
+/// The settings of a new [`ShareLink`].
+#[derive(Debug, Clone, Copy)]
+#[must_use]
+pub struct ShareOptions {
+    lifetime: Duration,
+    at: Time,
+}
+
+impl Default for ShareOptions {
+    fn default() -> ShareOptions {
+        ShareOptions { lifetime: USUAL_LIFETIME, at: Time::ZERO }
+    }
+}
+
+impl ShareOptions {
+    /// How long the link works, up to 366 days. Default: seven days.
+    pub fn lifetime(self, lifetime: Duration) -> Self {
+        ShareOptions { lifetime, ..self }
+    }
+
+    /// The instant that the link shows. Default, and if it is unset: always the present.
+    pub fn at(self, at: Time) -> Self {
+        ShareOptions { at, ..self }
+    }
+}
+
+/// # Administration: share links
+impl Client {
+    /// Makes a link to a directory, or to the name of a file. It works only while the user of this client may read that.
+    pub async fn share(&self, path: impl AsRef<[u8]>, options: ShareOptions) -> Result<NewShareLink> {
+        let ShareOptions { lifetime, at } = options;
+        if lifetime < Duration::from_secs(1) || lifetime > SHARE_LINK_LIFETIME_MAX {
+            return Err(ClientError::Invalid("a link lasts from one second to 366 days".to_owned()));
+        }
+        let view = self.at(at);
+        let path = view.real_path(path).await?;
+        let found = view.lookup(&path).await?;
+        if found.metadata.special_file().is_some() {
+            let reason = "only files and directories can be shared";
+            return Err(ClientError::refused(Refusal::Invalid, reason, String::from_utf8_lossy(&path)));
+        }
+        let (directory, name) = match found.inode.is_directory() {
+            true => (found.inode, &b""[..]),
+            false => (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default()),
+        };
+        let expires_at = self.now().saturating_add(lifetime);
+        let kept_until = self.kept_until(&found, at).await?.filter(|until| *until < expires_at);
+        let token = BASE64URL_NOPAD.encode(&random()?[..TOKEN_BYTES]);
+        let link = pb::ShareLink {
+            token_hash: token_hash(&token),
+            directory: directory.0,
+            name: Bytes::copy_from_slice(name),
+            at: at.0,
+            expires_at: expires_at.0,
+            path: stored_path(&path).into(),
+            ..Default::default()
+        };
+        let added = self.shared.ask_registry(link).await?.links.pop();
+        let link = from_wire(added.ok_or_else(|| ClientError::other_reply("a link"))?);
+        // With the name at its end, `curl -O` and `wget` save a file under it.
+        Ok(NewShareLink { link, route: format!("/s/{token}/{}", in_url(name)), kept_until })
+    }
+
+    /// Until when the policy `keep` or a snapshot keeps an instant at least. `None`: for good.
+    async fn kept_until(&self, found: &Resolved, at: Time) -> Result<Option<Time>> {
+        let keep = found.policies.retention.as_ref().and_then(|retention| retention.kept.as_ref()?.keep_ns);
+        let Some(keep) = keep.filter(|_| !at.is_unset()) else { return Ok(None) };
+        let mut until = at.saturating_add(Duration::from_nanos(keep));
+        for snapshot in self.snapshots().await?.iter().filter(|snapshot| snapshot.instant == at) {
+            let Some(end) = snapshot.until else { return Ok(None) };
+            until = until.max(end);
+        }
+        Ok(Some(until))
+    }
+
+    /// The links that have not ended, the oldest first: all for an admin of the cluster, and else those of this client's user.
+    pub async fn share_links(&self) -> Result<Vec<ShareLink>> {
+        let listed = self.shared.ask_registry(pb::ListShareLinks::default()).await?;
+        Ok(listed.links.into_iter().map(from_wire).collect())
+    }
+
+    /// Ends a link at once. Downloads that have begun end within ten seconds.
+    pub async fn revoke_share_link(&self, id: &str) -> Result<()> {
+        let invalid = |_| ClientError::Invalid("the id of a link has 16 hexadecimal digits".to_owned());
+        let id = u64::from_str_radix(id, 16).map_err(invalid)?;
+        self.shared.ask_registry(pb::RemoveShareLink { id, ..Default::default() }).await.map(drop)
+    }
+
+    /// For a client with the cluster secret: the link of a token, and the pass to read it with. `None`: it is unknown or has ended.
+    #[doc(hidden)]
+    pub async fn open_share_link(&self, token: &str) -> Result<Option<(pb::ShareLink, pb::Pass)>> {
+        let open = pb::OpenShareLink { token_hash: token_hash(token) };
+        let opened = if_found(self.shared.ask_registry(open).await)?;
+        Ok(opened.and_then(|mut opened| opened.links.pop().zip(opened.pass)))
+    }
+}
+
+fn token_hash(token: &str) -> Bytes {
+    Bytes::copy_from_slice(blake3::hash(token.as_bytes()).as_bytes())
+}
+
+/// A name as a part of the path of a URL.
+#[doc(hidden)]
+pub fn in_url(name: &[u8]) -> String {
+    let written = |&byte: &u8| match byte {
+        b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'-' | b'.' | b'_' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    name.iter().map(written).collect()
+}
+
+fn from_wire(link: pb::ShareLink) -> ShareLink {
+    ShareLink {
+        id: format!("{:016x}", link.id),
+        path: link.path.to_vec(),
+        user: Some(link.user).filter(|user| !user.is_empty()),
+        at: Some(Time(link.at)).filter(|at| !at.is_unset()),
+        made_at: Time(link.made_at),
+        expires_at: Time(link.expires_at),
+    }
+}

@@ -1,0 +1,69 @@
+//! Making, listing and revoking share links. `crate::shared` serves them.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::routing::get;
+use eggs_client::{ShareLink, ShareOptions};
+use eggs_proto::access::Role;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{DONE, Done, Input, Params, Routes};
+use crate::caller::Caller;
+use crate::error::Result;
+use crate::text::{Instant, Name, Path};
+
+const PURPOSE: &str = "sharing by links";
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/shares", get(list).post(make).delete(revoke))
+}
+
+#[derive(Deserialize)]
+struct NewLink {
+    path: Path,
+    seconds: u64,
+    at: Option<Instant>,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    id: String,
+}
+
+async fn list(caller: Caller) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Reader, PURPOSE)?;
+    let links = caller.client.share_links().await?.into_iter().map(document);
+    Ok(Json(json!({ "links": Value::from_iter(links) })))
+}
+
+fn document(link: ShareLink) -> Value {
+    json!({
+        "id": link.id,
+        "path": Name(link.path.into()),
+        "user": link.user,
+        "at": link.at.map(Instant),
+        "made_at": Instant(link.made_at),
+        "expires_at": Instant(link.expires_at),
+    })
+}
+
+async fn make(caller: Caller, Input(new): Input<NewLink>) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Reader, PURPOSE)?;
+    let options =
+        ShareOptions::default().lifetime(Duration::from_secs(new.seconds)).at(Instant::or_now(new.at));
+    let made = caller.client.share(&new.path.0, options).await?;
+    Ok(Json(json!({
+        "id": made.link.id,
+        "url": made.route,
+        "expires_at": Instant(made.link.expires_at),
+        "kept_until": made.kept_until.map(Instant),
+    })))
+}
+
+async fn revoke(caller: Caller, Params(link): Params<Named>) -> Result<Json<Done>> {
+    caller.who.need_anywhere(Role::Reader, PURPOSE)?;
+    caller.client.revoke_share_link(&link.id).await?;
+    Ok(DONE)
+}

@@ -1,0 +1,110 @@
+//! What share links show, under `/s/TOKEN` (DB-5, ADR 0079).
+//!
+//! Cookies and passes count for nothing here. Each request asks the registry for its link, and `visit` keeps it within that link.
+
+mod html;
+mod visit;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use axum::response::Response;
+use axum::routing::get;
+use bytes::Bytes;
+use eggs_daemon::server::SHARE_LINKS;
+use eggs_transfer::download::Chunks;
+use futures_util::{StreamExt as _, stream};
+use percent_encoding::percent_decode_str;
+use tokio::sync::Semaphore;
+
+use self::visit::Visit;
+use crate::Shared;
+use crate::api;
+use crate::clients::Clients;
+use crate::error::{Code, Error, Result};
+
+/// Requests that wait for the beginning of their answer. Everybody can send them.
+const REQUESTS_MAX: usize = 256;
+/// A download asks this often whether its link still works.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// No browser runs, embeds, keeps or passes on what a link shows, and no search engine lists it (DB-4).
+const HEADERS: [(&str, &str); 6] = [
+    ("cache-control", "no-store"),
+    (
+        "content-security-policy",
+        "default-src 'none'; style-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "no-referrer"),
+    ("x-content-type-options", "nosniff"),
+    ("x-robots-tag", "noindex"),
+];
+
+/// Holders of links have clients of their own, so that they cannot take those of users.
+#[derive(Debug)]
+pub(crate) struct Holders {
+    pub clients: Clients,
+    requests: Semaphore,
+}
+
+impl Holders {
+    pub fn new(clients: Clients) -> Holders {
+        Holders { clients, requests: Semaphore::new(REQUESTS_MAX) }
+    }
+}
+
+pub(crate) fn router(state: &Arc<Shared>) -> Router {
+    Router::new().route("/s/{*rest}", get(serve)).with_state(Arc::clone(state))
+}
+
+async fn serve(State(state): State<Arc<Shared>>, uri: Uri, request: HeaderMap) -> Response {
+    let mut response = answer(&state, &uri, &request).await.unwrap_or_else(|error| html::refusal(error.code));
+    let headers =
+        HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+    response.headers_mut().extend(headers);
+    response
+}
+
+async fn answer(state: &Arc<Shared>, uri: &Uri, request: &HeaderMap) -> Result<Response> {
+    let _place = state.holders.requests.try_acquire().map_err(|error| Code::Busy.with(error))?;
+    let mut parts = uri.path().trim_start_matches(SHARE_LINKS).split('/').filter(|part| !part.is_empty());
+    let token = parts.next().unwrap_or_default();
+    let names = Vec::from_iter(parts.map(decoded));
+    let visit = Visit::begin(state, token).await?;
+    let found = visit.find(&names).await?;
+    let name = names.last().map_or_else(|| visit.name().to_vec(), |name| name.to_vec());
+    let query = uri.query().unwrap_or_default();
+    if !found.is_directory() {
+        let file = visit.view.open_inode(found).await?;
+        let check = |chunks| while_shared(chunks, visit);
+        return api::send_file(state, file, &name, false, request, check).await;
+    }
+    if query == "zip" {
+        let zip = api::zip::plan(state, visit.view.client(), found, visit.view.time(), &[]).await?;
+        return Ok(zip.respond(&name, |chunks| while_shared(chunks, visit)));
+    }
+    let after = query.strip_prefix("after=").map(decoded).unwrap_or_default();
+    let page = visit.list(found, after).await?;
+    Ok(html::listing(&visit, &names, &page))
+}
+
+fn decoded(part: &str) -> Bytes {
+    percent_decode_str(part).collect()
+}
+
+/// Ends a download when its link ends, or its maker's right.
+fn while_shared(chunks: Chunks, visit: Visit) -> Chunks<Error> {
+    let start = (chunks, visit, Instant::now());
+    let checked = stream::try_unfold(start, |(mut chunks, visit, mut checked_at)| async move {
+        if checked_at.elapsed() >= CHECK_INTERVAL {
+            visit.check_again().await?;
+            checked_at = Instant::now();
+        }
+        let Some(bytes) = chunks.next().await.transpose()? else { return Ok(None) };
+        Ok::<_, Error>(Some((bytes, (chunks, visit, checked_at))))
+    });
+    checked.boxed()
+}

@@ -1,0 +1,97 @@
+//! The pages of a link. They have no script, and say nothing of its maker or of what is above it.
+
+use std::fmt::Write as _;
+
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse, Response};
+use bytes::Bytes;
+use eggs_client::{Entry, in_url};
+use eggs_daemon::server::SHARE_LINKS;
+use eggs_proto::{Time, text};
+use eggs_trees::path::escape;
+use eggs_trees::times;
+
+use super::visit::{Page, Visit};
+use crate::error::Code;
+
+/// The messages of errors may have paths, so a holder gets none of them.
+pub(super) fn refusal(code: Code) -> Response {
+    let (status, words) = match code {
+        Code::NotKept => (StatusCode::GONE, "The files of that time are no longer kept."),
+        Code::Busy => (StatusCode::TOO_MANY_REQUESTS, "There are too many requests. Try again in a moment."),
+        Code::Unavailable => {
+            (StatusCode::SERVICE_UNAVAILABLE, "The files cannot be read now. Try again later.")
+        }
+        Code::Refused => {
+            (StatusCode::CONFLICT, "This cannot be downloaded as a whole. Download it in parts.")
+        }
+        _ => (
+            StatusCode::NOT_FOUND,
+            "This link has ended, or there is no such file. Ask its sender for a new one.",
+        ),
+    };
+    (status, document("Not available", &format!("<h1>Not available</h1>\n<p>{words}</p>\n"))).into_response()
+}
+
+/// A page of the directory at `names` below the link.
+pub(super) fn listing(visit: &Visit, names: &[Bytes], page: &Page) -> Response {
+    let top = shown(visit.name());
+    let mut here = format!("{SHARE_LINKS}{}/", in_url(visit.token.as_bytes()));
+    let mut body = format!("<h1><a href=\"{here}\">{top}</a>");
+    for name in names {
+        here = format!("{here}{}/", in_url(name));
+        let _ = write!(body, " / <a href=\"{here}\">{}</a>", shown(name));
+    }
+    let at = Time(visit.link.at);
+    let instant = if at.is_unset() { String::new() } else { format!("As it was at {}. ", utc(at)) };
+    let _ = write!(
+        body,
+        "</h1>\n<p><a class=\"button\" rel=\"nofollow\" href=\"{here}?zip\">Download all as zip</a>\n\
+         <span>{instant}This link works until {}.</span></p>\n\
+         <table>\n<tr><th>Name</th><th>Size</th><th>Modified</th></tr>\n",
+        utc(Time(visit.link.expires_at))
+    );
+    body.extend(page.entries.iter().map(|entry| row(&here, entry)));
+    body.push_str("</table>\n");
+    if page.entries.is_empty() {
+        body.push_str("<p>This directory is empty.</p>\n");
+    }
+    if let Some(next) = &page.next {
+        let _ = writeln!(body, "<p><a href=\"{here}?after={}\">Next page</a></p>", in_url(next));
+    }
+    document(&names.last().map_or(top, |name| shown(name)), &body).into_response()
+}
+
+fn row(here: &str, entry: &Entry) -> String {
+    let name = shown(&entry.name);
+    let address = format!("{here}{}", in_url(&entry.name));
+    if entry.target.is_directory() {
+        return format!("<tr><td><a href=\"{address}/\">{name}/</a></td><td></td><td></td></tr>\n");
+    }
+    let file =
+        entry.metadata.as_ref().filter(|found| !found.inode.is_symlink() && found.special_file().is_none());
+    let Some(file) = file else { return format!("<tr><td>{name}</td><td></td><td></td></tr>\n") };
+    let size = text::size(file.size);
+    format!("<tr><td><a href=\"{address}\">{name}</a></td><td>{size}</td><td>{}</td></tr>\n", utc(file.mtime))
+}
+
+fn document(title: &str, body: &str) -> Html<String> {
+    Html(format!(
+        "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
+         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<title>{title}</title>\n\
+         <link rel=\"icon\" href=\"/assets/egg.svg\">\n<link rel=\"stylesheet\" href=\"/assets/shared.css\">\n\
+         <main>\n{body}</main>\n</html>\n"
+    ))
+}
+
+/// To the minute. Times that are unset or before 1970 are left out.
+fn utc(time: Time) -> String {
+    let is_known = !time.is_unset() && i64::try_from(time.0).is_ok();
+    let written = times::rfc3339(time).replace('T', " ");
+    written.get(..16).filter(|_| is_known).map(|minute| format!("{minute} UTC")).unwrap_or_default()
+}
+
+/// A name as text of a page. It never stands in an attribute.
+fn shown(name: &[u8]) -> String {
+    escape(name).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}

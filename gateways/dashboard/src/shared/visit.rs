@@ -1,0 +1,108 @@
+//! One request of a link's holder, and the only way from its names to inodes (DB-5).
+//!
+//! Names are looked up one by one, from the link's directory. Symbolic links are never followed, and no name is `..`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_client::{Entry, ListOptions, Resolved, View};
+use eggs_proto::{InodeId, Time, pb};
+
+use crate::Shared;
+use crate::clients::Connection;
+use crate::error::{Code, Error, Result};
+
+/// The names on one page of a directory.
+const PAGE_NAMES: usize = 1000;
+
+pub(super) struct Visit {
+    pub token: String,
+    pub link: pb::ShareLink,
+    /// Reads as the maker, at the link's instant.
+    pub view: View,
+    state: Arc<Shared>,
+    _connection: Arc<Connection>,
+}
+
+/// Some names of a directory.
+pub(super) struct Page {
+    /// Directories come first.
+    pub entries: Vec<Entry>,
+    /// The next page begins after this name.
+    pub next: Option<Bytes>,
+}
+
+fn missing() -> Error {
+    Code::NotFound.with("the link has ended, or does not show this")
+}
+
+impl Visit {
+    pub async fn begin(state: &Arc<Shared>, token: &str) -> Result<Visit> {
+        let opened = state.passes.client().await?.open_share_link(token).await?;
+        let (link, pass) = opened.ok_or_else(missing)?;
+        let pass = state.secret.gate().open(&pass.text).ok_or_else(missing)?;
+        let (client, connection) = state.holders.clients.of(Some(&pass)).await?;
+        let view = client.at(Time(link.at));
+        Ok(Visit { token: token.to_owned(), link, view, state: Arc::clone(state), _connection: connection })
+    }
+
+    /// Fails if the link has ended since, or if its maker may no longer read what it shows.
+    pub async fn check_again(&self) -> Result<()> {
+        let again = Visit::begin(&self.state, &self.token).await?;
+        match again.find(&[]).await {
+            // A download may finish after its file was deleted.
+            Err(error) if error.code != Code::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// The file or directory at these names below the link. The link of a file may end with the file's own name.
+    pub async fn find(&self, names: &[Bytes]) -> Result<InodeId> {
+        let mut found = InodeId(self.link.directory);
+        let file = &self.link.name;
+        if !file.is_empty() {
+            let is_asked = names.is_empty() || names == std::slice::from_ref(file);
+            let found = self.child(found, file).await?;
+            return if is_asked && !found.is_directory() { Ok(found) } else { Err(missing()) };
+        }
+        let top = self.view.stat_inode(found).await?;
+        if self.link.at == 0 && top.parent.is_some_and(InodeId::is_null) {
+            return Err(missing());
+        }
+        for name in names {
+            found = self.child(found, name).await?;
+        }
+        Ok(found)
+    }
+
+    /// The name of what the link shows. A directory has the one that it had when the link was made.
+    pub fn name(&self) -> &[u8] {
+        let last = self.link.path.rsplit(|&byte| byte == b'/').next().unwrap_or_default();
+        [&self.link.name[..], last].into_iter().find(|name| !name.is_empty()).unwrap_or(b"files")
+    }
+
+    async fn child(&self, directory: InodeId, name: &[u8]) -> Result<InodeId> {
+        let directory = self.view.client().names_in(directory, String::new())?;
+        let Resolved { inode, metadata, .. } = directory.at(self.view.time()).lookup(name).await?;
+        if inode.is_symlink() || metadata.special_file().is_some() {
+            return Err(missing());
+        }
+        Ok(inode)
+    }
+
+    pub async fn list(&self, directory: InodeId, after: Bytes) -> Result<Page> {
+        let options =
+            ListOptions { after, attributes: true, page: PAGE_NAMES as u32, ..ListOptions::default() };
+        let mut listing = self.view.list_inode(directory, options);
+        let mut entries = Vec::new();
+        while entries.len() < PAGE_NAMES
+            && let Some(more) = listing.next_page().await?
+        {
+            entries.extend(more);
+        }
+        listing.check_whole()?;
+        let next = entries.last().filter(|_| !listing.has_ended()).map(|last| last.name.clone());
+        entries.sort_by_key(|entry| !entry.target.is_directory());
+        Ok(Page { entries, next })
+    }
+}

@@ -1,0 +1,293 @@
+//! Share links, which show a file or a directory to whoever has their token (DB-5, ADR 0079).
+//!
+//! A link has no rights of its own: the dashboard reads with the present pass of its maker. Rows have only the hash of a token.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::access::{Caller, Needs, Role};
+use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_NEEDS, SHARE_LINK_LIFETIME_MAX};
+use eggs_proto::mac::Key;
+use eggs_proto::pass::Pass;
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, names, pb};
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::health::{Step, log};
+use crate::machine::{Stop, conflict, founding};
+use crate::{level, schema, users};
+
+/// One reply has all of them.
+const LINKS_MAX: usize = 4096;
+const LINKS_OF_USER_MAX: usize = 256;
+/// The maker's estimate of the cluster's time may be ahead by this much.
+const CLOCK_SLACK: Duration = Duration::from_secs(3600);
+
+/// Notes who makes a link. A link outlasts its maker's pass, so a lowered pass makes none.
+pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller) -> Result<(), pb::Error> {
+    let is_operator = caller.user().is_none() && caller.may(Needs::ADMIN, false);
+    if *caller == Caller::Anybody {
+        return Err(conflict("this cluster is open, so everybody can read it without a link".to_owned()));
+    }
+    if !is_operator && !caller.is_whole_user() {
+        return Err(needs_login());
+    }
+    link.id = id_of(&link.token_hash);
+    link.user = caller.user().unwrap_or_default().to_owned();
+    link.user_id = if is_operator { 0 } else { caller.id() };
+    Ok(())
+}
+
+/// The user whose links the caller may list and revoke. Empty: those of all.
+pub(crate) fn managed_by(caller: &Caller) -> Result<String, pb::Error> {
+    if caller.may(Needs::ADMIN, false) {
+        return Ok(String::new());
+    }
+    caller.user().filter(|_| caller.is_whole_user()).map(str::to_owned).ok_or_else(needs_login)
+}
+
+fn needs_login() -> pb::Error {
+    let message =
+        "permission denied: links need a login with all of its rights, and hosts that are all upgraded";
+    pb::Error { message: message.to_owned(), ..RegistryError::Unauthorized.bare() }
+}
+
+fn id_of(token_hash: &[u8]) -> u64 {
+    token_hash.first_chunk().copied().map_or(0, u64::from_be_bytes)
+}
+
+/// Checks a request to add or remove a link.
+pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<Step, Stop> {
+    level::reached(view, LEVEL_NEEDS, "share links are")?;
+    match &command {
+        Command::AddShareLink(link) => validate(link)?,
+        Command::RemoveShareLink(op) => drop(find(view, op)?),
+        _ => {}
+    }
+    Ok(log(command))
+}
+
+fn validate(link: &pb::ShareLink) -> Result<(), pb::Error> {
+    let is_valid = link.token_hash.len() == blake3::OUT_LEN
+        && InodeId(link.directory).is_directory()
+        && (link.name.is_empty() || names::validate(&link.name).is_ok())
+        && link.path.len() <= GRANT_PATH_BYTES_MAX;
+    if is_valid { Ok(()) } else { Err(RegistryError::Malformed.with("a share link")) }
+}
+
+/// Also deletes the rows of the links that have ended, so an idle cluster logs nothing for them.
+pub(crate) fn add<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    time: Time,
+    link: pb::ShareLink,
+) -> Result<Reply, Stop> {
+    validate(&link)?;
+    let latest = time.saturating_add(SHARE_LINK_LIFETIME_MAX + CLOCK_SLACK);
+    if link.expires_at <= time.0 || link.expires_at > latest.0 {
+        return Err(RegistryError::Malformed.with("a link ends in the future, and within 366 days").into());
+    }
+    if schema::share_link(tx, link.id)?.is_some() {
+        return Err(conflict("there is a link with this id already".to_owned()).into());
+    }
+    let mut ended = Vec::new();
+    let mut makers = Vec::new();
+    for other in schema::share_links(tx)? {
+        if has_ended(tx, &other, time)? {
+            ended.push(other.id);
+        } else {
+            makers.push(other.user);
+        }
+    }
+    let own = makers.iter().filter(|maker| **maker == link.user).count();
+    if makers.len() >= LINKS_MAX || own >= LINKS_OF_USER_MAX {
+        let message =
+            format!("a user has at most {LINKS_OF_USER_MAX} links, and the cluster {LINKS_MAX}: revoke some");
+        return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
+    }
+    for id in ended {
+        tx.delete(schema::share_link_key(id))?;
+    }
+    let link = pb::ShareLink { made_at: time.0, ..link };
+    tx.put(schema::share_link_key(link.id), link.encode_to_vec())?;
+    Ok(answer(vec![link], None))
+}
+
+pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveShareLink) -> Result<Reply, Stop> {
+    find(tx, op)?;
+    tx.delete(schema::share_link_key(op.id))?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+fn find<T: Table + ?Sized>(view: &T, op: &pb::RemoveShareLink) -> Result<pb::ShareLink, Stop> {
+    let link = schema::share_link(view, op.id)?;
+    Ok(link.filter(|link| op.user.is_empty() || link.user == op.user).ok_or_else(missing)?)
+}
+
+fn missing() -> pb::Error {
+    pb::Error { message: "there is no such link".to_owned(), ..RegistryError::NotFound.bare() }
+}
+
+/// Whether it can never work again: its time is over, or its maker was removed or has a new login.
+fn has_ended<T: Table + ?Sized>(view: &T, link: &pb::ShareLink, now: Time) -> Result<bool, TableError> {
+    if link.expires_at <= now.0 {
+        return Ok(true);
+    }
+    if link.user.is_empty() {
+        return Ok(false);
+    }
+    Ok(schema::user(view, &link.user)?.is_none_or(|user| users::id_of(&user) != link.user_id))
+}
+
+fn answer(mut links: Vec<pb::ShareLink>, pass: Option<pb::Pass>) -> Reply {
+    for link in &mut links {
+        link.token_hash = Bytes::new();
+    }
+    Reply::ShareLinks(pb::ShareLinks { links, pass })
+}
+
+/// The links that have not ended, the oldest first.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn list<T: Table + ?Sized>(view: &T, op: &pb::ListShareLinks, now: Time) -> Result<Reply, TableError> {
+    let mut links = Vec::new();
+    for link in schema::share_links(view)? {
+        if (op.user.is_empty() || link.user == op.user) && !has_ended(view, &link, now)? {
+            links.push(link);
+        }
+    }
+    links.sort_by_key(|link| link.made_at);
+    Ok(answer(links, None))
+}
+
+/// A link, and the pass with which it is read, which is of `epoch` at least. Only a leader that the others have confirmed may be asked: one
+/// that was replaced does not know what was revoked since.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn open<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::OpenShareLink,
+    now: Time,
+    key: &Key,
+    epoch: u64,
+) -> Result<Reply, TableError> {
+    let opened = link_and_pass(view, op, now).map(|(link, pass)| {
+        let pass = Pass { epoch: pass.epoch.max(epoch), is_lowered: true, ..pass.at_most(Role::Reader) };
+        answer(vec![link], Some(users::signed(&pass, key)))
+    });
+    opened.or_else(Stop::reply)
+}
+
+fn link_and_pass<T: Table + ?Sized>(
+    view: &T,
+    op: &pb::OpenShareLink,
+    now: Time,
+) -> Result<(pb::ShareLink, Pass), Stop> {
+    let link = schema::share_link(view, id_of(&op.token_hash))?;
+    let link = link.filter(|link| link.token_hash == op.token_hash && link.expires_at > now.0);
+    let link = link.ok_or_else(missing)?;
+    let pass = if link.user.is_empty() {
+        let epoch = schema::meta(view)?.ok_or_else(founding)?.epoch;
+        Pass { name: "share-link".to_owned(), role: Role::Reader, epoch, ..Pass::default() }
+    } else {
+        users::present_pass(view, &link.user, Some(link.user_id))?.ok_or_else(missing)?
+    };
+    Ok((link, pass))
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_machine::MemoryTable;
+    use pb::UserRole;
+
+    use super::*;
+    use crate::grants::tests::{grant, teams};
+    use crate::machine::tests::{apply, code};
+
+    const KEY: Key = [7; 32];
+    const END: u64 = 1_000_000;
+
+    fn hash(token: u32) -> Bytes {
+        Bytes::copy_from_slice(blake3::hash(&token.to_le_bytes()).as_bytes())
+    }
+
+    fn pass_of(table: &MemoryTable, user: &str) -> Pass {
+        users::present_pass(table, user, None).unwrap().unwrap()
+    }
+
+    fn share(table: &mut MemoryTable, user: &str, token: u32, time: u64) -> u32 {
+        let mut link = pb::ShareLink {
+            token_hash: hash(token),
+            directory: InodeId::ROOT.0,
+            name: "d".into(),
+            expires_at: time + END,
+            ..Default::default()
+        };
+        bind(
+            &mut link,
+            &Pass { id: users::id_of(&schema::user(table, user).unwrap().unwrap()), ..pass_of(table, user) }
+                .caller(),
+        )
+        .unwrap();
+        code(&apply(table, time, Command::AddShareLink(link)))
+    }
+
+    fn opened(table: &MemoryTable, token_hash: Bytes, now: u64) -> Option<Pass> {
+        let reply = open(table, &pb::OpenShareLink { token_hash }, Time(now), &KEY, 0).unwrap();
+        let Reply::ShareLinks(found) = reply else { return None };
+        assert!(found.links[0].token_hash.is_empty());
+        Pass::open(&found.pass.unwrap().text, &KEY)
+    }
+
+    /// DB-5.
+    #[test]
+    fn a_link_reads_as_its_maker_until_it_ends() {
+        let mut table = teams();
+        grant(&mut table, "ann", 1, UserRole::Admin);
+        assert_eq!([1, 2].map(|token| share(&mut table, "ann", token, 10)), [0, 0]);
+        assert_eq!(share(&mut table, "bob", 3, 10), 0);
+        let pass = opened(&table, hash(1), 11).unwrap();
+        assert_eq!((&pass.name[..], pass.highest_role()), ("ann", Role::Reader));
+        assert_eq!(opened(&table, hash(1), 10 + END), None);
+        assert_eq!(
+            opened(&table, [&hash(1)[..8], &[0; 24][..]].concat().into(), 11),
+            None,
+            "the id is no secret"
+        );
+
+        let revoke = |user: &str| {
+            Command::RemoveShareLink(pb::RemoveShareLink { id: id_of(&hash(1)), user: user.to_owned() })
+        };
+        assert_eq!(code(&apply(&mut table, 12, revoke("bob"))), RegistryError::NotFound.code());
+        assert_eq!(code(&apply(&mut table, 12, revoke("ann"))), 0);
+        assert_eq!([1, 2].map(|token| opened(&table, hash(token), 13).is_some()), [false, true]);
+        apply(&mut table, 14, Command::RemoveUser(pb::RemoveUser { name: "ann".to_owned() }));
+        assert_eq!([2, 3].map(|token| opened(&table, hash(token), 15).is_some()), [false, true]);
+    }
+
+    #[test]
+    fn a_user_has_few_links_and_ended_ones_make_room() {
+        let mut table = teams();
+        for token in 0..LINKS_OF_USER_MAX as u32 {
+            assert_eq!(share(&mut table, "ann", token, 10), 0);
+        }
+        assert_eq!(share(&mut table, "ann", 1000, 11), RegistryError::Malformed.code());
+        assert_eq!(share(&mut table, "bob", 1001, 11), 0);
+        assert_eq!(share(&mut table, "ann", 1000, 10 + END), 0);
+        assert_eq!(schema::share_links(&table).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn only_a_whole_login_has_links() {
+        let ann = Pass { name: "ann".to_owned(), role: Role::Writer, number: 4, id: 3, ..Pass::default() };
+        let mut link = pb::ShareLink { user: "bob".to_owned(), ..Default::default() };
+        bind(&mut link, &ann.caller()).unwrap();
+        assert_eq!((&link.user[..], link.user_id), ("ann", 3));
+        for caller in [ann.at_most(Role::Reader).caller(), Caller::known("root", Role::Writer)] {
+            assert!(bind(&mut link, &caller).is_err() && managed_by(&caller).is_err(), "{caller:?}");
+        }
+        assert!(bind(&mut link, &Caller::Anybody).is_err());
+    }
+}

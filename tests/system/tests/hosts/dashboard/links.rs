@@ -1,0 +1,169 @@
+//! Share links, as somebody without a login uses them.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use eggs_tests::{Ctl, OtherUser, TOO_LONG, Up, bytes, scratch, until, write_private};
+
+use super::browser::{Answer, Browser};
+
+struct Link {
+    id: String,
+    origin: String,
+    route: String,
+}
+
+impl Link {
+    fn new(ctl: &Ctl, arguments: &str) -> Link {
+        let made = ctl.ok(&format!("share {arguments} --json")).json();
+        let url = made["url"].as_str().unwrap();
+        let (origin, route) = url.split_at(url.find("/s/").unwrap());
+        Link {
+            id: made["id"].as_str().unwrap().to_owned(),
+            origin: origin.to_owned(),
+            route: route.to_owned(),
+        }
+    }
+
+    fn get(&self, below: &str) -> Answer {
+        Browser::bare(&self.origin).open("GET", &format!("{}{below}", self.route), None)
+    }
+
+    #[track_caller]
+    fn text(&self, below: &str) -> String {
+        let answer = self.get(below);
+        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        assert_eq!(answer.status, 200, "{below}: {text}");
+        text
+    }
+
+    fn token(&self) -> &str {
+        self.route.split('/').nth(2).unwrap()
+    }
+}
+
+fn put(ctl: &Ctl, path: &str, text: &str) {
+    ctl.run_with(["put", "-", path], text.as_bytes()).ok();
+}
+
+/// DB-5. The cluster is another user's, so the holder is a stranger to it, as on another machine.
+#[test]
+fn a_link_shows_its_tree_and_nothing_else() {
+    let owner = OtherUser::new();
+    let mut up = Up::start_by(&owner);
+    let folder = scratch();
+    let admin = up.ctl().run_by(&owner);
+    admin.ok("mkdir -p /lab/team/out/deep /lab/other");
+    let [ann, bob] = ["ann", "bob"].map(|name| {
+        write_private(&folder.path().join(name), &admin.add_user(name, "none"));
+        admin.ok(&format!("grant {name} /lab/team writer"));
+        up.ctl().with_login(folder.path().join(name))
+    });
+    put(&admin, "/lab/other/hidden", "classified");
+    for (path, text) in [
+        ("hidden", "classified"),
+        ("out/<b>.html", "<script>"),
+        ("out/deep/f", "first"),
+        ("out/gone", "deleted"),
+    ] {
+        put(&ann, &format!("/lab/team/{path}"), text);
+    }
+    ann.ok("ln -s ../hidden /lab/team/out/to-file");
+    ann.ok("ln -s /lab/team /lab/team/out/to-directory");
+    ann.ok("snapshot create before /lab/team");
+    ann.ok("rm /lab/team/out/gone");
+    put(&ann, "/lab/team/out/deep/f", "second");
+    ann.run(["share", "/lab/other"]).code(1);
+
+    let now = Link::new(&ann, "/lab/team/out --for 7d");
+    let then = Link::new(&ann, "/lab/team/out --at before");
+    let file = Link::new(&bob, "/lab/team/out/deep/f");
+    assert_eq!([now.text("deep/f"), then.text("deep/f"), file.text("")], ["second", "first", "second"]);
+    assert_eq!(then.text("gone"), "deleted");
+    let page = now.text("");
+    assert!(page.contains("&lt;b&gt;.html") && page.contains("deep/"), "{page}");
+    assert!(["<b>", "gone", "team", "hidden"].iter().all(|word| !page.contains(word)), "{page}");
+    assert!(now.get("%3Cb%3E.html").header("content-disposition").starts_with("attachment"), "DB-4");
+    let zip = now.text("?zip");
+    assert!(zip.starts_with("PK") && zip.contains("second") && !zip.contains("classified"));
+    let part = Browser::bare(&file.origin).with("range: bytes=1-3").open("GET", &file.route, None);
+    assert_eq!((part.status, &part.body[..]), (206, &b"eco"[..]));
+
+    let unknown = Browser::bare(&now.origin).open("GET", "/s/unknown/", None);
+    assert_eq!(unknown.status, 404);
+    let outside = [
+        "%2E%2E%2Fhidden",
+        "%2E%2E%2F?zip",
+        "%2Flab%2Fteam%2Fhidden",
+        "to-file",
+        "to-directory/",
+        "to-directory/hidden",
+        "deep/f/x",
+        "%00",
+    ];
+    for link in [&now, &then] {
+        for below in outside {
+            assert_eq!(link.get(below).body, unknown.body, "{below}");
+        }
+        // curl would resolve the dots itself.
+        let mut socket = TcpStream::connect(up.address()).unwrap();
+        write!(
+            socket,
+            "GET {}../hidden HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n",
+            link.route
+        )
+        .unwrap();
+        let mut answer = String::new();
+        socket.read_to_string(&mut answer).unwrap();
+        assert!(answer.starts_with("HTTP/1.1 40") && !answer.contains("classified"), "{answer}");
+        // The token is no login.
+        let holder = Browser::at(&link.origin).with(&format!("authorization: Bearer {}", link.token()));
+        holder.get("/files?path=/").json(401);
+        for method in ["PUT", "DELETE", "POST"] {
+            assert_eq!(
+                Browser::at(&link.origin).open(method, &format!("{}deep/f", link.route), Some(b"x")).status,
+                405
+            );
+        }
+    }
+    assert_eq!([now.get("gone").status, file.get("/hidden").status], [404, 404]);
+
+    // Each user has their own links.
+    let listed = |ctl: &Ctl| ctl.ok("share ls --json").json().as_array().unwrap().len();
+    assert_eq!([&ann, &bob, &admin].map(listed), [2, 1, 3]);
+    bob.refused(&format!("share rm {}", then.id), &["no such link"]);
+    ann.ok(&format!("share rm {}", then.id));
+    assert_eq!(then.get("").body, unknown.body);
+    let brief = Link::new(&admin, "/lab/other/hidden --for 3s");
+    until("the link has expired", TOO_LONG, || (brief.get("").status == 404).then_some(()));
+    let of_admin = Link::new(&admin, "/lab/other");
+    assert_eq!(of_admin.text("hidden"), "classified");
+
+    // A link keeps nothing from a purge.
+    put(&ann, "/lab/team/out/brief", "brief");
+    let before_purge = Link::new(&ann, "/lab/team/out/brief --at now");
+    assert_eq!(before_purge.text(""), "brief");
+    ann.ok("rm /lab/team/out/brief");
+    until("the purge has taken it", TOO_LONG, || {
+        let _ = admin.run(["purge", "/lab/team/out/brief"]);
+        [404, 410].contains(&before_purge.get("").status).then_some(())
+    });
+
+    // A link to a file never opens a directory.
+    bob.ok("rm /lab/team/out/deep/f");
+    bob.ok("mkdir /lab/team/out/deep/f");
+    assert_eq!(file.get("").status, 404);
+    bob.ok("rmdir /lab/team/out/deep/f");
+    let large = bytes(300_000, 1);
+    bob.run_with(["put", "-", "/lab/team/out/deep/f"], &large).ok();
+    assert_eq!(file.get("").body, large);
+
+    admin.ok("revoke ann /lab/team");
+    assert_eq!(now.get("").body, unknown.body);
+    assert_eq!(file.get("").status, 200);
+    admin.ok("user rm bob");
+    assert_eq!(file.get("").body, unknown.body);
+    let log = up.process().said();
+    assert!([&now, &then, &file].iter().all(|link| !log.contains(link.token())), "{log}");
+    up.stop();
+}
