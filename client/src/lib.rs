@@ -8,6 +8,7 @@ mod connection;
 mod error;
 mod metrics;
 mod names;
+mod own;
 mod totals;
 mod types;
 
@@ -44,14 +45,19 @@ pub use admin::activity::{Activity, Load, Program};
 pub use admin::events::{AuditEntry, ClusterEvent, HistoryPage, Problem};
 pub use admin::exports::{Export, LeftOut};
 pub use admin::fsck::loans::FsckLoans;
-pub use admin::grants::Grant;
+pub use admin::grants::{Grant, WiderRight};
 pub use admin::history::{
     BusyClient, CacheUse, ClusterHistory, DiskUsage, Forecast, HistoryRange, HistorySample,
 };
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountRoot, MountWarnings};
+#[doc(hidden)]
+#[doc(hidden)]
+pub use admin::share_links::in_url;
+pub use admin::share_links::{NewShareLink, ShareLink, ShareOptions};
 pub use admin::space::Space;
-pub use admin::users::{Account, ClusterRole, Identity};
+pub use admin::user_groups::UserGroup;
+pub use admin::users::{Account, ClusterRole, Expiry, Identity, UserSettings};
 pub use builder::ClientBuilder;
 pub use cache::{Cache, CacheSettings, CacheUsage, Pruned};
 pub use connection::caches::PeerSettings;
@@ -62,6 +68,8 @@ pub use connection::lease::Fence;
 #[doc(hidden)]
 pub use connection::lease::Lease;
 pub use connection::login::Login;
+#[doc(hidden)]
+pub use connection::visitors::PassIssuer;
 pub use contents::cached::Cached;
 #[doc(hidden)]
 pub use contents::eden::parked::Parked;
@@ -81,7 +89,6 @@ pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
 #[doc(hidden)]
 pub use eggs_client_core::pieces::Limits as PieceLimits;
-#[doc(hidden)]
 pub use eggs_client_core::quota::{Amount, Headroom};
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
@@ -102,6 +109,7 @@ pub use past::versions::{Came, OtherName, Version, Versions, Went};
 pub use publish::{Publication, PublishError};
 pub use settings::handover::DroppedPolicy;
 pub use totals::census::{Census, Changes, ChildChanges};
+pub use totals::limits::Limits;
 #[doc(hidden)]
 pub use totals::quota::Claim;
 pub use totals::usage::{ChildUsage, Quota, Usage};
@@ -187,6 +195,7 @@ impl Client {
         self.shared.tasks.wait().await;
         self.shared.give_back_all_places().await;
         self.shared.tasks.reopen();
+        self.report_last_activity().await;
         if let Some(partition) = self.shared.partition.get() {
             partition.flush().await;
         }

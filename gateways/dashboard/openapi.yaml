@@ -340,8 +340,8 @@ paths:
           content: {application/json: {schema: {$ref: '#/components/schemas/Snapshots'}}}
         default: {$ref: '#/components/responses/Error'}
     delete:
-      summary: Removes a snapshot. What only it has kept is soon removed for good.
-      x-role: admin
+      summary: Removes a snapshot. What only it has kept is soon removed for good. A writer can remove only its own.
+      x-role: writer
       x-grant: true
       parameters:
       - {name: name, in: query, required: true, schema: {type: string}}
@@ -563,6 +563,62 @@ paths:
       - {name: user, in: query, schema: {type: string}}
       - {name: group, in: query, description: Instead of a user., schema: {type: string}}
       - {name: inode, in: query, required: true, description: That of the grant. Several grants can have the same path., schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /shares:
+    get:
+      summary: The share links that have not ended, all for an admin, and else those of the caller.
+      x-role: reader
+      x-grant: true
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [links]
+                properties:
+                  links: {type: array, items: {$ref: '#/components/schemas/ShareLink'}}
+        default: {$ref: '#/components/responses/Error'}
+    post:
+      summary: Makes a link that shows a file or a directory without a login. Its address is shown only here.
+      x-role: reader
+      x-grant: true
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [path, seconds]
+              properties:
+                path: {$ref: '#/components/schemas/Path'}
+                seconds: {type: integer, description: 'How long the link works, up to 366 days.'}
+                at: {$ref: '#/components/schemas/Instant'}
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [id, url, expires_at, kept_until]
+                properties:
+                  id: {type: string}
+                  url: {type: string, description: 'Begins with `/s/`. It works on every host of the registry.'}
+                  expires_at: {$ref: '#/components/schemas/Instant'}
+                  kept_until: {type: [string, 'null'], description: 'An instant. Set if history may end then, before the link does.'}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Revokes a share link.
+      x-role: reader
+      x-grant: true
+      parameters:
+        - {name: id, in: query, required: true, schema: {type: string}}
       responses:
         '200':
           description: OK
@@ -1280,6 +1336,16 @@ components:
     PathFound:
       type: [boolean, 'null']
       description: 'False: the directory was moved or deleted, and the path is its former one. Null: a shard did not answer, so the path is not checked.'
+    ShareLink:
+      type: object
+      required: [id, path, user, at, made_at, expires_at]
+      properties:
+        id: {type: string}
+        path: {$ref: '#/components/schemas/Path'}
+        user: {type: [string, 'null'], description: 'Null: made by the local user, or with the cluster secret.'}
+        at: {type: [string, 'null'], description: 'The instant that it shows. Null: always the present.'}
+        made_at: {$ref: '#/components/schemas/Instant'}
+        expires_at: {$ref: '#/components/schemas/Instant'}
     AccessKey:
       type: object
       required: [id, user, root, found, uid, gid, read_only, added_at]

@@ -84,6 +84,15 @@ impl Shared {
         self.passes.as_ref()?.asked.lock().rights.clone()
     }
 
+    /// The directories that lead to the areas of the last pass.
+    pub fn ways(&self) -> Vec<u64> {
+        self.passes.as_ref().map(|passes| passes.asked.lock().ways.clone()).unwrap_or_default()
+    }
+
+    pub fn owner(&self) -> Option<pb::Owner> {
+        self.passes.as_ref()?.asked.lock().owner
+    }
+
     /// Whether the last pass lets its user write in an inode that lists these areas.
     pub fn writes_in(&self, areas: &[u64]) -> bool {
         self.rights().is_none_or(|(role, grants)| {
@@ -235,6 +244,10 @@ impl Shared {
                 Source::Key { gateway, id, .. } => {
                     gateway.get_access_key(id, timeout).await.map(|key| key.pass.unwrap_or_default())
                 }
+                Source::Issuer(issuer) => issuer
+                    .issue()
+                    .await
+                    .and_then(|pass| pass.ok_or_else(|| ClientError::not_found(issuer.user()))),
             };
             passes.asked.lock().at = Some(Instant::now());
             match answer {
@@ -251,7 +264,7 @@ impl Shared {
         })
     }
 
-    async fn exchange(self: &Arc<Self>, login: &Login, timeout: Duration) -> Result<pb::Pass> {
+    pub async fn exchange(self: &Arc<Self>, login: &Login, timeout: Duration) -> Result<pb::Pass> {
         let attempt = |peer: Peer, pass_on| {
             let header = Some(pb::RequestHeader { pass_on, ..self.header() });
             let op = Some(registry_request::Op::GetPass(shown(login)));

@@ -22,3 +22,4 @@ pub(crate) mod shared;
 pub(crate) mod shared_holds;
 pub(crate) mod tickets;
 pub(crate) mod token;
+pub(crate) mod visitors;

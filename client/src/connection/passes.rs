@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::connection::login::Login;
 use crate::connection::shared::Shared;
+use crate::connection::visitors::PassIssuer;
 
 /// A client that is refused again and again asks for a new pass this often, after a first burst.
 const DENIED_EVERY: Duration = Duration::from_millis(500);
@@ -25,6 +26,8 @@ pub(crate) enum Source {
         id: String,
         user: String,
     },
+    /// The dashboard.
+    Issuer(Box<dyn PassIssuer>),
 }
 
 /// The results of asking for passes.
@@ -48,6 +51,10 @@ pub(crate) struct Asked {
     pub passes: u64,
     /// The role and the grants of the last pass. `None`: the registry does not accept the login.
     pub rights: Option<(pb::UserRole, Vec<pb::Grant>)>,
+    /// The ways of the last pass. Others count as other rights.
+    pub ways: Vec<u64>,
+    /// The uid and gid of the last pass.
+    pub owner: Option<pb::Owner>,
     /// The count of the first pass with these rights.
     pub rights_since: u64,
     /// When the whole of `DENIED_BURST` is free again.
@@ -58,7 +65,7 @@ impl Source {
     pub fn login(&self) -> Option<&Login> {
         match self {
             Source::Login(login) => Some(login),
-            Source::Key { .. } => None,
+            Source::Key { .. } | Source::Issuer(_) => None,
         }
     }
 
@@ -66,6 +73,7 @@ impl Source {
         match self {
             Source::Login(login) => &login.name,
             Source::Key { user, .. } => user,
+            Source::Issuer(issuer) => issuer.user(),
         }
     }
 }
@@ -91,7 +99,9 @@ impl Asked {
     pub fn take(&mut self, pass: &pb::Pass) {
         let rights = Some((pass.role(), pass.grants.clone()));
         (self.at, self.passes) = (Some(Instant::now()), self.passes + 1);
-        if self.rights != rights {
+        self.owner = pass.owner;
+        if self.rights != rights || self.ways != pass.ways {
+            self.ways.clone_from(&pass.ways);
             (self.rights, self.rights_since) = (rights, self.passes);
         }
     }

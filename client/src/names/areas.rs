@@ -30,7 +30,8 @@ impl Client {
     }
 
     /// The areas of a directory. An open cluster has none, and is not asked.
-    async fn areas_of(&self, directory: InodeId) -> Result<Vec<u64>> {
+    #[doc(hidden)]
+    pub async fn areas_of(&self, directory: InodeId) -> Result<Vec<u64>> {
         if !self.shared.map().is_closed {
             return Ok(Vec::new());
         }

@@ -171,6 +171,17 @@ pub struct PoliciesChanged {
     pub lacks_bucket: bool,
 }
 
+impl PoliciesChanged {
+    /// What the cluster lacks for these policies, one sentence each.
+    #[doc(hidden)]
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let no_bucket = self
+            .lacks_bucket
+            .then(|| "the cluster has no bucket, so nothing moves until it gets one".to_owned());
+        self.shortages.iter().flatten().map(ToString::to_string).chain(no_bucket)
+    }
+}
+
 impl Trees {
     /// Sets and unsets policies of a directory. Only admins may change `share`, and how long the past is kept.
     pub fn change_policies<'a>(
@@ -201,8 +212,7 @@ impl Trees {
                 let Kept { keep_ns, versions, daily, weekly, .. } = *kept;
                 let past = KeptPast { time: keep_ns.map(Duration::from_nanos), versions, daily, weekly };
                 client.set_retention(path, past, unset_words, *at_once).await.about(path)?;
-                // The policy is set even if this is lost.
-                let _ = client.note_in_audit_log("set_retention", &path.to_string()).await;
+                client.note_unless_recorded("set_retention", &path.to_string()).await;
             }
             for (kind, value) in stored {
                 client.set_policy(path, *kind, value.clone()).await.about(path)?;
@@ -243,8 +253,7 @@ impl Trees {
             return Ok(false);
         }
         client.set_snapshot_locking(path, change.locked).await.about(path)?;
-        // The policy is set even if this is lost.
-        let _ = client.note_in_audit_log("set_locked", &path.to_string()).await;
+        client.note_unless_recorded("set_locked", &path.to_string()).await;
         Ok(true)
     }
 }

@@ -1,12 +1,15 @@
 //! Where the space is: what lives below a directory, what its past takes, and when that is freed.
 
-use eggs_client::{Census, Usage};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_client::{Census, Limits, Usage};
 use eggs_proto::limits::GRACE;
 use eggs_proto::retention::{ALL_TIME, Word};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
-use crate::{About, ClusterPath, Result, TreePath, Trees};
+use crate::{About, ClusterPath, DirectoryPaths, Error, Result, TreePath, Trees};
 
 /// The totals of a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +33,7 @@ impl Trees {
                 client.cluster_map()
             )
             .about(path)?;
-            let usage = census.usage(directory.inode()).await.about(path)?;
+            let usage = census.visible_usage(directory.inode()).await.about(path)?;
             let kept = directory.policies().retention.as_ref().and_then(|retention| retention.kept);
             let keep_ns = Word::Keep.of(&kept.unwrap_or_default()).filter(|&keep_ns| keep_ns != ALL_TIME);
             let grace_ns = if map.grace_ns == 0 { GRACE.as_secs() * 1_000_000_000 } else { map.grace_ns };
@@ -41,8 +44,59 @@ impl Trees {
         })
     }
 
-    /// The directories at and below `path` that have a quota, depth first. This enters only trees that have one.
+    /// The directories at and above `path` that have a quota, with their real paths, the nearest first.
+    #[doc(hidden)]
+    pub async fn quotas_over(&self, path: &ClusterPath) -> Result<Vec<(Vec<u8>, Usage)>> {
+        let client = &self.client;
+        let directory = client.directory(path).await.about(path)?;
+        let quotas = eggs_proto::totals::quotas(directory.policies());
+        let mut found = Vec::new();
+        if quotas.is_empty() {
+            return Ok(found);
+        }
+        let (census, mut real) =
+            tokio::try_join!(client.census_within(Census::PATIENCE), client.real_path(path)).about(path)?;
+        loop {
+            let inode = client.resolve(&real).await.about(path)?;
+            if quotas.iter().any(|quota| quota.directory == inode.0) {
+                let usage = match census.usage(inode).await {
+                    // Above its grants, a user gets only the stored totals.
+                    Err(error) if error.is_outside_grants() => {
+                        client.census_within(Duration::ZERO).await.about(path)?.usage(inode).await
+                    }
+                    usage => usage,
+                };
+                found.push((real.clone(), usage.about(path)?));
+            }
+            if real.len() <= 1 || found.len() == quotas.len() {
+                return Ok(found);
+            }
+            real.truncate(real.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1));
+        }
+    }
+
+    /// The directories at and below `path` that have a quota, depth first. This enters only trees that have one. A user who has only grants
+    /// gets those in the granted directories and above them.
     pub fn quotas<'a>(&'a self, path: &'a ClusterPath) -> BoxFuture<'a, Result<Vec<(TreePath, Usage)>>> {
+        Box::pin(async move {
+            if self.client.is_limited() {
+                return self.granted_quotas(path).await;
+            }
+            Ok(self
+                .quotas_with_inodes(path)
+                .await?
+                .into_iter()
+                .map(|(path, _, usage)| (path, usage))
+                .collect())
+        })
+    }
+
+    /// The same with their inodes, for a client that may read all of the tree.
+    #[doc(hidden)]
+    pub fn quotas_with_inodes<'a>(
+        &'a self,
+        path: &'a ClusterPath,
+    ) -> BoxFuture<'a, Result<Vec<(TreePath, InodeId, Usage)>>> {
         Box::pin(async move {
             let (top, census) =
                 tokio::try_join!(self.client.directory(path), self.client.census_within(Census::PATIENCE))
@@ -50,15 +104,36 @@ impl Trees {
             let usage = census.usage(top.inode()).await.about(path)?;
             let (mut waiting, mut found) = (vec![(TreePath::from(path), top.inode(), usage)], Vec::new());
             while let Some((path, inode, usage)) = waiting.pop() {
-                let has_own = usage.quota != eggs_client::Quota::default();
+                let has_own = usage.limits != Limits::default();
                 if usage.quotas > u64::from(has_own) {
                     let children = census.children(inode).await.about(&path)?.into_iter().rev();
                     let limited = children.filter(|child| !child.is_deleted && child.usage.quotas > 0);
                     waiting.extend(limited.map(|child| (path.join(&child.name), child.inode, child.usage)));
                 }
-                found.extend(has_own.then_some((path, usage)));
+                found.extend(has_own.then_some((path, inode, usage)));
             }
             Ok(found)
         })
+    }
+
+    async fn granted_quotas(&self, path: &ClusterPath) -> Result<Vec<(TreePath, Usage)>> {
+        let parse = |bytes: &[u8]| ClusterPath::parse(bytes).map_err(Error::invalid);
+        let real = parse(&self.client.real_path(path).await.about(path)?)?;
+        let grants = self.client.own_grants().await.about(path)?;
+        let grants = DirectoryPaths::new(&self.client).of_grants(grants).await.about(path)?;
+        let usable = grants.iter().filter(|(grant, is_found)| grant.is_ready && *is_found == Some(true));
+        let mut tops = Vec::from_iter(usable.filter_map(|(grant, _)| parse(&grant.path).ok()));
+        if tops.iter().any(|top| real.is_within(top)) {
+            tops = vec![real.clone()];
+        }
+        let mut found = BTreeMap::new();
+        for top in tops.iter().filter(|top| top.is_within(&real)) {
+            found.extend(self.quotas_over(top).await?);
+            let below = self.quotas_with_inodes(top).await?.into_iter();
+            found.extend(below.map(|(path, _, usage)| (path.to_bytes(), usage)));
+        }
+        // The others are above `path`.
+        found.retain(|path, _| path.len() >= real.as_bytes().len());
+        found.into_iter().map(|(path, usage)| Ok((TreePath::from(&parse(&path)?), usage))).collect()
     }
 }

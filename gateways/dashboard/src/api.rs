@@ -8,11 +8,15 @@ mod diff;
 mod history;
 mod listing;
 mod past;
+mod policies;
 mod rights;
+mod search;
 mod session;
+mod shares;
 mod space;
 mod surveys;
 mod users;
+pub(crate) mod zip;
 
 use std::sync::Arc;
 
@@ -26,12 +30,13 @@ use eggs_proto::InodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::content::send_file;
 use crate::Shared;
 use crate::caller::{Who, guard};
 use crate::error::{Code, Error, Result};
 
 const DESCRIPTION: &str = include_str!("../openapi.yaml");
-/// The longest JSON of a request. It has two paths at most.
+/// The longest JSON of a request. It has room for many moves.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 type Routes = Router<Arc<Shared>>;
@@ -40,9 +45,17 @@ type Routes = Router<Arc<Shared>>;
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     answer: answer::Recent,
+    archives: zip::Archives,
     surveys: surveys::Surveys,
     transfers: content::Transfers,
     trees: changes::Running,
+}
+
+impl Resources {
+    /// What all downloads read from the cluster at a time.
+    pub fn downloads(&self) -> eggs_transfer::Budget {
+        self.transfers.downloads.clone()
+    }
 }
 
 pub(crate) fn router(state: &Arc<Shared>) -> Router {
@@ -54,12 +67,16 @@ pub(crate) fn router(state: &Arc<Shared>) -> Router {
         .merge(listing::routes())
         .merge(past::routes())
         .merge(content::routes())
+        .merge(zip::routes())
+        .merge(search::routes())
+        .merge(policies::routes())
         .merge(changes::routes())
         .merge(diff::routes())
         .merge(space::routes())
         .merge(actions::routes())
         .merge(users::routes())
         .merge(rights::routes())
+        .merge(shares::routes())
         .merge(history::routes())
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .route_layer(from_fn_with_state(Arc::clone(state), guard))

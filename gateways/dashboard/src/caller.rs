@@ -1,11 +1,11 @@
 //! Who sends a request to the API, and whether a page of another site has made the browser send it (DB-3).
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use eggs_client::Client;
@@ -18,10 +18,12 @@ use serde::Serialize;
 use crate::Shared;
 use crate::clients::Connection;
 use crate::error::{Code, Error, Result};
+use crate::sessions::PASS_AGE_MAX;
 
 /// A browser sends this header for another site only if the port agrees, which it never does.
 pub(crate) const REQUEST_HEADER: &str = "x-eggs-request";
-const NO_LOGIN: &str = "this cluster is closed: `eggsctl dashboard` prints a link that logs a browser in";
+const NO_LOGIN: &str =
+    "this cluster is closed: log in with your login, or with a link from `eggsctl dashboard`";
 /// No browser keeps an answer of the API, runs it, or embeds it in another site (DB-4).
 const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
@@ -35,6 +37,7 @@ const HEADERS: [(&str, &str); 5] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Login {
+    /// A session, whether it has begun with a link or a pasted login.
     Link,
     /// The user who runs this daemon, on its host.
     Local,
@@ -67,7 +70,13 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
     let mut response = match check_site(&request) {
         Ok(()) => {
             // A stranger is refused by the routes that ask who it is. Logging in and out do not.
-            let who = Who::of(&state, &request);
+            let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
+            let mut who = refreshed.and_then(|()| Who::of(&state, &request));
+            // A revoke may have ended the pass that has just come.
+            if who.as_ref().is_err_and(|error| error.code == Code::Login) {
+                let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
+                who = refreshed.and_then(|()| Who::of(&state, &request));
+            }
             request.extensions_mut().insert(who.clone());
             let answer = next.run(request);
             match who {
@@ -81,6 +90,13 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
         HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
     response.headers_mut().extend(headers);
     response
+}
+
+async fn refresh(state: &Shared, headers: &HeaderMap, route: &str) -> Result<()> {
+    let Some(token) = state.sessions.cookie_in(headers) else { return Ok(()) };
+    // A page asks for its session when it is loaded, which is what people do after they were given a grant.
+    let age_max = if route == "/session" { Duration::ZERO } else { PASS_AGE_MAX };
+    state.sessions.refresh(token, state.secret.gate(), &state.passes, age_max).await
 }
 
 fn check_site(request: &Request) -> Result<()> {
@@ -111,7 +127,7 @@ impl Who {
             role: Role::Admin,
             number: 0,
             epoch: gate.access().epoch,
-            grants: Vec::new(),
+            ..Pass::default()
         };
         let shown = shown_pass(headers).filter(|_| is_private);
         let cookie = state.sessions.cookie_in(headers).filter(|_| is_private);
@@ -167,6 +183,11 @@ impl Who {
     /// In any directory.
     pub fn highest_role(&self) -> Role {
         self.pass.as_ref().map_or(Role::Writer, Pass::highest_role)
+    }
+
+    /// The user and group of what it makes, if it has any.
+    pub fn owner(&self) -> Option<(u32, u32)> {
+        self.pass.as_ref()?.owner.map(|owner| (owner.uid, owner.gid))
     }
 
     pub fn name(&self) -> Option<&str> {

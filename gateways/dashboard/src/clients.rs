@@ -16,41 +16,72 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::error::{Code, Result};
+use crate::passes::{Passes, TIMEOUT, ceiling};
 
 /// Each client has connections to many hosts. When there are this many, the one that was idle for longest
 /// makes room.
 const CLIENTS_MAX: usize = 64;
 const IDLE_MAX: Duration = Duration::from_secs(5 * 60);
-/// People do not wait as long as programs.
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Clients {
     secret: Secret,
     advertised: String,
+    passes: Passes,
     /// With each is the time of its last use.
     all: Mutex<BTreeMap<User, (Arc<Connection>, Instant)>>,
 }
 
-/// Name, role, number and grants of a pass. `None` is anybody in an open cluster.
-type User = Option<(String, Role, u64, Vec<(u64, i32)>)>;
+/// The callers that share a client.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum User {
+    /// In an open cluster.
+    Anybody,
+    /// The client asks the registry for further passes, so it outlives a change of the user's grants.
+    Registered { name: String, id: u64, ceiling: Option<Role> },
+    /// The registry cannot be asked for the pass: it is that of the local user or the secret, or a host is not upgraded.
+    Fixed { name: String, role: Role, number: u64, grants: Vec<(u64, i32)> },
+}
+
+impl User {
+    fn of(pass: Option<&Pass>) -> User {
+        let Some(pass) = pass else { return User::Anybody };
+        let name = pass.name.clone();
+        if pass.id != 0 {
+            return User::Registered { name, id: pass.id, ceiling: ceiling(pass) };
+        }
+        let grants = pass.grants.iter().map(|grant| (grant.area, grant.role)).collect();
+        User::Fixed { name, role: pass.role, number: pass.number, grants }
+    }
+}
 
 /// The client of one caller. Its pass is renewed while a request holds this.
 #[derive(Debug)]
 pub(crate) struct Connection {
     client: OnceCell<Client>,
+    /// Of a [`User::Fixed`].
     shown: Option<(Trust, Mutex<Pass>)>,
 }
 
 impl Clients {
-    pub fn new(secret: &Secret, advertised: &str) -> Clients {
-        Clients { secret: secret.clone(), advertised: advertised.to_owned(), all: Mutex::default() }
+    pub fn new(secret: &Secret, advertised: &str, passes: &Passes) -> Clients {
+        Clients {
+            secret: secret.clone(),
+            advertised: advertised.to_owned(),
+            passes: passes.clone(),
+            all: Mutex::default(),
+        }
     }
 
     /// Connects if this caller has no client yet. Without a pass, the client shows nothing, so its work must
     /// end when the cluster closes (`Who::while_let_in`).
     pub async fn of(&self, pass: Option<&Pass>) -> Result<(Client, Arc<Connection>)> {
         let connection = self.connection(pass)?;
+        if let Some(pass) = pass.filter(|pass| pass.id != 0) {
+            let client = connection.client.get_or_try_init(|| self.passes.connect(pass)).await?.clone();
+            client.show_pass(&self.passes.signed(pass));
+            return Ok((client, connection));
+        }
         if let Some(((trust, shown), pass)) = connection.shown.as_ref().zip(pass) {
             shown.lock().clone_from(pass);
             self.show(trust, pass);
@@ -67,8 +98,7 @@ impl Clients {
     }
 
     fn connection(&self, pass: Option<&Pass>) -> Result<Arc<Connection>> {
-        let grants = |pass: &Pass| pass.grants.iter().map(|grant| (grant.area, grant.role)).collect();
-        let user = pass.map(|pass| (pass.name.clone(), pass.role, pass.number, grants(pass)));
+        let user = User::of(pass);
         let mut all = self.all.lock();
         if all.len() >= CLIENTS_MAX && !all.contains_key(&user) {
             let idle = all.iter().filter(|(_, (connection, _))| Arc::strong_count(connection) == 1);
@@ -77,7 +107,7 @@ impl Clients {
         }
         let (connection, used) = all.entry(user).or_insert_with(|| {
             let trust = || Trust::of_login(self.secret.trust().authority());
-            let shown = pass.map(|pass| (trust(), Mutex::new(pass.clone())));
+            let shown = pass.filter(|pass| pass.id == 0).map(|pass| (trust(), Mutex::new(pass.clone())));
             (Arc::new(Connection { client: OnceCell::new(), shown }), Instant::now())
         });
         *used = Instant::now();

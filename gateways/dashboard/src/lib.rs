@@ -1,18 +1,21 @@
 //! The dashboard on the port of the registry: its page, its logins and its HTTP API (`openapi.yaml`).
 //!
-//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link for a cookie, `caller` finds
-//! out who sends a request, `clients` connects to the cluster as that user, and `api` has the routes. The
+//! [`link`] is what `eggsctl dashboard` asks for. `sessions` exchanges a link or a login for a cookie, `passes`
+//! keeps its rights current, `caller` finds out who sends a request,
+//! `clients` connects to the cluster as that user, and `api` has the routes. The
 //! routes of earlier versions, which only show the cluster map, are in `eggs-shuckle`.
 //!
 //! Invariants, each with a test that shows it.
 //!
 //! - **DB-1** A link logs in one browser, once (`a_link_logs_in_once`).
 //! - **DB-2** The dashboard asks the cluster with the name and role of its caller, and a session ends when
-//!   that user is removed or gets another role (`each_route_needs_its_role`,
-//!   `a_session_ends_with_the_role_of_its_user`).
+//!   that user is removed, expires or gets another role (`each_route_needs_its_role`,
+//!   `a_session_ends_with_the_role_of_its_user`, `a_session_follows_the_grants_of_its_user`).
 //! - **DB-3** A page of another site can neither read files nor change anything
 //!   (`other_sites_trigger_nothing`).
 //! - **DB-4** A browser never runs a stored file (`stored_files_are_no_pages`).
+//! - **DB-5** A share link shows only its file or its tree, and only while it lasts and its maker may read that
+//!   (`a_link_shows_its_tree_and_nothing_else`, `a_link_reads_as_its_maker_until_it_ends`).
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -23,7 +26,9 @@ mod clients;
 mod error;
 pub mod link;
 mod page;
+mod passes;
 mod sessions;
+mod shared;
 mod text;
 
 use std::fmt;
@@ -33,7 +38,7 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::HeaderMap;
-use eggs_daemon::server::Pages;
+use eggs_daemon::server::{Pages, SHARE_LINKS};
 use eggs_daemon::{BoxFuture, Secret};
 use eggs_proto::access::{self, Role};
 use eggs_proto::{ClusterId, pb};
@@ -42,6 +47,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 pub use crate::args::CertificateArgs;
 use crate::clients::Clients;
+use crate::passes::Passes;
 use crate::sessions::Sessions;
 
 /// The file of the certificate that the dashboard makes for itself, in the directory of the registry.
@@ -71,7 +77,9 @@ struct Shared {
     advertised: String,
     certificate: Arc<BrowserCertificate>,
     sessions: Sessions,
+    passes: Passes,
     clients: Clients,
+    holders: shared::Holders,
     api: api::Resources,
     _sweeping: AbortOnDropHandle<()>,
 }
@@ -79,13 +87,16 @@ struct Shared {
 impl Dashboard {
     /// Must be called within a tokio runtime. `directory` and `advertised` are those of the registry.
     pub fn new(registry: impl Registry, secret: &Secret, directory: &Path, advertised: &str) -> Dashboard {
+        let passes = Passes::new(secret, advertised);
         let state = Arc::new_cyclic(|state| Shared {
             registry: Box::new(registry),
             secret: secret.clone(),
             advertised: advertised.to_owned(),
             certificate: Arc::new(BrowserCertificate::own(directory.join(CERTIFICATE_FILE), advertised)),
             sessions: Sessions::new(),
-            clients: Clients::new(secret, advertised),
+            clients: Clients::new(secret, advertised, &passes),
+            holders: shared::Holders::new(Clients::new(secret, advertised, &passes)),
+            passes,
             api: api::Resources::default(),
             _sweeping: AbortOnDropHandle::new(tokio::spawn(sweep(Weak::clone(state)))),
         });
@@ -103,7 +114,7 @@ impl Dashboard {
     /// The page and the API, to be merged with the other routes of the port. The port also needs the
     /// dashboard as its [`Pages`].
     pub fn router(&self) -> Router {
-        page::router().nest("/api/v1", api::router(&self.state))
+        page::router().nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
     }
 }
 
@@ -113,12 +124,12 @@ impl Pages for Dashboard {
     }
 
     fn is_public(&self, path: &str) -> bool {
-        page::is_file(path) || path == "/api/v1/session"
+        page::is_file(path) || path == "/api/v1/session" || path.starts_with(SHARE_LINKS)
     }
 
     fn visitor(&self, headers: &HeaderMap) -> Option<access::Caller> {
         let Shared { sessions, secret, .. } = &*self.state;
-        Some(match sessions.find(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
+        Some(match sessions.at_port(sessions.cookie_in(headers)?, secret.gate(), Instant::now()) {
             Some(pass) => pass.caller(),
             None => access::Caller::known("browser whose session has ended", Role::Stranger),
         })
@@ -131,5 +142,6 @@ async fn sweep(state: Weak<Shared>) {
         let Some(state) = state.upgrade() else { return };
         state.sessions.sweep(state.secret.gate(), Instant::now());
         state.clients.sweep();
+        state.holders.clients.sweep();
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Both are random tokens that stand for the pass of a user. They are kept in the memory of this replica
 //! only, so they need no quorum and end with the process (ADR 0054).
+//!
+//! A revoke ends a user's pass, and a grant does not change it. So a session asks the registry for the present one.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,13 +11,20 @@ use std::time::{Duration, Instant};
 use axum::http::{HeaderMap, header};
 use data_encoding::HEXLOWER;
 use eggs_daemon::gate::Gate;
+use eggs_proto::access::Role;
 use eggs_proto::pass::Pass;
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
 use crate::error::{Code, Result};
+use crate::passes::{self, Passes};
 
 pub(crate) const LINK_LIFETIME: Duration = Duration::from_secs(10 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// A session that is in use learns of a new grant within this time.
+pub(crate) const PASS_AGE_MAX: Duration = Duration::from_secs(5);
+/// How long a request with a good pass waits for a newer one. The dashboard must also work while the registry has no leader.
+const NEWER_PASS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Links of one user, and sessions of one user. A new one ends that user's oldest, so no user can end those
 /// of another.
 const PER_USER_MAX: usize = 32;
@@ -31,9 +40,28 @@ pub(crate) struct Sessions {
     sessions: Mutex<Tokens>,
 }
 
-/// Passes and their ends, by the hashes of their tokens. The time of a look-up says nothing about a token.
+/// Passes, by the hashes of their tokens. The time of a look-up says nothing about a token.
 #[derive(Debug, Default)]
-struct Tokens(BTreeMap<[u8; 32], (Pass, Instant)>);
+struct Tokens(BTreeMap<[u8; 32], Held>);
+
+#[derive(Debug)]
+struct Held {
+    pass: Pass,
+    end: Instant,
+    /// When the registry was last asked for a newer pass.
+    asked_at: Option<Instant>,
+}
+
+impl Held {
+    fn good_pass(&self, gate: &Gate, now: Instant) -> Option<Pass> {
+        gate.renewed(&self.pass).filter(|_| now < self.end)
+    }
+
+    /// Whether the registry can be asked for another pass.
+    fn is_renewable(&self, now: Instant) -> bool {
+        self.pass.id != 0 && now < self.end
+    }
+}
 
 impl Sessions {
     pub fn new() -> Sessions {
@@ -46,15 +74,18 @@ impl Sessions {
         self.links.lock().add(pass, now + LINK_LIFETIME)
     }
 
-    /// Uses a link up. Returns its pass, and the value of `Set-Cookie`.
-    pub fn log_in(&self, link: &str, gate: &Gate, now: Instant) -> Result<(Pass, String)> {
+    /// Uses a link up.
+    pub fn take_link(&self, link: &str, gate: &Gate, now: Instant) -> Result<Pass> {
         let found = self.links.lock().0.remove(&hash(link));
-        let pass = found.and_then(|(pass, end)| gate.renewed(&pass).filter(|_| now < end));
-        let pass = pass.ok_or_else(|| {
+        found.and_then(|held| held.good_pass(gate, now)).ok_or_else(|| {
             Code::Login.with("this link was used, or is too old: `eggsctl dashboard` prints a new one")
-        })?;
-        let token = self.sessions.lock().add(pass.clone(), now + SESSION_LIFETIME)?;
-        Ok((pass, format!("{}={token}; Max-Age={}; {ATTRIBUTES}", self.cookie, SESSION_LIFETIME.as_secs())))
+        })
+    }
+
+    /// Begins a session. Returns the value of `Set-Cookie`.
+    pub fn log_in(&self, pass: Pass, now: Instant) -> Result<String> {
+        let token = self.sessions.lock().add(pass, now + SESSION_LIFETIME)?;
+        Ok(format!("{}={token}; Max-Age={}; {ATTRIBUTES}", self.cookie, SESSION_LIFETIME.as_secs()))
     }
 
     /// Ends the session of a request, if it has one. Returns the value of `Set-Cookie`.
@@ -75,15 +106,62 @@ impl Sessions {
 
     /// The pass of a session that has not ended.
     pub fn find(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
+        self.sessions.lock().0.get(&hash(token))?.good_pass(gate, now)
+    }
+
+    /// As [`Sessions::find`], for the port, which cannot wait for the registry. A session whose pass has ended gets one without any
+    /// right, with which its request comes as far as [`Sessions::refresh`].
+    pub fn at_port(&self, token: &str, gate: &Gate, now: Instant) -> Option<Pass> {
         let sessions = self.sessions.lock();
-        sessions.0.get(&hash(token)).and_then(|(pass, end)| gate.renewed(pass).filter(|_| now < *end))
+        let held = sessions.0.get(&hash(token))?;
+        let Pass { name, number, .. } = &held.pass;
+        let powerless =
+            || Pass { name: name.clone(), role: Role::Stranger, number: *number, ..Pass::default() };
+        held.good_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
+    }
+
+    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The session ends if there is none,
+    /// or if that has another role. Fails if its pass has ended and the registry does not answer.
+    pub async fn refresh(&self, token: &str, gate: &Gate, passes: &Passes, age_max: Duration) -> Result<()> {
+        let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
+        let is_good = gate.is_good(&earlier);
+        let wait_max = if is_good { NEWER_PASS_WAIT_MAX } else { passes::TIMEOUT };
+        let present = match timeout(wait_max, passes.after(&earlier)).await {
+            Ok(Ok(present)) => present,
+            _ if is_good => return Ok(()),
+            _ => {
+                return Err(
+                    Code::Unavailable.with("your rights have changed, and the registry does not answer")
+                );
+            }
+        };
+        let mut sessions = self.sessions.lock();
+        match (sessions.0.get_mut(&hash(token)), present) {
+            // The answers to two requests may cross.
+            (Some(held), Some(present)) if present.number < held.pass.number => {}
+            (Some(held), Some(present)) if present.role == held.pass.role => held.pass = present,
+            _ => drop(sessions.0.remove(&hash(token))),
+        }
+        Ok(())
+    }
+
+    /// The pass of a session that should ask for a newer one now.
+    fn due(&self, token: &str, gate: &Gate, age_max: Duration, now: Instant) -> Option<Pass> {
+        let mut sessions = self.sessions.lock();
+        let held = sessions.0.get_mut(&hash(token)).filter(|held| held.is_renewable(now))?;
+        if gate.is_good(&held.pass) && held.asked_at.is_some_and(|asked_at| now < asked_at + age_max) {
+            return None;
+        }
+        held.asked_at = Some(now);
+        Some(held.pass.clone())
     }
 
     /// Renews the passes of idle sessions, and drops what has ended.
     pub fn sweep(&self, gate: &Gate, now: Instant) {
         for tokens in [&self.links, &self.sessions] {
-            tokens.lock().0.retain(|_, (pass, end)| {
-                gate.renewed(pass).map(|renewed| *pass = renewed).is_some() && now < *end
+            tokens.lock().0.retain(|_, held| {
+                let renewed = held.good_pass(gate, now);
+                renewed.map(|renewed| held.pass = renewed).is_some() || held.is_renewable(now)
             });
         }
     }
@@ -93,13 +171,13 @@ impl Tokens {
     fn add(&mut self, pass: Pass, end: Instant) -> Result<String> {
         let mut random = [0; 32];
         getrandom::fill(&mut random).map_err(|error| Code::Unavailable.with(error))?;
-        let own = || self.0.iter().filter(|(_, (other, _))| other.name == pass.name);
-        let oldest = own().min_by_key(|(_, (_, end))| *end).map(|(hash, _)| *hash);
+        let own = || self.0.iter().filter(|(_, other)| other.pass.name == pass.name);
+        let oldest = own().min_by_key(|(_, held)| held.end).map(|(hash, _)| *hash);
         if let Some(oldest) = oldest.filter(|_| own().count() >= PER_USER_MAX) {
             self.0.remove(&oldest);
         }
         let token = HEXLOWER.encode(&random);
-        self.0.insert(hash(&token), (pass, end));
+        self.0.insert(hash(&token), Held { pass, end, asked_at: None });
         Ok(token)
     }
 }
@@ -111,17 +189,17 @@ fn hash(token: &str) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use eggs_daemon::Secret;
-    use eggs_proto::access::Role;
     use eggs_proto::pb;
 
     use super::*;
 
     fn pass(name: &str, number: u64) -> Pass {
-        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0, grants: Vec::new() }
+        Pass { name: name.to_owned(), role: Role::Writer, number, epoch: 0, ..Pass::default() }
     }
 
     fn session(sessions: &Sessions, pass: Pass, gate: &Gate, now: Instant) -> String {
-        let (_, cookie) = sessions.log_in(&sessions.link(pass, now).unwrap(), gate, now).unwrap();
+        let pass = sessions.take_link(&sessions.link(pass, now).unwrap(), gate, now).unwrap();
+        let cookie = sessions.log_in(pass, now).unwrap();
         let sent = format!("other=1; {}", cookie.split(';').next().unwrap());
         let headers = HeaderMap::from_iter([(header::COOKIE, sent.parse().unwrap())]);
         sessions.cookie_in(&headers).unwrap().to_owned()
@@ -134,9 +212,9 @@ mod tests {
         let now = Instant::now();
         let link = sessions.link(pass("ann", 1), now).unwrap();
         assert!(sessions.find(&link, secret.gate(), now).is_none(), "a link is no session");
-        assert!(sessions.log_in(&link, secret.gate(), now + LINK_LIFETIME).is_err());
+        assert!(sessions.take_link(&link, secret.gate(), now + LINK_LIFETIME).is_err());
         let token = session(&sessions, pass("ann", 1), secret.gate(), now);
-        assert!(sessions.log_in(&token, secret.gate(), now).is_err(), "a session is no link");
+        assert!(sessions.take_link(&token, secret.gate(), now).is_err(), "a session is no link");
         assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME / 2).is_some());
         assert!(sessions.find(&token, secret.gate(), now + SESSION_LIFETIME).is_none());
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use eggs_client::Metadata;
 use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
 use percent_encoding::percent_decode_str;
@@ -29,6 +30,11 @@ impl Instant {
     /// `None` if the time is unset.
     pub fn of(time: Time) -> Option<Instant> {
         (!time.is_unset()).then_some(Instant(time))
+    }
+
+    /// `None` if the time is unknown, or before 1970.
+    pub fn modified(metadata: &Metadata) -> Option<Instant> {
+        Instant::of(metadata.mtime).filter(|time| i64::try_from(time.0.0).is_ok())
     }
 
     /// The time for the client library, where an unset one means now.

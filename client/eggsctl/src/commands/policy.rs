@@ -126,7 +126,7 @@ impl Policy {
         let out = &context.out;
         if json.json {
             let mut document = document(&path, &changed.policies, &former);
-            document["warnings"] = warnings(&changed).collect();
+            document["warnings"] = changed.warnings().collect();
             if let Some(estimate) = &changed.collectable {
                 document["collects"] = json_estimate(estimate);
             }
@@ -208,16 +208,9 @@ fn print(out: &Out, found: &DirectoryPolicies) -> Outcome {
     Ok(())
 }
 
-fn warnings(changed: &PoliciesChanged) -> impl Iterator<Item = String> {
-    let no_bucket = changed
-        .lacks_bucket
-        .then(|| "the cluster has no bucket, so nothing moves until it gets one".to_owned());
-    changed.shortages.iter().flatten().map(ToString::to_string).chain(no_bucket)
-}
-
 /// Prints what follows from a change.
 fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former: &[FormerPolicy]) -> Outcome {
-    for warning in warnings(changed) {
+    for warning in changed.warnings() {
         out.line(format_args!("warning: {warning}"))?;
     }
     for former in former {

@@ -1,11 +1,11 @@
-//! Changes of names: new directories, deleting, and restoring. What they remove or replace stays in the past.
+//! Changes of names: new directories, moving, deleting, and restoring. What they remove or replace stays in the past.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
 use axum::routing::{delete, post};
-use eggs_client::Client;
+use eggs_client::{Client, Replace};
 use eggs_daemon::Secret;
 use eggs_proto::Time;
 use eggs_proto::access::Role;
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::content::new_entry;
+use super::content::{new_entry, new_owner};
 use super::{DONE, Done, Input, Params, Routes};
 use crate::Shared;
 use crate::caller::{Caller, Who};
@@ -26,6 +26,8 @@ use crate::text::{Instant, Path};
 const RUNNING_MAX: usize = 4;
 /// The refusals that an answer names.
 const REFUSALS_MAX: usize = 20;
+/// The moves of one request.
+const MOVES_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Running(Arc<Semaphore>);
@@ -56,12 +58,26 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/files", delete(remove))
         .route("/files/directory", post(make_directory))
+        .route("/files/move", post(move_all))
         .route("/files/restore", post(restore))
 }
 
 #[derive(Deserialize)]
 struct NewDirectory {
     path: Path,
+    #[serde(default)]
+    parents: bool,
+}
+
+#[derive(Deserialize)]
+struct Moves {
+    moves: Vec<Move>,
+}
+
+#[derive(Deserialize)]
+struct Move {
+    from: Path,
+    to: Path,
 }
 
 #[derive(Deserialize)]
@@ -104,8 +120,51 @@ impl Refusals {
 
 async fn make_directory(caller: Caller, Input(new): Input<NewDirectory>) -> Result<Json<Done>> {
     caller.who.need_anywhere(Role::Writer, "making a directory")?;
-    new_entry(&caller, &new.path).await?.directory().await?;
+    if new.parents {
+        let (uid, gid) = new_owner(&caller, &new.path).await?;
+        caller.client.mkdir_all_inheriting(&new.path.0, uid, gid, None).await?;
+    } else {
+        new_entry(&caller, &new.path).await?.directory().await?;
+    }
     Ok(DONE)
+}
+
+async fn move_all(
+    State(state): State<Arc<Shared>>,
+    caller: Caller,
+    Input(Moves { moves }): Input<Moves>,
+) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Writer, "moving")?;
+    if moves.len() > MOVES_MAX {
+        return Err(Code::Invalid.with(format_args!("a request has at most {MOVES_MAX} moves")));
+    }
+    let sender = (caller.who.clone(), state.secret.clone());
+    let work = async move {
+        let caller = caller;
+        let mut refused = Vec::new();
+        for Move { from, to } in &moves {
+            match move_one(&caller.client, &from.0, &to.0).await {
+                Ok(()) => {}
+                // Each further move would wait as long.
+                Err(error) if error.code == Code::Unavailable => return Err(error),
+                Err(error) => {
+                    refused.push(json!({ "path": from, "error": error.message, "code": error.code }))
+                }
+            }
+        }
+        Ok(Json(json!({ "moved": moves.len() - refused.len(), "refused": refused })))
+    };
+    state.api.trees.finish(sender, work).await
+}
+
+async fn move_one(client: &Client, from: &ClusterPath, to: &ClusterPath) -> Result<()> {
+    match client.rename(from, to, Replace::Refuse).await {
+        Ok(_) => Ok(()),
+        Err(error) if error.is_other_area() => {
+            Ok(Trees::new(client).move_across(from, to, Replace::Refuse).await?)
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn remove(

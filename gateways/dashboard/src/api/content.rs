@@ -13,7 +13,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use eggs_client::{NewEntry, Replace};
+use eggs_client::{FileReader, NewEntry, Replace};
 use eggs_proto::access::Role;
 use eggs_transfer::download::{self, Chunks};
 use eggs_transfer::{Budget, RequestBody, Selection, Unsatisfiable, attachment_type, media_type};
@@ -44,7 +44,7 @@ const IMAGES: [&str; 5] = ["image/png", "image/jpeg", "image/gif", "image/webp",
 /// A budget serves its callers in order. With only one, a large upload that waits would hold up all others.
 #[derive(Debug)]
 pub(super) struct Transfers {
-    downloads: Budget,
+    pub downloads: Budget,
     large_uploads: Budget,
     small_uploads: Budget,
 }
@@ -105,7 +105,20 @@ async fn download(
     request: HeaderMap,
 ) -> Result<Response> {
     let file = caller.client.at(Instant::or_now(at)).open(&path).await?;
-    let Selection { range, status, headers } = match Selection::of(&file, &request) {
+    let check = |chunks| while_let_in(chunks, Arc::clone(&state), caller);
+    send_file(&state, file, path.name().unwrap_or_default(), inline, &request, check).await
+}
+
+/// The answer with a file, or with the range of it that `request` asks for. `check` ends the chunks when the caller loses its right to them.
+pub(crate) async fn send_file(
+    state: &Shared,
+    file: FileReader,
+    name: &[u8],
+    inline: bool,
+    request: &HeaderMap,
+    check: impl FnOnce(Chunks) -> Chunks<Error>,
+) -> Result<Response> {
+    let Selection { range, status, headers } = match Selection::of(&file, request) {
         Ok(selection) => selection,
         // A preview asks for the beginning of a file, also if that is empty.
         Err(_) if file.size() == 0 => Selection::whole(&file),
@@ -114,25 +127,26 @@ async fn download(
             return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers, refusal).into_response());
         }
     };
-    let name = path.name().unwrap_or_default();
-    let (disposition, kind) = match inline {
+    let (manner, kind) = match inline {
         true => ("inline", image_type(name).unwrap_or("text/plain; charset=utf-8").to_owned()),
         false => ("attachment", attachment_type(name, &file)),
     };
-    let name = String::from_utf8_lossy(name);
-    let name = percent_encode(name.as_bytes(), NON_ALPHANUMERIC);
-    let presentation = [
-        (header::CONTENT_TYPE, kind),
-        (header::CONTENT_DISPOSITION, format!("{disposition}; filename*=UTF-8''{name}")),
-    ];
+    let presentation =
+        [(header::CONTENT_TYPE, kind), (header::CONTENT_DISPOSITION, disposition(manner, name))];
     let chunks = download::on_demand(state.api.transfers.downloads.clone(), file, range);
-    let chunks = download::begin(while_let_in(chunks, state, caller)).await?;
+    let chunks = download::begin(check(chunks)).await?;
     let body = Body::from_stream(chunks.map_err(|error| error.message));
     Ok((status, headers, presentation, body).into_response())
 }
 
+/// The value of `Content-Disposition`.
+pub(crate) fn disposition(manner: &str, name: &[u8]) -> String {
+    let name = String::from_utf8_lossy(name);
+    format!("{manner}; filename*=UTF-8''{}", percent_encode(name.as_bytes(), NON_ALPHANUMERIC))
+}
+
 /// Ends a download without a login when the cluster closes. The body outlives the guard of its request.
-fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Error> {
+pub(super) fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Error> {
     let checked = stream::try_unfold((chunks, state, caller), |(mut chunks, state, caller)| async move {
         let next = caller.who.while_let_in(&state.secret, chunks.next()).await?;
         let Some(bytes) = next.transpose()? else { return Ok(None) };
@@ -141,12 +155,27 @@ fn while_let_in(chunks: Chunks, state: Arc<Shared>, caller: Caller) -> Chunks<Er
     checked.boxed()
 }
 
-/// A new entry. It gets the owner of its directory, because a login has no user id, and mounts could not
-/// change what root owns. A file that is replaced keeps its own.
+/// The owner of a new entry: that of the user, or else that of the nearest directory above, because mounts could not change what root
+/// owns.
+pub(super) async fn new_owner(caller: &Caller, path: &Path) -> Result<(u32, u32)> {
+    if let Some(owner) = caller.who.owner() {
+        return Ok(owner);
+    }
+    let mut above = path.0.parent();
+    let found = loop {
+        match caller.client.directory(&above).await {
+            Err(error) if error.is_not_found() && !above.is_root() => above = above.parent(),
+            found => break found?,
+        }
+    };
+    let found = caller.client.stat_inode(found.inode()).await?;
+    Ok((found.uid, found.gid))
+}
+
+/// A file that is replaced keeps its owner.
 pub(super) async fn new_entry<'a>(caller: &'a Caller, path: &Path) -> Result<NewEntry<'a>> {
-    let above = caller.client.directory(path.0.parent()).await?;
-    let above = caller.client.stat_inode(above.inode()).await?;
-    Ok(caller.client.make(&path.0).owner(above.uid, above.gid).inherit())
+    let (uid, gid) = new_owner(caller, path).await?;
+    Ok(caller.client.make(&path.0).owner(uid, gid).inherit())
 }
 
 /// The file gets its name only if the whole body has come.

@@ -3,22 +3,27 @@
 //!
 //! A page costs a bounded number of requests, however many names and deaths the directory has.
 
+mod sorted;
+
 use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::routing::get;
 use bytes::Bytes;
-use eggs_client::{Client, Directory, Entry, ListOptions, View, Went};
+use eggs_client::{Client, Directory, Entry, ListOptions, Metadata, View, Went};
+use eggs_proto::access::Role;
+use eggs_proto::pass::role_name;
 use eggs_proto::{InodeId, Time};
 use eggs_trees::ClusterPath;
 use eggs_trees::path::escape;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
+use self::sorted::{Order, Sort};
 use super::content::preview;
 use super::{Params, Routes, kind_of};
 use crate::caller::Caller;
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::text::{Instant, Name, Path};
 
 const LIMIT: usize = 200;
@@ -44,14 +49,39 @@ struct ListingQuery {
     #[serde(default)]
     after: Name,
     limit: Option<usize>,
+    sort: Option<Sort>,
+    #[serde(default)]
+    descending: bool,
 }
 
 #[derive(Serialize)]
 struct Listing {
     path: Path,
     at: Instant,
+    role: &'static str,
     entries: Vec<Row>,
     next: Option<Name>,
+    sorted: bool,
+    total: Option<usize>,
+    directories: Option<usize>,
+}
+
+/// The entries of one answer.
+struct Chosen {
+    entries: Vec<Found>,
+    next: Option<Bytes>,
+    /// The instant that was listed.
+    at: Time,
+    /// Of all pages. Only a sorted listing counts.
+    total: Option<usize>,
+    directories: Option<usize>,
+}
+
+/// The directory that a request lists.
+struct Source<'a> {
+    view: View,
+    directory: InodeId,
+    query: &'a ListingQuery,
 }
 
 #[derive(Serialize)]
@@ -89,34 +119,125 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
     let view = client.at(Instant::or_now(query.at));
     let limit = query.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     let directory = view.directory(path).await?.inode();
-    let options = ListOptions {
-        prefix: query.prefix.0,
-        after: query.after.0,
-        attributes: true,
-        ..ListOptions::default()
+    let source = Source { view, directory, query: &query };
+    let Chosen { entries, next, at, total, directories } = match source.sorted(limit).await? {
+        Some(sorted) => sorted,
+        None => source.by_name(query.after.0.clone(), limit).await?,
     };
-    let mut page =
-        living(&view, directory, ListOptions { page: limit as u32, ..options.clone() }, limit).await?;
-    let at = query.at.map_or_else(|| client.now(), |at| at.0);
-    if query.deleted || query.at.is_some() {
-        let deaths = deaths(client, directory, options, at, page.end.as_ref()).await?;
-        page.merge(deaths, at, query.deleted);
-    }
-    page.truncate(limit);
+    let role = role_name(role_in(&caller, directory).await);
     let directory = client.names_in(directory, path.to_string())?;
-    let rows = page.entries.into_values().map(|found| row(client, &directory, path, found, at, query.at));
+    let rows = entries.into_iter().map(|found| row(client, &directory, path, found, at, query.at));
     let entries = stream::iter(Vec::from_iter(rows)).buffered(STATS_AT_ONCE).collect().await;
-    Ok(Json(Listing { path: query.path.clone(), at: Instant(at), entries, next: page.end.map(Name) }))
+    Ok(Json(Listing {
+        path: query.path.clone(),
+        at: Instant(at),
+        role,
+        entries,
+        next: next.map(Name),
+        sorted: total.is_some(),
+        total,
+        directories,
+    }))
+}
+
+/// The page offers buttons by it. In doubt, it is the role in the cluster.
+async fn role_in(caller: &Caller, directory: InodeId) -> Role {
+    let who = &caller.who;
+    if who.highest_role() == who.role() {
+        return who.role();
+    }
+    who.caller().role_in(&caller.client.areas_of(directory).await.unwrap_or_default())
+}
+
+impl Source<'_> {
+    async fn by_name(&self, after: Bytes, limit: usize) -> Result<Chosen> {
+        let mut chosen = self.read(after, limit).await?;
+        self.add_attributes(&mut chosen.entries).await?;
+        Ok(chosen)
+    }
+
+    /// `None`: no order was asked for, or the directory has too many names.
+    async fn sorted(&self, limit: usize) -> Result<Option<Chosen>> {
+        let after = &self.query.after.0;
+        let is_sortable = after.is_empty() || sorted::is_cursor(after);
+        let Some(by) = self.query.sort.filter(|_| is_sortable) else { return Ok(None) };
+        let Chosen { entries: mut all, next, at, .. } = self.read(Bytes::new(), sorted::NAMES_MAX).await?;
+        match next {
+            None => {}
+            Some(_) if after.is_empty() => return Ok(None),
+            Some(_) => {
+                return Err(Code::Refused.with("the directory has grown too large to sort: load it again"));
+            }
+        }
+        let total = Some(all.len());
+        let directories = Some(all.iter().filter(|(entry, _)| entry.target.is_directory()).count());
+        if by != Sort::Name {
+            self.add_attributes(&mut all).await?;
+        }
+        let (mut entries, next) = Order { by, descending: self.query.descending }.page(all, after, limit)?;
+        self.add_attributes(&mut entries).await?;
+        Ok(Some(Chosen { entries, next, at, total, directories }))
+    }
+
+    /// Entries by name, with the attributes that the shard of the directory has.
+    async fn read(&self, after: Bytes, limit: usize) -> Result<Chosen> {
+        let Source { view, directory, query } = self;
+        let client = view.client();
+        let prefix = query.prefix.0.clone();
+        let options = ListOptions { prefix, after, attributes: true, ..ListOptions::default() };
+        let paged = ListOptions { page: limit.min(LIMIT_MAX) as u32, ..options.clone() };
+        let mut page = living(view, *directory, paged, limit).await?;
+        let at = query.at.map_or_else(|| client.now(), |at| at.0);
+        if query.deleted || query.at.is_some() {
+            match deaths(client, *directory, options, at, page.end.as_ref()).await {
+                // A user sees only living names in the directories above those that are granted.
+                Err(error) if error.code == Code::Forbidden => {}
+                deaths => page.merge(deaths?, at, query.deleted),
+            }
+        }
+        page.truncate(limit);
+        let entries = page.entries.into_values().collect();
+        Ok(Chosen { entries, next: page.end, at, total: None, directories: None })
+    }
+
+    /// Asks other shards for the attributes that entries lack. Those that are refused stay out.
+    async fn add_attributes(&self, entries: &mut [Found]) -> Result<()> {
+        let lacking = entries.iter_mut().map(|(entry, _)| entry).filter(|entry| entry.metadata.is_none());
+        let stats = Vec::from_iter(lacking.map(|entry| self.stat(entry)));
+        stream::iter(stats).buffer_unordered(STATS_AT_ONCE).try_collect().await
+    }
+
+    async fn stat(&self, entry: &mut Entry) -> Result<()> {
+        // A name that is gone is shown as it was last.
+        let at = entry.died_at.map(|died_at| Instant::before(died_at).0);
+        let at = at.filter(|at| self.view.time().is_unset() || *at < self.view.time());
+        let view = at.map_or_else(|| self.view.clone(), |at| self.view.client().at(at));
+        match view.stat_inode(entry.target).await {
+            Ok(found) => entry.metadata = Some(Metadata { xattrs: Vec::new(), ..found }),
+            Err(error) if error.refusal().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+}
+
+/// Drops what no row shows. The name is copied, because it would keep the whole reply of the shard in memory.
+fn slim(entry: Entry) -> Entry {
+    let metadata = entry.metadata.map(|metadata| Metadata { xattrs: Vec::new(), ..metadata });
+    Entry { name: Bytes::copy_from_slice(&entry.name), metadata, ..entry }
 }
 
 async fn living(view: &View, directory: InodeId, options: ListOptions, limit: usize) -> Result<Page> {
-    let mut listing = view.list_inode(directory, options);
+    let mut listing = view.list_inode(directory, options).without_asking_others();
     let mut page = Page::default();
     while page.entries.len() < limit
         && let Some(entries) = listing.next_page().await?
     {
         page.entries.extend(
-            entries.into_iter().map(|entry| (entry.name.clone(), (Entry { died_at: None, ..entry }, None))),
+            entries
+                .into_iter()
+                .map(slim)
+                .map(|entry| (entry.name.clone(), (Entry { died_at: None, ..entry }, None))),
         );
     }
     listing.check_whole()?;
@@ -239,10 +360,7 @@ async fn row(
         path: Path(path.join(&entry.name)),
         kind,
         size: metadata.as_ref().filter(|_| kind != "directory").map(|metadata| metadata.size),
-        // Times before 1970 are left out.
-        modified_at: metadata
-            .and_then(|metadata| Instant::of(metadata.mtime))
-            .filter(|time| i64::try_from(time.0.0).is_ok()),
+        modified_at: metadata.as_ref().and_then(Instant::modified),
         created_at: Instant(entry.created_at),
         died_at: entry.died_at.map(Instant),
         deleted: gone_at.is_some(),

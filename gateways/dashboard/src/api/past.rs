@@ -2,22 +2,23 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use axum::Json;
-use axum::routing::{get, post};
+use axum::routing::get;
 use eggs_client::{Came, Client, ListOptions, ListedSnapshot, Refusal, Snapshot, Went};
 use eggs_proto::access::Role;
 use eggs_proto::{InodeId, Time};
-use eggs_trees::ClusterPath;
 use eggs_trees::path::escape;
+use eggs_trees::{ClusterPath, SnapshotOf, SnapshotOptions, Trees};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::surveys::Survey;
-use super::{Input, Params, Routes, kind_of};
+use super::{DONE, Done, Input, Params, Routes, kind_of};
 use crate::caller::Caller;
 use crate::error::Result;
-use crate::text::{Instant, Path};
+use crate::text::{Inode, Instant, Path};
 
 /// The entries of each map that a timeline reads. The shards have no index by time.
 const ENTRIES_MAX: usize = 20_000;
@@ -30,7 +31,7 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .route("/files/timeline", get(timeline))
         .route("/files/versions", get(versions))
-        .route("/snapshots", post(snapshot))
+        .route("/snapshots", get(snapshots).post(snapshot).delete(remove_snapshot))
 }
 
 #[derive(Deserialize)]
@@ -45,6 +46,18 @@ struct NewSnapshot {
     path: Path,
     name: String,
     at: Option<Instant>,
+    seconds: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct SnapshotsQuery {
+    path: Option<Path>,
+}
+
+#[derive(Deserialize)]
+struct OldSnapshot {
+    name: String,
+    inode: Inode,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +103,7 @@ async fn timeline(
         "oldest": Instant(oldest),
         "changes": moments(&changes),
         "complete": complete,
-        "snapshots": Value::from_iter(snapshots.iter().map(|listed| json_snapshot(&listed.snapshot, listed.locked_until))),
+        "snapshots": json_snapshots(&snapshots),
     })))
 }
 
@@ -152,9 +165,14 @@ async fn snapshots_over(client: &Client, path: &ClusterPath, at: Time) -> Result
     Ok(over)
 }
 
+fn json_snapshots(all: &[ListedSnapshot]) -> Value {
+    all.iter().map(|listed| json_snapshot(&listed.snapshot, listed.locked_until)).collect()
+}
+
 fn json_snapshot(snapshot: &Snapshot, locked_until: Option<Time>) -> Value {
     json!({
         "name": snapshot.name,
+        "inode": snapshot.directory.to_string(),
         "path": snapshot.path,
         "instant": Instant(snapshot.instant),
         "until": snapshot.until.map(Instant),
@@ -166,9 +184,28 @@ fn json_snapshot(snapshot: &Snapshot, locked_until: Option<Time>) -> Value {
 async fn snapshot(caller: Caller, Input(new): Input<NewSnapshot>) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Writer, "making a snapshot")?;
     let made_by = caller.who.name().unwrap_or("dashboard").to_owned();
-    let options = eggs_trees::SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by));
-    let trees = eggs_trees::Trees::new(&caller.client);
+    let lifetime = new.seconds.map(|seconds| Duration::from_secs(seconds.into()));
+    let options =
+        SnapshotOptions::new().at(Instant::or_now(new.at)).made_by(Some(made_by)).lifetime(lifetime);
+    let trees = Trees::new(&caller.client);
     Ok(Json(json_snapshot(&trees.create_snapshot(&new.name, &new.path.0, &options).await?, None)))
+}
+
+async fn snapshots(caller: Caller, Params(query): Params<SnapshotsQuery>) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Reader, "seeing snapshots")?;
+    let client = &caller.client;
+    let mut all = match &query.path {
+        Some(Path(path)) => snapshots_over(client, path, Time::ZERO).await?,
+        None => Trees::new(client).listed_snapshots(None).await?,
+    };
+    all.sort_by_key(|listed| listed.snapshot.instant);
+    Ok(Json(json!({ "snapshots": json_snapshots(&all), "now": Instant(client.now()) })))
+}
+
+async fn remove_snapshot(caller: Caller, Params(old): Params<OldSnapshot>) -> Result<Json<Done>> {
+    caller.who.need_anywhere(Role::Writer, "removing a snapshot")?;
+    Trees::new(&caller.client).remove_snapshot(&old.name, &SnapshotOf::Inode(old.inode.0)).await?;
+    Ok(DONE)
 }
 
 async fn versions(caller: Caller, Params(query): Params<PastQuery>) -> Result<Json<Value>> {

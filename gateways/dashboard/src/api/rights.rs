@@ -1,9 +1,10 @@
-//! The grants of users, and their access keys.
+//! Grants and access keys. The registry decides whose a caller may see and change.
 
 use axum::Json;
 use axum::routing::get;
 use eggs_client::{AccessKey, NewAccessKey};
 use eggs_proto::access::Role;
+use eggs_proto::names::GROUP_PREFIX;
 use eggs_trees::DirectoryPaths;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use super::users::TypedRole;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::caller::Caller;
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::text::{Inode, Instant, Name, Path};
 
 pub(super) fn routes() -> Routes {
@@ -21,25 +22,36 @@ pub(super) fn routes() -> Routes {
 }
 
 #[derive(Deserialize)]
+struct GrantsQuery {
+    #[serde(default)]
+    managed: bool,
+}
+
+#[derive(Deserialize)]
 struct NewGrant {
-    user: String,
+    user: Option<String>,
+    group: Option<String>,
     path: Path,
     role: TypedRole,
 }
 
 #[derive(Deserialize)]
 struct OldGrant {
-    user: String,
+    user: Option<String>,
+    group: Option<String>,
     inode: Inode,
 }
 
 #[derive(Deserialize)]
 struct NewKey {
-    user: String,
+    user: Option<String>,
     root: Path,
     #[serde(default)]
     read_only: bool,
+    /// Without them, the key has the owner of its user.
+    #[serde(default)]
     uid: u32,
+    #[serde(default)]
     gid: u32,
     umask: Option<u32>,
 }
@@ -49,15 +61,26 @@ struct OldKey {
     id: String,
 }
 
-async fn grants(caller: Caller) -> Result<Json<Value>> {
+fn grantee(user: Option<String>, group: Option<String>) -> Result<String> {
+    match (user, group) {
+        (Some(user), None) => Ok(user),
+        (None, Some(group)) => Ok(format!("{GROUP_PREFIX}{group}")),
+        _ => Err(Code::Invalid.with("either `user` or `group` is needed")),
+    }
+}
+
+async fn grants(caller: Caller, Params(query): Params<GrantsQuery>) -> Result<Json<Value>> {
     let client = &caller.client;
-    let grants = match caller.who.role() {
-        Role::Admin => client.grants(None).await?,
-        _ => client.own_grants().await?,
+    let grants = match query.managed {
+        true if caller.who.highest_role() < Role::Admin => Vec::new(),
+        false if caller.who.role() < Role::Admin => client.own_grants().await?,
+        _ => client.grants(None).await?,
     };
     let grants = DirectoryPaths::new(client).of_grants(grants).await?.into_iter().map(|(grant, is_found)| {
+        let group = grant.user.strip_prefix(GROUP_PREFIX);
         json!({
-            "user": grant.user,
+            "user": if group.is_some() { "" } else { grant.user.as_str() },
+            "group": group,
             "inode": grant.directory.to_string(),
             "path": Name(grant.path.into()),
             "role": grant.role.name(),
@@ -69,19 +92,18 @@ async fn grants(caller: Caller) -> Result<Json<Value>> {
 }
 
 async fn grant(caller: Caller, Input(new): Input<NewGrant>) -> Result<Json<Done>> {
-    caller.who.need(Role::Admin, "granting")?;
-    caller.client.grant(&new.user, &new.path.0, new.role.of_user()).await?;
+    caller.who.need_anywhere(Role::Admin, "granting")?;
+    caller.client.grant(&grantee(new.user, new.group)?, &new.path.0, new.role.of_user()).await?;
     Ok(DONE)
 }
 
 async fn revoke(caller: Caller, Params(old): Params<OldGrant>) -> Result<Json<Done>> {
-    caller.who.need(Role::Admin, "revoking")?;
-    caller.client.revoke_inode(&old.user, old.inode.0).await?;
+    caller.who.need_anywhere(Role::Admin, "revoking")?;
+    caller.client.revoke_inode(&grantee(old.user, old.group)?, old.inode.0).await?;
     Ok(DONE)
 }
 
 async fn keys(caller: Caller) -> Result<Json<Value>> {
-    caller.who.need(Role::Admin, "seeing access keys")?;
     let keys = caller.client.access_keys(None).await?;
     let keys = DirectoryPaths::new(&caller.client).of_keys(keys).await?;
     let json = |(key, is_found): (AccessKey, Option<bool>)| {
@@ -101,15 +123,16 @@ async fn keys(caller: Caller) -> Result<Json<Value>> {
 }
 
 async fn add_key(caller: Caller, Input(new): Input<NewKey>) -> Result<Json<Value>> {
-    caller.who.need(Role::Admin, "making an access key")?;
+    caller.who.need_anywhere(Role::Reader, "making an access key")?;
+    let user =
+        new.user.as_deref().or(caller.who.name()).ok_or_else(|| Code::Invalid.with("`user` is needed"))?;
     let settings = NewAccessKey::default().root(&new.root.0).owner(new.uid, new.gid).read_only(new.read_only);
     let settings = settings.umask(new.umask.unwrap_or(eggs_proto::properties::USUAL_UMASK));
-    let (key, secret) = caller.client.add_access_key(&new.user, &settings).await?;
+    let (key, secret) = caller.client.add_access_key(user, &settings).await?;
     Ok(Json(json!({ "id": key.id, "secret": secret })))
 }
 
 async fn remove_key(caller: Caller, Params(old): Params<OldKey>) -> Result<Json<Done>> {
-    caller.who.need(Role::Admin, "removing an access key")?;
     caller.client.remove_access_key(&old.id).await?;
     Ok(DONE)
 }

@@ -1,4 +1,4 @@
-//! Making a link, logging in with it, and logging out.
+//! Making a link, logging in with it or with a login, and logging out.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,8 +10,8 @@ use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use eggs_daemon::audit;
 use eggs_daemon::server::is_private;
-use eggs_proto::access::Role;
-use eggs_proto::pass::role_name;
+use eggs_proto::access::{self, Role};
+use eggs_proto::pass::{Pass, role_name};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,13 +33,15 @@ struct NewLink {
 }
 
 #[derive(Deserialize)]
-struct Token {
-    token: String,
+struct Proof {
+    token: Option<String>,
+    login: Option<String>,
 }
 
 async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
     let role = who.role();
     let closed = state.secret.gate().is_closed();
+    let whole = who.pass.as_ref().filter(|pass| !pass.is_lowered && pass.highest_role() >= Role::Reader);
     Json(json!({
         "closed": closed,
         "user": who.name(),
@@ -49,6 +51,9 @@ async fn show(State(state): State<Arc<Shared>>, who: Who) -> Json<Value> {
             "write": who.highest_role() >= Role::Writer && who.misnamed.is_none(),
             "set_quota": role >= Role::Admin || who.login == Login::None && who.misnamed.is_none(),
             "administer": role >= Role::Admin,
+            "grant": who.highest_role() >= Role::Admin,
+            "keys": role >= Role::Admin || whole.is_some_and(|pass| pass.id != 0),
+            "share": closed && whole.is_some(),
         },
         "why_no_files": who.misnamed,
         "cluster_id": state.registry.cluster().map(|cluster| cluster.to_string()).unwrap_or_default(),
@@ -67,7 +72,11 @@ async fn link(State(state): State<Arc<Shared>>, who: Who, Input(new): Input<NewL
     if role < who.role() && !state.secret.gate().is_closed() {
         return Err(Code::Refused.with("this cluster is open, so no link can limit what a browser may do"));
     }
-    let token = who.pass.clone().map(|pass| state.sessions.link(pass.at_most(role), Instant::now()));
+    // The role that was asked for also limits the grants that the user gets later.
+    let is_limited = new.role.is_some() && role < Role::Admin;
+    let pass = who.pass.clone().map(|pass| pass.at_most(role));
+    let pass = pass.map(|pass| Pass { is_lowered: pass.is_lowered || is_limited, ..pass });
+    let token = pass.map(|pass| state.sessions.link(pass, Instant::now()));
     Ok(Json(Link {
         token: token.transpose()?,
         user: who.name().map(str::to_owned),
@@ -82,17 +91,34 @@ async fn log_in(
     State(state): State<Arc<Shared>>,
     extensions: Extensions,
     headers: HeaderMap,
-    Input(Token { token }): Input<Token>,
+    Input(proof): Input<Proof>,
 ) -> Result<impl IntoResponse> {
     if !is_private(&extensions) {
         return Err(Code::Forbidden.with("a browser can log in only over https"));
     }
-    let (pass, cookie) = state.sessions.log_in(&token, state.secret.gate(), Instant::now())?;
+    let pass = match (proof.token, proof.login) {
+        (Some(token), None) => state.sessions.take_link(&token, state.secret.gate(), Instant::now())?,
+        (None, Some(login)) => pass_of_login(&state, &login).await?,
+        _ => return Err(Code::Invalid.with("either `token` or `login` is needed")),
+    };
+    let cookie = state.sessions.log_in(pass.clone(), Instant::now())?;
     // The new cookie replaces that of an earlier session, which could not be ended later.
     state.sessions.log_out(&headers);
     let who = Who { login: Login::Link, pass: Some(pass), misnamed: None };
     audit::changed(&who.caller(), false, "dashboard", "a browser has logged in");
     Ok(([(header::SET_COOKIE, cookie)], show(State(state), who).await))
+}
+
+async fn pass_of_login(state: &Shared, pasted: &str) -> Result<Pass> {
+    let login = eggs_client::Login::parse(pasted).map_err(|why| Code::Invalid.with(why))?;
+    if !state.secret.gate().is_closed() {
+        return Err(Code::Refused.with("this cluster is open: logins count once it is closed"));
+    }
+    state.passes.of_login(&login).await?.ok_or_else(|| {
+        audit::refused(&access::Caller::known("browser", Role::Stranger), "dashboard", "logging in");
+        Code::Login
+            .with("this login is not valid here, or has expired: ask whoever runs the cluster for a new one")
+    })
 }
 
 async fn log_out(State(state): State<Arc<Shared>>, headers: HeaderMap) -> impl IntoResponse {

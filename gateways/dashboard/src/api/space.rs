@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use axum::Json;
-use axum::routing::{get, put};
+use axum::routing::get;
 use eggs_client::{Census, ChildUsage, Quota, Usage};
 use eggs_proto::Time;
 use eggs_proto::access::Role;
@@ -17,19 +17,24 @@ use super::surveys::Survey;
 use super::{DONE, Done, Input, Params, Routes};
 use crate::caller::{Caller, Login};
 use crate::error::Result;
-use crate::text::{Instant, Path};
+use crate::text::{Instant, Name, Path};
 
 const CHILDREN: usize = 100;
 const CHILDREN_MAX: usize = 1000;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().route("/space", get(space)).route("/quota", put(set_quota))
+    Routes::new().route("/space", get(space)).route("/quota", get(quotas).put(set_quota))
 }
 
 #[derive(Deserialize)]
 struct SpaceQuery {
     path: Path,
     limit: Option<usize>,
+}
+
+#[derive(Deserialize)]
+struct QuotasQuery {
+    path: Path,
 }
 
 #[derive(Deserialize)]
@@ -47,7 +52,7 @@ async fn space(
     let client = &caller.client;
     let began = caller.client.now();
     let own = Trees::new(client).usage(&path).await?;
-    let mut children = client.census_within(Census::PATIENCE).await?.children(own.inode).await?;
+    let mut children = client.census_within(Census::PATIENCE).await?.visible_children(own.inode).await?;
     let stored =
         children.iter().map(|child| &child.usage).chain([&own.usage]).filter(|usage| usage.is_stored);
     let current_to = stored.map(|usage| usage.current_to).min().unwrap_or(began);
@@ -93,6 +98,19 @@ fn json_usage(path: ClusterPath, usage: Usage, is_deleted: bool, freed_by: Optio
     })
 }
 
+async fn quotas(caller: Caller, _survey: Survey, Params(query): Params<QuotasQuery>) -> Result<Json<Value>> {
+    let quotas = Trees::new(&caller.client).quotas_over(&query.path.0).await?;
+    let quotas = quotas.into_iter().map(|(path, usage)| {
+        json!({
+            "path": Name(path.into()),
+            "quota": { "bytes": usage.quota.bytes, "files": usage.quota.files },
+            "bytes": usage.bytes,
+            "entries": usage.entries(),
+        })
+    });
+    Ok(Json(json!({ "quotas": Value::from_iter(quotas) })))
+}
+
 async fn set_quota(
     caller: Caller,
     Input(NewQuota { path: Path(path), bytes, files }): Input<NewQuota>,
@@ -108,7 +126,6 @@ async fn set_quota(
         limits if limits.is_empty() => format!("{path}, removed"),
         limits => format!("{path} to {limits}"),
     };
-    // The quota is set, whether or not the registry records that.
-    let _ = client.note_in_audit_log("set_quota", &object).await;
+    client.note_unless_recorded("set_quota", &object).await;
     Ok(DONE)
 }

@@ -5,3 +5,5 @@ mod answer;
 mod browser;
 mod description;
 mod files;
+mod links;
+mod member;

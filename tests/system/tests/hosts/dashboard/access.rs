@@ -95,7 +95,7 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
     }
     let (writer, reader) = (Browser::logged_in(&ann, ""), Browser::logged_in(&ann, "--role reader"));
     let inode = ann.ok("grants --json").json()[0]["inode"].clone();
-    let own = json!([{ "user": "ann", "inode": inode, "path": "/x", "role": "writer", "ready": true, "found": true }]);
+    let own = json!([{ "user": "ann", "group": null, "inode": inode, "path": "/x", "role": "writer", "ready": true, "found": true }]);
     assert_eq!(writer.get("/grants").ok()["grants"], own);
     let put = |browser: &Browser, path| {
         browser.send("PUT", &format!("/files/content?path={path}"), Some(&[7; 100_000]))
@@ -105,13 +105,14 @@ fn a_user_without_a_role_sees_only_what_is_granted() {
     assert_eq!(reader.get("/files/content?path=/x/f").body, [7; 100_000]);
     for route in ["/files?path=", "/files/timeline?path=", "/space?path="] {
         let status = |path| reader.get(&format!("{route}{path}")).status;
-        assert_eq!(["/x", "/y", "/"].map(status), [200, 403, 403], "{route}");
+        assert_eq!(["/x", "/y"].map(status), [200, 403], "{route}");
     }
+    assert_eq!(reader.get("/files?path=/").status, 200);
     for route in ["/answer", "/cluster", "/mounts", "/events"] {
         writer.get(route).json(403);
     }
     up.ctl().ok("revoke ann /x");
-    until("the session ends", TOO_LONG, || (writer.get("/session").status == 401).then_some(()));
+    until("the right ends", TOO_LONG, || (writer.get("/files?path=/x").status == 403).then_some(()));
     up.stop();
 }
 
@@ -164,7 +165,7 @@ fn an_open_cluster_needs_a_link_only_for_what_needs_its_secret() {
     let anybody = Browser::at(format!("http://{}", daemons.shuckle()));
     assert_eq!(
         anybody.get("/session").ok()["can"],
-        json!({ "write": true, "set_quota": true, "administer": false })
+        json!({ "write": true, "set_quota": true, "administer": false, "grant": false, "keys": false, "share": false })
     );
     let ann = json!({ "name": "ann", "role": "admin" });
     anybody.post("/users", ann.clone()).json(403);
@@ -191,7 +192,7 @@ fn under_another_name_an_open_cluster_shows_its_health_but_no_files() {
     let daemons = Daemons::start(folder.path());
     let other = Browser::at(format!("https://{}", daemons.shuckle())).with("host: eggs.example");
     let session = other.get("/session").ok();
-    assert_eq!(session["can"], json!({ "write": false, "set_quota": false, "administer": false }));
+    assert!(session["can"].as_object().unwrap().values().all(|can| can == false), "{session}");
     other.get("/answer").ok();
     other.get("/cluster").ok();
     for route in ["/files?path=/", "/files/content?path=/f", "/space?path=/", "/events"] {

@@ -89,20 +89,33 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
     }
     up.ctl().ok("rm /d/gone.txt");
     let disk = browser.get("/block-services").ok()["block_services"][0]["id"].clone();
-    let key = up.ctl().ok("s3 key add reader --json").json()["access_key_id"].clone();
+    let key = up.ctl().ok("s3 key add none --json").json()["access_key_id"].clone();
+    let inode = browser.post("/snapshots", json!({ "path": "/d", "name": "first" })).ok()["inode"].clone();
     let (none, route) = (Value::Null, str::to_owned);
     vec![
         ("GET", route("/files?path=/d&deleted=true&limit=2"), none.clone()),
         ("POST", route("/snapshots"), json!({ "path": "/d", "name": "s" })),
+        ("GET", route("/snapshots?path=/d"), none.clone()),
+        ("GET", route("/files/search?path=/&text=f&limit=5"), none.clone()),
+        ("GET", route("/files/zip?path=/d&names=f/below&check=true"), none.clone()),
+        ("GET", route("/policies?path=/d"), none.clone()),
+        ("PUT", route("/policies"), json!({ "path": "/d", "set": ["stripe=1M"] })),
         ("GET", route("/files/timeline?path=/d"), none.clone()),
+        ("DELETE", format!("/snapshots?name=s&inode={}", text(&inode)), none.clone()),
         ("GET", route("/files/versions?path=/d/f"), none.clone()),
         ("GET", route("/files/content?path=/d/f"), none.clone()),
         ("PUT", route("/files/content?path=/d/new"), json!("any bytes")),
+        (
+            "POST",
+            route("/files/move"),
+            json!({ "moves": [{ "from": "/d/new", "to": "/d/moved" }, { "from": "/d/new", "to": "/d/again" }] }),
+        ),
         ("POST", route("/files/directory"), json!({ "path": "/e" })),
         ("DELETE", route("/files?path=/e&recursive=true"), none.clone()),
         ("POST", route("/files/restore"), json!({ "path": "/e" })),
         ("GET", format!("/files/diff?path=/&from={}", text(&began)), none.clone()),
         ("PUT", route("/quota"), json!({ "path": "/d", "bytes": 1 << 30, "files": null })),
+        ("GET", route("/quota?path=/d/below"), none.clone()),
         ("GET", route("/space?path=/"), none.clone()),
         ("GET", format!("/actions/effect?action=remove_disk&target={}", text(&disk)), none.clone()),
         ("POST", route("/actions"), json!({ "action": "drain_disk", "target": disk })),
@@ -111,11 +124,7 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
         ("GET", route("/users"), none.clone()),
         ("PUT", route("/grants"), json!({ "user": "new", "path": "/", "role": "reader" })),
         ("GET", route("/grants"), none.clone()),
-        (
-            "POST",
-            route("/access-keys"),
-            json!({ "user": "new", "root": "/", "uid": 7, "gid": 8, "read_only": true }),
-        ),
+        ("POST", route("/access-keys"), json!({ "root": "/", "read_only": true })),
         ("GET", route("/access-keys"), none.clone()),
         ("DELETE", format!("/access-keys?id={}", text(&key)), none.clone()),
         ("DELETE", format!("/grants?user=new&inode={}", InodeId::ROOT), none.clone()),
@@ -137,6 +146,10 @@ fn each_route_needs_its_role() {
     };
     let simple = Vec::from_iter(description.operations().filter(without_example));
     requests.extend(simple.into_iter().map(|(_, path, _)| ("GET", path.to_owned(), Value::Null)));
+    let shared = json!({ "path": "/d", "seconds": 600 });
+    let link = browsers[1].post("/shares", shared.clone()).ok();
+    requests.push(("POST", "/shares".to_owned(), shared));
+    requests.push(("DELETE", format!("/shares?id={}", text(&link["id"])), Value::Null));
     requests.push(("POST", "/links".to_owned(), json!({ "role": "reader" })));
     requests.push((
         "POST",

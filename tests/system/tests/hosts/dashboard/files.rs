@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use super::access::user;
 use super::browser::{Browser, query};
 
-fn put(browser: &Browser, path: &str, contents: &[u8]) -> Value {
+pub fn put(browser: &Browser, path: &str, contents: &[u8]) -> Value {
     browser.send("PUT", &format!("/files/content?replace=true&path={}", query(path)), Some(contents)).ok()
 }
 
-fn content(browser: &Browser, path: &str, more: &str) -> Vec<u8> {
+pub fn content(browser: &Browser, path: &str, more: &str) -> Vec<u8> {
     let answer = browser.get(&format!("/files/content?path={}{more}", query(path)));
     assert_eq!(answer.status, 200, "{path}: {}", String::from_utf8_lossy(&answer.body));
     answer.body
@@ -29,7 +29,7 @@ fn entries(browser: &Browser, parameters: &str) -> Vec<Value> {
 }
 
 /// Their names, with `-` before the deleted ones.
-fn names(browser: &Browser, parameters: &str) -> Vec<String> {
+pub fn names(browser: &Browser, parameters: &str) -> Vec<String> {
     let name = |entry: &Value| {
         format!("{}{}", if entry["deleted"] == true { "-" } else { "" }, text(&entry["name"]))
     };

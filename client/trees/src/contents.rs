@@ -1,0 +1,65 @@
+//! Lists what a copy of a directory has, for a caller that makes the copy itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_client::{Entry, View};
+use eggs_proto::InodeId;
+
+use crate::error::unless_missing;
+use crate::pages::{self, Node, PageVisitor};
+use crate::run::Run;
+use crate::{About, ClusterPath, Event, Result, TreePath, Trees};
+
+impl Trees {
+    /// Reports everything below a directory as [`Event::Matched`], in no particular order. With `names`, it keeps to those entries of the
+    /// directory. Paths begin at the directory, as if it were the root, also in errors. No link is followed.
+    #[doc(hidden)]
+    pub async fn contents(&self, view: &View, directory: InodeId, names: BTreeSet<Bytes>) -> Result {
+        let contents = Arc::new(Contents { run: Run::new(self), view: view.clone(), names });
+        let top = Node::root(directory, TreePath::from(&ClusterPath::root()), ());
+        let visited = pages::visit(contents.clone(), view, vec![top], &contents.run).await;
+        Ok(contents.run.finish(visited, ())?)
+    }
+}
+
+struct Contents {
+    run: Run,
+    view: View,
+    names: BTreeSet<Bytes>,
+}
+
+impl Contents {
+    fn has(&self, node: &Node, entry: &Entry) -> bool {
+        node.depth > 0 || self.names.is_empty() || self.names.contains(&entry.name)
+    }
+}
+
+impl PageVisitor for Contents {
+    type State = ();
+    const NEEDS_EVERY_DIRECTORY: bool = true;
+    const LEAVES_OUT_PLACEHOLDERS: bool = true;
+
+    fn below(&self, node: &Node, entry: &Entry) -> Option<()> {
+        self.has(node, entry).then_some(())
+    }
+
+    async fn page(&self, node: &Node, entries: Vec<Entry>) -> Result<bool> {
+        for entry in entries {
+            if !self.has(node, &entry) {
+                continue;
+            }
+            let path = node.path.join(&entry.name);
+            // What the caller may not read is an error, so that no copy lacks it silently.
+            let metadata = match entry.metadata {
+                None => unless_missing(self.view.stat_inode(entry.target).await).about(&path)?,
+                listed => listed,
+            };
+            if let Some(metadata) = &metadata {
+                self.run.report(Event::Matched { path: &path, metadata })?;
+            }
+        }
+        Ok(false)
+    }
+}

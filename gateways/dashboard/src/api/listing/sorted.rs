@@ -1,0 +1,94 @@
+//! Puts a whole directory in order, and cuts a page from it.
+//!
+//! The shards list by the bytes of names only, so each page reads the directory again. A cursor is the place of the last entry in the
+//! order, not its number, so that a change between two pages repeats and skips nothing else.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use eggs_client::Entry;
+use serde::Deserialize;
+
+use super::Found;
+use crate::error::{Code, Result};
+
+/// Larger directories are listed by name.
+pub(super) const NAMES_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Sort {
+    Name,
+    Size,
+    Modified,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Order {
+    pub by: Sort,
+    pub descending: bool,
+}
+
+/// The place of an entry in an order.
+#[derive(Debug)]
+struct Key {
+    is_file: bool,
+    number: i64,
+    /// People expect `a` before `B`.
+    lowercase: String,
+    name: Bytes,
+}
+
+/// No name begins like the cursor of a sorted listing.
+pub(super) fn is_cursor(after: &[u8]) -> bool {
+    after.starts_with(b"/")
+}
+
+impl Key {
+    fn new(is_file: bool, number: i64, name: Bytes) -> Key {
+        Key { is_file, number, lowercase: String::from_utf8_lossy(&name).to_lowercase(), name }
+    }
+
+    fn to_cursor(&self) -> Bytes {
+        [format!("/{}/{}/", self.is_file, self.number).as_bytes(), &self.name].concat().into()
+    }
+
+    fn from_cursor(cursor: &[u8]) -> Option<Key> {
+        let mut parts = cursor.splitn(4, |&byte| byte == b'/').skip(1);
+        let is_file = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+        let number = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+        Some(Key::new(is_file, number, Bytes::copy_from_slice(parts.next()?)))
+    }
+}
+
+impl Order {
+    fn key(self, entry: &Entry) -> Key {
+        let number = match (self.by, &entry.metadata) {
+            (Sort::Size, Some(metadata)) => metadata.size,
+            (Sort::Modified, Some(metadata)) => metadata.mtime.0,
+            _ => 0,
+        };
+        Key::new(!entry.target.is_directory(), number.cast_signed(), entry.name.clone())
+    }
+
+    /// Directories come first in both directions.
+    fn compare(self, one: &Key, other: &Key) -> Ordering {
+        let within =
+            (one.number, &one.lowercase, &one.name).cmp(&(other.number, &other.lowercase, &other.name));
+        one.is_file.cmp(&other.is_file).then(if self.descending { within.reverse() } else { within })
+    }
+
+    /// The entries after a cursor, and the cursor of the next page.
+    pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
+        let mut all = Vec::from_iter(all.into_iter().map(|found| (self.key(&found.0), found)));
+        if !after.is_empty() {
+            let last = Key::from_cursor(after).ok_or_else(|| Code::Invalid.with("`after` is no cursor"))?;
+            all.retain(|(key, _)| self.compare(key, &last).is_gt());
+        }
+        all.sort_unstable_by(|(one, _), (other, _)| self.compare(one, other));
+        let has_more = all.len() > limit;
+        all.truncate(limit);
+        let next = all.last().filter(|_| has_more).map(|(key, _)| key.to_cursor());
+        Ok((all.into_iter().map(|(_, found)| found).collect(), next))
+    }
+}

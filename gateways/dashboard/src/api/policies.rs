@@ -1,0 +1,78 @@
+//! The policies of a directory, in the words of `eggsctl policy`.
+
+use axum::Json;
+use axum::routing::get;
+use eggs_client::DirectoryPolicies;
+use eggs_proto::access::Role;
+use eggs_shuckle_core::repairs;
+use eggs_trees::policy::{self, PolicyChange};
+use eggs_trees::{Collectable, FormerPolicy, Trees};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::surveys::Survey;
+use super::{Input, Params, Routes};
+use crate::caller::Caller;
+use crate::error::Result;
+use crate::text::Path;
+
+pub(super) fn routes() -> Routes {
+    Routes::new().route("/policies", get(show).put(change))
+}
+
+#[derive(Deserialize)]
+struct PoliciesQuery {
+    path: Path,
+}
+
+#[derive(Deserialize)]
+struct Change {
+    path: Path,
+    #[serde(default)]
+    set: Vec<String>,
+    #[serde(default)]
+    unset: Vec<String>,
+    #[serde(default)]
+    at_once: bool,
+}
+
+async fn show(caller: Caller, Params(query): Params<PoliciesQuery>) -> Result<Json<Value>> {
+    Ok(answer(&caller.client.policies(&query.path.0).await?, &[]))
+}
+
+/// It takes a [`Survey`], because a change of how long the past is kept estimates what will go.
+async fn change(caller: Caller, _survey: Survey, Input(typed): Input<Change>) -> Result<Json<Value>> {
+    caller.who.need_anywhere(Role::Writer, "changing a policy")?;
+    let mut change = PolicyChange::new().at_once(typed.at_once);
+    for setting in &typed.set {
+        change = change.set(setting.parse()?)?;
+    }
+    for name in &typed.unset {
+        change = change.unset(name.parse()?);
+    }
+    let trees = Trees::new(&caller.client);
+    let changed = trees.change_policies(&typed.path.0, &change).await?;
+    let mut warnings = Vec::from_iter(changed.warnings());
+    // The change is made, whether or not these can be read.
+    let former = trees.former_policies(&typed.path.0).await.unwrap_or_default();
+    warnings.extend(former.iter().map(|FormerPolicy { name, text, until, .. }| {
+        let hours = until.since(caller.client.now()).as_secs().div_ceil(3600);
+        format!("{name}={text} still holds for {}", repairs::count(hours, "hour", "hours"))
+    }));
+    warnings.extend(changed.collectable.as_ref().and_then(will_go));
+    Ok(answer(&changed.policies, &warnings))
+}
+
+fn will_go(estimate: &Collectable) -> Option<String> {
+    let part = if estimate.is_partial { "at least " } else { "" };
+    let names = repairs::count(estimate.names, "deleted name", "deleted names");
+    let bytes = repairs::bytes(estimate.bytes);
+    (estimate.names > 0)
+        .then(|| format!("{part}{names} ({bytes}) will be removed for good when this takes effect"))
+}
+
+fn answer(policies: &DirectoryPolicies, warnings: &[String]) -> Json<Value> {
+    let lines = policy::lines(policies).into_iter();
+    let lines = lines.map(|line| json!({ "name": line.name, "text": line.text, "own": line.is_own }));
+    Json(json!({ "policies": Value::from_iter(lines), "warnings": warnings }))
+}

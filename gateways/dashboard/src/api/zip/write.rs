@@ -1,0 +1,165 @@
+//! Writes the bytes of a zip as fast as the browser takes them. Nothing is compressed, since this runs in the process of the registry.
+//!
+//! A failure cuts the response off before the zip's table of contents, so no program takes a part for the whole.
+
+use std::io::{self, Write as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client::{ClientError, View};
+use eggs_transfer::download::{self, Chunks};
+use eggs_transfer::{Budget, Error, Result};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use rawzip::path::EntryPath;
+use rawzip::time::UtcDateTime;
+use rawzip::{DataDescriptorOutput, ZipArchiveWriter};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Member, Zip};
+
+/// So many small files are read at once. One after the other, each would wait for its own round trips.
+const SMALL_FILES_AT_ONCE: usize = 32;
+const SMALL_FILE_BYTES: u64 = 128 << 10;
+/// Smaller pieces wait for those after them.
+const CHUNK_BYTES_MIN: usize = 256 << 10;
+/// A download that has stood still for this long gives its memory to others.
+const STALL_MAX: Duration = Duration::from_secs(5 * 60);
+/// The kinds of entries, as in `st_mode`.
+const DIRECTORY: u32 = 0o040_000;
+const FILE: u32 = 0o100_000;
+const SYMLINK: u32 = 0o120_000;
+
+/// What the writer has written, and the browser has not got yet.
+#[derive(Clone)]
+struct Outbox {
+    bytes: Arc<Mutex<Vec<u8>>>,
+    browser: mpsc::Sender<Bytes>,
+}
+
+impl io::Write for Outbox {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes.lock().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Outbox {
+    /// Waits for the browser to take the bytes, if there are at least `bytes_min`.
+    async fn send(&self, bytes_min: usize) -> Result<()> {
+        if self.bytes.lock().len() < bytes_min {
+            return Ok(());
+        }
+        let chunk = Bytes::from(std::mem::take(&mut *self.bytes.lock()));
+        timeout(STALL_MAX, self.browser.send(chunk)).await.map_err(failed)?.map_err(failed)
+    }
+}
+
+fn failed(why: impl std::fmt::Display) -> Error {
+    ClientError::Invalid(format!("the zip broke off: {why}")).into()
+}
+
+/// The writer has a task of its own, so that no read of a paused download stays in the queue of the budget.
+pub(super) fn chunks(zip: Zip) -> Chunks {
+    let (browser, chunks) = mpsc::channel(1);
+    let writing = AbortOnDropHandle::new(tokio::spawn(write(zip, Outbox { bytes: Arc::default(), browser })));
+    let all = stream::try_unfold((chunks, writing), |(mut chunks, writing)| async move {
+        match chunks.recv().await {
+            Some(chunk) => Ok(Some((chunk, (chunks, writing)))),
+            None => writing.await.map_err(failed)?.map(|()| None),
+        }
+    });
+    all.boxed()
+}
+
+async fn write(zip: Zip, outbox: Outbox) -> Result<()> {
+    let mut writer = ZipArchiveWriter::new(outbox.clone());
+    for members in zip.members.chunks(SMALL_FILES_AT_ONCE) {
+        let reads = Vec::from_iter(members.iter().map(|member| contents(&zip.view, &zip.downloads, member)));
+        for (member, contents) in members.iter().zip(try_join_all(reads).await?) {
+            add(&mut writer, &outbox, member, contents).await?;
+            outbox.send(CHUNK_BYTES_MIN).await?;
+        }
+    }
+    writer.finish().map_err(failed)?;
+    outbox.send(0).await
+}
+
+/// Reads a small file, and only opens a large one.
+async fn contents(view: &View, downloads: &Budget, member: &Member) -> Result<Chunks> {
+    if member.size == 0 || member.inode.is_directory() {
+        return Ok(stream::empty().boxed());
+    }
+    if member.kind() == SYMLINK {
+        let target = view.client().read_link_inode(member.inode).await?;
+        return Ok(stream::iter([Ok(target)]).boxed());
+    }
+    let file = view.open_inode(member.inode).await?;
+    let size = file.size();
+    let chunks = download::on_demand(downloads.clone(), file, 0..size);
+    if size <= SMALL_FILE_BYTES { download::begin(chunks).await } else { Ok(chunks) }
+}
+
+async fn add(
+    writer: &mut ZipArchiveWriter<Outbox>,
+    outbox: &Outbox,
+    member: &Member,
+    mut contents: Chunks,
+) -> Result<()> {
+    let mode = member.kind() | member.mode & 0o777;
+    let modified = UtcDateTime::from_unix(member.mtime.0.cast_signed().max(0) / 1_000_000_000);
+    if member.kind() == DIRECTORY {
+        let path = [&member.path[..], b"/"].concat();
+        let directory = writer.new_dir(entry_path(&path)).unix_permissions(mode).last_modified(modified);
+        return directory.create().map(drop).map_err(failed);
+    }
+    let file = writer.new_file(entry_path(&member.path)).unix_permissions(mode).last_modified(modified);
+    let (mut file, _) = file.start().map_err(failed)?;
+    let mut crc = crc32fast::Hasher::new();
+    while let Some(bytes) = contents.try_next().await? {
+        crc.update(&bytes);
+        file.write_all(&bytes).map_err(failed)?;
+        drop(bytes);
+        outbox.send(CHUNK_BYTES_MIN).await?;
+    }
+    let written = DataDescriptorOutput::new(crc.finalize(), file.compressed_bytes());
+    file.finish(written).map(drop).map_err(failed)
+}
+
+impl Member {
+    fn kind(&self) -> u32 {
+        match crate::api::kind_of(self.inode) {
+            "directory" => DIRECTORY,
+            "symlink" => SYMLINK,
+            _ => FILE,
+        }
+    }
+}
+
+/// Escapes what could lead out of the folder that a zip is unpacked in on Windows: backslashes, and the colon of a drive.
+pub(super) fn safe_path(path: &[u8]) -> Vec<u8> {
+    let mut safe = Vec::with_capacity(path.len());
+    for (index, &byte) in path.iter().enumerate() {
+        match (index, byte) {
+            (_, b'\\') => safe.extend(b"%5C"),
+            (1, b':') => safe.extend(b"%3A"),
+            _ => safe.push(byte),
+        }
+    }
+    safe
+}
+
+/// `rawzip` marks only conformant paths as UTF-8, but drops all before a colon in them.
+fn entry_path(path: &[u8]) -> EntryPath<'_> {
+    match str::from_utf8(path) {
+        Ok(text) if !text.contains(':') => EntryPath::conformant(text),
+        _ => EntryPath::verbatim(path),
+    }
+}

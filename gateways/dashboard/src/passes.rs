@@ -1,0 +1,94 @@
+//! Asks the registry for the passes of users, with the cluster secret.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use eggs_client::{Client, ClientError, ClusterSecret, Login, PassIssuer};
+use eggs_daemon::{BoxFuture, Secret};
+use eggs_proto::access::Role;
+use eggs_proto::pass::{self, Pass};
+use eggs_proto::pb;
+use tokio::sync::OnceCell;
+
+/// People do not wait as long as programs.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+
+type Result<T> = std::result::Result<T, ClientError>;
+
+/// Clones share one client.
+#[derive(Debug, Clone)]
+pub(crate) struct Passes {
+    secret: Secret,
+    advertised: String,
+    client: Arc<OnceCell<Client>>,
+}
+
+/// Renews the pass of a client, so that a transfer outlives the revoke of another grant.
+#[derive(Debug)]
+struct Issuer {
+    passes: Passes,
+    first: Pass,
+}
+
+impl Passes {
+    pub fn new(secret: &Secret, advertised: &str) -> Passes {
+        Passes { secret: secret.clone(), advertised: advertised.to_owned(), client: Arc::default() }
+    }
+
+    /// It may do everything, so no request of a caller is sent with it.
+    pub async fn client(&self) -> Result<&Client> {
+        let connect = || {
+            let builder = Client::builder().address(&self.advertised).timeout(TIMEOUT);
+            builder.secret(ClusterSecret::new(self.secret.to_bytes())).connect()
+        };
+        self.client.get_or_try_init(connect).await
+    }
+
+    /// `None`: the login is wrong, has expired, or is of another cluster. The addresses in it are never asked.
+    pub async fn of_login(&self, login: &Login) -> Result<Option<Pass>> {
+        // Its secret is no business of this cluster's registry.
+        if login.authority != self.secret.trust().authority() {
+            return Ok(None);
+        }
+        Ok(self.open(self.client().await?.pass_for(login).await?))
+    }
+
+    /// The present pass of the user of an earlier one, which limits it if it was lowered. `None`: the user was removed, has expired, or
+    /// has a new login.
+    pub async fn after(&self, earlier: &Pass) -> Result<Option<Pass>> {
+        let present = self.open(self.client().await?.pass_of(&earlier.name, earlier.id).await?);
+        Ok(present.map(|present| match ceiling(earlier) {
+            Some(role) => Pass { is_lowered: true, ..present.at_most(role) },
+            None => present,
+        }))
+    }
+
+    /// A client that acts as the user of a pass with an id.
+    pub async fn connect(&self, pass: &Pass) -> Result<Client> {
+        let issuer = Box::new(Issuer { passes: self.clone(), first: pass.clone() });
+        self.client().await?.connect_for_visitor(issuer, &self.signed(pass)).await
+    }
+
+    pub fn signed(&self, pass: &Pass) -> pb::Pass {
+        eggs_shuckle_core::signed(pass, &pass::key(&self.secret.to_array()))
+    }
+
+    fn open(&self, answer: Option<pb::Pass>) -> Option<Pass> {
+        self.secret.gate().open(&answer?.text).filter(|pass| pass.role != Role::Daemon)
+    }
+}
+
+/// The highest role that the passes after this one may have.
+pub(crate) fn ceiling(pass: &Pass) -> Option<Role> {
+    pass.is_lowered.then(|| pass.highest_role())
+}
+
+impl PassIssuer for Issuer {
+    fn user(&self) -> &str {
+        &self.first.name
+    }
+
+    fn issue(&self) -> BoxFuture<'_, Result<Option<pb::Pass>>> {
+        Box::pin(async { Ok(self.passes.after(&self.first).await?.map(|pass| self.passes.signed(&pass))) })
+    }
+}
