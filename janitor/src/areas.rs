@@ -1,12 +1,15 @@
 //! Marks the trees of new areas, and clears those that have no grants any more.
 
+pub(crate) mod check;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use eggs_client::{ClientError, Refusal};
-use eggs_janitor_core::areas::Marking;
-use eggs_proto::limits::LEVEL_AREAS;
-use eggs_proto::pb::AreaState;
+use eggs_janitor_core::areas::{Marking, marking_to_check};
+use eggs_proto::limits::{LEVEL_AREAS, LEVEL_NEEDS};
+use eggs_proto::pb::{self, AreaState};
+use tokio::sync::watch;
 
 use crate::context::Context;
 
@@ -17,6 +20,12 @@ const INTERVAL: Duration = Duration::from_millis(500);
 type Markings = BTreeMap<(u64, AreaState), Marking>;
 
 pub(crate) async fn run(context: &Context) {
+    let (due, to_check) = watch::channel(Vec::new());
+    tokio::join!(mark(context, &due), check::run(context, to_check));
+}
+
+/// `due` gets the areas that are marked, and not checked yet.
+async fn mark(context: &Context, due: &watch::Sender<Vec<pb::Area>>) {
     let mut markings = Markings::new();
     loop {
         context
@@ -26,23 +35,31 @@ pub(crate) async fn run(context: &Context) {
                     && map.access.as_ref().is_some_and(|access| access.closed)
             })
             .await;
-        if let Err(error) = round(context, &mut markings).await {
-            tracing::debug!(%error, "the registry did not answer about areas");
-            tokio::time::sleep(INTERVAL).await;
-        } else if markings.is_empty() {
-            tokio::time::sleep(INTERVAL).await;
+        match round(context, &mut markings, due).await {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(error) => tracing::debug!(%error, "the registry did not answer about areas"),
         }
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// The areas take turns, so a small one does not wait for a large one.
-async fn round(context: &Context, markings: &mut Markings) -> Result<(), ClientError> {
+/// The areas take turns, so a small one does not wait for a large one. Returns whether there was one to mark or clear.
+async fn round(
+    context: &Context,
+    markings: &mut Markings,
+    due: &watch::Sender<Vec<pb::Area>>,
+) -> Result<bool, ClientError> {
     let mut before = std::mem::take(markings);
     let areas = context.client.areas().await.inspect_err(|_| *markings = std::mem::take(&mut before))?;
     for area in areas.iter().filter(|area| area.state() != AreaState::Marked) {
         let key = (area.number, area.state());
         markings.insert(key, before.remove(&key).unwrap_or_else(|| Marking::new(area)));
     }
+    if context.map.get().level >= LEVEL_NEEDS {
+        due.send_replace(areas.into_iter().filter(|area| marking_to_check(area).is_some()).collect());
+    }
+    let has_work = !markings.is_empty();
     let began = Instant::now();
     while !markings.is_empty() && began.elapsed() < INTERVAL && context.works() {
         let mut done = Vec::new();
@@ -68,5 +85,5 @@ async fn round(context: &Context, markings: &mut Markings) -> Result<(), ClientE
             markings.remove(&(number, state));
         }
     }
-    Ok(())
+    Ok(has_work)
 }

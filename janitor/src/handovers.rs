@@ -118,7 +118,9 @@ fn is_busy(error: &ClientError) -> bool {
 
 async fn prepare_and_switch(context: &Context, handover: &mut Handover) -> Result<()> {
     for (area, _) in handover.areas() {
-        mark(context, area, AreaState::Marking).await?;
+        mark(context, area.clone(), AreaState::Marking).await?;
+        // The users of the area must be able to read the new tree as soon as it has its name.
+        crate::areas::check::tree(context, &area).await?;
     }
     handover.copy().await?;
     handover.protect().await?;

@@ -9,7 +9,7 @@
 //! waiting, which no cursor of bounded size describes.
 
 pub(crate) mod marked;
-mod version;
+pub(crate) mod version;
 
 use std::time::{Duration, Instant};
 

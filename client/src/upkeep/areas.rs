@@ -1,13 +1,16 @@
 //! The janitor's requests about areas.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
+use eggs_proto::limits::{BATCH_OPS_MAX, PAGE_ENTRIES_MAX};
 use eggs_proto::pb::{write_op, write_result};
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{InodeId, ShardId, pb};
 use futures_util::future::join_all;
 
 use crate::connection::ask::Deadline;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Result, if_found};
 use crate::upkeep::Upkeep;
 
 /// A shard that is away delays the other steps of its wave no longer than this.
@@ -32,5 +35,50 @@ impl Upkeep {
             (step, reply)
         };
         join_all(steps.into_iter().map(send)).await
+    }
+
+    /// Lets an area open the contents of files that give nothing away there.
+    pub async fn open_in_area(&self, area: u64, files: Vec<InodeId>) -> Result<()> {
+        let mut by_shard = BTreeMap::<ShardId, Vec<u64>>::new();
+        for file in files {
+            by_shard.entry(file.shard()).or_default().push(file.0);
+        }
+        for (shard, files) in by_shard {
+            for files in files.chunks(BATCH_OPS_MAX) {
+                let op = pb::Unmark { files: files.to_vec(), checked_area: area };
+                self.write(shard, write_op::Op::Unmark(op)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reports that an area is checked after the marking with this number.
+    pub async fn finish_check(
+        &self,
+        number: u64,
+        checked: u32,
+        unchecked: Option<pb::UncheckedFiles>,
+    ) -> Result<()> {
+        let op = pb::FinishArea { number, done: pb::AreaState::Marked.into(), checked, unchecked };
+        self.client.shared.ask_registry(op).await.map(drop)
+    }
+
+    /// The ranges that a file has of each of its lenders. A file that is gone has none.
+    pub async fn borrowed_ranges(&self, file: InodeId) -> Result<BTreeMap<InodeId, Vec<Range<u64>>>> {
+        let mut ranges = BTreeMap::<InodeId, Vec<Range<u64>>>::new();
+        let mut offset = 0;
+        loop {
+            let op = pb::GetPieces { file: file.0, offset, limit: PAGE_ENTRIES_MAX };
+            let page = if_found(self.client.shared.ask_about(file, op).await)?.unwrap_or_default();
+            for piece in page.pieces.iter().filter(|piece| piece.lender != 0) {
+                let range = piece.source_offset..piece.source_offset.saturating_add(piece.size);
+                ranges.entry(InodeId(piece.lender)).or_default().push(range);
+            }
+            offset = match page.pieces.iter().fold(page.offset, |end, piece| end.saturating_add(piece.size)) {
+                _ if !page.more => return Ok(ranges),
+                end if end > offset => end,
+                _ => return Err(ClientError::protocol("a page of pieces does not follow the one before")),
+            };
+        }
     }
 }

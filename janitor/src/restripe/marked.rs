@@ -2,13 +2,13 @@
 //!
 //! The rounds of `garbage` find the shards that have such versions, so an idle cluster gets no further requests.
 
-use eggs_client::upkeep::strongest;
 use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::marked::{Mark, worth_restriping};
 use eggs_proto::{InodeId, ShardId, Time, pb};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::version::{Outcome, rewrite};
+use super::version::{Outcome, store_again};
+use crate::areas::check;
 use crate::claims::RecentClaims;
 use crate::context::{Context, PAGE};
 use crate::repair::scan::FILES_IN_FLIGHT;
@@ -28,7 +28,16 @@ pub(crate) async fn run(context: &Context) {
 async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> {
     let mut after = InodeId::NULL;
     loop {
-        let page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
+        let mut page = context.upkeep.marked_of_shard(shard, after, PAGE).await?;
+        after = page.files.last().map_or(after, |last| InodeId(last.file));
+        // Readers wait for these. One that its writer has marked too is restriped in a later round.
+        let unchecked =
+            Vec::from_iter(page.files.extract_if(.., |marked| !marked.unchecked_areas.is_empty()));
+        for marked in unchecked.iter().filter(|_| context.works()) {
+            if let Err(error) = check::published(context, marked).await {
+                tracing::debug!(file = %InodeId(marked.file), %error, "a new file is not checked for its areas yet");
+            }
+        }
         let marks = Vec::from_iter(page.files.iter().map(|marked| mark(context, marked)));
         let marks: Vec<Mark> = stream::iter(marks).buffered(FILES_IN_FLIGHT).try_collect().await?;
         let worth = worth_restriping(&marks);
@@ -36,8 +45,7 @@ async fn of_shard(context: &Context, shard: ShardId) -> Result<(), ClientError> 
         let needless = marks.iter().filter(|mark| !worth.contains(&mark.file)).map(|mark| mark.file.0);
         context.upkeep.unmark(shard, needless.collect()).await?;
         for marked in &page.files {
-            after = InodeId(marked.file);
-            if worth.contains(&after) && context.works() && !context.are_backups_overdue() {
+            if worth.contains(&InodeId(marked.file)) && context.works() && !context.are_backups_overdue() {
                 settle(context, marked).await?;
             }
         }
@@ -62,7 +70,7 @@ async fn mark(context: &Context, marked: &pb::MarkedFile) -> Result<Mark, Client
 /// Restripes a version. The mark stays only if another try may succeed.
 async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), ClientError> {
     let file = InodeId(marked.file);
-    let error = match store_again(context, marked).await {
+    let error = match restripe(context, marked).await {
         Ok(Outcome::Written(_)) => return Ok(()),
         // Its writer marks a later version.
         Ok(Outcome::Spared(_)) => return context.upkeep.unmark(file.shard(), vec![file.0]).await,
@@ -76,15 +84,8 @@ async fn settle(context: &Context, marked: &pb::MarkedFile) -> Result<(), Client
     if is_final { context.upkeep.unmark(file.shard(), vec![file.0]).await } else { Ok(()) }
 }
 
-/// Takes the policies that the version was written with, or stronger ones if a need asks for them.
-async fn store_again(context: &Context, marked: &pb::MarkedFile) -> Result<Outcome, ClientError> {
-    let file = InodeId(marked.file);
-    let claims = RecentClaims::default();
+/// Begins with the policies that the version was written with.
+async fn restripe(context: &Context, marked: &pb::MarkedFile) -> Result<Outcome, ClientError> {
     let directory = context.upkeep.directory_of_mark(marked).await?;
-    if let written @ Outcome::Written(_) = rewrite(context, &claims, &directory, file, None).await? {
-        return Ok(written);
-    }
-    let policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
-    let directory = context.client.directory_with(directory.inode(), policies, "")?;
-    rewrite(context, &claims, &directory, file, None).await
+    store_again(context, &RecentClaims::default(), &directory, InodeId(marked.file)).await
 }

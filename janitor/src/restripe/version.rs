@@ -1,17 +1,56 @@
 //! Rewrites one version, unless that would take redundancy from one of its needs (JA-14).
 
-use eggs_client::upkeep::{Need, Restripe};
+use eggs_client::upkeep::{Need, Restripe, strongest};
 use eggs_client::{ClientError, Directory, Entry};
-use eggs_proto::InodeId;
 use eggs_proto::limits::{SWAP_SPANS_BEFORE_LOANS, SWAP_SPANS_MAX};
+use eggs_proto::{InodeId, policy};
 
 use crate::claims::RecentClaims;
 use crate::context::Context;
 
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// With this many bytes; 0 if it is stored as it should be.
     Written(u64),
     Spared(Need),
+}
+
+/// Gives a file plain spans by the policies of the directory, or by stronger ones if a need asks for them.
+pub(super) async fn store_again(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    file: InodeId,
+) -> Result<Outcome, ClientError> {
+    if let written @ Outcome::Written(_) = rewrite(context, claims, directory, file, None).await? {
+        return Ok(written);
+    }
+    let policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
+    let directory = context.client.directory_with(directory.inode(), policies, "")?;
+    rewrite(context, claims, &directory, file, None).await
+}
+
+/// As [`store_again`], for a file that must not stay as it is. A locked snapshot names no policies, so its file keeps the parity it has.
+pub(crate) async fn make_plain(
+    context: &Context,
+    claims: &RecentClaims,
+    directory: &Directory,
+    file: InodeId,
+) -> Result<Outcome, ClientError> {
+    let spared = match store_again(context, claims, directory, file).await? {
+        written @ Outcome::Written(_) => return Ok(written),
+        spared @ Outcome::Spared(_) => spared,
+    };
+    let parity = context.upkeep.redundancy_of(file).await?.parity.unwrap_or(0);
+    let mut policies = strongest(directory.policies(), &claims.on(context, file, None).await?);
+    for rule in policies.span.iter_mut().flat_map(|span| &mut span.rules).filter(|rule| rule.data > 0) {
+        rule.parity = rule.parity.max(parity);
+    }
+    // No blocks are as safe as bytes in the metadata.
+    if parity == u32::MAX || policy::validate(&policies).is_err() {
+        return Ok(spared);
+    }
+    let directory = context.client.directory_with(directory.inode(), policies, "")?;
+    rewrite(context, claims, &directory, file, None).await
 }
 
 /// Gives a file plain spans, as the policies of the directory are. `entry` is its name there.

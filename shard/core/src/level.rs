@@ -67,7 +67,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 15] = [
+    const STEPS: [(u32, Take); 17] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -83,6 +83,8 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_inheritance),
         (LEVEL_NEEDS, take_return_to_disks),
         (LEVEL_NEEDS, take_reserved_places),
+        (LEVEL_NEEDS, take_further_limits),
+        (LEVEL_NEEDS, take_checks),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -95,6 +97,16 @@ enum Addition {
     All(&'static str),
 }
 
+/// The part of level 4 that is about what reaches out of an area.
+fn take_checks(op: &mut Op) -> Addition {
+    let checks = match op {
+        Op::MarkArea(op) => take(&mut op.checks),
+        Op::Unmark(op) => take(&mut op.checked_area) != 0,
+        _ => false,
+    };
+    Addition::Parts(checks.then_some("checking areas"))
+}
+
 /// The part of level 4 that is about reserved places.
 fn take_reserved_places(op: &mut Op) -> Addition {
     let is_about_them = match op {
@@ -103,6 +115,14 @@ fn take_reserved_places(op: &mut Op) -> Addition {
         _ => false,
     };
     Addition::Parts(is_about_them.then_some("reserving places"))
+}
+
+/// The part of level 4 that is about limits on history and redundancy.
+fn take_further_limits(op: &mut Op) -> Addition {
+    let Op::SetQuota(pb::SetQuota { quota: Some(quota), sets_all }) = op else { return Addition::Parts(None) };
+    *sets_all = false;
+    let has_them = quota.history_bytes.take().is_some() | quota.parity_min.take().is_some();
+    Addition::Parts(has_them.then_some("limits on history and redundancy"))
 }
 
 /// The part of level 4 that is about locked snapshots.

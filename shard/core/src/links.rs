@@ -5,7 +5,7 @@
 //! knows when the last one is purged (LN-4).
 
 use bytes::Bytes;
-use eggs_machine::table::prefix_end;
+use eggs_machine::table::{prefix_end, scan};
 use eggs_machine::{Row, Table, TableError};
 use eggs_proto::names::{ANCHORED, STUB};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
@@ -14,6 +14,7 @@ use crate::context::{Context, Stop};
 use crate::edges::{Lookup, resolve};
 use crate::ops::{hold_files, purge_file};
 use crate::read;
+use crate::rights::Rights;
 use crate::schema::{self, ShardTable};
 use crate::tally::Owner;
 
@@ -21,6 +22,8 @@ use crate::tally::Owner;
 const ENTRIES_AT_ONCE: usize = 128;
 /// A link that has no name after this time was left by a client that has ended.
 const STUB_LIFETIME_NS: u64 = 600 * 1_000_000_000;
+/// A publication looks at this many links to find the areas of a version. With more, the version gets all areas of its anchor.
+const LINKS_LOOKED_AT_MAX: usize = 1024;
 
 /// The attributes of a link are those of the version that it leads to, and a version has those of its anchor besides. `None`: the version
 /// of that instant (0: now) was collected.
@@ -96,6 +99,39 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             None => (directory, name.clone()),
         };
         self.directory_or_anchor(directory).map(|(directory, row)| (directory, row, name))
+    }
+
+    /// The areas of a file that is published in a directory with `areas`. In an anchor, these are only the areas in which the file still
+    /// has a name (AR-1). A file without any name keeps them all, for an undelete.
+    pub fn areas_of_version(&self, directory: InodeId, areas: &[u64]) -> Result<Vec<u64>, TableError> {
+        if !directory.is_anchor() || areas.is_empty() || !self.checks_areas() {
+            return Ok(areas.to_vec());
+        }
+        let mut left = areas.to_vec();
+        let mut looked_at = 0;
+        let mut has_name = false;
+        let first = schema::id_key(schema::CHILD, directory.0);
+        scan(&*self.tx, &first, &prefix_end(&first), |key, _| {
+            looked_at += 1;
+            if let Some(schema::Key::Child(_, link)) = schema::Key::parse(key)
+                && let Some(row) = self.anchored(link)?.filter(|row| row.named)
+            {
+                has_name = true;
+                left.retain(|area| !row.areas.contains(area));
+            }
+            Ok(!left.is_empty() && looked_at <= LINKS_LOOKED_AT_MAX)
+        })?;
+        let is_known = has_name && looked_at <= LINKS_LOOKED_AT_MAX;
+        Ok(areas.iter().copied().filter(|area| !(is_known && left.contains(area))).collect())
+    }
+
+    /// Refuses a new version or link of a file whose names in the caller's areas are all deleted.
+    pub fn check_named(&self, rights: Rights<'_>, anchor: u64) -> Result<(), Stop> {
+        let Some(row) = self.anchor_row(InodeId(anchor))?.filter(|_| self.checks_areas()) else {
+            return Ok(());
+        };
+        let areas = self.areas_of_version(InodeId(anchor), &row.areas)?;
+        if rights.covers(&areas) { Ok(()) } else { Err(rights.refusal().into()) }
     }
 
     /// The present version if `inode` is a link, and otherwise `inode`.

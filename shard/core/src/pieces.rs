@@ -81,7 +81,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         new: &pb::NewPieces,
     ) -> Result<BTreeMap<InodeId, u64>, Stop> {
         let receipts = new.receipts.iter().filter(|receipt| receipt.borrower == file.0);
-        let receipts: BTreeMap<u64, u64> = receipts.map(|receipt| (receipt.lender, receipt.size)).collect();
+        let receipts = BTreeMap::from_iter(receipts.map(|receipt| (receipt.lender, receipt)));
+        let has_borrowed = row.lenders.len() > row.unused_lenders.len();
         let mut sizes = BTreeMap::new();
         for piece in new.pieces.iter().filter(|piece| piece.lender != 0) {
             let lender = loans::regular_file(piece.lender)?;
@@ -89,15 +90,17 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
                 continue;
             }
             let was_listed = !loans::insert(&mut row.lenders, lender)?;
-            let size = if lender.shard() == self.shard {
+            let (size, areas) = if lender.shard() == self.shard {
                 let found: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(lender))?;
-                found.ok_or_else(|| ShardError::NoLender.with(format_args!("inode {lender}")))?.size
+                let found = found.ok_or_else(|| ShardError::NoLender.with(format_args!("inode {lender}")))?;
+                (found.size, found.areas)
             } else {
-                let size = receipts.get(&lender.0).filter(|_| was_listed);
-                *size.ok_or_else(|| {
+                let receipt = receipts.get(&lender.0).filter(|_| was_listed).ok_or_else(|| {
                     ShardError::Malformed.with(format_args!("a piece of {lender} without a loan"))
-                })?
+                })?;
+                (receipt.size, receipt.areas.clone())
             };
+            self.note_lender(row, &areas, !has_borrowed && sizes.is_empty());
             sizes.insert(lender, size);
         }
         row.unused_lenders.retain(|&lender| !sizes.contains_key(&InodeId(lender)));
@@ -141,8 +144,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         row.hole_bytes = row.hole_bytes.min(sums.size.saturating_sub(may_have_data.into()));
         row.composition =
             Some(pb::Composition { own_size: row.size, own_crc: row.crc, published_at: self.time.0, ..sums });
+        row.unchecked_areas = self.areas_to_check(&row.areas, &written);
         (row.size, row.crc, row.lenders) = (sums.size, sums.crc, written.lenders);
-        if sums.restripe {
+        if sums.restripe || !row.unchecked_areas.is_empty() {
             self.put(schema::mark_key(file), &pb::MarkRow { directory: directory.0, name: name.clone() })?;
         }
         Ok(())
@@ -257,7 +261,9 @@ pub(crate) fn list_marked<T: Table + ?Sized>(
         let edge: Option<pb::EdgeRow> = schema::get(view, &schema::living_key(InodeId(directory), &name))?;
         let is_current = edge.is_some_and(|edge| edge.target == file);
         let is_lent = view.has_rows(schema::LOAN, file)?;
-        reply.files.push(pb::MarkedFile { file, directory, name, is_current, is_lent, ..Default::default() });
+        let row: pb::FileRow = schema::get(view, &schema::file_key(InodeId(file)))?.unwrap_or_default();
+        let unchecked_areas = row.unchecked_areas;
+        reply.files.push(pb::MarkedFile { file, directory, name, is_current, is_lent, unchecked_areas });
     }
     Ok(reply)
 }

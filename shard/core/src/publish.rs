@@ -48,7 +48,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             changed_at: self.changed_at(),
             born_at: more.born_at.or(continued).or(self.queued.map(|_| shown_at)).unwrap_or(0),
             anchor: line.anchor,
-            areas: areas.to_vec(),
+            areas: self.areas_of_version(directory, areas)?,
             counted_in: if self.has_totals() { directory.0 } else { 0 },
             ..Default::default()
         })

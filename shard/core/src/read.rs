@@ -169,7 +169,6 @@ pub(crate) fn of_directory(inode: InodeId, row: pb::DirectoryRow, at: Time) -> p
         later: false,
         areas: row.areas,
         home: 0,
-        ..Default::default()
     }
 }
 
@@ -202,7 +201,6 @@ fn of_file(inode: InodeId, row: pb::FileRow) -> pb::Attributes {
         later: false,
         areas: row.areas,
         home: 0,
-        ..Default::default()
     }
 }
 

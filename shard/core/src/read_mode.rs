@@ -17,8 +17,8 @@ use eggs_proto::{ServiceError, ShardError, ShardId, Time, pb};
 use crate::cluster::Cluster;
 use crate::gc_schedule::list_due;
 use crate::read::read;
-use crate::read_access;
 use crate::walk::walk;
+use crate::{departed, read_access};
 
 /// What a host does next for a read of the past. After all but an answer and a refusal, it looks again.
 #[derive(Debug, Clone, PartialEq)]
@@ -129,6 +129,10 @@ pub fn look<'a, T: Table + ?Sized + 'a>(
     now: Time,
 ) -> Option<Result<Reply, TableError>> {
     let (view, views) = (views(shard)?, &views);
+    if let Some(reach) = reach.filter(|_| departed::may_meet(op)) {
+        let read = || departed::read(views, (shard, view), op, reach, cluster);
+        return read_access::within(Some(reach), views, shard, op, read);
+    }
     read_access::within(reach, views, shard, op, || match op {
         Op::Walk(op) => walk(views, op, cluster).map(|walked| walked.map_or_else(Reply::Error, Reply::Walk)),
         Op::ListGarbage(op) => crate::garbage::list(view, op, cluster).map(Reply::ListGarbage),

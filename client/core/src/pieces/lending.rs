@@ -75,7 +75,7 @@ impl Lending {
         let page = &rest[..rest.len().min(PAGE_PIECES)];
         let pieces = pb::NewPieces {
             pieces: page.iter().map(|piece| piece.to_wire()).collect(),
-            receipts: self.foreign_lenders(page).iter().map(|lender| self.receipts[lender]).collect(),
+            receipts: self.foreign_lenders(page).iter().map(|lender| self.receipts[lender].clone()).collect(),
             keeps: self.plan.keeps,
             restripe: self.plan.restripe,
             hole_bytes: if page.len() < rest.len() { 0 } else { self.plan.hole_bytes },

@@ -19,7 +19,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         };
         if borrower.shard() != context.shard || loans::is_in_use(&*context.tx, lender, borrower)? {
             context.put(schema::loan_key(lender, borrower), &pb::LoanRow {})?;
-            receipts.push(pb::Receipt { lender: lender.0, borrower: borrower.0, size: row.size });
+            let areas = if context.checks_areas() { row.areas } else { Vec::new() };
+            receipts.push(pb::Receipt { lender: lender.0, borrower: borrower.0, size: row.size, areas });
         }
     }
     Ok(pb::write_result::Result::Lend(pb::LendReply { receipts }))

@@ -11,8 +11,10 @@ use eggs_machine::{Row, Table, TableError};
 use eggs_proto::limits::MARK_ITSELF;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
+use super::{check_area, unmark};
 use crate::context::{Answer, Context, Stop};
-use crate::{holds, schema};
+use crate::holds;
+use crate::schema::{self, Key};
 
 /// The entries of one step, for which all shards of a host wait.
 const ROWS: usize = 256;
@@ -22,10 +24,13 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if op.area == 0 {
         return Err(ShardError::Malformed.with("area 0").into());
     }
+    if op.found.len() > ROWS {
+        return Err(ShardError::Malformed.with("more inodes than a page has").into());
+    }
     if inode.is_directory() {
         mark_directory(context, inode, op, &mut reply)?;
     } else {
-        mark_file(context, inode, op, &mut reply)?;
+        mark_file(context, inode, None, op, &mut reply)?;
     }
     Ok(pb::write_result::Result::MarkArea(reply))
 }
@@ -40,9 +45,11 @@ fn mark(areas: &mut Vec<u64>, op: &pb::MarkArea) -> bool {
     true
 }
 
+/// `place` is its directory and name, if the step has met it there.
 fn mark_file<T: Table + ?Sized>(
     context: &mut Context<'_, '_, T>,
     file: InodeId,
+    place: Option<(InodeId, &[u8])>,
     op: &pb::MarkArea,
     reply: &mut pb::MarkAreaReply,
 ) -> Result<(), TableError> {
@@ -57,7 +64,15 @@ fn mark_file<T: Table + ?Sized>(
     }
     if mark(&mut row.areas, op) {
         reply.changed += 1;
+        if !op.clears && !row.lenders.is_empty() && context.checks_areas() {
+            row.unchecked_areas.push(op.area);
+        }
         context.put(key, &row)?;
+    }
+    if op.clears && row.unchecked_areas.contains(&op.area) {
+        unmark::open(context, file, op.area)?;
+    } else if op.checks && !op.clears {
+        check_area::file(context, (file, &row), place, op, reply)?;
     }
     Ok(())
 }
@@ -77,7 +92,8 @@ fn mark_directory<T: Table + ?Sized>(
     }
     let (rows, cursor) = page(&*context.tx, directory, &op.cursor)?;
     let mut owned = Vec::new();
-    for (key, value) in rows {
+    for (key, value) in &rows {
+        let value = value.clone();
         let (target, transaction, owns) = match key[0] {
             schema::LIVING => {
                 schema::decode(value).map(|edge: pb::EdgeRow| (edge.target, edge.transaction, true))?
@@ -88,15 +104,20 @@ fn mark_directory<T: Table + ?Sized>(
         if transaction != 0 && !op.clears {
             return Err(ShardError::Locked.with(format_args!("an entry of directory {directory}")).into());
         }
-        owned.extend(owns.then_some(InodeId(target)));
+        if let Some(Key::Living(_, name) | Key::Dead(_, name, _)) = Key::parse(key).filter(|_| owns) {
+            owned.push((InodeId(target), name));
+        }
     }
 
-    for target in owned {
+    if op.checks {
+        rows.iter().try_for_each(|entry| check_area::entry(context, &row, entry, op, reply))?;
+    }
+    for (target, name) in owned {
         if target.is_directory() || target.shard() != context.shard {
             reply.below.push(target.0);
         } else if !(directory.is_anchor() && target.is_link()) {
             // That leaves out stubs, which are on their way to some directory.
-            mark_file(context, target, op, reply)?;
+            mark_file(context, target, Some((directory, name)), op, reply)?;
         }
     }
     let is_last =

@@ -3,6 +3,7 @@
 //! It becomes what a writer who died leaves behind: an expired eden file, which lists its blocks until they are erased.
 //! One without blocks is gone at once. One with loans stays, nameless, until the last of them ends (LN-1).
 
+use bytes::Bytes;
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -44,6 +45,11 @@ pub(crate) fn purge<T: Table + ?Sized>(
     context.purged.lent_files += 1;
     context.purged.lent_bytes = context.purged.lent_bytes.saturating_add(pieces::own_sums(&row).0);
     context.forget_attributes(file)?;
+    // The check of an area may not meet it any more, and its borrowers need it open.
+    if !row.unchecked_areas.is_empty() && context.tx.get(&schema::mark_key(file))?.is_none() {
+        context
+            .put(schema::mark_key(file), &pb::MarkRow { directory: row.counted_in, name: Bytes::new() })?;
+    }
     context.put(key, &pb::FileRow { nameless: true, xattrs: Vec::new(), ..row })
 }
 

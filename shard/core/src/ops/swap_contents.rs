@@ -50,6 +50,7 @@ pub(crate) fn apply<T: Table + ?Sized>(
     (row.size, row.crc) = pieces::own_sums(&published);
     published.hole_bytes = std::mem::take(&mut row.hole_bytes);
     context.drop_pieces(file, &mut published.composition, pieces::ROWS_MAX)?;
+    published.unchecked_areas.clear();
     let lenders = context.end_loans(file, &mut published.lenders, LENDERS_MAX)?;
     if !published.lenders.is_empty() {
         (row.borrower, row.lenders) = (file.0, std::mem::take(&mut published.lenders));

@@ -1,6 +1,6 @@
-//! Unmark: the janitor will not restripe these files, although their writers have asked for it.
+//! Unmark: the janitor will not restripe these files, or has checked them for an area ([`crate::unchecked`]).
 
-use eggs_machine::Table;
+use eggs_machine::{Table, TableError};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 
@@ -11,8 +11,27 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if op.files.len() > BATCH_OPS_MAX {
         return Err(ShardError::Malformed.with(format_args!("{} files at once", op.files.len())).into());
     }
-    for &file in &op.files {
-        context.tx.delete(schema::mark_key(InodeId(file)))?;
+    for file in op.files.iter().copied().map(InodeId) {
+        match op.checked_area {
+            0 => context.tx.delete(schema::mark_key(file))?,
+            area => open(context, file, area)?,
+        }
     }
     done()
+}
+
+/// Lets an area open the contents of a file.
+pub(crate) fn open<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    file: InodeId,
+    area: u64,
+) -> Result<(), TableError> {
+    let key = schema::file_key(file);
+    let row: Option<pb::FileRow> = schema::get(&*context.tx, &key)?;
+    let Some(mut row) = row.filter(|row| row.unchecked_areas.contains(&area)) else { return Ok(()) };
+    row.unchecked_areas.retain(|&unchecked| unchecked != area);
+    if row.unchecked_areas.is_empty() && !row.composition.is_some_and(|sums| sums.restripe) {
+        context.tx.delete(schema::mark_key(file))?;
+    }
+    context.put(key, &row)
 }

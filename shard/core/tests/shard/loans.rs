@@ -1,5 +1,6 @@
 //! Pieces and loans (LN-1 to LN-3). This file has the requests that the tests are made of.
 
+mod areas;
 mod fsck;
 mod levels;
 mod lifetime;
@@ -92,7 +93,7 @@ impl Shard {
     fn borrow_far(&mut self, name: &str, lender: u64) -> u64 {
         let file = eden(self.ok(start(ROOT, None)));
         self.ok(extend(&file, &[lender], None));
-        let receipt = pb::Receipt { lender, borrower: file.file, size: 1 };
+        let receipt = pb::Receipt { lender, borrower: file.file, size: 1, areas: Vec::new() };
         self.ok(extend(&file, &[], new_pieces(&[piece(lender, 0, b"x")], &[receipt])));
         link(self.ok(publish(&file, None, name, 1, crc(b"x")))).inode
     }

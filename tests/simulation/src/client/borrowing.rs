@@ -387,7 +387,12 @@ impl Writer<'_> {
     ) -> Result<pb::LendReply, FileError> {
         // Such a writer means to lend afterwards, and does not live that long.
         if self.calls.port.cluster.bug == Some(Bug::LinkBeforeLend) && self.calls.port.chance(30) {
-            let receipts = lenders.iter().map(|&lender| pb::Receipt { lender, borrower, size: u64::MAX });
+            let receipts = lenders.iter().map(|&lender| pb::Receipt {
+                lender,
+                borrower,
+                size: u64::MAX,
+                areas: Vec::new(),
+            });
             return Ok(pb::LendReply { receipts: receipts.collect() });
         }
         let loans = lenders.iter().map(|&lender| pb::Loan { lender, borrower }).collect();

@@ -121,15 +121,18 @@ fn pieces_that_cannot_be_are_refused() {
 fn a_piece_of_another_shard_needs_a_listed_lender_and_its_receipt() {
     let mut shard = Shard::raised();
     let file = eden(shard.ok(start(ROOT, None)));
-    let good = pb::Receipt { lender: far(1), borrower: file.file, size: 2 };
+    let good = || pb::Receipt { lender: far(1), borrower: file.file, size: 2, areas: Vec::new() };
     let add =
         |receipts: &[pb::Receipt]| extend(&file, &[far(1)], new_pieces(&[piece(far(1), 0, b"ab")], receipts));
-    assert_eq!(shard.refused(add(&[good])), ShardError::Malformed);
+    assert_eq!(shard.refused(add(&[good()])), ShardError::Malformed);
     shard.ok(extend(&file, &[far(1)], None));
     assert_eq!(shard.refused(add(&[])), ShardError::Malformed);
-    assert_eq!(shard.refused(add(&[pb::Receipt { borrower: file.file + 1, ..good }])), ShardError::Malformed);
-    assert_eq!(shard.refused(add(&[pb::Receipt { size: 1, ..good }])), ShardError::BadSpan);
-    shard.ok(add(&[good]));
+    assert_eq!(
+        shard.refused(add(&[pb::Receipt { borrower: file.file + 1, ..good() }])),
+        ShardError::Malformed
+    );
+    assert_eq!(shard.refused(add(&[pb::Receipt { size: 1, ..good() }])), ShardError::BadSpan);
+    shard.ok(add(&[good()]));
     shard.verify();
 }
 

@@ -1,0 +1,300 @@
+//! Checks what reaches out of an area, and rewrites the files that would give outside contents away (AR-5, AR-6, ADR 0077).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use eggs_client::{ClientError, Directory, Refusal, Result};
+use eggs_janitor_core::areas::{Marking, is_whole, marking_to_check};
+use eggs_proto::limits::UNCHECKED_TEXT_BYTES_MAX;
+use eggs_proto::{InodeId, pb};
+use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use tokio::sync::watch;
+
+use crate::claims::RecentClaims;
+use crate::context::Context;
+use crate::repair::scan::FILES_IN_FLIGHT;
+use crate::restripe::version::{Outcome, make_plain};
+
+/// Areas that are checked at the same time, so that a small one does not wait for the files of a large one.
+const AREAS_AT_ONCE: usize = 8;
+/// A file that reads from more files outside its area is rewritten without a look at the others.
+const OUTSIDE_MAX: usize = 1024;
+/// A check remembers this many purged lenders, and gives up after as many files that it cannot rewrite.
+const FILES_KEPT_MAX: usize = 1 << 20;
+/// A check ends if no step is answered for this long. A hold ends sooner.
+const STALLED_MAX: Duration = Duration::from_secs(10);
+const STEP_PAUSE: Duration = Duration::from_millis(50);
+/// A check that has ended early begins again after this time.
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Checks the areas that `due` lists.
+pub(super) async fn run(context: &Context, mut due: watch::Receiver<Vec<pb::Area>>) {
+    let mut running = FuturesUnordered::new();
+    let mut numbers = BTreeSet::new();
+    loop {
+        let ended = tokio::select! {
+            Ok(()) = due.changed() => None,
+            Some(number) = running.next() => Some(number),
+            else => return,
+        };
+        if let Some(number) = ended {
+            // The list is from before that end, so only the next one starts checks.
+            numbers.remove(&number);
+            continue;
+        }
+        let areas = due.borrow_and_update().clone();
+        for area in areas {
+            if numbers.len() < AREAS_AT_ONCE && numbers.insert(area.number) {
+                running.push(check_and_report(context, area, due.clone()));
+            }
+        }
+    }
+}
+
+/// Returns the number of the area.
+async fn check_and_report(context: &Context, area: pb::Area, mut due: watch::Receiver<Vec<pb::Area>>) -> u64 {
+    let marking = marking_to_check(&area);
+    let work = async {
+        let unchecked = tree(context, &area).await?;
+        context.upkeep.finish_check(area.number, marking.unwrap_or_default(), unchecked).await
+    };
+    let is_same = |other: &pb::Area| other.number == area.number && marking_to_check(other) == marking;
+    let withdrawn = async { due.wait_for(|due| !due.iter().any(is_same)).await.is_ok() };
+    let result = tokio::select! {
+        result = work => result,
+        _ = withdrawn => Ok(()),
+        () = context.until(|map| !context.is_chosen(map)) => Ok(()),
+    };
+    if let Err(error) = result {
+        tracing::warn!(area = area.number, %error, "cannot check the files of an area; trying again");
+        tokio::time::sleep(PAUSE).await;
+    }
+    area.number
+}
+
+/// Checks a tree that is marked, and returns what it cannot rewrite. After an error, another try may succeed.
+pub(crate) async fn tree(context: &Context, area: &pb::Area) -> Result<Option<pb::UncheckedFiles>> {
+    let mut check = Check {
+        context,
+        area,
+        purged: BTreeSet::new(),
+        failed: BTreeSet::new(),
+        first: String::new(),
+        setback: None,
+    };
+    let mut marking = Marking::checking(area);
+    let mut progressed = Instant::now();
+    while check.failed.len() < FILES_KEPT_MAX {
+        let wave = marking.next_wave();
+        if wave.is_empty() {
+            break;
+        }
+        let mut refusal = None;
+        for (step, reply) in context.upkeep.mark_areas(wave).await {
+            let mut reply = reply.map_err(|error| refusal = Some(error)).ok();
+            if let Some(reply) = &mut reply {
+                reply.changed += check.borrowers(std::mem::take(&mut reply.borrowers)).await;
+                reply.changed += check.departed(&step, &reply.departed).await;
+                progressed = Instant::now();
+            }
+            marking.answered(step, reply);
+        }
+        match refusal {
+            Some(error) if progressed.elapsed() > STALLED_MAX => return Err(error),
+            Some(_) => tokio::time::sleep(STEP_PAUSE).await,
+            None => {}
+        }
+    }
+    let count = check.failed.len() as u32;
+    let unchecked = (count > 0).then_some(pb::UncheckedFiles { count, first: check.first });
+    check.setback.map_or(Ok(unchecked), Err)
+}
+
+struct Check<'a> {
+    context: &'a Context,
+    area: &'a pb::Area,
+    /// The purged lenders that were checked.
+    purged: BTreeSet<InodeId>,
+    /// The files that cannot be rewritten, and what to say of the first one.
+    failed: BTreeSet<u64>,
+    first: String,
+    /// An error that may pass. The check goes on with the other files, and is repeated.
+    setback: Option<ClientError>,
+}
+
+impl Check<'_> {
+    /// Opens or rewrites the files of one reply and their purged lenders, and returns how many.
+    async fn borrowers(&mut self, mut waiting: Vec<pb::Borrower>) -> u32 {
+        let context = self.context;
+        let area = self.area.number;
+        let mut changed = 0;
+        waiting.retain(|borrower| !self.failed.contains(&borrower.file));
+        while !waiting.is_empty() {
+            let borrowers = std::mem::take(&mut waiting);
+            let verdicts =
+                Vec::from_iter(borrowers.iter().map(|found| judge(context, InodeId(found.file), area)));
+            let verdicts: Vec<Result<Verdict>> =
+                stream::iter(verdicts).buffered(FILES_IN_FLIGHT).collect().await;
+            let mut harmless = Vec::new();
+            for (borrower, verdict) in borrowers.into_iter().zip(verdicts) {
+                let done = match verdict {
+                    Ok(Verdict::Harmless { purged }) => {
+                        harmless.push(InodeId(borrower.file));
+                        for lender in purged {
+                            waiting.extend(
+                                self.is_new(lender)
+                                    .then(|| pb::Borrower { file: lender.0, ..borrower.clone() }),
+                            );
+                        }
+                        Ok(())
+                    }
+                    Ok(Verdict::GivesAway) => rewrite(context, &borrower, InodeId(self.area.directory)).await,
+                    Err(error) => Err(error),
+                };
+                match done {
+                    Ok(()) => changed += 1,
+                    Err(error) => self.fail(&borrower, error),
+                }
+            }
+            if let Err(error) = context.upkeep.open_in_area(area, harmless).await {
+                self.setback = Some(error);
+            }
+        }
+        changed
+    }
+
+    /// Whether a purged lender is met for the first time, as far as this remembers.
+    fn is_new(&mut self, lender: InodeId) -> bool {
+        if self.purged.len() == FILES_KEPT_MAX {
+            self.purged.clear();
+        }
+        !self.failed.contains(&lender.0) && self.purged.insert(lender)
+    }
+
+    fn fail(&mut self, borrower: &pb::Borrower, error: ClientError) {
+        if may_pass(&error) {
+            self.setback = Some(error);
+            return;
+        }
+        let file = InodeId(borrower.file);
+        let name = String::from_utf8_lossy(&borrower.name);
+        tracing::warn!(area = self.area.number, %file, %name, %error, "cannot rewrite a file that borrows from outside its area");
+        if self.failed.is_empty() {
+            self.first = format!("{name} (inode {file}): {error}").trim_start().to_owned();
+            while self.first.len() > UNCHECKED_TEXT_BYTES_MAX {
+                self.first.pop();
+            }
+        }
+        self.failed.insert(borrower.file);
+    }
+
+    /// Tells the shard of `step` where the targets of its former names are. Returns how many entries that has changed.
+    async fn departed(&mut self, step: &pb::MarkArea, targets: &[u64]) -> u32 {
+        locate(self.context, step, targets).await.map_err(|error| self.setback = Some(error)).unwrap_or(0)
+    }
+}
+
+async fn locate(context: &Context, step: &pb::MarkArea, targets: &[u64]) -> Result<u32> {
+    let targets = BTreeSet::from_iter(targets.iter().copied());
+    let asked = Vec::from_iter(targets.into_iter().map(|inode| context.upkeep.attributes_of(InodeId(inode))));
+    let asked: Vec<Option<pb::Attributes>> =
+        stream::iter(asked).buffered(FILES_IN_FLIGHT).try_collect().await?;
+    let inside = asked.into_iter().flatten().filter(|found| !found.areas.is_empty());
+    let found = Vec::from_iter(inside.map(|found| pb::InodeAreas { inode: found.inode, areas: found.areas }));
+    if found.is_empty() {
+        return Ok(0);
+    }
+    let answer = context.upkeep.mark_areas(vec![pb::MarkArea { found, ..step.clone() }]).await.pop();
+    answer.map_or(Ok(0), |(_, reply)| reply.map(|reply| reply.changed))
+}
+
+/// Checks a file that was published with lenders which may be outside its areas. Afterwards the file has no mark for that.
+///
+/// It leaves an area that is being marked for a later round, because the lenders may be about to get that mark.
+pub(crate) async fn published(context: &Context, marked: &pb::MarkedFile) -> Result<()> {
+    let file = InodeId(marked.file);
+    let areas =
+        BTreeMap::from_iter(context.client.areas().await?.into_iter().map(|area| (area.number, area)));
+    for &number in &marked.unchecked_areas {
+        let area = areas.get(&number).filter(|area| area.state() != pb::AreaState::Clearing);
+        if area.is_some_and(|area| area.state() == pb::AreaState::Marking) {
+            continue;
+        }
+        let gives_away = area.is_some() && matches!(judge(context, file, number).await?, Verdict::GivesAway);
+        let Some(area) = area.filter(|_| gives_away) else {
+            context.upkeep.open_in_area(number, vec![file]).await?;
+            continue;
+        };
+        let borrower = pb::Borrower { file: file.0, directory: marked.directory, name: marked.name.clone() };
+        return match rewrite(context, &borrower, InodeId(area.directory)).await {
+            Err(error) if !may_pass(&error) => {
+                tracing::warn!(area = number, %file, %error, "cannot rewrite a file that borrows from outside its area");
+                context.upkeep.unmark(file.shard(), vec![file.0]).await
+            }
+            result => result,
+        };
+    }
+    Ok(())
+}
+
+enum Verdict {
+    /// Its readers could fetch bytes from outside the area that are not in the file.
+    GivesAway,
+    /// `purged`: the lenders inside the area that have pieces, and no entry by which a check would meet them.
+    Harmless { purged: Vec<InodeId> },
+}
+
+/// A lender inside the area has a check of its own. One outside is harmless if the file has all of it, and the same holds for its lenders.
+async fn judge(context: &Context, file: InodeId, area: u64) -> Result<Verdict> {
+    let mut waiting = vec![file];
+    let mut outside = BTreeSet::new();
+    let mut purged = Vec::new();
+    while let Some(borrower) = waiting.pop() {
+        for (lender, ranges) in context.upkeep.borrowed_ranges(borrower).await? {
+            // A lender goes when its borrower is restriped.
+            let Some(found) = context.upkeep.attributes_of(lender).await? else { continue };
+            let has_pieces = found.own_size.is_some();
+            if found.areas.contains(&area) {
+                purged.extend((found.nameless && has_pieces).then_some(lender));
+            } else if outside.insert(lender) {
+                if !is_whole(ranges, found.size) || outside.len() > OUTSIDE_MAX {
+                    return Ok(Verdict::GivesAway);
+                }
+                waiting.extend(has_pieces.then_some(lender));
+            }
+        }
+    }
+    Ok(Verdict::Harmless { purged })
+}
+
+/// Gives a file plain spans. `top` is the top of its area.
+async fn rewrite(context: &Context, borrower: &pb::Borrower, top: InodeId) -> Result<()> {
+    let file = InodeId(borrower.file);
+    let directory = first_directory(context, [InodeId(borrower.directory), top]).await?;
+    match make_plain(context, &RecentClaims::default(), &directory, file).await {
+        Ok(Outcome::Written(_)) => Ok(()),
+        Ok(Outcome::Spared(need)) => {
+            Err(ClientError::Invalid(format!("it would lose redundancy that is needed: {}", need.name())))
+        }
+        // It was purged meanwhile.
+        Err(_) if context.upkeep.attributes_of(file).await?.is_none() => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// The first of these directories whose policies are known, or the root.
+async fn first_directory(context: &Context, directories: [InodeId; 2]) -> Result<Directory> {
+    for directory in directories.into_iter().filter(|directory| !directory.is_null()) {
+        match context.client.directory_inode(directory).await {
+            Err(error) if !may_pass(&error) => {}
+            found => return found,
+        }
+    }
+    context.client.directory_inode(InodeId::ROOT).await
+}
+
+fn may_pass(error: &ClientError) -> bool {
+    error.is_unreachable()
+        || error.refusal() == Some(Refusal::Busy)
+        || matches!(error, ClientError::WriteFailed { .. })
+}

@@ -1,0 +1,126 @@
+//! Files whose lenders may be outside an area (AR-5, ADR 0077).
+//!
+//! A reader of a file can fetch all of its lenders. So an area does not open the contents of such a file until the janitor has checked
+//! it. The file's attributes are open all along.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::pb::shard_reply::Result as Reply;
+use eggs_proto::pb::shard_request::Op;
+use eggs_proto::{InodeId, ServiceError, ShardError, ShardId, pb};
+
+use crate::context::{Context, Stop};
+use crate::rights::Rights;
+use crate::schema;
+
+/// A step of the check looks up this many lenders of one file. It leaves a file with more to the janitor.
+const LOOKED_UP_MAX: usize = 32;
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Whether rows record what reaches out of an area.
+    pub fn checks_areas(&self) -> bool {
+        self.meta().level >= LEVEL_NEEDS
+    }
+
+    /// Notes the areas of a lender in a file that is being written. `is_first`: none of its pieces has a lender yet.
+    pub fn note_lender(&self, row: &mut pb::EdenRow, areas: &[u64], is_first: bool) {
+        if is_first && self.checks_areas() {
+            row.lenders_areas = areas.to_vec();
+        }
+        row.lenders_areas.retain(|area| areas.contains(area));
+    }
+
+    /// The areas of a new file that some lender is not in. Its writer may have chosen the lenders before there was such an area.
+    ///
+    /// The writer's own areas are left out. It has its lenders from files that were checked, or by other grants that it could copy from.
+    pub fn areas_to_check(&self, areas: &[u64], written: &pb::EdenRow) -> Vec<u64> {
+        if written.lenders.is_empty() || !self.checks_areas() {
+            return Vec::new();
+        }
+        let grants = self.reach.as_ref().map_or(&[][..], |reach| &reach.grants[..]);
+        let is_safe = |area: &u64| {
+            written.lenders_areas.contains(area) || grants.iter().any(|grant| grant.area == *area)
+        };
+        areas.iter().copied().filter(|area| !is_safe(area)).collect()
+    }
+
+    /// Whether this shard sees by itself that all lenders of a file are in an area. A check meets a purged lender only by its
+    /// borrowers, so the janitor must look at those.
+    pub fn has_lenders_in(&self, row: &pb::FileRow, area: u64) -> Result<bool, TableError> {
+        if row.lenders.len() > LOOKED_UP_MAX {
+            return Ok(false);
+        }
+        for &lender in &row.lenders {
+            let found: Option<pb::FileRow> = schema::get(&*self.tx, &schema::file_key(InodeId(lender)))?;
+            if found.is_none_or(|found| {
+                !found.areas.contains(&area) || found.nameless && !found.lenders.is_empty()
+            }) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Whether the caller has its role in a file only by areas that have not checked it.
+pub(crate) fn is_closed<T: Table + ?Sized>(
+    view: &T,
+    rights: Rights<'_>,
+    file: InodeId,
+) -> Result<bool, TableError> {
+    let row: Option<pb::FileRow> = schema::get(view, &schema::file_key(file))?;
+    let Some(row) = row.filter(|row| !row.unchecked_areas.is_empty()) else { return Ok(false) };
+    let checked =
+        Vec::from_iter(row.areas.iter().copied().filter(|area| !row.unchecked_areas.contains(area)));
+    Ok(rights.covers(&row.areas) && !rights.covers(&checked))
+}
+
+/// Refuses an answer that has pieces of a closed file, since each piece comes with a ticket for its lender.
+pub(crate) fn check_answer<'a, T: Table + ?Sized + 'a>(
+    views: impl Fn(ShardId) -> Option<&'a T>,
+    rights: Rights<'_>,
+    op: &Op,
+    reply: Reply,
+) -> Result<Reply, Stop> {
+    for file in files_with_pieces(op, &reply) {
+        let Some(view) = views(file.shard()) else { continue };
+        if is_closed(view, rights, file)? {
+            return Err(refusal(view, rights, file)?.into());
+        }
+    }
+    Ok(reply)
+}
+
+fn files_with_pieces(op: &Op, reply: &Reply) -> Vec<InodeId> {
+    let version = |inode: u64, attributes: Option<&pb::Attributes>| {
+        InodeId(attributes.and_then(|found| found.linked).map_or(inode, |linked| linked.version))
+    };
+    match (reply, op) {
+        (Reply::Walk(walk), _) => std::iter::once(walk)
+            .chain(walk.second.as_deref())
+            .filter(|walk| walk.composed.is_some())
+            .map(|walk| version(walk.inode, walk.attributes.as_ref()))
+            .collect(),
+        (Reply::OpenMany(many), _) => {
+            let composed = many.inodes.iter().filter(|opened| opened.composed.is_some());
+            composed
+                .filter_map(|opened| opened.attributes.as_ref())
+                .map(|found| InodeId(found.inode))
+                .collect()
+        }
+        (Reply::GetPieces(_), Op::GetPieces(op)) => vec![InodeId(op.file)],
+        _ => Vec::new(),
+    }
+}
+
+/// The janitor comes to a marked file by itself, so the reader should wait for that.
+fn refusal<T: Table + ?Sized>(view: &T, rights: Rights<'_>, file: InodeId) -> Result<pb::Error, TableError> {
+    const WHY: &str = "shares contents with files that may be outside the granted directory";
+    Ok(if view.get(&schema::mark_key(file))?.is_some() {
+        let message = format!("resource busy: inode {file} {WHY}, and waits for the janitor");
+        pb::Error { message, ..ShardError::Locked.bare() }
+    } else {
+        let message = format!("permission denied: inode {file} {WHY}, and the janitor has not rewritten it");
+        pb::Error { message, ..rights.refusal() }
+    })
+}
