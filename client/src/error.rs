@@ -19,8 +19,7 @@ const SHUT_OUT: &str =
 /// Ends every reason which says that a part of the past was purged or collected.
 pub(crate) const NOT_KEPT: &str = "not kept any more";
 
-/// Begins the reason of every refusal by a quota.
-pub(crate) const OVER_QUOTA: &str = "disk quota exceeded";
+pub(crate) use eggs_proto::credit::OVER_QUOTA;
 
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -206,7 +205,7 @@ impl ClientError {
     /// A closed cluster does not accept the login of this user.
     pub(crate) fn login_refused(name: &str) -> ClientError {
         let reason = format!(
-            "permission denied: this cluster is closed and does not accept the login of {name}; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
+            "permission denied: this cluster is closed and does not accept the login of {name}, which has expired or was ended; ask an admin for a new one and run `eggsctl login`, or remove it with `eggsctl logout`"
         );
         ClientError::refused(Refusal::PermissionDenied, reason, "cluster")
     }
@@ -275,6 +274,7 @@ impl ClientError {
                 let reason = shortened(error.message.strip_suffix(&code).unwrap_or(&error.message));
                 return ClientError::refused(Refusal::NoSpace, reason, path);
             }
+            E::NoSpace if error.message.contains(OVER_QUOTA) => return ClientError::over_quota(error, path),
             E::NoSpace => {
                 // Of which host, as far as the shard said.
                 let said = error.message.strip_suffix(&format!(": {code}")).unwrap_or_default();
@@ -312,6 +312,7 @@ impl ClientError {
         use CrossdirError as E;
         let Some(code) = E::from_code(error.code) else { return ClientError::unknown(error, path) };
         let kind = match code {
+            E::NoSpace if error.message.contains(OVER_QUOTA) => return ClientError::over_quota(error, path),
             E::NoSpace => Refusal::NoSpace,
             E::Unauthorized => return ClientError::unauthorized(error, code, path),
             E::NotOwned => Refusal::NotOwned,
@@ -331,6 +332,13 @@ impl ClientError {
             _ => return ClientError::unknown(error, path),
         };
         ClientError::refused(kind, code, path)
+    }
+
+    /// A server has refused for a quota. Its message names the limit in parentheses.
+    fn over_quota(error: &pb::Error, path: impl fmt::Display) -> ClientError {
+        let said = error.message.find(OVER_QUOTA).map_or(OVER_QUOTA, |at| &error.message[at..]);
+        let reason = said.split_inclusive(')').next().unwrap_or(OVER_QUOTA);
+        ClientError::refused(Refusal::NoSpace, shortened(reason), path)
     }
 
     /// A closed cluster says which role is missing.

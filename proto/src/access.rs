@@ -6,12 +6,15 @@
 
 use std::sync::Arc;
 
+use crate::ids::InodeId;
+use crate::pass::Pass;
 use crate::pb::{self, UserRole};
 
 /// What a caller of a closed cluster may do. Each role may also do what those before it may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// The cluster does not know the caller, who may ask for its way in. Or it is a user who has only grants.
+    #[default]
     Stranger,
     Reader,
     Writer,
@@ -100,6 +103,10 @@ pub enum Caller {
         /// That of the user, as its pass says. 0 without a pass.
         number: u64,
         grants: Arc<[pb::Grant]>,
+        /// These as in [`Pass`](crate::pass::Pass).
+        id: u64,
+        ways: Arc<[u64]>,
+        is_lowered: bool,
     },
 }
 
@@ -116,7 +123,47 @@ fn role_of(grant: &pb::Grant) -> Role {
 impl Caller {
     /// One that has a role in the cluster, and no pass of a user.
     pub fn known(name: &str, role: Role) -> Caller {
-        Caller::Known { name: name.into(), role, number: 0, grants: Arc::default() }
+        Pass { name: name.to_owned(), role, ..Pass::default() }.caller()
+    }
+
+    /// The name of the caller, if it is a user of the registry. No user has the number 0.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Caller::Known { name, number: 1.., .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Identifies a user whatever its rights are, until it gets a new login. Below level 4 this is its number. 0 for other callers.
+    pub fn id(&self) -> u64 {
+        match self {
+            Caller::Anybody => 0,
+            Caller::Known { id: 0, number, .. } => *number,
+            Caller::Known { id, .. } => *id,
+        }
+    }
+
+    /// The directories that lead or led to its areas, in ascending order.
+    pub fn ways(&self) -> &[u64] {
+        match self {
+            Caller::Anybody => &[],
+            Caller::Known { ways, .. } => ways,
+        }
+    }
+
+    pub fn is_on_way(&self, directory: InodeId) -> bool {
+        self.ways().binary_search(&directory.0).is_ok()
+    }
+
+    /// Whether its pass has less than its user's login would get.
+    pub fn is_lowered(&self) -> bool {
+        matches!(self, Caller::Known { is_lowered: true, .. })
+    }
+
+    /// Whether it is known to have all rights of a user. Only such a caller may hand out rights that outlast its pass. A pass without an
+    /// id cannot tell whether it was lowered.
+    pub fn is_whole_user(&self) -> bool {
+        matches!(self, Caller::Known { id: 1.., is_lowered: false, .. })
     }
 
     /// Whether the cluster is closed and does not know it.

@@ -128,10 +128,20 @@ pub const NOTE_BYTES_MAX: usize = 1024;
 pub const FAILURE_DOMAIN_BYTES_MAX: usize = 64;
 pub const USER_NAME_BYTES_MAX: usize = 64;
 pub const USERS_MAX: usize = 10_000;
-/// Grants of one user. Every request carries all of them in its pass.
+/// Grants of one user, or of one group.
 pub const GRANTS_MAX: usize = 32;
+/// Areas in which a user has a role, together with its groups. Every request carries all of them in its pass.
+pub const PASS_GRANTS_MAX: usize = 64;
+/// Directories on the way of one area …
+pub const WAY_MAX: usize = 64;
+/// … and on all ways of one pass, which must fit into a header.
+pub const PASS_WAYS_MAX: usize = 512;
 /// The registry keeps the paths of areas and of the roots of access keys up to this length.
 pub const GRANT_PATH_BYTES_MAX: usize = 1024;
+/// The longest life of a share link.
+pub const SHARE_LINK_LIFETIME_MAX: std::time::Duration = std::time::Duration::from_secs(366 * 24 * 3600);
+/// It keeps this much of what the janitor says about the files of an area that cannot be rewritten.
+pub const UNCHECKED_TEXT_BYTES_MAX: usize = 256;
 /// Numbers of new hosts that were not used yet …
 pub const INVITATIONS_MAX: usize = 100;
 /// … and how long each can be used.

@@ -73,7 +73,7 @@ messages! {
     LoanRow MarkRow PiecesRow
     CrossdirMetaRow CrossdirSessionRow CrossdirTransactionRow
     BlockServiceRow Export GroupRow Handover InvitationRow Job Pin RegistryMetaRow StoreRow UserRow
-    AccessKey Area AuditEntry BackupSettings ClusterEvent Sample
+    AccessKey Area AuditEntry BackupSettings ClusterEvent Sample ShareLink UserGroup
 
     // What people paste.
     Invitation Login

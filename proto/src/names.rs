@@ -54,6 +54,9 @@ pub fn user_name(name: &str) -> bool {
     (1..=USER_NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(allowed)
 }
 
+/// In grants, this and the name of a group stand in place of a user's name. No user has such a name.
+pub const GROUP_PREFIX: &str = "group:";
+
 /// The user whose grants unsigned requests of S3 have.
 pub const ANONYMOUS: &str = "anonymous";
 /// The same where they read a snapshot. It is also the id by which a gateway asks for these grants.

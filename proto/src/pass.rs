@@ -4,13 +4,15 @@
 //! has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area and the first letter of a role. Daemons of 0.2.0 refuse such a
 //! pass, and one with the role `none`.
 //!
+//! From level 4 on, `:ID:WAYS:OWNER:LOWERED` follows the grants, which may then be empty: `:3:8000000000000000,8000000000000101:1000.100:0`.
+//!
 //! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
 
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 
 use crate::access::{Caller, Role};
 use crate::mac::{self, Key, Mac};
-use crate::pb::{Access, Grant, UserRole};
+use crate::pb::{Access, Grant, Owner, UserRole};
 
 /// What the key of passes is derived for.
 const PURPOSE: &str = "EggsFS 2026-12-22 passes of users";
@@ -25,7 +27,7 @@ pub fn key(secret: &[u8; 32]) -> Key {
     blake3::derive_key(PURPOSE, secret)
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pass {
     /// As [`user_name`](crate::names::user_name) allows it.
     pub name: String,
@@ -35,21 +37,51 @@ pub struct Pass {
     pub number: u64,
     pub epoch: u64,
     pub grants: Vec<Grant>,
+    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed, since daemons of 0.3.0 would
+    /// refuse the pass.
+    pub id: u64,
+    /// The directories that lead or led to its areas, in ascending order. Empty if it may read everything.
+    pub ways: Vec<u64>,
+    pub owner: Option<Owner>,
+    /// It has less than the login of its user would get, so it makes no keys, links or grants.
+    pub is_lowered: bool,
 }
 
 impl Pass {
     /// For a daemon, and for whoever else has the cluster secret. It does not end, as the secret does not.
     pub fn of_daemon() -> Pass {
-        Pass { name: "daemon".to_owned(), role: Role::Daemon, number: 0, epoch: u64::MAX, grants: Vec::new() }
+        Pass { name: "daemon".to_owned(), role: Role::Daemon, epoch: u64::MAX, ..Pass::default() }
     }
 
     pub fn sign(&self, key: &Key) -> String {
-        let Pass { name, role, number, epoch, grants } = self;
+        let Pass { name, role, number, epoch, grants, .. } = self;
         let grants = Vec::from_iter(grants.iter().filter_map(write_grant)).join(",");
-        let colon = if grants.is_empty() { "" } else { ":" };
-        let signed = format!("{name}:{}:{number}:{epoch}{colon}{grants}", role_name(*role));
+        let colon = if grants.is_empty() && self.id == 0 { "" } else { ":" };
+        let signed = format!("{name}:{}:{number}:{epoch}{colon}{grants}{}", role_name(*role), self.tail());
         let mac = HEXLOWER.encode(&seal(key, &signed));
         format!("{signed}:{mac}")
+    }
+
+    /// What follows the grants.
+    fn tail(&self) -> String {
+        if self.id == 0 {
+            return String::new();
+        }
+        let ways = Vec::from_iter(self.ways.iter().map(|directory| format!("{directory:x}"))).join(",");
+        let owner = self.owner.map(|Owner { uid, gid }| format!("{uid}.{gid}")).unwrap_or_default();
+        format!(":{}:{ways}:{owner}:{}", self.id, u8::from(self.is_lowered))
+    }
+
+    /// Reads the parts of [`tail`](Self::tail).
+    fn with_tail(self, parts: &[&str]) -> Option<Pass> {
+        let &[id, ways, owner, lowered] = parts else { return parts.is_empty().then_some(self) };
+        let ways = ways.split_terminator(',').map(|directory| u64::from_str_radix(directory, 16).ok());
+        let owner = match owner.split_once('.') {
+            Some((uid, gid)) => Some(Owner { uid: uid.parse().ok()?, gid: gid.parse().ok()? }),
+            None => None,
+        };
+        let ways = ways.collect::<Option<_>>()?;
+        Some(Pass { id: id.parse().ok()?, ways, owner, is_lowered: lowered != "0", ..self })
     }
 
     /// Reads a pass. `None`: no daemon of the cluster has signed it.
@@ -63,15 +95,22 @@ impl Pass {
         let (name, role) = (parts.next()?.to_owned(), parts.next()?);
         let role = ROLES.into_iter().find(|known| role_name(*known) == role)?;
         let (number, epoch) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let grants = parts.next().into_iter().flat_map(|grants| grants.split(','));
+        let grants = parts.next().into_iter().flat_map(|grants| grants.split_terminator(','));
         let grants = grants.map(read_grant).collect::<Option<_>>()?;
-        parts.next().is_none().then_some(Pass { name, role, number, epoch, grants })
+        Pass { name, role, number, epoch, grants, ..Pass::default() }.with_tail(&Vec::from_iter(parts))
     }
 
     /// The sender of the requests that show it.
     pub fn caller(&self) -> Caller {
-        let (name, grants) = (self.name.as_str().into(), self.grants.as_slice().into());
-        Caller::Known { name, role: self.role, number: self.number, grants }
+        Caller::Known {
+            name: self.name.as_str().into(),
+            role: self.role,
+            number: self.number,
+            grants: self.grants.as_slice().into(),
+            id: self.id,
+            ways: self.ways.as_slice().into(),
+            is_lowered: self.is_lowered,
+        }
     }
 
     /// The highest role that it has in any directory.
@@ -82,6 +121,7 @@ impl Pass {
     /// The same pass with no higher role than this, in the cluster or in any area.
     #[must_use]
     pub fn at_most(mut self, role: Role) -> Pass {
+        self.is_lowered |= self.highest_role() > role;
         self.role = self.role.min(role);
         self.grants.retain_mut(|grant| {
             let limit = Role::of_user(grant.role()).min(Some(role));
@@ -130,7 +170,7 @@ mod tests {
     const KEY: Key = [7; 32];
 
     fn pass() -> Pass {
-        Pass { name: "ann".to_owned(), role: Role::Writer, number: 3, epoch: 9, grants: Vec::new() }
+        Pass { name: "ann".to_owned(), role: Role::Writer, number: 3, epoch: 9, ..Pass::default() }
     }
 
     fn limited() -> Pass {
@@ -146,6 +186,22 @@ mod tests {
         assert_eq!((limited().highest_role(), lowered.highest_role()), (Role::Admin, Role::Writer));
         assert_eq!(limited().at_most(Role::Stranger).grants, []);
         assert_eq!(pass().at_most(Role::Reader).role, Role::Reader);
+    }
+
+    #[test]
+    fn only_a_pass_with_an_id_has_ways_an_owner_and_a_flag() {
+        let owner = Some(Owner { uid: 1000, gid: 100 });
+        let full = Pass { id: 2, ways: vec![10, 255], owner, ..limited() };
+        for (pass, beginning) in [
+            (Pass { id: 2, ..pass() }, "ann:writer:3:9::2:::0:"),
+            (full.clone().at_most(Role::Admin), "ann:none:3:9:0r,7w,9a:2:a,ff:1000.100:0:"),
+            (full.clone().at_most(Role::Reader), "ann:none:3:9:0r,7r,9r:2:a,ff:1000.100:1:"),
+        ] {
+            let text = pass.sign(&KEY);
+            assert!(text.starts_with(beginning), "{text}");
+            assert_eq!(Pass::open(&text, &KEY), Some(pass));
+        }
+        assert_eq!(Pass { id: 0, ..full }.sign(&KEY), limited().sign(&KEY));
     }
 
     #[test]

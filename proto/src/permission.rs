@@ -49,6 +49,7 @@ impl registry_request::Op {
             // The list has the names of users.
             Self::ListActivity(_) => Needs::ADMIN,
             Self::ReadSamples(_) | Self::ListEvents(_) | Self::ListProblems(_) => Needs::READER,
+            Self::NoteChange(note) if !note.user.is_empty() => Needs::DAEMON,
             Self::ListAudit(_) | Self::NoteChange(_) => Needs::ADMIN,
             Self::Map(map) if map.with_keys => Needs::DAEMON,
             Self::ListCaches(list) if list.all => Needs::DAEMON,
@@ -113,26 +114,40 @@ impl registry_request::Op {
     /// concerns that user (RG-37).
     pub fn is_open_to(&self, caller: &Caller) -> bool {
         let needs = self.needs();
-        !needs.secret
-            && match self {
-                Self::Map(_) | Self::Whoami(_) | Self::ListGrants(_) | Self::ReportActivity(_) => {
-                    !caller.is_stranger()
+        self.is_delegated_to(caller)
+            || !needs.secret
+                && match self {
+                    Self::Map(_) | Self::Whoami(_) | Self::ListGrants(_) | Self::ReportActivity(_) => {
+                        !caller.is_stranger()
+                    }
+                    Self::PutPin(put) if put.locks() => false,
+                    Self::RegisterMount(_)
+                    | Self::ReportBlocks(_)
+                    | Self::ListCaches(_)
+                    | Self::ListExports(_)
+                    | Self::ListPins(_)
+                    | Self::CheckPurge(_)
+                    | Self::FindSettings(_)
+                    | Self::ChangeHandover(_)
+                    | Self::ListHandovers(_)
+                    | Self::AddShareLink(_)
+                    | Self::RemoveShareLink(_)
+                    | Self::ListShareLinks(_)
+                    | Self::PutPin(_)
+                    | Self::DeletePin(_) => caller.has_grant(needs.role),
+                    _ => false,
                 }
-                Self::PutPin(put) if put.locks() => false,
-                Self::RegisterMount(_)
-                | Self::ReportBlocks(_)
-                | Self::ListCaches(_)
-                | Self::ListExports(_)
-                | Self::ListPins(_)
-                | Self::CheckPurge(_)
-                | Self::FindSettings(_)
-                | Self::ChangeHandover(_)
-                | Self::ListHandovers(_)
-                | Self::AddShareLink(_)
-                | Self::RemoveShareLink(_)
-                | Self::ListShareLinks(_)
-                | Self::PutPin(_)
-                | Self::DeletePin(_) => caller.has_grant(needs.role),
+    }
+
+    /// Whether a user may ask for it about its own keys, snapshots or directories (RG-42).
+    fn is_delegated_to(&self, caller: &Caller) -> bool {
+        caller.is_whole_user()
+            && match self {
+                Self::AddAccessKey(_) | Self::RemoveAccessKey(_) | Self::ListAccessKeys(_) => true,
+                Self::SetGrant(_) | Self::ListGrants(_) => caller.has_grant(Role::Admin),
+                Self::DeletePin(delete) if !delete.breaks_lock => {
+                    caller.role_in(&[]) >= Role::Writer || caller.has_grant(Role::Writer)
+                }
                 _ => false,
             }
     }
@@ -146,9 +161,12 @@ impl registry_request::Op {
             (Self::DeletePin(_), _) => "removing snapshots",
             (Self::ChangeHandover(_) | Self::ListHandovers(_), Role::Writer) => purpose::CHANGE_DIRECTORIES,
             (Self::PutJob(_), Role::Writer) => "collecting deleted files",
-            (Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_), _) => "sharing by links",
+            (Self::AddShareLink(_) | Self::RemoveShareLink(_) | Self::ListShareLinks(_), _) => {
+                "sharing by links"
+            }
             (Self::ListActivity(_), _) => "seeing what others do",
             (Self::ListAudit(_) | Self::NoteChange(_), _) => "using the audit log",
+            (Self::ChangeUserGroup(_) | Self::ListUserGroups(_), _) => "managing groups",
             (Self::ListUsers(_), _) => "seeing who has a login",
             (Self::ListGrants(_), Role::Admin) => "seeing the grants of others",
             (Self::ChangeBackups(_), _) => "managing backups",

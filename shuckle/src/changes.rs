@@ -19,7 +19,10 @@ use eggs_shuckle_core::repairs::task_kind;
 /// What a request changes. `None`: nothing that belongs in the audit log.
 pub(crate) fn object(op: &Op) -> Option<String> {
     match op {
-        Op::AddUser(op) => Some(with_role(&op.name, op.role())),
+        Op::AddUser(op) => {
+            let expires_at = Some(op.expires_at).filter(|at| *at != 0);
+            Some(with_settings(&with_role(&op.name, op.role()), op.owner, expires_at))
+        }
         Op::SetRole(op) => Some(with_role(&op.name, op.role())),
         Op::RemoveUser(op) => Some(op.name.clone()),
         Op::SetGrant(op) => {
@@ -59,12 +62,16 @@ pub(crate) fn object(op: &Op) -> Option<String> {
             }
             _ => None,
         },
-        Op::RenewUser(op) => Some(op.name.clone()),
+        Op::RenewUser(op) => Some(with_settings(&op.name, None, op.expires_at)),
         Op::RaiseReplicas(op) => Some(format!("{} replicas", op.replicas)),
         Op::ChangeBackups(op) => op.change.as_ref().map(backups),
-        Op::NoteChange(op) => Some(format!("{}: {}", op.operation, op.object)),
-        Op::SetUser(op) => Some(op.name.clone()),
-        Op::ChangeUserGroup(op) => Some(op.name.clone()),
+        // A shard has logged what it reports for a user.
+        Op::NoteChange(op) => op.user.is_empty().then(|| format!("{}: {}", op.operation, op.object)),
+        Op::SetUser(op) if op.clears_owner => {
+            Some(with_settings(&format!("{}, no uid and gid", op.name), op.owner, op.expires_at))
+        }
+        Op::SetUser(op) => Some(with_settings(&op.name, op.owner, op.expires_at)),
+        Op::ChangeUserGroup(op) => Some(group(op)),
         Op::AddShareLink(op) => Some(format!("link {:016x} to {}", op.id, String::from_utf8_lossy(&op.path))),
         Op::RemoveShareLink(op) => Some(format!("link {:016x}", op.id)),
         Op::Hello(_)
@@ -106,8 +113,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
     }
 }
 
-/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers and the admins of areas may
-/// do get none: they could push the changes of the cluster's admins out of it.
+/// The entry that the registry stores with the change. The list is bounded, so routine work and what writers do get none.
 pub(crate) fn entry(
     op: &Op,
     caller: &Caller,
@@ -116,7 +122,10 @@ pub(crate) fn entry(
 ) -> Option<pb::AuditEntry> {
     let is_daemon = caller.may(Needs::DAEMON, has_secret);
     let is_routine = |name: &str| is_follower_snapshot(name) || is_daemon && is_of_backup(name);
+    let is_admin = caller.may(Needs::ADMIN, has_secret);
+    let is_any_admin = is_admin || caller.has_grant(Role::Admin);
     let (operation, object) = match op {
+        Op::NoteChange(op) if !op.user.is_empty() => return Some(entry_of_shard(op)),
         Op::NoteChange(op) => (&op.operation[..], op.object.clone()),
         Op::PutPin(pb::PutPin { pin: Some(pin), .. }) if is_routine(&pin.name) && !pin.is_locked() => {
             return None;
@@ -133,7 +142,14 @@ pub(crate) fn entry(
             (operation_name(op), format!("snapshot {} of {}", pin.name, pin.path))
         }
         Op::PutJob(_) | Op::ChangeHandover(_) if op.needs().role < Role::Admin => return None,
-        Op::DeletePin(op) if is_of_export(&op.name) || !caller.may(Needs::ADMIN, has_secret) => return None,
+        Op::DeletePin(op) if is_of_export(&op.name) || !is_any_admin => return None,
+        // Every user could fill the list with these.
+        Op::AddAccessKey(_) | Op::RemoveAccessKey(_) if !caller.may(Needs::ADMIN, has_secret) => return None,
+        Op::AddShareLink(_) | Op::RemoveShareLink(_)
+            if !caller.may(Needs::ADMIN, has_secret) && !caller.has_grant(Role::Admin) =>
+        {
+            return None;
+        }
         // A new entry would also make every place write the registry again.
         Op::ChangeBackups(op) if !is_about_bucket(op) => return None,
         op => (operation_name(op), object(op)?),
@@ -144,8 +160,16 @@ pub(crate) fn entry(
         operation: operation.to_owned(),
         object,
         reported: matches!(op, Op::NoteChange(_)),
+        // A stranger changes the cluster only with an admin's invitation.
+        is_by_grant: !is_admin && !caller.is_stranger(),
         ..Default::default()
     })
+}
+
+/// The entry for what a shard or the coordinator has done for an admin. Its address is not known here.
+fn entry_of_shard(note: &pb::NoteChange) -> pb::AuditEntry {
+    let pb::NoteChange { user, operation, object, is_by_grant, purged, .. } = note.clone();
+    pb::AuditEntry { user, operation, object, is_by_grant, purged, ..Default::default() }
 }
 
 fn backups(change: &BackupChange) -> String {
@@ -166,7 +190,7 @@ fn is_about_bucket(op: &pb::ChangeBackups) -> bool {
 }
 
 fn is_by_admin(pin: &pb::Pin, caller: &Caller) -> bool {
-    caller.may(Needs::ADMIN, false) && !pin.is_automatic()
+    (caller.may(Needs::ADMIN, false) || caller.has_grant(Role::Admin)) && !pin.is_automatic()
 }
 
 fn is_of_export(name: &str) -> bool {
@@ -183,6 +207,24 @@ fn with_role(name: &str, role: UserRole) -> String {
     match role {
         UserRole::Gateway => format!("{name}, a gateway"),
         role => format!("{name} with the role {}", Role::of_user(role).map_or("none", role_name)),
+    }
+}
+
+fn with_settings(user: &str, owner: Option<pb::Owner>, expires_at: Option<u64>) -> String {
+    let owner = owner.map(|owner| format!(", uid {} and gid {}", owner.uid, owner.gid));
+    let expiry = expires_at.map(|at| match at {
+        0 => ", never expires".to_owned(),
+        at => format!(", expires {}", eggs_proto::text::utc_minute(eggs_proto::Time(at))),
+    });
+    format!("{user}{}{}", owner.unwrap_or_default(), expiry.unwrap_or_default())
+}
+
+fn group(op: &pb::ChangeUserGroup) -> String {
+    match (&op.add[..], &op.remove[..]) {
+        _ if op.deletes => format!("group {}, removed", op.name),
+        ([], []) => format!("group {}", op.name),
+        (added, []) => format!("group {} with {}", op.name, added.join(" ")),
+        (_, removed) => format!("group {} without {}", op.name, removed.join(" ")),
     }
 }
 
@@ -207,8 +249,14 @@ mod tests {
     #[test]
     fn routine_work_and_writers_get_no_stored_entry() {
         let has_entry = |op, role| {
-            entry(&op, &Caller::Known { name: "ann".into(), role, number: 1, grants: [].into() }, false, None)
-                .is_some()
+            entry(
+                &op,
+                &eggs_proto::pass::Pass { name: "ann".into(), role, number: 1, ..Default::default() }
+                    .caller(),
+                false,
+                None,
+            )
+            .is_some()
         };
         let put = |name: &str, made_by: &str| {
             let pin =

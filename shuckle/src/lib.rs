@@ -25,13 +25,18 @@
 
 pub mod args;
 mod changes;
+mod credit;
 mod dashboard;
+mod directories;
 mod joining;
 mod last_known;
+mod notes;
 mod purges;
 pub mod registry;
+mod rights;
 pub mod service;
-pub mod state;
+pub mod share_links;
+mod state;
 mod web;
 
 pub use last_known::last_known_stores;

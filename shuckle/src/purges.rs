@@ -3,73 +3,59 @@
 //!
 //! The registry runs the check of the client library, as a client with the cluster secret.
 
-use std::time::Duration;
-
+use eggs_client::ClientError;
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{Client, ClientError, ClusterSecret};
-use eggs_daemon::Secret;
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::{RegistryError, ServiceError, pb};
-use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::directories::Directories;
 
 /// Further checks are refused as busy.
 const CHECKS_MAX: usize = 256;
-/// For one request to a shard. The caller asks again.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct Purges {
-    advertised: String,
-    client: OnceCell<Client>,
     running: Semaphore,
 }
 
 impl Purges {
-    pub fn new(advertised: &str) -> Purges {
-        Purges {
-            advertised: advertised.to_owned(),
-            client: OnceCell::new(),
-            running: Semaphore::new(CHECKS_MAX),
-        }
+    pub fn new() -> Purges {
+        Purges { running: Semaphore::new(CHECKS_MAX) }
     }
 
     /// The answer names only the snapshots that are `visible`.
     pub async fn check(
         &self,
-        secret: &Secret,
+        directories: &Directories,
         op: &pb::CheckPurge,
         visible: &[pb::Pin],
     ) -> Result<pb::PurgeCheck, pb::Error> {
-        let (upkeep, _running) = self.begin(secret, op).await?;
+        let (upkeep, _running) = self.begin(directories, op).await?;
         upkeep.check_purge(op, visible).await.map_err(|error| failed(&error))
     }
 
     /// What the locked ones among `all` snapshots keep.
     pub async fn check_locks(
         &self,
-        secret: &Secret,
+        directories: &Directories,
         op: &pb::CheckPurge,
         all: pb::ListPinsReply,
     ) -> Result<pb::PurgeCheck, pb::Error> {
-        let (upkeep, _running) = self.begin(secret, op).await?;
+        let (upkeep, _running) = self.begin(directories, op).await?;
         upkeep.check_locks(&op.entries, all).await.map_err(|error| failed(&error))
     }
 
     async fn begin(
         &self,
-        secret: &Secret,
+        directories: &Directories,
         op: &pb::CheckPurge,
     ) -> Result<(Upkeep, SemaphorePermit<'_>), pb::Error> {
         if op.entries.len() > BATCH_OPS_MAX {
             return Err(RegistryError::Malformed.with(format_args!("{} entries", op.entries.len())));
         }
         let running = self.running.try_acquire().map_err(|_| RegistryError::Busy.with("too many purges"))?;
-        let connect = || {
-            let secret = ClusterSecret::new(secret.to_bytes());
-            Client::builder().address(&self.advertised).secret(secret).timeout(TIMEOUT).connect()
-        };
-        let client = self.client.get_or_try_init(connect).await.map_err(|error| failed(&error))?;
-        Ok((Upkeep::new(client), running))
+        Ok((Upkeep::new(directories.client().await?), running))
     }
 }
 

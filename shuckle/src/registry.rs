@@ -20,7 +20,7 @@ use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pass, pb};
+use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited, locked,
@@ -31,7 +31,9 @@ use tokio::sync::Notify;
 use tonic::{Extensions, Request, Status};
 
 use crate::changes;
+use crate::directories::Directories;
 use crate::purges::Purges;
+use crate::rights::Claim;
 use crate::service::GROUP;
 use crate::state::Known;
 
@@ -46,24 +48,28 @@ const ASK_MAX: Duration = Duration::from_millis(1500);
 /// Answers requests. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Registry {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    shell: Shell,
-    secret: Secret,
+pub(crate) struct Inner {
+    pub shell: Shell,
+    pub secret: Secret,
     cluster: Arc<OnceLock<ClusterId>>,
     patience: Duration,
     /// The times of heartbeats come from this clock, not from the hybrid one.
-    stopwatch: Stopwatch,
+    pub stopwatch: Stopwatch,
     started: Time,
-    health: Arc<Mutex<Health>>,
+    pub health: Arc<Mutex<Health>>,
     /// Wakes the planner.
     news: Notify,
+    /// Wakes the search for ways.
+    pub areas_changed: Notify,
     /// This store as part of the cluster, for requests to others.
     joined: OnceLock<Joined>,
     purges: Purges,
+    pub credit: crate::credit::Credit,
+    pub directories: Directories,
 }
 
 impl Registry {
@@ -77,6 +83,7 @@ impl Registry {
     ) -> Registry {
         let inner = Inner {
             shell: store.shell(SHELL),
+            directories: Directories::new(advertised, secret.clone()),
             secret,
             cluster: Arc::clone(store.cluster()),
             patience,
@@ -84,8 +91,10 @@ impl Registry {
             started: stopwatch.now(),
             health,
             news: Notify::new(),
+            areas_changed: Notify::new(),
             joined: OnceLock::new(),
-            purges: Purges::new(advertised),
+            credit: Default::default(),
+            purges: Purges::new(),
         };
         Registry { inner: Arc::new(inner) }
     }
@@ -98,6 +107,10 @@ impl Registry {
     /// Whether this replica leads, as far as it knows.
     pub fn leads(&self) -> bool {
         self.inner.shell.consensus.leader(GROUP) == Some(self.inner.shell.consensus.store())
+    }
+
+    pub(crate) fn directories(&self) -> &Directories {
+        &self.inner.directories
     }
 
     pub(crate) fn joined(&self, joined: Joined) {
@@ -175,6 +188,11 @@ impl Registry {
             audit::refused(&caller, operation, &changes::object(&op).unwrap_or_default());
             return Err(refusal);
         }
+        let limited =
+            if is_limited { Some(Box::pin(self.in_directory(&mut op, &caller)).await?) } else { None };
+        if let Op::NoteChange(note) = &mut op {
+            Box::pin(self.add_path(note)).await;
+        }
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));
         bind_to_secret(&mut op, &self.inner.secret.trust().authority());
@@ -185,7 +203,6 @@ impl Registry {
         if let Op::RegisterJanitor(pb::RegisterJanitor { backups: Some(report), .. }) = &mut op {
             report.now = self.inner.shell.consensus.now().0;
         }
-        let limited = is_limited.then(|| caller.clone());
         let answer = match op {
             Op::Hello(_) => Answer::Hello(self.hello().await?),
             Op::Map(op) if is_limited => Answer::Map(limited::map(&self.map(op).await?)),
@@ -195,12 +212,14 @@ impl Registry {
                 if caller.may(Needs::ADMIN, has_secret) || caller.has_grant(Role::Admin) {
                     self.fence_purge(Time(op.purges_until)).await?;
                 }
-                Answer::ListPins(self.pins(limited).await?)
+                Answer::ListPins(Box::pin(self.covering_pins(&caller, is_limited)).await?)
             }
             Op::CheckPurge(op) if op.only_locks => Answer::PurgeCheck(self.check_locks(&op).await?),
             Op::CheckPurge(op) => Answer::PurgeCheck(self.check_purge(op, limited).await?),
+            Op::TakeCredit(op) => Answer::Credits(Box::pin(self.take_credit(op)).await?),
             Op::Whoami(_) => Answer::Identity(eggs_shuckle_core::identity(&caller)),
-            Op::GetPass(op) => Answer::Pass(self.pass(op).await?),
+            Op::GetPass(op) => Answer::Pass(Box::pin(self.pass(Claim::Login(op))).await?),
+            Op::ListGrants(op) if is_limited && !op.own => Box::pin(self.managed_grants(op, &caller)).await?,
             // These answers have secrets.
             Op::Join(_) | Op::AddAccessKey(_) | Op::GetAccessKey(_) | Op::ReadRegistry(_)
                 if !is_private(extensions) =>
@@ -215,9 +234,12 @@ impl Registry {
                 return Err(pb::Error { message, ..RegistryError::Unauthorized.bare() });
             }
             Op::GetAccessKey(op) => self.access_key(op).await?,
+            Op::ListShareLinks(op) => self.list_share_links(op).await?,
+            Op::OpenShareLink(op) => self.open_share_link(op).await?,
+            Op::PassOf(op) => Answer::Pass(Box::pin(self.pass(Claim::OfDaemon(op))).await?),
             Op::ReadRegistry(op) => Answer::RegistryRows(self.rows(op).await?),
             Op::RenewUser(_) => self.renew_user(op, write, entry).await?,
-            Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, None).await?),
+            Op::AddAccessKey(_) => self.with_secret(self.run(op, write, entry, limited).await?),
             op => self.run(op, write, entry, limited).await?,
         };
         if let Some(object) = changed.filter(|_| !matches!(answer, Answer::Error(_))) {
@@ -282,8 +304,8 @@ impl Registry {
     }
 
     /// All snapshots. The leader asks the others whether it still leads: one that was replaced may not know the newest
-    /// snapshots, and what they keep would be collected. A `limited` caller gets those of its areas.
-    async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
+    /// snapshots, and what they keep would be collected. A `limited` caller gets those that a purge may name to it.
+    pub(crate) async fn pins(&self, limited: Option<Caller>) -> Result<pb::ListPinsReply, pb::Error> {
         let read = move |views: &Views<'_>, now| {
             let view = views.get(GROUP)?;
             Some(eggs_shuckle_core::list_pins(view, now).and_then(|all| match &limited {
@@ -320,11 +342,11 @@ impl Registry {
         op: pb::CheckPurge,
         limited: Option<Caller>,
     ) -> Result<pb::PurgeCheck, pb::Error> {
-        let Inner { purges, secret, .. } = &*self.inner;
-        let Some(caller) = limited else { return purges.check(secret, &op, &[]).await };
+        let Inner { purges, directories, .. } = &*self.inner;
+        let Some(caller) = limited else { return purges.check(directories, &op, &[]).await };
         let op = pb::CheckPurge { grants: caller.grants().to_vec(), ..op };
         let visible = self.pins(Some(caller)).await?.pins;
-        Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(secret, &op, &visible).await? })
+        Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(directories, &op, &visible).await? })
     }
 
     /// What locked snapshots keep from a purge (BK-7). Without any lock, no shard is asked.
@@ -339,7 +361,7 @@ impl Registry {
         let Some(lock) = locked::longest_of(&all).map(pb::Pin::lock_text) else {
             return Ok(locked::without_locks(&op.entries, all.purge_fence));
         };
-        let checked = self.inner.purges.check_locks(&self.inner.secret, op, all).await?;
+        let checked = self.inner.purges.check_locks(&self.inner.directories, op, all).await?;
         Ok(pb::PurgeCheck { lock, ..checked })
     }
 
@@ -377,8 +399,13 @@ impl Registry {
     /// An access key for a gateway, with a pass of its user.
     async fn access_key(&self, op: pb::GetAccessKey) -> Result<Answer, pb::Error> {
         let (secret, epoch) = (self.inner.secret.to_array(), self.inner.secret.gate().access().epoch);
-        let read = move |views: &Views<'_>, _: Time| {
-            views.get(GROUP).map(|view| eggs_shuckle_core::get_access_key(view, &op, &secret, epoch))
+        let health = Arc::clone(&self.inner.health);
+        let read = move |views: &Views<'_>, time: Time| {
+            let answer = eggs_shuckle_core::get_access_key(views.get(GROUP)?, &op, &secret, epoch);
+            if let Ok(Answer::AccessKey(pb::OpenAccessKey { key: Some(key), .. })) = &answer {
+                health.lock().note_use(&key.user, time);
+            }
+            Some(answer)
         };
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
@@ -391,18 +418,6 @@ impl Registry {
         answer
     }
 
-    /// A pass for a login. The leader asks the others whether it still leads: one that was replaced may not know who was
-    /// removed.
-    async fn pass(&self, op: pb::GetPass) -> Result<pb::Pass, pb::Error> {
-        let read = move |views: &Views<'_>, _: Time| {
-            views.get(GROUP).map(|view| eggs_shuckle_core::get_pass(view, &op))
-        };
-        let mut pass = self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await??;
-        // The rows of an old backup are behind the ports until the planner has logged the epoch.
-        pass.epoch = pass.epoch.max(self.inner.secret.gate().access().epoch);
-        Ok(eggs_shuckle_core::signed(&pass, &pass::key(&self.inner.secret.to_array())))
-    }
-
     /// The cluster map as this leader knows it. It does not ask the others whether it still leads, so a sleeping group
     /// stays asleep.
     async fn map_here(&self, op: pb::ClusterMap) -> Result<Arc<SharedMap>, pb::Error> {
@@ -410,7 +425,7 @@ impl Registry {
     }
 
     /// Awaits a read that gives `None` on a replica that does not lead.
-    async fn as_leader<T>(
+    pub(crate) async fn as_leader<T>(
         &self,
         read: impl Future<Output = Result<Option<Result<T, TableError>>, ConsensusError>>,
     ) -> Result<T, pb::Error> {
@@ -448,7 +463,7 @@ impl Registry {
 
     /// Runs a request on the consensus thread. What is worth logging is logged before the answer, with its `entry` of the audit log.
     /// `limited` is the caller, if only its grants can allow the request.
-    async fn run(
+    pub(crate) async fn run(
         &self,
         op: Op,
         write: WriteId,
@@ -456,6 +471,7 @@ impl Registry {
         limited: Option<Caller>,
     ) -> Result<Answer, pb::Error> {
         let WriteId { session, sequence } = self.in_log(write, &op).await?;
+        let changes_areas = matches!(op, Op::SetGrant(_) | Op::FinishArea(_) | Op::ChangeHandover(_));
         let (health, stopwatch) = (Arc::clone(&self.inner.health), self.inner.stopwatch);
         let prepare = move |view: &dyn Table, time: Time| {
             let failed = |error| encode(Answer::Error(storage(&error)));
@@ -476,6 +492,9 @@ impl Registry {
         let applied = self.inner.shell.agreed(GROUP, written).await?;
         if matches!(applied, Applied::Reply(_)) {
             self.inner.news.notify_one();
+            if changes_areas {
+                self.inner.areas_changed.notify_one();
+            }
         }
         decode(applied).map(|answer| self.complete(answer))
     }
@@ -521,7 +540,7 @@ impl Registry {
         self.inner.news.notified().await;
     }
 
-    /// Logs what the leader changes by itself: epochs, what the planner finds, and the history.
+    /// Logs what the leader changes by itself: expiries, epochs, what the planner finds, and the history.
     pub(crate) async fn plan(&self) -> Result<(), pb::Error> {
         if !self.leads() {
             return Ok(());
@@ -531,7 +550,11 @@ impl Registry {
         let prepare = move |view: &dyn Table, time: Time| {
             let (mut health, now) = (health.lock(), stopwatch.now());
             health.saw_epoch(epoch);
-            let next = match health.next_command(view, now) {
+            let next = match eggs_shuckle_core::due_expiry(view, time) {
+                Ok(None) => health.next_command(view, now),
+                due => due,
+            };
+            let next = match next {
                 Ok(None) => health.record_history(view, now, time),
                 next => next,
             };
@@ -547,7 +570,7 @@ impl Registry {
         match decode(applied)? {
             Answer::Error(error) => return Err(error),
             Answer::Registered(pb::Registered { access: Some(access), .. }) => {
-                tracing::debug!(epoch = access.epoch, "the passes of the oldest epoch have ended");
+                tracing::debug!(epoch = access.epoch, "passes have ended");
                 self.learn(Some(&access));
             }
             Answer::Events(_) => {}
@@ -689,7 +712,7 @@ fn unanswered(_: GroupId, why: Unanswered) -> pb::Error {
     }
 }
 
-fn encode(answer: Answer) -> Bytes {
+pub(crate) fn encode(answer: Answer) -> Bytes {
     pb::RegistryReply { header: None, result: Some(answer) }.encode_to_vec().into()
 }
 
@@ -702,7 +725,7 @@ pub(crate) fn decode(applied: Applied) -> Result<Answer, pb::Error> {
     reply.result.ok_or_else(|| RegistryError::Internal.with("an empty reply"))
 }
 
-fn storage(error: &TableError) -> pb::Error {
+pub(crate) fn storage(error: &TableError) -> pb::Error {
     tracing::error!(%error, "registry rows cannot be read");
     RegistryError::Internal.with(error)
 }

@@ -394,6 +394,7 @@ impl Service {
                 result = self.take_part(stop) => result,
                 () = self.plan() => Ok(()),
                 () = self.gauges() => Ok(()),
+                () = Box::pin(self.registry.keep_ways()) => Ok(()),
                 () = self.find_others() => Ok(()),
             };
             if result.is_err() {

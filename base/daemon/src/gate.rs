@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn pass(number: u64, epoch: u64) -> String {
-        let pass = Pass { name: "ann".to_owned(), role: Role::Writer, number, epoch, grants: Vec::new() };
+        let pass = Pass { name: "ann".to_owned(), role: Role::Writer, number, epoch, ..Pass::default() };
         pass.sign(&pass::key(&SECRET))
     }
 

@@ -110,7 +110,7 @@ async fn only_daemons_ask_and_only_for_names_of_backups() {
     let folder = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(vec![disk(folder.path())]).await;
     let bytes = contents(1, 100);
-    let admin = Pass { name: "ann".to_owned(), role: Role::Admin, number: 1, epoch: 0, grants: Vec::new() };
+    let admin = Pass { name: "ann".to_owned(), role: Role::Admin, number: 1, epoch: 0, ..Pass::default() };
     let of_other_cluster = Pass::of_daemon().sign(&pass::key(&[9; 32]));
     for pass in [None, Some(admin.sign(&pass::key(&SECRET))), Some(of_other_cluster)] {
         for op in [put(&name(1), &bytes), Op::Get(name(1)), Op::List(String::new()), delete(&[name(1)])] {

@@ -145,9 +145,11 @@ commands! {
     }
     "Access" {
         User(user) = "user";
+        Group(group) = "group";
         Grant(grant) = "grant";
         Revoke(revoke) = "revoke";
         Grants(grants) = "grants";
+        Share(share) = "share";
         Close(close) = "close";
     }
     "Cluster" {
@@ -252,6 +254,8 @@ mod tests {
             &["bench", "--files", "0"],
             &["top", "--interval", "0"],
             &["user", "add", "ann"],
+            &["user", "set", "ann"],
+            &["user", "set", "ann", "--uid", "7"],
             &["user", "add", "ann", "--gateway", "--role", "reader"],
             &["grant", "ann", "/a", "none"],
             &["s3", "key"],
@@ -330,6 +334,8 @@ mod tests {
             &["user", "add", "ann", "--role", "writer"],
             &["user", "rm", "ann"],
             &["user", "renew", "ann"],
+            &["user", "set", "ann", "--uid", "7", "--gid", "8", "--expires", "never"],
+            &["group", "leave", "lab", "ann"],
             &["shard", "set-replicas", "3"],
             &["backup", "now", "--json"],
             &["backup", "verify", "s3://b/p", "--read", "0.5%", "--scratch", "d"],

@@ -52,7 +52,7 @@ impl NewAccessKey {
         NewAccessKey { root: Some(path.as_ref().to_vec()), ..self }
     }
 
-    /// The owner and the group of new files. Default: 0 and 0.
+    /// The owner and the group of new files. Default: 0 and 0, which stands for those of the user if it has any.
     pub fn owner(self, uid: u32, gid: u32) -> Self {
         NewAccessKey { owner: (uid, gid), ..self }
     }
@@ -102,7 +102,8 @@ impl fmt::Debug for OpenAccessKey {
 
 /// # Administration: access keys
 impl Client {
-    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Only admins may use the calls here.
+    /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Admins of the cluster may use
+    /// the calls here for every key, and other users for their own.
     pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
         let path = new.root.as_deref().unwrap_or(b"/");
         let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
@@ -137,7 +138,7 @@ impl Client {
         self.shared.ask_registry(pb::RemoveAccessKey { id: id.to_owned() }).await.map(drop)
     }
 
-    /// The keys of one user or of all, by user and age.
+    /// The keys of one user, or all that the caller may see, by user and age.
     pub async fn access_keys(&self, user: Option<&str>) -> Result<Vec<AccessKey>> {
         let list = pb::ListAccessKeys { user: user.unwrap_or_default().to_owned() };
         let mut keys = self.shared.ask_registry(list).await?.keys;

@@ -162,7 +162,7 @@ impl Client {
     // ---- certainty ----
 
     /// `None`: it is gone.
-    async fn owner(&self, directory: InodeId) -> Result<Option<InodeId>> {
+    async fn owner_of(&self, directory: InodeId) -> Result<Option<InodeId>> {
         let metadata = if_found(self.stat_inode(directory).await)?;
         Ok(metadata.and_then(|metadata| metadata.parent).filter(|parent| !parent.is_null()))
     }
@@ -234,7 +234,7 @@ impl Client {
                 return Ok(Some(Suspicion::Loop(id, chain)));
             }
             // Removed by now; what is below a removed one is said of that itself.
-            let Some(owner) = self.owner(at).await? else { break };
+            let Some(owner) = self.owner_of(at).await? else { break };
             match self.named(at, owner, began).await {
                 Ok(Named::Since(created_at)) => chain.push((owner, created_at)),
                 Ok(Named::Before) => break,
@@ -281,7 +281,7 @@ impl Client {
             Suspicion::TwoNames(id, one, other) => {
                 Ok(self.leads_to(one, *id).await? && self.leads_to(other, *id).await?)
             }
-            Suspicion::WrongOwner(id, edge) => match self.owner(*id).await {
+            Suspicion::WrongOwner(id, edge) => match self.owner_of(*id).await {
                 Ok(owner) => Ok(owner != Some(edge.directory) && self.leads_to(edge, *id).await?),
                 Err(error) if is_unreadable(&error) => Ok(false),
                 Err(error) => Err(error),
@@ -289,7 +289,7 @@ impl Client {
             Suspicion::NotListed(id, _) => match self.list_whole(*id, drop).await {
                 Ok(()) => Ok(false),
                 // One that was removed since has no owner.
-                Err(error) if is_of_one(&error) => Ok(!matches!(self.owner(*id).await, Ok(None))),
+                Err(error) if is_of_one(&error) => Ok(!matches!(self.owner_of(*id).await, Ok(None))),
                 Err(error) => Err(error),
             },
             Suspicion::StuckLock(shard, lock) => {
@@ -326,12 +326,12 @@ impl Client {
     ) -> (&'static str, String, String) {
         match suspicion {
             Suspicion::Orphan(id) => {
-                let owner = self.owner(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
+                let owner = self.owner_of(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
                 let message = format!("directory {id} is owned by {owner}, but no name leads to it");
                 ("orphan", format!("shard {}", id.shard()), message)
             }
             Suspicion::Loop(id, _) => {
-                let owner = self.owner(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
+                let owner = self.owner_of(*id).await.ok().flatten().unwrap_or(InodeId::NULL);
                 let message =
                     format!("directory {id} is below {owner}, and that leads back to it, not to the root");
                 ("loop", format!("shard {}", id.shard()), message)
@@ -341,7 +341,7 @@ impl Client {
                 ("two names", self.path_to(other, paths).await, format!("directory {id} is {one} as well"))
             }
             Suspicion::WrongOwner(id, edge) => {
-                let owner = self.owner(*id).await.ok().flatten();
+                let owner = self.owner_of(*id).await.ok().flatten();
                 let says = owner.map_or("it is gone".to_owned(), |owner| format!("its owner is {owner}"));
                 let message = format!("directory {id} is found in {}, but {says}", edge.directory);
                 ("wrong owner", self.path_to(edge, paths).await, message)

@@ -1,13 +1,16 @@
 //! Rights for directories.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use eggs_proto::limits::{GRANT_PATH_BYTES_MAX, LEVEL_AREAS};
+use eggs_proto::names::GROUP_PREFIX;
 use eggs_proto::{InodeId, pb};
 use tokio::time::timeout;
 
 use crate::Client;
+use crate::admin::users::ClusterRole;
 use crate::error::{ClientError, Refusal, Result};
 use crate::types::UserRole;
 
@@ -18,30 +21,63 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Grant {
+    /// `group:NAME` for a group.
     pub user: String,
     /// The grant stays with the directory when that is moved.
     pub directory: InodeId,
     /// The path that the directory had when it was last granted to anybody. Empty if it has more than 1,024 bytes.
     pub path: Vec<u8>,
     pub role: UserRole,
-    /// The janitor has marked the whole tree. Until then, the user is refused what it has not reached.
+    /// The janitor has marked and checked the whole tree. Until then, the user is refused what it has not reached.
     pub is_ready: bool,
+    /// For people: the files that share contents with files outside the directory, and that the janitor could not rewrite.
+    pub unchecked_files: Option<String>,
+}
+
+impl Grant {
+    /// The name of the group, if it is a group that has the grant.
+    pub fn group(&self) -> Option<&str> {
+        self.user.strip_prefix(GROUP_PREFIX)
+    }
+}
+
+/// What lets a user do more in a directory than its own grant there ([`Client::wider_right`]).
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WiderRight {
+    InCluster(UserRole),
+    /// Of the user on a directory above, or of one of its groups.
+    Granted(Grant),
+}
+
+/// As in "ann is …".
+impl fmt::Display for WiderRight {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WiderRight::InCluster(role) => write!(f, "{} in the whole cluster", role.name()),
+            WiderRight::Granted(grant) => {
+                write!(f, "{} in {}", grant.role.name(), eggs_proto::names::mount_text(&grant.path))?;
+                grant.group().map_or(Ok(()), |group| write!(f, " through the group {group}"))
+            }
+        }
+    }
 }
 
 /// # Administration: grants
 impl Client {
-    /// Gives a user a role in a directory, or changes that role. The same grant again has the tree marked again. Only admins of a closed cluster may do this.
+    /// Gives a user a role in a directory, or changes that role. The same grant again has the tree marked again. `group:NAME` names a group,
+    /// here and in all calls that follow. The cluster must be closed. Needs an admin of the cluster or of the directory.
     pub async fn grant(&self, user: &str, path: impl AsRef<[u8]>, role: UserRole) -> Result<Grant> {
         let (directory, path) = (self.directory(&path).await?.inode(), stored_path(path.as_ref()));
         self.set_grant(user, directory, path, role.to_wire()).await?;
-        let grant = self.grants(Some(user)).await?.into_iter().find(|grant| grant.directory == directory);
+        let grant = self.direct_grants(user).await?.into_iter().find(|grant| grant.directory == directory);
         grant.ok_or_else(|| ClientError::not_found(format_args!("the grant of {user}")))
     }
 
     /// Ends a grant, also for programs that are running, within seconds. It is the grant on the directory that has `path` now. If there is
     /// no such grant, or a shard does not answer, it is the only [`Grant`] with this path.
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
-        let (grants, path) = (self.grants(Some(user)).await?, path.as_ref());
+        let (grants, path) = (self.direct_grants(user).await?, path.as_ref());
         let (stored, what) = (stored_path(path), String::from_utf8_lossy(path));
         let now = match timeout(LOOKUP_TIMEOUT, self.directory(path)).await {
             Ok(found) => found.map(|found| found.inode()),
@@ -73,12 +109,65 @@ impl Client {
         self.set_grant(user, directory, path, pb::UserRole::None.into()).await
     }
 
-    /// The grants of one user or of all, by user and path. Only admins may ask.
+    /// The highest role that a user has in a directory by other means than its own grant there, if that is more than `role`. The admin
+    /// of a directory learns nothing of the grants above it.
+    pub async fn wider_right(
+        &self,
+        user: &str,
+        path: impl AsRef<[u8]>,
+        role: Option<UserRole>,
+    ) -> Result<Option<WiderRight>> {
+        let directory = self.directory(path).await?.inode();
+        let stat = self.shared.ask_about(directory, pb::Stat { inode: directory.0, at: 0 }).await?;
+        let listed = stat.attributes.unwrap_or_default().areas;
+        let mut all = self.shared.ask_registry(pb::ListGrants { user: user.to_owned(), own: false }).await?;
+        all.areas.retain(|area| {
+            area.number == 0 || area.directory == directory.0 || listed.contains(&area.number)
+        });
+        let in_cluster = match ClusterRole::from_wire(all.role()) {
+            ClusterRole::Everywhere(role) => Some((role, WiderRight::InCluster(role))),
+            _ => None,
+        };
+        let others =
+            from_wire(all).into_iter().filter(|grant| grant.user != user || grant.directory != directory);
+        let rights = others.map(|grant| (grant.role, WiderRight::Granted(grant))).chain(in_cluster);
+        let widest = rights.max_by_key(|(role, _)| rank(*role));
+        Ok(widest.filter(|(widest, _)| rank(*widest) > role.map_or(0, rank)).map(|(_, right)| right))
+    }
+
+    /// Without those of its groups.
+    async fn direct_grants(&self, user: &str) -> Result<Vec<Grant>> {
+        let mut grants = self.grants(Some(user)).await?;
+        grants.retain(|grant| grant.user == user);
+        Ok(grants)
+    }
+
+    /// The grants of this client's user and those that it may change, by user and path. That is all of them for an admin of the cluster.
+    pub async fn visible_grants(&self) -> Result<Vec<Grant>> {
+        let mut grants = self.own_grants().await?;
+        let is_admin = self.login().is_none() || self.role() == Some(UserRole::Admin);
+        // The cluster would log a refusal.
+        if !is_admin && grants.iter().all(|grant| grant.role != UserRole::Admin) {
+            return Ok(grants);
+        }
+        match self.grants(None).await {
+            Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => return Ok(grants),
+            managed => grants.extend(managed?),
+        }
+        grants.sort_by(|one, other| {
+            (&one.user, &one.path, one.directory).cmp(&(&other.user, &other.path, other.directory))
+        });
+        grants.dedup_by(|one, other| one.user == other.user && one.directory == other.directory);
+        Ok(grants)
+    }
+
+    /// The grants of one user with its groups, or of all, by user and path. Only admins may ask, and those of directories get only the
+    /// grants there.
     pub async fn grants(&self, user: Option<&str>) -> Result<Vec<Grant>> {
         self.list_grants(pb::ListGrants { user: user.unwrap_or_default().to_owned(), own: false }).await
     }
 
-    /// The grants of this client's user, by path.
+    /// The grants of this client's user and of its groups, by user and path. So a directory may come twice.
     pub async fn own_grants(&self) -> Result<Vec<Grant>> {
         self.list_grants(pb::ListGrants { user: String::new(), own: true }).await
     }
@@ -102,13 +191,7 @@ impl Client {
     }
 
     async fn set_grant(&self, user: &str, directory: InodeId, path: Vec<u8>, role: i32) -> Result<()> {
-        let set = pb::SetGrant {
-            user: user.to_owned(),
-            directory: directory.0,
-            path: path.into(),
-            role,
-            ..Default::default()
-        };
+        let set = pb::SetGrant { user: user.to_owned(), directory: directory.0, path: path.into(), role };
         self.shared.ask_registry(set).await.map(drop)
     }
 
@@ -120,12 +203,26 @@ impl Client {
     }
 }
 
-pub(super) fn from_wire(pb::Grants { grants, areas }: pb::Grants) -> Vec<Grant> {
+fn rank(role: UserRole) -> u8 {
+    match role {
+        UserRole::Reader => 1,
+        UserRole::Writer => 2,
+        UserRole::Admin => 3,
+        UserRole::Unknown => 0,
+    }
+}
+
+pub(super) fn from_wire(pb::Grants { grants, areas, .. }: pb::Grants) -> Vec<Grant> {
     let areas = BTreeMap::from_iter(areas.into_iter().map(|area| (area.number, area)));
-    let grant = |pb::UserGrant { user, grant, .. }| {
+    let grant = |pb::UserGrant { user, grant }| {
         let (area, role) = (areas.get(&grant?.area)?, UserRole::from_wire(grant?.role()));
-        let is_ready = area.state() == pb::AreaState::Marked;
-        Some(Grant { user, directory: InodeId(area.directory), path: area.path.to_vec(), role, is_ready })
+        let is_ready = area.state() == pb::AreaState::Marked && area.checked >= area.markings;
+        let unchecked_files = area.unchecked.as_ref().map(|files| match files.count {
+            1 => files.first.clone(),
+            count => format!("{count} files; the first is {}", files.first),
+        });
+        let directory = InodeId(area.directory);
+        Some(Grant { user, directory, path: area.path.to_vec(), role, is_ready, unchecked_files })
     };
     let mut grants = Vec::from_iter(grants.into_iter().filter_map(grant));
     grants.sort_by(|one, other| (&one.user, &one.path).cmp(&(&other.user, &other.path)));

@@ -12,5 +12,7 @@ pub(crate) mod history;
 pub(crate) mod invitation;
 pub(crate) mod members;
 pub(crate) mod mounts;
+pub(crate) mod share_links;
 pub(crate) mod space;
+pub(crate) mod user_groups;
 pub(crate) mod users;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::names::user_name;
 use eggs_proto::pb::registry_request;
 use eggs_proto::{InodeId, Time, address, pb};
@@ -10,8 +11,10 @@ use crate::Client;
 use crate::admin::invitation::Invitation;
 use crate::connection::login::{Login, registry_addresses};
 use crate::connection::requests::RegistryRequest;
-use crate::error::{ClientError, Result};
+use crate::error::{ClientError, Refusal, Result};
 use crate::types::{User, UserRole};
+
+const SETTINGS: &str = "users with a uid or an expiry";
 
 /// The sender of a client's requests, as a closed cluster knows it ([`Client::whoami`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +44,51 @@ pub struct Account {
     pub name: String,
     pub role: ClusterRole,
     pub added_at: Time,
+    /// The uid and gid of the files that it makes.
+    pub owner: Option<(u32, u32)>,
+    /// Then its login, its access keys and its links end.
+    pub expires_at: Option<Time>,
+    /// When its login or one of its keys was last used. The last 15 minutes are lost when the registry gets another leader.
+    pub used_at: Option<Time>,
+}
+
+/// When the login, the access keys and the links of a user end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expiry {
+    Never,
+    At(Time),
+}
+
+/// What is set of a user. The rest stays as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use]
+pub struct UserSettings {
+    owner: Option<pb::Owner>,
+    clears_owner: bool,
+    expiry: Option<Expiry>,
+}
+
+impl UserSettings {
+    /// The uid and gid of the files that the user makes. A new user has none.
+    pub fn owner(self, owner: Option<(u32, u32)>) -> Self {
+        let owner = owner.map(|(uid, gid)| pb::Owner { uid, gid });
+        UserSettings { owner, clears_owner: owner.is_none(), ..self }
+    }
+
+    /// A new user never expires.
+    pub fn expiry(self, expiry: Expiry) -> Self {
+        UserSettings { expiry: Some(expiry), ..self }
+    }
+}
+
+impl Expiry {
+    fn to_wire(self) -> u64 {
+        match self {
+            Expiry::Never => 0,
+            Expiry::At(time) => time.0.max(1),
+        }
+    }
 }
 
 impl ClusterRole {
@@ -53,7 +101,7 @@ impl ClusterRole {
         }
     }
 
-    fn from_wire(role: pb::UserRole) -> ClusterRole {
+    pub(super) fn from_wire(role: pb::UserRole) -> ClusterRole {
         match role {
             pb::UserRole::None => ClusterRole::None,
             pb::UserRole::Gateway => ClusterRole::Gateway,
@@ -86,14 +134,33 @@ impl Client {
 
     /// As [`Client::add_user`], also for gateways and for users without a role.
     pub async fn add_user_as(&self, name: &str, role: ClusterRole) -> Result<Login> {
+        self.add_user_with(name, role, &UserSettings::default()).await
+    }
+
+    /// As [`Client::add_user_as`], with settings. These are refused until all hosts run a later version than 0.3.0.
+    pub async fn add_user_with(
+        &self,
+        name: &str,
+        role: ClusterRole,
+        settings: &UserSettings,
+    ) -> Result<Login> {
+        if *settings != UserSettings::default() {
+            self.check_upgraded(SETTINGS).await?;
+        }
         if !user_name(name) {
             let why = format!("'{name}' is not a valid user name: use up to 64 letters, digits and . _ - @");
             return Err(ClientError::Invalid(why));
         }
         let (addresses, secret) = (self.registry_addresses().await?, random()?);
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
-        let add =
-            pb::AddUser { name: name.to_owned(), role: role.to_wire(), secret_hash, ..Default::default() };
+        let expires_at = settings.expiry.map_or(0, Expiry::to_wire);
+        let add = pb::AddUser {
+            name: name.to_owned(),
+            role: role.to_wire(),
+            secret_hash,
+            owner: settings.owner,
+            expires_at,
+        };
         let authority = self.ask_authority(add).await?;
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
@@ -101,13 +168,49 @@ impl Client {
     /// Gives a user a new login, and returns it. The old one ends, and programs that use it are refused within seconds. The role, the
     /// grants and the access keys stay. Refused until all hosts run a later version than 0.3.0.
     pub async fn renew_user(&self, name: &str) -> Result<Login> {
+        self.renew_user_with(name, None).await
+    }
+
+    /// As [`Client::renew_user`], and sets another expiry. A user that has expired needs one.
+    pub async fn renew_user_with(&self, name: &str, expiry: Option<Expiry>) -> Result<Login> {
         let addresses = self.registry_addresses().await?;
         let secret = random()?;
         let secret_hash = blake3::hash(&secret).as_bytes().to_vec().into();
-        let authority = self
-            .ask_authority(pb::RenewUser { name: name.to_owned(), secret_hash, ..Default::default() })
-            .await?;
+        let renew =
+            pb::RenewUser { name: name.to_owned(), secret_hash, expires_at: expiry.map(Expiry::to_wire) };
+        let authority = self.ask_authority(renew).await?;
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
+    }
+
+    /// Changes the settings of a user, and keeps its login. A later expiry lets in a user that has expired.
+    pub async fn change_user(&self, name: &str, settings: &UserSettings) -> Result<()> {
+        self.check_upgraded(SETTINGS).await?;
+        let &UserSettings { owner, clears_owner, expiry } = settings;
+        let set = pb::SetUser {
+            name: name.to_owned(),
+            owner,
+            clears_owner,
+            expires_at: expiry.map(Expiry::to_wire),
+        };
+        self.shared.ask_registry(set).await.map(drop)
+    }
+
+    /// The present pass of a user. Needs the cluster secret. `None`: the user was removed, has expired, or has a new login.
+    #[doc(hidden)]
+    pub async fn pass_of(&self, name: &str, id: u64) -> Result<Option<pb::Pass>> {
+        match self.shared.ask_registry(pb::PassOf { name: name.to_owned(), id }).await {
+            Err(error) if error.refusal() == Some(Refusal::PermissionDenied) => Ok(None),
+            pass => pass.map(Some),
+        }
+    }
+
+    /// Hosts of 0.3.0 would ignore `what`, or not know it.
+    pub(super) async fn check_upgraded(&self, what: &str) -> Result<()> {
+        if self.shared.map().has_level_needs || self.cluster_map().await?.level >= LEVEL_NEEDS {
+            return Ok(());
+        }
+        let why = format!("{what} are not possible until all hosts are upgraded");
+        Err(ClientError::refused(Refusal::Other, why, "cluster"))
     }
 
     /// Removes a user with its grants and access keys. The cluster does not accept the login any more, and refuses programs that use it within seconds.
@@ -144,7 +247,14 @@ impl Client {
     pub async fn accounts(&self) -> Result<Vec<Account>> {
         let account = |user: pb::User| {
             let role = ClusterRole::from_wire(user.role());
-            Account { name: user.name, role, added_at: Time(user.added_at) }
+            Account {
+                name: user.name,
+                role,
+                added_at: Time(user.added_at),
+                owner: user.owner.map(|owner| (owner.uid, owner.gid)),
+                expires_at: (user.expires_at != 0).then_some(Time(user.expires_at)),
+                used_at: (user.used_at != 0).then_some(Time(user.used_at)),
+            }
         };
         Ok(self.shared.ask_registry(pb::ListUsers {}).await?.users.into_iter().map(account).collect())
     }
@@ -186,6 +296,11 @@ impl Client {
     /// The role of this client's login. `None` if the client has no login, or if the cluster does not accept it.
     pub fn role(&self) -> Option<UserRole> {
         self.shared.role().map(UserRole::from_wire)
+    }
+
+    /// The uid and gid of this client's user, if it has any. Sends no request.
+    pub fn owner(&self) -> Option<(u32, u32)> {
+        self.shared.owner().map(|owner| (owner.uid, owner.gid))
     }
 
     /// Whether this client's user has no role in a closed cluster. It gets only a part of the cluster's map.

@@ -93,6 +93,10 @@ requests! {
     ListAudit(ListAudit) => AuditEntries(AuditEntries), "the audit log";
     NoteChange(NoteChange) => Registered(Registered), "the audit log";
     SetRole(SetRole) => Registered(Registered), "a role";
+    SetUser(SetUser) => Registered(Registered), "a user";
+    PassOf(PassOf) => Pass(Pass), "an access token";
+    ChangeUserGroup(ChangeUserGroup) => Registered(Registered), "a group";
+    ListUserGroups(ListUserGroups) => UserGroups(UserGroups), "groups";
     SetGrant(SetGrant) => Registered(Registered), "a grant";
     ListGrants(ListGrants) => Grants(Grants), "grants";
     ListAreas(ListAreas) => Areas(AreaList), "areas";
@@ -103,6 +107,10 @@ requests! {
     AddAccessKey(AddAccessKey) => AccessKey(OpenAccessKey), "an access key";
     RemoveAccessKey(RemoveAccessKey) => Registered(Registered), "an access key";
     ListAccessKeys(ListAccessKeys) => AccessKeys(AccessKeys), "access keys";
+    AddShareLink(ShareLink) => ShareLinks(ShareLinks), "a link";
+    RemoveShareLink(RemoveShareLink) => Registered(Registered), "a link";
+    ListShareLinks(ListShareLinks) => ShareLinks(ShareLinks), "links";
+    OpenShareLink(OpenShareLink) => ShareLinks(ShareLinks), "a link";
     AddUser(AddUser) => Authority(Authority), "the cluster's authority";
     Invite(Invite) => Authority(Authority), "the cluster's authority";
     RenewUser(RenewUser) => Authority(Authority), "the cluster's authority";

@@ -45,11 +45,13 @@ pub struct ListedSnapshot {
     pub listed_at: InodeId,
     /// Until then no login can remove it, or purge what it has. `None`: it is not locked.
     pub locked_until: Option<Time>,
+    /// The user who has made it, as the cluster has seen, and who may remove it as a writer.
+    pub maker: Option<String>,
 }
 
 /// # Snapshots and retention
 impl Client {
-    /// All snapshots, by directory and name.
+    /// All snapshots, by directory and name. A user who has only grants gets those in its directories and above them.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
         Ok(self.pins().await?.pins.into_iter().map(Snapshot::from_wire).collect())
     }
@@ -209,7 +211,8 @@ impl Client {
         created.map_err(|error| error.on(what))
     }
 
-    /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on.
+    /// Removes a snapshot and returns it. Files that only this snapshot kept may be collected from now on. Needs an admin of its
+    /// directory, or the writer who has made it.
     pub async fn remove_snapshot(&self, directory: InodeId, name: &str) -> Result<Snapshot> {
         self.delete_pin(pb::DeletePin { name: name.to_owned(), directory: directory.0, ..Default::default() })
             .await
@@ -398,6 +401,7 @@ impl ListedSnapshot {
         ListedSnapshot {
             listed_at: InodeId(pin.listed_at()),
             locked_until: pin.is_locked().then_some(Time(pin.locked_until)),
+            maker: Some(pin.maker.clone()).filter(|maker| !maker.is_empty()),
             snapshot: Snapshot::from_wire(pin),
         }
     }

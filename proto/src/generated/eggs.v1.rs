@@ -147,8 +147,6 @@ pub struct Attributes {
     /// `areas`, and that an inode without a living name is purged.
     #[prost(fixed64, tag = "320")]
     pub home: u64,
-    #[prost(uint64, repeated, tag = "430")]
-    pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Linked {
@@ -247,7 +245,7 @@ pub struct Retention {
     #[prost(message, repeated, tag = "180")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
 }
-/// Limits what lives below a directory. Clients enforce it.
+/// Limits what lives below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Quota {
     #[prost(fixed64, tag = "1")]
@@ -257,8 +255,10 @@ pub struct Quota {
     /// Counts files, symlinks and directories.
     #[prost(uint64, optional, tag = "3")]
     pub files: ::core::option::Option<u64>,
+    /// Level 4: the janitor removes the oldest deleted files and old versions beyond this.
     #[prost(uint64, optional, tag = "430")]
     pub history_bytes: ::core::option::Option<u64>,
+    /// Level 4: the fewest parity blocks of a new span.
     #[prost(uint32, optional, tag = "431")]
     pub parity_min: ::core::option::Option<u32>,
 }
@@ -546,6 +546,7 @@ pub struct Ticket {
     pub subject: u64,
     #[prost(fixed64, tag = "3")]
     pub seal: u64,
+    /// Level 4, of an identity: the ticket is good while its user may write in this area. A request need not repeat it.
     #[prost(uint64, tag = "430")]
     pub area: u64,
 }
@@ -567,10 +568,13 @@ pub struct Reach {
     /// Level 4: the registry's answer about the purges of the command.
     #[prost(message, optional, tag = "220")]
     pub purges: ::core::option::Option<PurgeCheck>,
+    /// Level 4: the id in its pass, which a revoke does not change.
     #[prost(uint64, tag = "430")]
     pub id: u64,
+    /// Level 4, for reads: the tops of its areas and the directories above them, in ascending order.
     #[prost(fixed64, repeated, tag = "431")]
     pub ways: ::prost::alloc::vec::Vec<u64>,
+    /// With `id`: the `Ticket.area` of each of `identities`.
     #[prost(uint64, repeated, tag = "432")]
     pub identity_areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1766,6 +1770,9 @@ pub struct DirectoryPlaces {
     /// It has words of its own on when spans move to a bucket.
     #[prost(bool, tag = "170")]
     pub has_tiers: bool,
+    /// Its own policy stores some spans on disks without parity.
+    #[prost(bool, tag = "480")]
+    pub lacks_parity: bool,
 }
 /// Directories that have a policy of their own on how long their past is kept, in the order of their ids.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2082,7 +2089,7 @@ pub struct LendReply {
     pub receipts: ::prost::alloc::vec::Vec<Receipt>,
 }
 /// Says that a loan was made. It guards against a writer's mistakes and is not signed: a forged one harms only the forger's file.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Receipt {
     #[prost(fixed64, tag = "1")]
     pub lender: u64,
@@ -2091,6 +2098,9 @@ pub struct Receipt {
     /// Of the lender.
     #[prost(uint64, tag = "3")]
     pub size: u64,
+    /// From level 4 on: those of the lender.
+    #[prost(uint64, repeated, tag = "470")]
+    pub areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// Ends loans that are garbage, or whose state is OVER. Nameless lenders without other loans are purged, also for the borrower 0. It may
 /// be repeated, and come late. Answers collect.
@@ -2190,6 +2200,7 @@ pub struct MarkedFile {
     /// Other files borrow from it.
     #[prost(bool, tag = "5")]
     pub is_lent: bool,
+    /// As in FileRow.
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -2199,6 +2210,7 @@ pub struct Unmark {
     /// At most `BATCH_OPS_MAX`.
     #[prost(fixed64, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0, from level 4 on: the files give nothing away in this area, so it opens their contents.
     #[prost(uint64, tag = "430")]
     pub checked_area: u64,
 }
@@ -2226,8 +2238,6 @@ pub struct TakeLease {
     /// Not 0: the lease is for holds. Requests that show this number pass them.
     #[prost(fixed64, tag = "150")]
     pub token: u64,
-    #[prost(uint64, tag = "430")]
-    pub area: u64,
 }
 /// Answers lease.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2930,6 +2940,10 @@ pub struct LinkEden {
     /// span. The answer is Expired if one of its disks takes no new blocks any more.
     #[prost(message, optional, tag = "350")]
     pub contents: ::core::option::Option<ReservedContents>,
+    /// A part of an upload that will replace a file, or the file that is joined from parts. Its writer deletes as much soon, so it may fill
+    /// a tree to twice its quota.
+    #[prost(bool, tag = "450")]
+    pub is_of_upload: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkReply {
@@ -2987,6 +3001,9 @@ pub struct PutSmall {
     /// file below level 3, and if it replaces an ordinary file.
     #[prost(bool, tag = "11")]
     pub placeholder: bool,
+    /// As in LinkEden.
+    #[prost(bool, tag = "450")]
+    pub is_of_upload: bool,
 }
 /// Within one directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4094,11 +4111,12 @@ pub struct Told {
 pub struct SetQuota {
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
+    /// Level 4. Otherwise `history_bytes` and `parity_min` stay as they are, since earlier clients do not know them.
     #[prost(bool, tag = "430")]
     pub sets_all: bool,
 }
 /// Adds an area to the list of an inode. Of a directory, it also does so for a page of the files that its entries own.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MarkArea {
     #[prost(fixed64, tag = "1")]
     pub inode: u64,
@@ -4110,12 +4128,17 @@ pub struct MarkArea {
     /// From the reply before.
     #[prost(bytes = "bytes", tag = "4")]
     pub cursor: ::prost::bytes::Bytes,
+    /// From level 4 on: the tree is marked, and this step also looks for what reaches out of it.
     #[prost(bool, tag = "430")]
     pub checks: bool,
-    #[prost(fixed64, repeated, tag = "431")]
-    pub hides: ::prost::alloc::vec::Vec<u64>,
+    /// With `checks`: it also reports borrowers whose contents are open already.
+    #[prost(bool, tag = "470")]
+    pub checks_all: bool,
+    /// With `checks`: the areas of inodes that the same page has reported as `departed`.
+    #[prost(message, repeated, tag = "471")]
+    pub found: ::prost::alloc::vec::Vec<InodeAreas>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MarkAreaReply {
     /// How many lists have changed.
     #[prost(uint32, tag = "1")]
@@ -4126,8 +4149,29 @@ pub struct MarkAreaReply {
     /// Empty: that was the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub cursor: ::prost::bytes::Bytes,
+    /// With `checks`: inodes of other shards that left the directory before it was marked, and are not known to be in the area.
     #[prost(fixed64, repeated, tag = "430")]
     pub departed: ::prost::alloc::vec::Vec<u64>,
+    /// With `checks`: files whose lenders this shard has not found in the area.
+    #[prost(message, repeated, tag = "470")]
+    pub borrowers: ::prost::alloc::vec::Vec<Borrower>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InodeAreas {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub areas: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Borrower {
+    #[prost(fixed64, tag = "1")]
+    pub file: u64,
+    /// Where it is. 0 and empty if the shard does not know.
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
 }
 /// Of the janitor, for both directories of a handover. From level 4 on.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5989,6 +6033,12 @@ pub struct AuditEntry {
     /// It comes from a NoteChange, so operation and object are the sender's words.
     #[prost(bool, tag = "7")]
     pub reported: bool,
+    /// Level 4: the user is no admin of the cluster. Such entries have a list of their own, so that they push no others out.
+    #[prost(bool, tag = "480")]
+    pub is_by_grant: bool,
+    /// Level 4: how many names a purge has removed at or below the path in `object`. Such entries may be merged.
+    #[prost(uint64, tag = "481")]
+    pub purged: u64,
 }
 /// Answers audit_entries, the newest first. The fields are those of ListEvents.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6013,14 +6063,19 @@ pub struct NoteChange {
     pub operation: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub object: ::prost::alloc::string::String,
+    /// Level 4: a shard or the coordinator has done this for that user. Only daemons may say so, and the next fields count only then.
     #[prost(string, tag = "430")]
     pub user: ::prost::alloc::string::String,
+    /// The registry puts the path of this name, or of the directory itself, before `object`. 0: there is no path.
     #[prost(fixed64, tag = "431")]
     pub directory: u64,
     #[prost(bytes = "bytes", tag = "432")]
     pub name: ::prost::bytes::Bytes,
+    /// As in AuditEntry.
     #[prost(bool, tag = "433")]
     pub is_by_grant: bool,
+    #[prost(uint64, tag = "480")]
+    pub purged: u64,
 }
 /// The command by which the leader stores what it has seen.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6592,6 +6647,9 @@ pub struct ClusterMapReply {
     /// Unset below level 4, where there are no backups.
     #[prost(message, optional, tag = "280")]
     pub backup_settings: ::core::option::Option<BackupSettings>,
+    /// The cluster has or had a quota, so shards and the coordinator need credit for what grows below one.
+    #[prost(bool, tag = "450")]
+    pub has_quotas: bool,
 }
 /// What the leaders of all shards have counted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7141,6 +7199,7 @@ pub struct Pin {
     /// once it has passed. From level 4 on.
     #[prost(fixed64, tag = "270")]
     pub locked_until: u64,
+    /// The user who has made it, and may remove it as a writer. Set by the registry, from level 4 on.
     #[prost(string, tag = "430")]
     pub maker: ::prost::alloc::string::String,
 }
@@ -7528,6 +7587,7 @@ pub struct User {
     /// No other user of the cluster has it, nor will any have it later. A new role comes with a new number.
     #[prost(uint64, tag = "4")]
     pub number: u64,
+    /// These as in UserRow.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
     #[prost(fixed64, tag = "431")]
@@ -7552,10 +7612,12 @@ pub struct Pass {
     pub role: i32,
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
+    /// As in UserRow.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
-    #[prost(fixed64, tag = "431")]
-    pub expires_at: u64,
+    /// The directories of the ways of its areas, in ascending order. Empty if the user may read everything.
+    #[prost(fixed64, repeated, tag = "440")]
+    pub ways: ::prost::alloc::vec::Vec<u64>,
 }
 /// Answers authority. A user of that name must not exist.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7567,6 +7629,7 @@ pub struct AddUser {
     /// BLAKE3 of the login's secret, which the registry does not learn before it is used.
     #[prost(bytes = "bytes", tag = "3")]
     pub secret_hash: ::prost::bytes::Bytes,
+    /// These as in UserRow. From level 4 on.
     #[prost(message, optional, tag = "430")]
     pub owner: ::core::option::Option<Owner>,
     #[prost(fixed64, tag = "431")]
@@ -7594,6 +7657,7 @@ pub struct RenewUser {
     /// As in AddUser.
     #[prost(bytes = "bytes", tag = "2")]
     pub secret_hash: ::prost::bytes::Bytes,
+    /// As in SetUser.
     #[prost(fixed64, optional, tag = "430")]
     pub expires_at: ::core::option::Option<u64>,
 }
@@ -7633,14 +7697,22 @@ pub struct Area {
     /// How many users have a grant on it.
     #[prost(uint32, tag = "5")]
     pub grants: u32,
+    /// Its directory and those that are or were above it, the present ones first. From level 4 on. Lists of grants leave it out.
     #[prost(fixed64, repeated, tag = "430")]
     pub way: ::prost::alloc::vec::Vec<u64>,
-    #[prost(bool, tag = "431")]
-    pub is_checked: bool,
+    /// From level 4 on: how often its tree was marked, and after which of these the janitor has last checked it (ADR 0077).
+    #[prost(uint32, tag = "470")]
+    pub markings: u32,
+    #[prost(uint32, tag = "471")]
+    pub checked: u32,
+    /// What that check could not rewrite.
+    #[prost(message, optional, tag = "472")]
+    pub unchecked: ::core::option::Option<UncheckedFiles>,
 }
 /// Gives a user a role in a directory, or with USER_ROLE_NONE revokes it. Answers registered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetGrant {
+    /// From level 4 on, `group:NAME` stands for a group.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
@@ -7649,8 +7721,6 @@ pub struct SetGrant {
     pub path: ::prost::bytes::Bytes,
     #[prost(enumeration = "UserRole", tag = "4")]
     pub role: i32,
-    #[prost(string, tag = "430")]
-    pub group: ::prost::alloc::string::String,
 }
 /// Answers grants.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7664,21 +7734,23 @@ pub struct ListGrants {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Grants {
-    /// By user and area.
+    /// By user and area. The list of one user also has the grants of its groups.
     #[prost(message, repeated, tag = "1")]
     pub grants: ::prost::alloc::vec::Vec<UserGrant>,
     /// The areas of these grants.
     #[prost(message, repeated, tag = "2")]
     pub areas: ::prost::alloc::vec::Vec<Area>,
+    /// In the list of one user: its role in the cluster. Hosts of 0.3.0 do not set it.
+    #[prost(enumeration = "UserRole", tag = "440")]
+    pub role: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserGrant {
+    /// As in SetGrant.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub grant: ::core::option::Option<Grant>,
-    #[prost(string, tag = "430")]
-    pub group: ::prost::alloc::string::String,
 }
 /// Of the janitor. Answers areas.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7690,14 +7762,26 @@ pub struct AreaList {
     pub areas: ::prost::alloc::vec::Vec<Area>,
 }
 /// The janitor has marked or cleared an area. This changes nothing if the area has another state by now. Answers registered.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishArea {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(enumeration = "AreaState", tag = "2")]
     pub done: i32,
-    #[prost(bool, tag = "430")]
-    pub is_checked: bool,
+    /// Not 0: it reports the check after this marking instead.
+    #[prost(uint32, tag = "470")]
+    pub checked: u32,
+    #[prost(message, optional, tag = "471")]
+    pub unchecked: ::core::option::Option<UncheckedFiles>,
+}
+/// Files that borrow from outside their area, and cannot be rewritten.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UncheckedFiles {
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// The first one and the reason, for people. At most `UNCHECKED_TEXT_BYTES_MAX`.
+    #[prost(string, tag = "2")]
+    pub first: ::prost::alloc::string::String,
 }
 /// With it, programs act as a user through S3. Its secret follows from its id and the cluster secret, and is not stored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7711,7 +7795,7 @@ pub struct AccessKey {
     pub root: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub root_path: ::prost::bytes::Bytes,
-    /// Of new files.
+    /// Of new files. If both are 0 and the user has an owner, replies have that.
     #[prost(uint32, tag = "5")]
     pub uid: u32,
     #[prost(uint32, tag = "6")]
@@ -7830,6 +7914,9 @@ pub struct RegisteredSettings {
     pub has_access_key: bool,
     #[prost(bool, tag = "6")]
     pub has_mount: bool,
+    /// A link shows it, or a file in it, as it is at each visit.
+    #[prost(bool, tag = "510")]
+    pub has_share_link: bool,
 }
 /// One tree takes the place of another, with all that is set on its directories. The janitor does that for a user.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7940,6 +8027,7 @@ pub struct Handovers {
     #[prost(bool, tag = "2")]
     pub has_janitor: bool,
 }
+/// The uid and gid of the files that a user makes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Owner {
     #[prost(uint32, tag = "1")]
@@ -7949,24 +8037,27 @@ pub struct Owner {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitsReport {
+    /// Quotas that are at least 90 % full.
     #[prost(message, optional, tag = "1")]
     pub nearly_full: ::core::option::Option<CountedPaths>,
+    /// While there are spans without parity: the directories whose own policies ask for that.
     #[prost(message, optional, tag = "2")]
     pub without_parity: ::core::option::Option<CountedPaths>,
-    #[prost(message, optional, tag = "3")]
-    pub unchecked: ::core::option::Option<CountedPaths>,
 }
+/// Changes what is set here, and keeps the login. Answers registered. From level 4 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetUser {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub owner: ::core::option::Option<Owner>,
+    /// 0: never. A user that has expired is let in again.
     #[prost(fixed64, optional, tag = "3")]
     pub expires_at: ::core::option::Option<u64>,
     #[prost(bool, tag = "4")]
     pub clears_owner: bool,
 }
+/// Of a daemon that acts for a user. Answers pass, unless the user was removed, has expired, or has a new login.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PassOf {
     #[prost(string, tag = "1")]
@@ -7974,68 +8065,168 @@ pub struct PassOf {
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }
+/// Its members have its grants.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserGroup {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// By name. Not stored here: the rows of users name their groups.
     #[prost(string, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
 }
+/// Makes, changes or deletes a group. Answers registered. From level 4 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeUserGroup {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Users that join it, and users that leave it. Without any that leave, the group is made if it is missing.
     #[prost(string, repeated, tag = "2")]
     pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Its grants end with it.
     #[prost(bool, tag = "4")]
     pub deletes: bool,
 }
+/// Answers user_groups.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUserGroups {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UserGroups {
+    /// By name.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<UserGroup>,
 }
+/// Of the leaders of shards and of the coordinator, from level 4 on: what they need to hold quotas.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeCredit {
+    /// The clock of the sender.
+    #[prost(fixed64, tag = "1")]
+    pub now: u64,
+    /// The answer about `directories`, and any refusal of credit, must rest on what was read after this instant.
+    #[prost(fixed64, tag = "2")]
+    pub since: u64,
+    /// Asks for the quotas at and above each.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub directories: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub measures: ::prost::alloc::vec::Vec<Measure>,
+    /// All of them are granted, or none.
+    #[prost(message, repeated, tag = "5")]
+    pub wanted: ::prost::alloc::vec::Vec<WantedCredit>,
+    /// A quota exists, or is about to be set.
+    #[prost(bool, tag = "6")]
+    pub notes_quotas: bool,
+    /// Not 0: this lease has ended, and needs its reserves no longer.
+    #[prost(fixed64, tag = "7")]
+    pub ended_lease: u64,
+}
+/// Asks what an inode, with all below it, adds to a directory.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Measure {
+    #[prost(fixed64, tag = "1")]
+    pub inode: u64,
+    /// Not empty: `inode` is a directory, and the question is about what has this name there.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WantedCredit {
+    /// As the sender knows it.
+    #[prost(message, optional, tag = "1")]
+    pub quota: ::core::option::Option<Quota>,
+    #[prost(message, optional, tag = "2")]
+    pub amount: ::core::option::Option<Amount>,
+    /// The sender would also like some credit for later writes.
+    #[prost(bool, tag = "3")]
+    pub wants_spare: bool,
+    /// As in LinkEden.
+    #[prost(bool, tag = "4")]
+    pub is_of_upload: bool,
+    /// Not 0: instead of `amount`, a reserve for the queue of this holder.
+    #[prost(fixed64, tag = "5")]
+    pub lease: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotasAbove {
+    #[prost(message, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<Quota>,
+}
+/// A quota that has no room for what was wanted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FullQuota {
+    #[prost(message, optional, tag = "1")]
+    pub quota: ::core::option::Option<Quota>,
+    /// The most that can be granted.
+    #[prost(message, optional, tag = "2")]
+    pub room: ::core::option::Option<Amount>,
+}
+/// If credit was wanted, and neither `until` nor `full` is set, the sender asks again.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Credits {
+    /// One for each of `directories`, and for each of `measures`.
+    #[prost(message, repeated, tag = "1")]
+    pub above: ::prost::alloc::vec::Vec<QuotasAbove>,
+    #[prost(message, repeated, tag = "2")]
+    pub measured: ::prost::alloc::vec::Vec<Amount>,
+    /// Not 0: all is granted, for changes before this instant.
+    #[prost(fixed64, tag = "3")]
+    pub until: u64,
+    /// Then one for each of `wanted`.
+    #[prost(message, repeated, tag = "4")]
+    pub spare: ::prost::alloc::vec::Vec<Amount>,
+    #[prost(message, optional, tag = "5")]
+    pub full: ::core::option::Option<FullQuota>,
+}
+/// Shows a file or a directory to whoever has its token (ADR 0079). As a request, it adds the link. Answers share_links.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShareLink {
+    /// The first eight bytes of the hash.
     #[prost(fixed64, tag = "1")]
     pub id: u64,
+    /// BLAKE3 of the token. Answers lack it.
     #[prost(bytes = "bytes", tag = "2")]
     pub token_hash: ::prost::bytes::Bytes,
+    /// The maker, set by the registry. Empty: the local user, or the cluster secret.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    #[prost(fixed64, tag = "4")]
+    #[prost(uint64, tag = "4")]
+    pub user_id: u64,
+    /// The link shows this directory, or if there is a name, the file of that name in it.
+    #[prost(fixed64, tag = "5")]
     pub directory: u64,
-    #[prost(bytes = "bytes", tag = "5")]
+    #[prost(bytes = "bytes", tag = "6")]
     pub name: ::prost::bytes::Bytes,
-    #[prost(fixed64, tag = "6")]
-    pub identity: u64,
+    /// The instant that it shows. 0: always the present.
     #[prost(fixed64, tag = "7")]
     pub at: u64,
     #[prost(fixed64, tag = "8")]
-    pub expires_at: u64,
-    #[prost(bytes = "bytes", tag = "9")]
-    pub path: ::prost::bytes::Bytes,
-    #[prost(fixed64, tag = "10")]
     pub made_at: u64,
+    #[prost(fixed64, tag = "9")]
+    pub expires_at: u64,
+    /// As it was when the link was made, for people.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub path: ::prost::bytes::Bytes,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// Answers registered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveShareLink {
     #[prost(fixed64, tag = "1")]
     pub id: u64,
+    /// Set by the registry: only a link of this user. Empty: any link.
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
 }
+/// Answers share_links.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListShareLinks {
+    /// As in RemoveShareLink.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    #[prost(fixed64, tag = "2")]
-    pub after: u64,
 }
+/// For daemons. Answers share_links, with the link and a pass.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenShareLink {
     #[prost(bytes = "bytes", tag = "1")]
@@ -8045,60 +8236,9 @@ pub struct OpenShareLink {
 pub struct ShareLinks {
     #[prost(message, repeated, tag = "1")]
     pub links: ::prost::alloc::vec::Vec<ShareLink>,
+    /// The maker's present pass, lowered to that of a reader.
     #[prost(message, optional, tag = "2")]
     pub pass: ::core::option::Option<Pass>,
-    #[prost(bool, tag = "3")]
-    pub more: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct TakeCredit {
-    #[prost(uint32, tag = "1")]
-    pub group: u32,
-    #[prost(fixed64, repeated, tag = "2")]
-    pub tops: ::prost::alloc::vec::Vec<u64>,
-    #[prost(message, repeated, tag = "3")]
-    pub wanted: ::prost::alloc::vec::Vec<Credit>,
-    #[prost(message, repeated, tag = "4")]
-    pub returned: ::prost::alloc::vec::Vec<Credit>,
-    #[prost(fixed64, tag = "5")]
-    pub changes_quota: u64,
-    #[prost(fixed64, tag = "6")]
-    pub moved: u64,
-    #[prost(fixed64, tag = "7")]
-    pub moved_to: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Credit {
-    #[prost(fixed64, tag = "1")]
-    pub id: u64,
-    #[prost(fixed64, tag = "2")]
-    pub quota: u64,
-    #[prost(message, optional, tag = "3")]
-    pub amount: ::core::option::Option<Amount>,
-    #[prost(bool, tag = "4")]
-    pub is_for_holds: bool,
-    #[prost(message, optional, tag = "5")]
-    pub refusal: ::core::option::Option<Error>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct QuotasAbove {
-    #[prost(fixed64, tag = "1")]
-    pub directory: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub quotas: ::prost::alloc::vec::Vec<Quota>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Credits {
-    #[prost(fixed64, tag = "1")]
-    pub until: u64,
-    #[prost(bool, tag = "2")]
-    pub has_no_quotas: bool,
-    #[prost(message, repeated, tag = "3")]
-    pub above: ::prost::alloc::vec::Vec<QuotasAbove>,
-    #[prost(message, repeated, tag = "4")]
-    pub entering: ::prost::alloc::vec::Vec<QuotasAbove>,
-    #[prost(message, repeated, tag = "5")]
-    pub credits: ::prost::alloc::vec::Vec<Credit>,
 }
 /// What a store holds: one data directory of a daemon. Its id is made with the directory; an empty disk in
 /// the place of an old one is another store.
@@ -10420,8 +10560,10 @@ pub struct ChosenOp {
     /// From level 4 on.
     #[prost(message, optional, tag = "152")]
     pub unchanged: ::core::option::Option<Unchanged>,
-    #[prost(message, optional, tag = "430")]
-    pub charged: ::core::option::Option<Amount>,
+    /// From level 4 on: what the leader has relied on when it charged quotas. Apply answers Busy if that no longer holds.
+    #[prost(message, optional, tag = "450")]
+    pub assumed: ::core::option::Option<Assumed>,
+    /// From level 4 on, of LinkEden: the least parity that the quotas allow.
     #[prost(uint32, tag = "431")]
     pub parity_min: u32,
 }
@@ -10539,7 +10681,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 430, 431, 432, 433, 434, 435"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -10617,28 +10759,35 @@ pub mod registry_command {
         /// Level 4: leaves out numbers of users, areas and jobs. A restore also leaves out epochs.
         #[prost(message, tag = "302")]
         SkipNumbers(super::SkipNumbers),
+        /// From level 4 on: sets `has_quotas`.
+        #[prost(bool, tag = "450")]
+        NoteQuotas(bool),
+        /// Level 4, as all that follow.
         #[prost(message, tag = "430")]
         SetUser(super::SetUser),
-        #[prost(string, tag = "431")]
-        ExpireUser(::prost::alloc::string::String),
+        /// Shuts out the users whose time is over.
+        #[prost(bool, tag = "431")]
+        ExpireUsers(bool),
         #[prost(message, tag = "432")]
         ChangeUserGroup(super::ChangeUserGroup),
         #[prost(message, tag = "433")]
         AddShareLink(super::ShareLink),
         #[prost(message, tag = "434")]
         RemoveShareLink(super::RemoveShareLink),
+        /// Only the numbers and the ways count.
         #[prost(message, tag = "435")]
-        ExtendWay(super::Area),
+        SetWays(super::AreaList),
     }
 }
 /// Ends the passes of the oldest epoch.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RaiseEpoch {
     /// The new one. If the present epoch is not lower, this changes nothing.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    #[prost(string, repeated, tag = "430")]
-    pub used: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Level 4: the users that got a pass in the last epoch. Only `name` and `used_at` are set.
+    #[prost(message, repeated, tag = "430")]
+    pub used: ::prost::alloc::vec::Vec<User>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PutJobProgress {
@@ -10727,6 +10876,21 @@ pub struct WantedReplicas {
     /// People chose who leads: it stays so while that one can, however uneven it is.
     #[prost(bool, tag = "4")]
     pub leader_chosen: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assumed {
+    /// Not 0: this inode does not exist.
+    #[prost(fixed64, tag = "1")]
+    pub missing: u64,
+    /// Not 0: the name in this directory leads to `target`, or to a file with at least `bytes`.
+    #[prost(fixed64, tag = "2")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "4")]
+    pub target: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
 }
 /// D
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10902,8 +11066,9 @@ pub struct DeadEdgeRow {
     /// As in Entry.
     #[prost(string, tag = "14")]
     pub ended_by: ::prost::alloc::string::String,
-    #[prost(uint64, repeated, tag = "430")]
-    pub hidden_from: ::prost::alloc::vec::Vec<u64>,
+    /// From level 4 on, if it does not own its target and that is on another shard: the areas of the target at the last check.
+    #[prost(uint64, repeated, tag = "470")]
+    pub target_areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// G has no fields.
 /// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.
@@ -10982,6 +11147,7 @@ pub struct FileRow {
     /// From level 4 on: when it last got a span without a copy in a bucket, if that may be after `changed_at`.
     #[prost(fixed64, tag = "280")]
     pub spans_changed_at: u64,
+    /// From level 4 on: those of its areas that do not open its contents yet, because a lender may be outside (AR-5).
     #[prost(uint64, repeated, tag = "430")]
     pub unchecked_areas: ::prost::alloc::vec::Vec<u64>,
 }
@@ -11083,8 +11249,9 @@ pub struct EdenRow {
     /// From level 4 on: the file has only reserved places. They are in `garbage`, in order, until LinkEden makes a span of them.
     #[prost(message, optional, tag = "350")]
     pub reserved: ::core::option::Option<ReservedLayout>,
-    #[prost(uint32, optional, tag = "430")]
-    pub least_parity: ::core::option::Option<u32>,
+    /// From level 4 on: the areas that all lenders of its pieces are in.
+    #[prost(uint64, repeated, tag = "470")]
+    pub lenders_areas: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
@@ -11238,14 +11405,18 @@ pub struct LeaseRow {
     /// Reserved, and not used yet.
     #[prost(message, repeated, tag = "152")]
     pub inodes: ::prost::alloc::vec::Vec<InodeRange>,
-    /// Set if a user has taken it by a grant: its number. So a revoke ends it.
+    /// Set if a user has taken it by a grant: its number, which a revoke changes.
     #[prost(uint64, tag = "200")]
     pub user: u64,
     /// Not 0: it is a reader's lease, with this token. It has only `holder` and `user` besides.
     #[prost(fixed64, tag = "320")]
     pub reader_token: u64,
+    /// Level 4. Not 0: the id of `user`. Then the lease outlasts that number, for as long as the user may write in all of `areas`.
     #[prost(uint64, tag = "430")]
-    pub area: u64,
+    pub user_id: u64,
+    /// The grants by which it has taken locks, holds or its key.
+    #[prost(uint64, repeated, tag = "460")]
+    pub areas: ::prost::alloc::vec::Vec<u64>,
 }
 /// The locks of one kind on one file.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11383,6 +11554,12 @@ pub struct RegistryMetaRow {
     /// Level 4: what `replicas` was before people raised it. 0: they have not.
     #[prost(uint32, tag = "300")]
     pub replicas_at_first: u32,
+    /// Level 4: no user expires before this. 0: none does.
+    #[prost(fixed64, tag = "440")]
+    pub next_expiry: u64,
+    /// As in ClusterMapReply.
+    #[prost(bool, tag = "450")]
+    pub has_quotas: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
@@ -11408,16 +11585,22 @@ pub struct UserRow {
     /// By area.
     #[prost(message, repeated, tag = "5")]
     pub grants: ::prost::alloc::vec::Vec<Grant>,
+    /// Level 4, as all that follow. It stays when `number` changes, until the user gets a new login. 0: as `number`.
     #[prost(uint64, tag = "430")]
     pub id: u64,
+    /// Unset: the user has no uid and gid.
     #[prost(message, optional, tag = "431")]
     pub owner: ::core::option::Option<Owner>,
+    /// Then its login, its access keys and its links end. 0: never.
     #[prost(fixed64, tag = "432")]
     pub expires_at: u64,
+    /// `expires_at` has passed, and the passes of the user were ended.
     #[prost(bool, tag = "433")]
     pub is_expired: bool,
+    /// When it last got a pass. 0: not known.
     #[prost(fixed64, tag = "434")]
     pub used_at: u64,
+    /// By name.
     #[prost(string, repeated, tag = "435")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -4,7 +4,7 @@
 //! a removed user must be on a list only until its last pass has ended (RG-25).
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{EPOCH, LEVEL_AREAS};
+use eggs_proto::limits::{EPOCH, LEVEL_AREAS, LEVEL_NEEDS};
 use eggs_proto::pass::EPOCHS_GOOD;
 use eggs_proto::{Message, Time, pb};
 use pb::registry_command::Command;
@@ -14,7 +14,7 @@ use pb::registry_request::Op;
 use crate::health::{Health, Step, log};
 use crate::level::{reached, upgraded};
 use crate::machine::{Stop, founding};
-use crate::{schema, validate};
+use crate::{accounts, schema, validate};
 
 /// For metrics and the audit log.
 pub fn operation_name(op: &Op) -> &'static str {
@@ -106,6 +106,9 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, command: Command) -> Result<S
     match &command {
         Command::AddUser(op) => {
             validate::add_user(op)?;
+            if op.owner.is_some() || op.expires_at != 0 {
+                accounts::check_level(view)?;
+            }
             if matches!(op.role(), pb::UserRole::None | pb::UserRole::Gateway) {
                 reached(view, LEVEL_AREAS, "gateways and users without a role are")?;
             }
@@ -136,6 +139,9 @@ pub(crate) fn raise_epoch<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::RaiseEp
         meta.epoch = op.epoch;
         meta.removed.retain(|user| user.epoch.saturating_add(EPOCHS_GOOD) > op.epoch);
     }
+    if meta.level >= LEVEL_NEEDS {
+        accounts::store_uses(tx, op.used)?;
+    }
     put(tx, &meta)
 }
 
@@ -163,8 +169,10 @@ impl Health {
             return Ok(None);
         }
         self.epoch_at = now;
-        let next = |epoch: u64| if is_behind { self.epoch_seen } else { epoch.saturating_add(1) };
-        Ok(meta.map(|meta| pb::RaiseEpoch { epoch: next(meta.epoch), ..Default::default() }))
+        let Some(meta) = meta else { return Ok(None) };
+        let epoch = if is_behind { self.epoch_seen } else { meta.epoch.saturating_add(1) };
+        let used = if meta.level >= LEVEL_NEEDS { self.take_uses() } else { Vec::new() };
+        Ok(Some(pb::RaiseEpoch { epoch, used }))
     }
 }
 

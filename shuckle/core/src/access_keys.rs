@@ -18,7 +18,7 @@ use crate::machine::{Stop, conflict, founding};
 use crate::{grants, level, schema, users, validate};
 
 /// One reply has all of them.
-const KEYS_MAX: usize = 4096;
+pub(crate) const KEYS_MAX: usize = 4096;
 /// As hexadecimal digits, a secret is as long as one of AWS.
 const SECRET_BYTES: usize = 20;
 /// The owner of files that unsigned requests make.
@@ -44,7 +44,7 @@ pub(crate) fn add<T: Table + ?Sized>(
     op: &pb::AddAccessKey,
 ) -> Result<Reply, Stop> {
     let key = pb::AccessKey { added_at: time.0, ..validate::access_key(op)?.clone() };
-    users::with_rights(tx, &key.user)?;
+    let user = users::with_rights(tx, &key.user)?;
     if schema::access_key(tx, &key.id)?.is_some() {
         return Err(conflict(format!("there is an access key {} already", key.id)).into());
     }
@@ -53,7 +53,15 @@ pub(crate) fn add<T: Table + ?Sized>(
         return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
     }
     tx.put(schema::access_key_key(&key.id), key.encode_to_vec())?;
-    Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(key), ..Default::default() }))
+    Ok(Reply::AccessKey(pb::OpenAccessKey { key: Some(with_owner(key, user.owner)), ..Default::default() }))
+}
+
+/// A key without a uid and gid of its own has those that its user has now.
+fn with_owner(key: pb::AccessKey, of_user: Option<pb::Owner>) -> pb::AccessKey {
+    match of_user {
+        Some(pb::Owner { uid, gid }) if key.uid == 0 && key.gid == 0 => pb::AccessKey { uid, gid, ..key },
+        _ => key,
+    }
 }
 
 pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveAccessKey) -> Result<Reply, Stop> {
@@ -75,13 +83,19 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListAccessKeys) -> Resu
         users::find(view, &op.user)?;
         keys.retain(|key| key.user == op.user);
     }
+    let shown = |key: pb::AccessKey| {
+        schema::user(view, &key.user).map(|user| with_owner(key, user.and_then(|user| user.owner)))
+    };
+    let keys = keys.into_iter().map(shown).collect::<Result<_, TableError>>()?;
     Ok(Reply::AccessKeys(pb::AccessKeys { keys }))
 }
 
-fn find<T: Table + ?Sized>(view: &T, id: &str) -> Result<pb::AccessKey, Stop> {
-    let message = "there is no such access key".to_owned();
-    schema::access_key(view, id)?
-        .ok_or_else(|| pb::Error { message, ..RegistryError::NotFound.bare() }.into())
+pub(crate) fn find<T: Table + ?Sized>(view: &T, id: &str) -> Result<pb::AccessKey, Stop> {
+    Ok(schema::access_key(view, id)?.ok_or_else(missing)?)
+}
+
+pub(crate) fn missing() -> pb::Error {
+    pb::Error { message: "there is no such access key".to_owned(), ..RegistryError::NotFound.bare() }
 }
 
 /// The secret of the key with this id.
@@ -129,19 +143,22 @@ fn open<T: Table + ?Sized>(
         id => find(view, id)?,
     };
     let user = users::with_rights(view, &key.user)?;
-    let epoch = epoch.max(schema::meta(view)?.ok_or_else(founding)?.epoch);
-    let mut pass = users::pass_of(&key.user, &user, epoch);
+    if user.is_expired {
+        return Err(missing().into());
+    }
+    let mut pass = users::pass_of(view, &schema::meta(view)?.ok_or_else(founding)?, &key.user, &user)?;
+    pass.epoch = pass.epoch.max(epoch);
     // Only a grant makes files public. A user with this name may be older than S3, and have a role.
     if is_signed {
         grant_role(&mut pass, user.role());
     }
-    let pass = Pass { role: Role::Stranger, ..pass };
+    let pass = Pass { role: Role::Stranger, is_lowered: true, ..pass };
     let pass = if key.read_only { pass.at_most(Role::Reader) } else { pass };
     Ok(pb::OpenAccessKey {
         secret: if is_signed { access_key_secret(cluster_secret, &key.id) } else { String::new() },
         grants: Some(grants::described(view, [(&key.user[..], &pass.grants[..])])?),
         pass: Some(users::signed(&pass, &pass::key(cluster_secret))),
-        key: Some(key),
+        key: Some(with_owner(key, user.owner)),
     })
 }
 

@@ -58,19 +58,24 @@ pub fn admit(
     if is_limited && !op.is_open_to(caller) {
         return Err(caller.refusal(RegistryError::Unauthorized.bare(), op.purpose(), needs));
     }
+    if is_limited {
+        crate::delegation::bind(&mut op, caller);
+    }
     match &mut op {
         Op::ListCaches(op) => crate::caches::bind(op, caller),
+        Op::AddShareLink(link) => crate::share_links::bind(link, caller)?,
+        Op::RemoveShareLink(pb::RemoveShareLink { user, .. })
+        | Op::ListShareLinks(pb::ListShareLinks { user }) => {
+            *user = crate::share_links::managed_by(caller)?;
+        }
         Op::ChangeHandover(op) => crate::handovers::bind(op, caller, has_secret),
         Op::PutPin(pb::PutPin { pin: Some(pin), .. }) => {
             pin.is_protected = caller.may(Needs::ADMIN, has_secret) && !pin.is_automatic();
+            pin.maker = caller.user().unwrap_or_default().to_owned();
         }
         Op::DeletePin(op) => op.is_by_grant = is_limited,
         Op::ListHandovers(op) => op.user = caller.name().to_string(),
-        Op::ListGrants(op) if op.own => {
-            // No user has the number 0.
-            let is_user = matches!(caller, Caller::Known { number: 1.., .. });
-            op.user = if is_user { caller.name().to_string() } else { String::new() };
-        }
+        Op::ListGrants(op) if op.own => op.user = caller.user().unwrap_or_default().to_owned(),
         Op::ReportActivity(pb::ReportActivity { activity: Some(activity), .. }) => {
             activity.user = identity(caller).name;
         }
@@ -115,7 +120,9 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_role_that_is_missing() {
-        let known = |role| Caller::Known { name: "ann".into(), role, number: 1, grants: [].into() };
+        let known = |role| {
+            eggs_proto::pass::Pass { name: "ann".into(), role, number: 1, ..Default::default() }.caller()
+        };
         let close = || Op::Close(pb::Close {});
         let refusal = ask(close(), &known(Role::Writer), b"").unwrap_err();
         assert_eq!(refusal.code, RegistryError::Unauthorized.code());
@@ -170,8 +177,7 @@ mod tests {
 
     #[test]
     fn only_strangers_need_not_know_the_cluster() {
-        let stranger =
-            Caller::Known { name: "10.0.0.1".into(), role: Role::Stranger, number: 0, grants: [].into() };
+        let stranger = Caller::known("10.0.0.1", Role::Stranger);
         let hello = || Op::Hello(pb::Hello {});
         assert_eq!(ask_as(b"", hello(), &stranger, b""), Ok(false));
         let code = |result: Result<bool, pb::Error>| result.unwrap_err().code;

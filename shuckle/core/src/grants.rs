@@ -1,13 +1,13 @@
 //! Grants, and the areas that they are about (RG-35).
 //!
-//! A user's row has its grants, so a pass needs one row. The first grant on a directory makes an area, and the end of the last one has the
+//! The row of a user or group has its grants. The first grant on a directory makes an area, and the end of the last one has the
 //! janitor clear it. Shards know only the numbers of areas.
 
 use std::collections::BTreeSet;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS, LEVEL_NEEDS};
-use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY};
+use eggs_proto::limits::{GRANTS_MAX, LEVEL_AREAS, LEVEL_NEEDS, UNCHECKED_TEXT_BYTES_MAX};
+use eggs_proto::names::{ANONYMOUS, ANONYMOUS_HISTORY, GROUP_PREFIX};
 use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_command::Command;
 use pb::registry_reply::Result as Reply;
@@ -15,11 +15,11 @@ use pb::{AreaState, UserRole};
 
 use crate::health::{Step, log};
 use crate::machine::{Stop, conflict, founding};
-use crate::{access, level, schema, users, validate};
+use crate::{access, level, schema, user_groups, users, validate};
 
 /// The most areas, and the most grants of all users together. One reply has all of them.
-const AREAS_MAX: usize = 4096;
-const ALL_GRANTS_MAX: u64 = 40_000;
+pub(crate) const AREAS_MAX: usize = 4096;
+pub(crate) const ALL_GRANTS_MAX: u64 = 40_000;
 
 /// The area of grants on `/`. It has no row, and nothing is marked for it.
 fn whole() -> pb::Area {
@@ -43,6 +43,9 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<
     if op.user == ANONYMOUS_HISTORY {
         level::reached(view, LEVEL_NEEDS, "public snapshots are")?;
     }
+    if op.user.starts_with(GROUP_PREFIX) {
+        level::reached(view, LEVEL_NEEDS, "groups are")?;
+    }
     validate::set_grant(op)?;
     if !schema::meta(view)?.ok_or_else(founding)?.closed {
         let why = "this cluster is open, so everybody may use every directory: run `eggsctl close` first";
@@ -54,7 +57,12 @@ pub(crate) fn request<T: Table + ?Sized>(view: &T, op: &pb::SetGrant) -> Result<
 /// Checks the janitor's report.
 pub(crate) fn request_finish<T: Table + ?Sized>(view: &T, op: pb::FinishArea) -> Result<Step, Stop> {
     level::reached(view, LEVEL_AREAS, "grants are")?;
-    Ok(log(Command::FinishArea(op)))
+    if op.checked != 0 {
+        level::reached(view, LEVEL_NEEDS, "checks of areas are")?;
+    }
+    let unchecked =
+        op.unchecked.filter(|files| op.checked != 0 && files.first.len() <= UNCHECKED_TEXT_BYTES_MAX);
+    Ok(log(Command::FinishArea(pb::FinishArea { unchecked, ..op })))
 }
 
 pub(crate) fn set<T: Table + ?Sized>(
@@ -64,6 +72,10 @@ pub(crate) fn set<T: Table + ?Sized>(
 ) -> Result<Reply, Stop> {
     validate::set_grant(op)?;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
+    if let Some(group) = op.user.strip_prefix(GROUP_PREFIX) {
+        user_groups::set_grant(tx, &mut meta, group, op)?;
+        return access::put(tx, &meta);
+    }
     let is_public = op.user == ANONYMOUS || (op.user == ANONYMOUS_HISTORY && meta.level >= LEVEL_NEEDS);
     let mut user = match users::with_rights(tx, &op.user) {
         // The first grant for unsigned requests adds their user, without a login.
@@ -74,38 +86,49 @@ pub(crate) fn set<T: Table + ?Sized>(
         }
         user => user?,
     };
+    let area = area_of(tx, op.directory)?.map(|area| area.number);
+    user_groups::check_pass_room(tx, &op.user, &user, area, op.role())?;
+    let old = change(tx, &mut meta, &mut user.grants, op)?;
+    user_groups::renumber_if_lost(tx, &mut meta, &mut user, old.as_slice())?;
+    tx.put(schema::user_key(&op.user), user.encode_to_vec())?;
+    access::put(tx, &meta)
+}
+
+/// Changes the grants of a user or group, and the area. Returns the grant that was there.
+pub(crate) fn change<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    meta: &mut pb::RegistryMetaRow,
+    grants: &mut Vec<pb::Grant>,
+    op: &pb::SetGrant,
+) -> Result<Option<pb::Grant>, Stop> {
     let area = area_of(tx, op.directory)?;
-    let old = area.as_ref().and_then(|area| user.grants.iter().position(|grant| grant.area == area.number));
-    let old = old.map(|index| user.grants.remove(index));
+    let old = area.as_ref().and_then(|area| grants.iter().position(|grant| grant.area == area.number));
+    let old = old.map(|index| grants.remove(index));
     match (old, op.role()) {
         (None, UserRole::None) => {
             let message = format!("{} has no grant on this directory", op.user);
             return Err(pb::Error { message, ..RegistryError::NotFound.bare() }.into());
         }
-        (Some(old), UserRole::None) => release(tx, &mut meta, &[old])?,
+        (Some(old), UserRole::None) => release(tx, meta, &[old])?,
         (old, role) => {
             if old.is_none() {
-                check_room(tx, &meta, &user, area.is_none())?;
+                check_room(tx, meta, grants, area.is_none())?;
             }
-            let area = keep(tx, &mut meta, area, op, old)?;
-            user.grants.push(pb::Grant { area, role: role.into() });
-            user.grants.sort_by_key(|grant| grant.area);
+            let area = keep(tx, meta, area, op, old)?;
+            grants.push(pb::Grant { area, role: role.into() });
+            grants.sort_by_key(|grant| grant.area);
         }
     }
-    if old.is_some_and(|old| op.role() == UserRole::None || op.role < old.role) {
-        users::renumber(&mut meta, &mut user);
-    }
-    tx.put(schema::user_key(&op.user), user.encode_to_vec())?;
-    access::put(tx, &meta)
+    Ok(old)
 }
 
 fn check_room<T: Table + ?Sized>(
     view: &T,
     meta: &pb::RegistryMetaRow,
-    user: &pb::UserRow,
+    grants: &[pb::Grant],
     is_new_area: bool,
 ) -> Result<(), Stop> {
-    let full = if user.grants.len() >= GRANTS_MAX {
+    let full = if grants.len() >= GRANTS_MAX {
         format!("the user has {GRANTS_MAX} grants")
     } else if meta.grants >= ALL_GRANTS_MAX {
         format!("there are {ALL_GRANTS_MAX} grants")
@@ -163,22 +186,43 @@ pub(crate) fn release<T: Table + ?Sized>(
 
 pub(crate) fn finish<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::FinishArea) -> Result<Reply, Stop> {
     let key = schema::area_key(op.number);
+    let has_checks = schema::meta(tx)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS);
     match schema::area(tx, op.number)?.filter(|area| area.state == op.done) {
         Some(area) if area.state() == AreaState::Clearing => tx.delete(key)?,
-        Some(area) => tx.put(key, pb::Area { state: AreaState::Marked.into(), ..area }.encode_to_vec())?,
+        Some(mut area) => {
+            if has_checks && area.state() == AreaState::Marking {
+                area.markings = area.markings.max(area.checked).saturating_add(1);
+            } else if has_checks && op.checked == area.markings.max(1) {
+                // An area of 0.3.0 has counted no marking. The check of an earlier marking may have missed files.
+                area.checked = op.checked;
+                area.unchecked = op.unchecked;
+            }
+            area.set_state(AreaState::Marked);
+            tx.put(key, area.encode_to_vec())?;
+        }
         None => {}
     }
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
 pub(crate) fn list<T: Table + ?Sized>(view: &T, op: &pb::ListGrants) -> Result<Reply, Stop> {
-    let users = match (&op.user[..], op.own) {
-        ("", false) => schema::users(view)?,
+    let mut role = UserRole::Unspecified;
+    let (users, groups) = match (&op.user[..], op.user.strip_prefix(GROUP_PREFIX)) {
         // The caller has the cluster secret, or runs the cluster.
-        ("", true) => Vec::new(),
-        (name, _) => vec![(name.to_owned(), users::find(view, name)?)],
+        ("", _) if op.own => (Vec::new(), Vec::new()),
+        ("", _) => (schema::users(view)?, schema::user_groups(view)?),
+        (_, Some(group)) => (Vec::new(), vec![user_groups::find(view, group)?]),
+        (name, None) => {
+            let user = users::find(view, name)?;
+            let groups = user_groups::groups_of(view, &user)?;
+            role = user.role();
+            (vec![(name.to_owned(), user)], groups)
+        }
     };
-    Ok(Reply::Grants(described(view, users.iter().map(|(name, user)| (&name[..], &user.grants[..])))?))
+    let of_groups = groups.into_iter().map(|group| (format!("{GROUP_PREFIX}{}", group.name), group.grants));
+    let all = Vec::from_iter(users.into_iter().map(|(name, user)| (name, user.grants)).chain(of_groups));
+    let all = described(view, all.iter().map(|(name, grants)| (&name[..], &grants[..])))?;
+    Ok(Reply::Grants(pb::Grants { role: role.into(), ..all }))
 }
 
 /// The grants of some users, with their areas.
@@ -189,14 +233,11 @@ pub(crate) fn described<'a, T: Table + ?Sized>(
     let (mut all, mut numbers) = (pb::Grants::default(), BTreeSet::new());
     for (user, grants) in users {
         numbers.extend(grants.iter().map(|grant| grant.area));
-        all.grants.extend(grants.iter().map(|&grant| pb::UserGrant {
-            user: user.to_owned(),
-            grant: Some(grant),
-            ..Default::default()
-        }));
+        all.grants
+            .extend(grants.iter().map(|&grant| pb::UserGrant { user: user.to_owned(), grant: Some(grant) }));
     }
     for number in numbers {
-        all.areas.extend(area(view, number)?);
+        all.areas.extend(area(view, number)?.map(|area| pb::Area { way: Vec::new(), ..area }));
     }
     Ok(all)
 }
@@ -238,13 +279,7 @@ pub(crate) mod tests {
     }
 
     fn op(user: &str, n: u64, role: UserRole) -> pb::SetGrant {
-        pb::SetGrant {
-            user: user.to_owned(),
-            directory: directory(n),
-            path: "/d".into(),
-            role: role.into(),
-            ..Default::default()
-        }
+        pb::SetGrant { user: user.to_owned(), directory: directory(n), path: "/d".into(), role: role.into() }
     }
 
     /// Returns the code of the error, or 0. A refusal must change nothing (RG-2).
@@ -292,6 +327,26 @@ pub(crate) mod tests {
         assert_eq!(states(&table), [(2, Marking)]);
         assert_eq!(Vec::from_iter(pass(&table, "ann").grants.iter().map(|grant| grant.area)), [0, 2]);
         assert_eq!(schema::meta(&table).unwrap().unwrap().grants, 2);
+    }
+
+    /// AR-5.
+    #[test]
+    fn each_marking_and_each_area_of_an_earlier_release_needs_its_own_check() {
+        let mut table = teams();
+        let check = |table: &mut MemoryTable, checked| {
+            let op = pb::FinishArea { number: 1, done: AreaState::Marked.into(), checked, unchecked: None };
+            apply(table, 6, Command::FinishArea(op));
+            schema::area(table, 1).unwrap().map(|area| [area.markings, area.checked]).unwrap()
+        };
+        grant(&mut table, "ann", 1, UserRole::Reader);
+        finish(&mut table, 1, AreaState::Marking);
+        assert_eq!(check(&mut table, 1), [0, 0]);
+        apply(&mut table, 6, Command::RaiseLevel(pb::RaiseLevel { level: LEVEL_NEEDS }));
+        assert_eq!(check(&mut table, 1), [0, 1]);
+        grant(&mut table, "ann", 1, UserRole::Reader);
+        finish(&mut table, 1, AreaState::Marking);
+        assert_eq!(check(&mut table, 1), [2, 1]);
+        assert_eq!(check(&mut table, 2), [2, 2]);
     }
 
     /// RG-25.

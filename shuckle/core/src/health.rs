@@ -34,8 +34,8 @@ use crate::shared_map::LastMap;
 use crate::shares::Janitors;
 use crate::stores::{Lead, StoreHealth};
 use crate::{
-    access, access_keys, exports, grants, handovers, invitations, janitor, machine, members, pins, planner,
-    schema, usage, users, validate,
+    access, access_keys, accounts, exports, grants, handovers, invitations, janitor, machine, members, pins,
+    planner, schema, usage, user_groups, users, validate,
 };
 
 /// A store that was silent for this long is replaced, unless the settings say otherwise.
@@ -92,6 +92,7 @@ pub struct Health {
     remembered: usize,
     pub(crate) janitors: Janitors,
     pub(crate) mounts: Mounts,
+    pub(crate) keeper: Option<crate::credit::Keeper>,
     activities: Activities,
     pub(crate) history: History,
     pub(crate) caches: Caches,
@@ -106,6 +107,8 @@ pub struct Health {
     pub(crate) epoch_at: Time,
     /// That of the newest pass that was seen.
     pub(crate) epoch_seen: u64,
+    /// When users last got a pass in this epoch, by the time of the log.
+    pub(crate) uses: BTreeMap<String, Time>,
 }
 
 #[derive(Debug, Clone)]
@@ -162,6 +165,7 @@ impl Health {
             remembered: 0,
             janitors: Janitors::default(),
             mounts: Mounts::default(),
+            keeper: None,
             activities: Activities::default(),
             history: History::default(),
             caches: Caches::default(),
@@ -173,6 +177,7 @@ impl Health {
             raising: 0,
             epoch_at: now,
             epoch_seen: 0,
+            uses: BTreeMap::new(),
         }
     }
 
@@ -224,14 +229,16 @@ impl Health {
             Op::RegisterMount(op) => self.register_mount(op, None, now),
             Op::ListMounts(_) => Ok(Step::Answer(Reply::ListMounts(self.list_mounts(now)))),
             // Passes are made with `get_pass`, after the others have confirmed that this one still leads.
-            Op::GetPass(_) => Err(RegistryError::Internal.with("passes are made by `get_pass`").into()),
+            Op::GetPass(_) | Op::PassOf(_) => {
+                Err(RegistryError::Internal.with("passes are made by `get_pass`").into())
+            }
             Op::AddUser(op) => access::request(view, Command::AddUser(op.clone())),
             Op::RemoveUser(op) => access::request(view, Command::RemoveUser(op.clone())),
             Op::SetRole(op) => users::request_role(view, op),
             Op::SetGrant(op) => grants::request(view, op),
             Op::ListGrants(op) => grants::list(view, op).map(Step::Answer),
             Op::ListAreas(_) => Ok(Step::Answer(Reply::Areas(pb::AreaList { areas: schema::areas(view)? }))),
-            Op::FinishArea(op) => grants::request_finish(view, *op),
+            Op::FinishArea(op) => grants::request_finish(view, op.clone()),
             Op::FindSettings(op) => self.find_settings(view, op, now),
             Op::ChangeHandover(op) => handovers::request(view, op),
             Op::ListHandovers(op) => self.list_handovers(view, op, now),
@@ -251,7 +258,7 @@ impl Health {
             Op::ListProblems(_) => Ok(Step::Answer(Reply::Events(self.history.events.problems(view)?))),
             Op::ListAudit(op) => Ok(Step::Answer(Reply::AuditEntries(audit::list(view, *op)?))),
             Op::NoteChange(op) => audit::note(view, op),
-            Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(users::list(view)?))),
+            Op::ListUsers(_) => Ok(Step::Answer(Reply::ListUsers(self.list_users(view)?))),
             Op::Invite(op) => access::request(view, Command::Invite(op.clone())),
             // The time of the log is not known here. A shell that knows it asks `let_in`, and the log checks it again.
             Op::Join(op) => invitations::request(view, op, Time::ZERO),
@@ -264,8 +271,17 @@ impl Health {
             Op::RaiseReplicas(op) => self.raise_replicas(view, *op, now),
             Op::Close(op) => self.close(view, *op, now),
             Op::TakeCredit(_) => Err(RegistryError::Internal.with("the shell gives credit").into()),
-            Op::SetUser(_) | Op::PassOf(_) | Op::ChangeUserGroup(_) | Op::ListUserGroups(_) => Err(RegistryError::Internal.with("not supported").into()),
-            Op::AddShareLink(_) | Op::RemoveShareLink(_) | Op::ListShareLinks(_) | Op::OpenShareLink(_) => Err(RegistryError::Malformed.with("links").into()),
+            Op::SetUser(op) => accounts::request(view, op),
+            Op::ChangeUserGroup(op) => user_groups::request(view, op),
+            Op::ListUserGroups(_) => Ok(Step::Answer(Reply::UserGroups(user_groups::list(view)?))),
+
+            Op::AddShareLink(op) => crate::share_links::request(view, Command::AddShareLink(op.clone())),
+            Op::RemoveShareLink(op) => {
+                crate::share_links::request(view, Command::RemoveShareLink(op.clone()))
+            }
+            Op::ListShareLinks(_) | Op::OpenShareLink(_) => {
+                Err(RegistryError::Internal.with("links are read by `share_links`").into())
+            }
         };
         step.or_else(|stop| stop.reply().map(Step::Answer))
     }

@@ -4,7 +4,7 @@
 //! directory to older programs and reports that in its heartbeats ([`eggs_proto::level`]).
 
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::{LEVEL, LEVEL_PAST};
+use eggs_proto::limits::{LEVEL, LEVEL_NEEDS, LEVEL_PAST};
 use eggs_proto::{RegistryError, ServiceError, StoreId, Time, pb};
 use pb::registry_command::Command;
 
@@ -27,6 +27,12 @@ pub(crate) fn reached<T: Table + ?Sized>(view: &T, level: u32, what: &str) -> Re
         return Err(pb::Error { message, ..RegistryError::UnsupportedVersion.bare() }.into());
     }
     Ok(())
+}
+
+/// The meta row, for a command of level 4. Below that level the answer is that of replicas which do not know the command.
+pub(crate) fn meta_at_needs<T: Table + ?Sized>(view: &T) -> Result<pb::RegistryMetaRow, Stop> {
+    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
 }
 
 /// Refuses a store that applies commands as an older version does, or may do so after its next start.

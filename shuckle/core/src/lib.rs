@@ -7,7 +7,8 @@
 //!
 //! Reading order: [`machine`], [`health`] (`stores`, `claims`, `level`, `members`, `janitor`, `shares`, `mounts`, `pins`,
 //! `forgetting`, `away`, `usage`, `map`, `shared_map`),
-//! `admit`, `binding`, `sessions`, `access` (`users`, `grants`, `access_keys`, [`limited`], `invitations`), [`planner`], [`findings`], [`summary`] (`hosts`,
+//! `admit`, `binding`, `sessions`, `access` (`users`, `accounts`, `grants`, `user_groups`, [`ways`], `access_keys`, [`limited`],
+//! `delegation`, `invitations`), [`planner`], [`findings`], [`summary`] (`hosts`,
 //! [`repairs`], [`safety`] with `spans`), [`validate`], `history`, [`backups`], [`restored`] (`numbers`, `replicas`).
 //!
 //! # Invariants
@@ -80,20 +81,27 @@
 //! - **RG-33** The history is bounded: 744 samples, 5,000 events, 4,096 problems and 10,000 entries of the audit log. A sample has no
 //!   traffic of a time that no leader has watched. A problem has one event for its beginning, whoever leads.
 //! - **RG-34** From level 3 on, an entry of the audit log is stored if and only if its change is, under the name that the port has found.
-//! - **RG-35** A directory has at most one area that is not being cleared, and has it exactly as long as a user has a grant on it. The number
-//!   of an area is never used again.
+//! - **RG-35** A directory has at most one area that is not being cleared, and has it exactly as long as a user or group has a grant on it. The
+//!   number of an area is never used again.
 //! - **RG-36** Only gateways and callers with the cluster secret get the secret of an access key after it was made, and it is never stored or
 //!   sent in plain text to another host. The pass of a key has no role in the cluster. A key ends with its user.
-//! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, and changes
-//!   no row but the snapshots of its own areas. Its snapshots, mounts and reports of blocks leave room for those of others.
+//! - **RG-37** A user without a role in the cluster learns no path, user, mount, event or problem of others from the registry, but for the
+//!   snapshots that cover its areas. Beyond RG-42, it changes no row but its links and the snapshots in its areas. Its snapshots, mounts
+//!   and reports of blocks leave room for those of others.
 //! - **RG-38** The rows for a backup have no key of a disk. Their digest changes with all that people store, and never in an idle cluster.
 //! - **RG-39** A restored registry accepts no pass of the old cluster, and gives out none of its numbers. Nothing is collected or
 //!   exported, and the janitor gives up no disk, until an admin resumes collection.
+//! - **RG-40** A pass has the highest role in each area that is granted to its user or to a group of that user. A grant or a new member
+//!   is refused if a pass could not hold it. A user who loses a role through a group gets a new number (RG-25).
+//! - **RG-41** Within seconds after a user has expired, its passes end, and it gets none for its login, its keys or its links.
+//! - **RG-42** A user sees and changes only its own access keys, and beside its own grants only those in the directories whose admin it
+//!   is. It makes nothing public, and fills at most half of each table. A lowered pass allows none of this.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
 mod access;
 mod access_keys;
+mod accounts;
 mod activity;
 mod admit;
 pub mod away;
@@ -102,7 +110,9 @@ mod binding;
 mod buckets;
 mod caches;
 mod claims;
+pub mod credit;
 pub mod cuts;
+mod delegation;
 mod exports;
 pub mod findings;
 mod forgetting;
@@ -133,21 +143,26 @@ pub mod safety;
 mod schema;
 mod sessions;
 mod settings;
+pub mod share_links;
 mod shared_map;
 mod shares;
 mod spans;
 mod stores;
 pub mod summary;
 mod usage;
+mod user_groups;
 mod users;
 pub mod validate;
 mod view;
+pub mod ways;
 
 pub use access::operation_name;
 pub use access_keys::{access_key_secret, get_access_key};
+pub use accounts::due_expiry;
 pub use admit::{Admitted, NO_CLUSTER, admit, identity};
 pub use binding::bind_to_secret;
 pub use caches::group_secret;
+pub use delegation::managed_grants;
 pub use health::{Health, REPLACE_AFTER, Reported, Step};
 pub use history::audit::audited;
 pub use hosts::{HostSummary, hosts};
@@ -161,5 +176,5 @@ pub use schema::{groups_of, kind_name, kind_of};
 pub use sessions::{WriteId, is_write};
 pub use shared_map::{SharedMap, routes};
 pub use summary::{Capacity, Reason, State, Summary, summarize};
-pub use users::{get_pass, signed};
+pub use users::{get_pass, present_pass, signed};
 pub use view::View;

@@ -2,19 +2,19 @@
 //!
 //! [`Op::is_open_to`] has let the request in.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::access::{Caller, Role};
 use eggs_proto::limits::{PINS_MAX, SNAPSHOTS_BYTES_MAX, SNAPSHOTS_MAX};
-use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
 use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
 use crate::health::{Health, Step};
 use crate::pins::is_over;
 use crate::shared_map::routes;
-use crate::{grants, schema};
+use crate::{delegation, grants, schema};
 
 /// A limited user makes no more snapshots of a directory that has this many.
 const SNAPSHOTS_OF_DIRECTORY_MAX: usize = 64;
@@ -32,6 +32,9 @@ impl Health {
         now: Time,
         time: Time,
     ) -> Result<Step, TableError> {
+        if let Err(stop) = delegation::check(view, op, caller) {
+            return stop.reply().map(Step::Answer);
+        }
         match (op, refusal(view, op, caller, time)?) {
             (_, Some(refusal)) => Ok(Step::Answer(Reply::Error(refusal))),
             (Op::ListExports(_), _) => Ok(Step::Answer(Reply::Exports(pb::Exports::default()))),
@@ -67,33 +70,64 @@ fn lack_of_room<T: Table + ?Sized>(
     Ok(is_full.then(|| pb::Error { message, ..RegistryError::Malformed.bare() }))
 }
 
-/// Why a limited user may not make or remove this snapshot: that needs the role on the top of an area.
+/// The directory in which a request about a snapshot or a grant needs a role. 0 for other requests.
+///
+/// # Errors
+/// If the table fails.
+pub fn subject<T: Table + ?Sized>(view: &T, op: &Op) -> Result<u64, TableError> {
+    Ok(match op {
+        Op::PutPin(op) => op.pin.as_ref().map_or(0, |pin| pin.directory),
+        Op::DeletePin(op) => {
+            schema::pin(view, op.directory, &op.name)?.map_or(op.directory, |pin| pin.listed_at())
+        }
+        Op::SetGrant(op) => op.directory,
+        _ => 0,
+    })
+}
+
+/// The caller for a request whose [`subject`] lists these areas: it has the role of that directory everywhere. Rows know only the tops of
+/// areas.
+pub fn in_areas(caller: &Caller, areas: &[u64]) -> Caller {
+    let mut inside = caller.clone();
+    if let Caller::Known { role, .. } = &mut inside {
+        *role = caller.role_in(areas);
+    }
+    inside
+}
+
+/// Why a limited user may not make or remove this snapshot. A writer removes only those that it has made.
 fn refusal<T: Table + ?Sized>(
     view: &T,
     op: &Op,
     caller: &Caller,
     time: Time,
 ) -> Result<Option<pb::Error>, TableError> {
-    let (directory, is_of_export) = match op {
-        Op::PutPin(op) => (op.pin.as_ref().map_or(0, |pin| pin.directory), false),
-        Op::DeletePin(op) => {
-            let pin = schema::pin(view, op.directory, &op.name)?;
-            pin.map_or((op.directory, false), |pin| (pin.listed_at(), pin.is_of_export()))
-        }
+    let removed = match op {
+        Op::PutPin(_) => None,
+        Op::DeletePin(op) => schema::pin(view, op.directory, &op.name)?,
         _ => return Ok(None),
     };
-    let (area, needed) = (grants::area_of(view, directory)?.map(|area| area.number), op.needs().role);
-    if !is_of_export && caller.role_in(area.as_slice()) >= needed {
+    let directory = subject(view, op)?;
+    let area = grants::area_of(view, directory)?.map(|area| area.number);
+    let is_own = removed.as_ref().is_some_and(|pin| is_maker(pin, caller));
+    let needed = if is_own { Role::Writer } else { op.needs().role };
+    if !removed.is_some_and(|pin| pin.is_of_export()) && caller.role_in(area.as_slice()) >= needed {
         return if matches!(op, Op::PutPin(_)) { lack_of_room(view, directory, time) } else { Ok(None) };
     }
-    let (purpose, needed, name) = (op.purpose(), needed.name(), caller.name());
+    let purpose = if needed == Role::Admin { "removing the snapshots of others" } else { op.purpose() };
     let message = format!(
-        "permission denied: {purpose} needs the role {needed} on this very directory, and {name} has no such grant"
+        "permission denied: {purpose} needs the role {} in this directory, and {} has no such grant",
+        needed.name(),
+        caller.name()
     );
     Ok(Some(pb::Error { message, ..RegistryError::Unauthorized.bare() }))
 }
 
-/// Keeps the snapshots of the directories that the caller has grants on.
+fn is_maker(pin: &pb::Pin, caller: &Caller) -> bool {
+    caller.user() == Some(pin.maker.as_str())
+}
+
+/// Keeps the snapshots of the directories that the caller has grants on, and those that it has made. No shard is needed for these.
 ///
 /// # Errors
 /// If the table fails.
@@ -103,12 +137,42 @@ pub fn snapshots<T: Table + ?Sized>(
     caller: &Caller,
 ) -> Result<pb::ListPinsReply, TableError> {
     if caller.role_in(&[]) < Role::Reader {
-        let mut areas = schema::areas(view)?;
-        areas.retain(|area| caller.role_in(&[area.number]) >= Role::Reader);
+        let tops = granted_tops(&schema::areas(view)?, caller);
         all.is_partial = true;
-        all.pins.retain(|pin| areas.iter().any(|area| area.directory == pin.listed_at()));
+        all.pins.retain(|pin| tops.contains(&pin.listed_at()) || is_maker(pin, caller));
     }
     Ok(all)
+}
+
+/// Keeps the snapshots in the caller's areas and on its ways. `listed` has the areas that the directories of snapshots list.
+pub fn covering(
+    mut all: pb::ListPinsReply,
+    caller: &Caller,
+    areas: &[pb::Area],
+    listed: &BTreeMap<u64, Vec<u64>>,
+) -> pb::ListPinsReply {
+    let tops = granted_tops(areas, caller);
+    all.is_partial = true;
+    all.pins.retain_mut(|pin| {
+        let directory = pin.listed_at();
+        if tops.contains(&directory)
+            || listed.get(&directory).is_some_and(|its| caller.role_in(its) >= Role::Reader)
+        {
+            return true;
+        }
+        // Who works above its areas is not the caller's business.
+        pin.maker.clear();
+        if !pin.is_automatic() {
+            pin.made_by.clear();
+        }
+        caller.is_on_way(InodeId(directory)) && !pin.is_of_export()
+    });
+    all
+}
+
+fn granted_tops(areas: &[pb::Area], caller: &Caller) -> BTreeSet<u64> {
+    let granted = areas.iter().filter(|area| caller.role_in(&[area.number]) >= Role::Reader);
+    granted.map(|area| area.directory).collect()
 }
 
 /// What clients need to read, write and answer `df`. Jobs, transactions and problems name the paths of others.

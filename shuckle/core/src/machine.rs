@@ -15,8 +15,8 @@ use pb::registry_reply::Result as Reply;
 use crate::history::{self, audit, events};
 use crate::repairs::count;
 use crate::{
-    access, access_keys, backups, exports, forgetting, grants, handovers, invitations, janitor, numbers,
-    pins, replicas, schema, usage, users, validate,
+    access, access_keys, accounts, backups, exports, forgetting, grants, handovers, invitations, janitor,
+    numbers, pins, replicas, schema, usage, user_groups, users, validate, ways,
 };
 
 /// The registry's replicated state machine. Its reply is an encoded [`pb::RegistryReply`] without a
@@ -78,6 +78,7 @@ impl Machine for RegistryMachine {
             Some(Command::PutPin(op)) => pins::put(tx, time, op),
             Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
             Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
+            Some(Command::NoteQuotas(_)) => crate::credit::note_quotas(tx),
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
             Some(Command::RemoveUser(op)) => users::remove(tx, &op),
@@ -93,12 +94,17 @@ impl Machine for RegistryMachine {
             Some(Command::RaiseEpoch(op)) => access::raise_epoch(tx, op),
             Some(Command::ChangeExport(op)) => exports::change(tx, time, op),
             Some(Command::ChangeBackups(op)) => backups::settings::change(tx, time, op),
-            Some(Command::RenewUser(op)) => users::renew(tx, &op),
+            Some(Command::RenewUser(op)) => users::renew(tx, time, &op),
             Some(Command::RaiseReplicas(op)) => replicas::raise(tx, op),
             Some(Command::SkipNumbers(op)) => numbers::skip(tx, op),
             Some(Command::RecordHistory(op)) => history::record(tx, op),
-            Some(Command::SetUser(_) | Command::ExpireUser(_) | Command::ChangeUserGroup(_) | Command::ExtendWay(_)) => Err(RegistryError::Internal.with("not supported").into()),
-            Some(Command::AddShareLink(_) | Command::RemoveShareLink(_)) => Err(RegistryError::Malformed.with("links").into()),
+            Some(Command::SetUser(op)) => accounts::set(tx, time, &op),
+            Some(Command::ExpireUsers(_)) => accounts::expire(tx, time),
+            Some(Command::ChangeUserGroup(op)) => user_groups::change(tx, &op),
+            Some(Command::SetWays(op)) => ways::set(tx, op),
+
+            Some(Command::AddShareLink(op)) => crate::share_links::add(tx, time, op),
+            Some(Command::RemoveShareLink(op)) => crate::share_links::remove(tx, &op),
             Some(Command::NoteChange(_)) => Ok(Reply::Registered(pb::Registered::default())),
             None => Err(RegistryError::Malformed.with("command").into()),
         };
@@ -138,7 +144,9 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
         areas_added: 0,
         grants: 0,
         purge_fence: 0,
+        has_quotas: false,
         replicas_at_first: 0,
+        next_expiry: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))

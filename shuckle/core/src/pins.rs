@@ -86,6 +86,8 @@ pub(crate) fn put<T: Table + ?Sized>(tx: &mut Tx<'_, T>, now: Time, op: pb::PutP
     let lock = std::mem::take(&mut pin.locked_until);
     if meta.level >= LEVEL_NEEDS {
         locked::raise(&mut pin, lock);
+    } else {
+        pin.maker.clear();
     }
     pin.is_protected &= meta.level >= LEVEL_NEEDS;
     if op.is_of_now {

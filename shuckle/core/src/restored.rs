@@ -151,8 +151,11 @@ fn carried_over(kind: RowKind, value: &Bytes, cut: Time) -> Result<Option<Bytes>
             pb::Export { complete_at: export.complete_at.min(cut.0), ..export }.encode_to_vec().into()
         }
         RowKind::User
+        | RowKind::UserGroup
         | RowKind::AccessKey
+        | RowKind::ShareLink
         | RowKind::Audit
+        | RowKind::AuditOfGrants
         | RowKind::BlockService
         | RowKind::Job
         | RowKind::Handover => value.clone(),

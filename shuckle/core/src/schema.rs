@@ -11,14 +11,17 @@
 //! | `J` job id (u64, big endian) | [`pb::Job`] |
 //! | `S` store id (u64, big endian) | [`pb::StoreRow`] |
 //! | `U` name | [`pb::UserRow`] |
+//! | `W` name | [`pb::UserGroup`], without its members |
 //! | `R` number of an area (u64, big endian) | [`pb::Area`] |
 //! | `K` id | [`pb::AccessKey`] |
+//! | `L` id (u64, big endian) | [`pb::ShareLink`] |
 //! | `O` id (u64, big endian) | [`pb::Handover`] |
 //! | `I` BLAKE3 of a number | [`pb::InvitationRow`] |
 //! | `H` start of an hour (u64, big endian) | [`pb::Sample`] |
 //! | `V` complement of an id (u64, big endian) | [`pb::ClusterEvent`] |
 //! | `T` disk (u64, big endian) kind 0x00 host | [`pb::ClusterEvent`]: the beginning of a problem that lasts |
 //! | `A` complement of an id (u64, big endian) | [`pb::AuditEntry`] |
+//! | `D` complement of a number (u64, big endian) | [`pb::AuditEntry`] of a user who is no admin of the cluster |
 
 use std::ops::RangeInclusive;
 
@@ -60,12 +63,14 @@ row_kinds! {
     Audit: AUDIT = b'A',
     BlockService: BLOCK_SERVICES = b'B',
     Backups: BACKUPS = b'C',
+    AuditOfGrants: AUDIT_OF_GRANTS = b'D',
     Export: EXPORTS = b'E',
     Group: GROUPS = b'G',
     Sample: SAMPLES = b'H',
     Invitation: INVITATIONS = b'I',
     Job: JOBS = b'J',
     AccessKey: ACCESS_KEYS = b'K',
+    ShareLink: SHARE_LINKS = b'L',
     Meta: META = b'M',
     Handover: HANDOVERS = b'O',
     Pin: PINS = b'P',
@@ -74,6 +79,7 @@ row_kinds! {
     Problem: PROBLEMS = b'T',
     User: USERS = b'U',
     Event: EVENTS = b'V',
+    UserGroup: USER_GROUPS = b'W',
 }
 
 /// The kind of store that holds replicas of the group; `None` if there is no such group.
@@ -140,12 +146,20 @@ pub(crate) fn user_key(name: &str) -> Vec<u8> {
     [USERS, name.as_bytes()].concat()
 }
 
+pub(crate) fn user_group_key(name: &str) -> Vec<u8> {
+    [USER_GROUPS, name.as_bytes()].concat()
+}
+
 pub(crate) fn area_key(number: u64) -> Vec<u8> {
     [AREAS, &number.to_be_bytes()].concat()
 }
 
 pub(crate) fn access_key_key(id: &str) -> Vec<u8> {
     [ACCESS_KEYS, id.as_bytes()].concat()
+}
+
+pub(crate) fn share_link_key(id: u64) -> Vec<u8> {
+    [SHARE_LINKS, &id.to_be_bytes()].concat()
 }
 
 pub(crate) fn invitation_key(number_hash: &[u8]) -> Vec<u8> {
@@ -280,6 +294,18 @@ pub(crate) fn users<T: Table + ?Sized>(table: &T) -> Result<Vec<(String, pb::Use
     Ok(users)
 }
 
+pub(crate) fn user_group<T: Table + ?Sized>(
+    table: &T,
+    name: &str,
+) -> Result<Option<pb::UserGroup>, TableError> {
+    get(table, &user_group_key(name), "row of a group of users")
+}
+
+/// By name.
+pub(crate) fn user_groups<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::UserGroup>, TableError> {
+    values(table, USER_GROUPS, "row of a group of users")
+}
+
 pub(crate) fn area<T: Table + ?Sized>(table: &T, number: u64) -> Result<Option<pb::Area>, TableError> {
     get(table, &area_key(number), "area row")
 }
@@ -303,6 +329,14 @@ pub(crate) fn access_keys<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::Access
 
 pub(crate) fn count_access_keys<T: Table + ?Sized>(table: &T) -> Result<usize, TableError> {
     count(table, ACCESS_KEYS)
+}
+
+pub(crate) fn share_link<T: Table + ?Sized>(table: &T, id: u64) -> Result<Option<pb::ShareLink>, TableError> {
+    get(table, &share_link_key(id), "share link row")
+}
+
+pub(crate) fn share_links<T: Table + ?Sized>(table: &T) -> Result<Vec<pb::ShareLink>, TableError> {
+    values(table, SHARE_LINKS, "share link row")
 }
 
 pub(crate) fn invitation<T: Table + ?Sized>(

@@ -16,7 +16,7 @@ use pb::registry_reply::Result as Reply;
 use crate::health::{Step, log};
 use crate::level::reached;
 use crate::machine::{Stop, conflict, founding};
-use crate::{access, access_keys, grants, schema, validate};
+use crate::{access, access_keys, accounts, grants, schema, user_groups, validate, ways};
 
 /// The longest list of removed users. When it is full, all passes end, and it begins again.
 const REMOVED_MAX: usize = 1024;
@@ -44,14 +44,17 @@ pub(crate) fn add<T: Table + ?Sized>(
         return Err(pb::Error { message, ..RegistryError::Malformed.bare() }.into());
     }
     meta.users_added += 1;
-    let user = pb::UserRow {
+    let mut user = pb::UserRow {
         role: op.role,
         secret_hash: op.secret_hash.clone(),
         added_at: time.0,
         number: meta.users_added,
-        grants: Vec::new(),
         ..Default::default()
     };
+    if meta.level >= LEVEL_NEEDS {
+        user.owner = op.owner;
+        accounts::set_expiry(&mut meta, &mut user, time, op.expires_at);
+    }
     tx.put(schema::META, meta.encode_to_vec())?;
     tx.put(schema::user_key(name), user.encode_to_vec())?;
     Ok(authority())
@@ -104,7 +107,11 @@ pub(crate) fn request_renewal<T: Table + ?Sized>(view: &T, op: &pb::RenewUser) -
 }
 
 /// Replaces the login of a user, and ends its passes (RG-25). Its role, grants and access keys stay.
-pub(crate) fn renew<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RenewUser) -> Result<Reply, Stop> {
+pub(crate) fn renew<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    time: Time,
+    op: &pb::RenewUser,
+) -> Result<Reply, Stop> {
     validate::renew_user(op)?;
     let name = &op.name;
     let mut meta = schema::meta(tx)?.ok_or_else(founding)?;
@@ -113,8 +120,16 @@ pub(crate) fn renew<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RenewUser) -
         return Err(conflict(format!("{name} stands for unsigned requests, and has no login")).into());
     }
     if user.secret_hash != op.secret_hash {
+        if let Some(expires_at) = op.expires_at {
+            accounts::set_expiry(&mut meta, &mut user, time, expires_at);
+        }
+        if user.is_expired {
+            return Err(conflict(format!("{name} has expired, so a new login needs a new expiry")).into());
+        }
         user.secret_hash = op.secret_hash.clone();
         renumber(&mut meta, &mut user);
+        // What the old login has begun must not go on under the new one.
+        user.id = 0;
         tx.put(schema::META, meta.encode_to_vec())?;
         tx.put(schema::user_key(name), user.encode_to_vec())?;
     }
@@ -123,9 +138,17 @@ pub(crate) fn renew<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RenewUser) -
 
 /// Ends the passes of a user. The login stays valid, so its hash is not listed.
 pub(crate) fn renumber(meta: &mut pb::RegistryMetaRow, user: &mut pb::UserRow) {
+    if meta.level >= LEVEL_NEEDS {
+        user.id = id_of(user);
+    }
     end_passes(meta, user.number, Bytes::new());
     meta.users_added += 1;
     user.number = meta.users_added;
+}
+
+/// What identifies a user until it gets a new login.
+pub(crate) fn id_of(user: &pb::UserRow) -> u64 {
+    if user.id == 0 { user.number } else { user.id }
 }
 
 fn end_passes(meta: &mut pb::RegistryMetaRow, number: u64, secret_hash: Bytes) {
@@ -159,7 +182,9 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T) -> Result<pb::ListUsersReply, Ta
         role: user.role,
         added_at: user.added_at,
         number: user.number,
-        ..Default::default()
+        owner: user.owner,
+        expires_at: user.expires_at,
+        used_at: user.used_at,
     });
     Ok(pb::ListUsersReply { users: users.collect() })
 }
@@ -189,12 +214,56 @@ pub fn get_pass<T: Table + ?Sized>(
     };
     // `blake3::Hash` compares in constant time.
     let is_right = blake3::Hash::from_slice(&user.secret_hash).is_ok_and(|hash| hash == shown);
-    Ok(is_right.then(|| pass_of(&op.name, &user, meta.epoch)).ok_or_else(refusal))
+    if !is_right {
+        return Ok(Err(refusal()));
+    }
+    if user.is_expired {
+        let message =
+            format!("permission denied: the login of {} has expired: ask an admin to extend it", op.name);
+        return Ok(Err(pb::Error { message, ..RegistryError::Unauthorized.bare() }));
+    }
+    pass_of(view, &meta, &op.name, &user).map(Ok)
 }
 
-pub(crate) fn pass_of(name: &str, user: &pb::UserRow, epoch: u64) -> Pass {
-    let role = Role::of_user(user.role()).unwrap_or(Role::Stranger);
-    Pass { name: name.to_owned(), role, number: user.number, epoch, grants: user.grants.clone() }
+/// The pass that the login of a user would get now. `None`: the user was removed or has expired, is a gateway, or has another `id`. As
+/// with [`get_pass`], only a leader that the others have confirmed may be asked.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn present_pass<T: Table + ?Sized>(
+    view: &T,
+    name: &str,
+    id: Option<u64>,
+) -> Result<Option<Pass>, TableError> {
+    let Some(meta) = schema::meta(view)?.filter(|_| names::user_name(name)) else { return Ok(None) };
+    let is_meant = |user: &pb::UserRow| {
+        !user.is_expired && user.role() != pb::UserRole::Gateway && id.is_none_or(|id| id == id_of(user))
+    };
+    schema::user(view, name)?.filter(is_meant).map(|user| pass_of(view, &meta, name, &user)).transpose()
+}
+
+pub(crate) fn pass_of<T: Table + ?Sized>(
+    view: &T,
+    meta: &pb::RegistryMetaRow,
+    name: &str,
+    user: &pb::UserRow,
+) -> Result<Pass, TableError> {
+    let mut pass = Pass {
+        name: name.to_owned(),
+        role: Role::of_user(user.role()).unwrap_or(Role::Stranger),
+        number: user.number,
+        epoch: meta.epoch,
+        grants: user_groups::grants_of(view, user)?,
+        ..Pass::default()
+    };
+    if meta.level >= LEVEL_NEEDS {
+        pass.id = id_of(user);
+        pass.owner = user.owner;
+        if pass.caller().role_in(&[]) < Role::Reader {
+            pass.ways = ways::of_grants(view, &pass.grants)?;
+        }
+    }
+    Ok(pass)
 }
 
 /// A pass as it is answered. `key` is that of [`eggs_proto::pass::key`].
@@ -207,7 +276,13 @@ pub fn signed(pass: &Pass, key: &Key) -> pb::Pass {
         // No user has it.
         Role::Daemon => pb::UserRole::Unspecified,
     };
-    pb::Pass { text: pass.sign(key), role: role.into(), grants: pass.grants.clone(), ..Default::default() }
+    pb::Pass {
+        text: pass.sign(key),
+        role: role.into(),
+        grants: pass.grants.clone(),
+        owner: pass.owner,
+        ways: pass.ways.clone(),
+    }
 }
 
 #[cfg(test)]
@@ -247,7 +322,7 @@ mod tests {
         assert_eq!(code(&apply(&mut table, 5, add("ann", b"two"))), RegistryError::Conflict.code());
         apply(&mut table, 6, add("bob", b"two"));
         let good =
-            Pass { name: "ann".to_owned(), role: Role::Writer, number: 1, epoch: 0, grants: Vec::new() };
+            Pass { name: "ann".to_owned(), role: Role::Writer, number: 1, epoch: 0, ..Pass::default() };
         assert_eq!(pass(&table, "ann", "one"), Some(good));
         for (name, secret) in [("ann", "two"), ("ann", ""), ("bob", "one"), ("eve", "one"), ("", "")] {
             assert_eq!(pass(&table, name, secret), None, "{name}");

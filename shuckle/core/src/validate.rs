@@ -260,6 +260,9 @@ pub fn register_janitor(op: &pb::RegisterJanitor) -> Check {
     if let Some(lost) = &op.lost_directories {
         lost.of_grants.iter().chain(&lost.of_access_keys).try_for_each(counted_paths)?;
     }
+    if let Some(limits) = &op.limits {
+        [&limits.nearly_full, &limits.without_parity].into_iter().flatten().try_for_each(counted_paths)?;
+    }
     if let Some(backups) = &op.backups {
         at_most(BACKUP_PLACES_MAX, "places of backups", backups.places.len())?;
         at_most(SHARDS.into(), "horizons", backups.disk_horizons.len().max(backups.bucket_horizons.len()))?;
@@ -372,7 +375,7 @@ pub fn user(name: &str, role: pb::UserRole) -> Check {
 }
 
 pub fn set_grant(op: &pb::SetGrant) -> Check {
-    user_name(&op.user)?;
+    user_name(op.user.strip_prefix(names::GROUP_PREFIX).unwrap_or(&op.user))?;
     if matches!(op.role(), pb::UserRole::Unspecified | pb::UserRole::Gateway) {
         return Err(malformed("a grant makes a user a reader, a writer or an admin"));
     }

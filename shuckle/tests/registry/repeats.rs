@@ -99,13 +99,7 @@ fn writes(now: u64) -> Vec<Op> {
     let remove = Op::RemoveUser(pb::RemoveUser { name: "ann".to_owned() });
     let grant = |role: pb::UserRole| {
         let (user, directory) = ("ann".to_owned(), directory + 256);
-        Op::SetGrant(pb::SetGrant {
-            user,
-            directory,
-            path: "/d".into(),
-            role: role.into(),
-            ..Default::default()
-        })
+        Op::SetGrant(pb::SetGrant { user, directory, path: "/d".into(), role: role.into() })
     };
     let marked = |number| {
         Op::FinishArea(pb::FinishArea { number, done: pb::AreaState::Marking.into(), ..Default::default() })

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use eggs_tests::{Ctl, Up, scratch, write_private};
+use eggs_client::{Client, Login};
+use eggs_tests::{Ctl, TOO_LONG, Up, runtime, scratch, until, write_private};
 use serde_json::Value;
 
 /// `eggsctl` as a new user without a role.
@@ -16,6 +17,12 @@ fn rows(list: &Value, fields: &[&str]) -> Vec<String> {
     let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let row = |row: &Value| Vec::from_iter(fields.iter().map(|field| word(&row[field]))).join(" ");
     list.as_array().unwrap().iter().map(row).collect()
+}
+
+/// Another line may say that the cluster's secret would do.
+fn assert_denied(ctl: &Ctl, command: &str, why: &str) {
+    let refused = ctl.run(command.split(' ')).code(1);
+    assert!(refused.stderr.contains("permission denied") && refused.stderr.contains(why), "{refused:?}");
 }
 
 #[test]
@@ -42,8 +49,10 @@ fn admins_grant_and_revoke_and_users_see_their_own() {
     assert_eq!(grants(&ctl, "").len(), 4);
     assert_eq!(grants(&ann, ""), ["ann /team/x admin true true", "ann /team/y reader true true"]);
     assert_eq!(grants(&ann, "ann"), grants(&ctl, "ann"));
+    assert_eq!(grants(&ann, "bob"), [""; 0]);
+    assert_denied(&bob, "grants ann", "the grants of others");
     for command in
-        ["grants bob", "grant bob /team/x reader", "revoke bob /team/y", "s3 key list", "status", "events"]
+        ["grant bob /team/y reader", "revoke bob /team/y", "s3 key list bob", "status --check", "events"]
     {
         let refused = ann.run(command.split(' ')).code(1);
         assert!(refused.stderr.contains("permission denied"), "{command}: {refused:?}");
@@ -51,7 +60,7 @@ fn admins_grant_and_revoke_and_users_see_their_own() {
 
     ctl.ok("mv /team/y /team/w");
     assert_eq!(grants(&ctl, "bob"), ["bob /team/w writer true true"]);
-    assert_eq!(grants(&bob, ""), ["bob /team/y writer true false"], "bob cannot list /team");
+    assert_eq!(grants(&bob, ""), ["bob /team/w writer true true"]);
     ctl.ok("revoke bob /team/w");
     ctl.refused("revoke bob /team/w", &["bob has no grant"]);
     ctl.ok("rmdir /team/w");
@@ -131,5 +140,86 @@ fn refusals_name_the_directories_that_a_limited_user_cannot_list() {
             .refused(&[&format!("quota exceeded ({path} has")]);
         ctl.ok(&format!("quota set {path} --bytes none"));
     }
+    up.stop();
+}
+
+/// RG-40, RG-42.
+#[test]
+fn the_admin_of_a_directory_grants_to_groups_within_it() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    let bob = limited(&ctl, folder.path(), "bob");
+    ctl.add_user("walt", "writer");
+    for command in
+        ["mkdir -p /x/below /y", "grant ann /x admin", "grant walt /y admin", "group add lab bob walt"]
+    {
+        ctl.ok(command);
+    }
+    assert_eq!(rows(&ctl.ok("group ls --json").json(), &["name", "members"]), [r#"lab ["bob","walt"]"#]);
+    assert_denied(&ann, "group add lab ann", "managing groups");
+    assert_denied(&ann, "grant bob / reader", "the role admin");
+    assert_denied(&ann, "grant anonymous /x reader", "public");
+    let _ = ann.run("grant group:lab /x/below writer".split(' ')).code(0);
+    bob.ok("touch /x/below/f");
+    let grants = |ctl: &Ctl| rows(&ctl.ok("grants --json").json(), &["user", "path", "role"]);
+    assert_eq!(grants(&ann), ["ann /x admin", "group:lab /x/below writer"]);
+    assert_eq!(grants(&bob), ["group:lab /x/below writer"]);
+
+    for (command, remark) in [
+        ("grant bob /x/below reader", "bob is already writer in /x/below through the group lab"),
+        ("grant walt /x reader", "walt is already writer in the whole cluster"),
+        ("revoke bob /x/below", "bob is still writer in /x/below through the group lab"),
+    ] {
+        let said = ann.run(command.split(' ')).code(0).stderr;
+        assert!(said.contains(remark), "{command}: {said}");
+    }
+    ctl.ok("group leave lab bob");
+    bob.refused("touch /x/below/g", &["permission denied"]);
+    ctl.ok("group rm lab");
+    assert_eq!(grants(&ann), ["ann /x admin", "walt /x reader"]);
+    let audit = ctl.ok("events --audit").text();
+    for words in
+        ["group lab with bob walt", "group:lab with the role writer in /x/below", "group lab, removed"]
+    {
+        assert!(audit.contains(words), "{words}: {audit}");
+    }
+    up.stop();
+}
+
+/// RG-41, RG-42.
+#[test]
+fn a_user_has_an_owner_own_keys_a_last_use_and_an_end() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    let ctl = up.ctl();
+    let ann = limited(&ctl, folder.path(), "ann");
+    let user = |field: &str| ctl.ok("user ls --json").json()[0][field].clone();
+    for command in ["mkdir /x", "grant ann /x writer", "user set ann --uid 7 --gid 8 --expires 1d"] {
+        ctl.ok(command);
+    }
+    assert!(user("used_at").is_null() && user("expires_at").is_string());
+    let key = ann.ok("s3 key add --root /x --json").json();
+    assert!(user("used_at").is_string());
+    assert_denied(&ann, "s3 key add --root /x --uid 9 --json", "uid 7");
+    ctl.ok("user set ann --uid 9 --gid 8");
+    assert_eq!(rows(&ann.ok("s3 key list --json").json(), &["user", "uid", "gid"]), ["ann 9 8"]);
+    ann.ok(&format!("s3 key rm {}", key["access_key_id"].as_str().unwrap()));
+
+    let runtime = runtime();
+    let login = Login::parse(std::fs::read_to_string(folder.path().join("ann")).unwrap().trim()).unwrap();
+    let running = runtime.block_on(Client::builder().login(login).connect()).unwrap();
+    assert_eq!(running.owner(), Some((9, 8)));
+    ctl.ok("user set ann --expires 1ms");
+    until("the running client is refused", TOO_LONG, || runtime.block_on(running.stat("/x")).err());
+    let refused = ann.run(["ls", "/x"]).code(1);
+    assert!(refused.stderr.contains("expired"), "{refused:?}");
+    assert!(ctl.ok("user ls").text().contains("expired"));
+    ctl.refused("user renew ann", &["ann has expired"]);
+    ctl.ok("user set ann --expires never --no-owner");
+    ann.ok("ls /x");
+    assert!(user("expires_at").is_null() && user("uid").is_null());
+    assert!(ctl.ok("events --audit").text().contains("ann, uid 7 and gid 8, expires "));
     up.stop();
 }

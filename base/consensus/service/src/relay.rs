@@ -136,7 +136,7 @@ impl Relay {
             return None;
         }
         let epoch = self.secret.gate().access().epoch;
-        let pass = Pass { name: name.to_string(), role: *role, number: 0, epoch, grants: Vec::new() };
+        let pass = Pass { name: name.to_string(), role: *role, number: 0, epoch, ..Pass::default() };
         format!("Bearer {}", pass.sign(&pass::key(&self.secret.to_array()))).parse().ok()
     }
 

@@ -50,6 +50,8 @@ use crate::secret::Secret;
 
 /// What a closed cluster shows to everybody: whether a service is well, and its metrics.
 const PUBLIC_PAGES: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// With this, the paths of share links begin. The rest is a secret, so no log has it.
+pub const SHARE_LINKS: &str = "/s/";
 /// With this, the paths of all gRPC services begin.
 const PACKAGE: &str = "eggs.";
 /// The paths of streams of calls end with one of these.
@@ -268,7 +270,8 @@ impl Connection {
         };
         let is_stranger = caller.is_stranger();
         if is_stranger && !self.is_for_strangers(request, is_misnamed) {
-            audit::refused(&caller, request.uri().path(), "");
+            let path = request.uri().path();
+            audit::refused(&caller, if path.starts_with(SHARE_LINKS) { SHARE_LINKS } else { path }, "");
             let why = match (pages, is_misnamed) {
                 (Some(_), false) => NO_PAGES,
                 (_, true) => OTHER_NAME,
@@ -427,7 +430,7 @@ mod tests {
             }
         };
         let pass = |number, epoch| {
-            Pass { name: "rita".to_owned(), role: Role::Reader, number, epoch, grants: Vec::new() }
+            Pass { name: "rita".to_owned(), role: Role::Reader, number, epoch, ..Pass::default() }
                 .sign(&pass::key(&[3; 32]))
         };
         assert_eq!(role(None), Some(Role::Admin));

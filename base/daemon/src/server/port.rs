@@ -433,8 +433,7 @@ mod tests {
         let port = port(&secret);
         let (stream, _served) = from_afar(&port).await;
         let mut stream = secret.trust().encrypt(stream, b"http/1.1").await.unwrap();
-        let ann =
-            Pass { name: "ann".to_owned(), role: Role::Reader, number: 3, epoch: 9, grants: Vec::new() };
+        let ann = Pass { name: "ann".to_owned(), role: Role::Reader, number: 3, epoch: 9, ..Pass::default() };
         let (good, forged) = (ann.sign(&pass::key(&secret.to_array())), ann.sign(&[0; 32]));
         assert!(ask_with(&mut stream, "/caller", &shows(&forged)).await.ends_with("Anybody"));
 

@@ -19,15 +19,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A shorter wait is not mentioned.
 const SHOWN_AFTER: Duration = Duration::from_secs(3);
 
-/// Give a user a role in a directory and everything below it
+/// Give a user or group a role in a directory and everything below it
 ///
 /// Grants add to the user's role in the cluster, and stay with a directory that is moved. After the first grant on a directory, the
 /// janitor marks all that is in it, and this command waits for that. From then on, what is moved into or out of the directory is copied.
 /// Unsigned requests of S3 have the grants of the user `anonymous`, and in snapshots those of `anonymous-history`.
-/// Example: eggsctl grant ann /team/x writer
+/// Admins of the cluster grant everywhere, and those of a directory within it. Example: eggsctl grant ann /team/x writer
 #[derive(Debug, Args)]
 pub struct Grant {
-    /// The name, as `eggsctl user ls` prints it
+    /// The name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
     /// The directory
@@ -47,19 +47,35 @@ impl Grant {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         let grant = client.grant(&self.user, &self.path, self.role.into()).await.about(&self.path)?;
-        if grant.is_ready || self.no_wait { Ok(()) } else { self.wait(client, grant.directory).await }
+        // The grant is made, whether this is answered or not.
+        if let Ok(Some(wider)) = client.wider_right(&self.user, &self.path, Some(grant.role)).await {
+            context
+                .out
+                .remark(format_args!("{} is already {wider}, which allows more: grants only add", self.user));
+        }
+        let grant =
+            if grant.is_ready || self.no_wait { grant } else { self.wait(client, grant.directory).await? };
+        if let Some(files) = grant.unchecked_files.filter(|_| grant.is_ready) {
+            crate::stderr::warn(&format!(
+                "cannot rewrite what shares contents with files outside {}, so the grant may not open it: {files}. \
+                 Copy such files again, or repeat the grant",
+                self.path
+            ));
+        }
+        Ok(())
     }
 
-    async fn wait(&self, client: &Client, directory: InodeId) -> Outcome {
+    async fn wait(&self, client: &Client, directory: InodeId) -> Outcome<eggs_client::Grant> {
         let (began, mut pause, mut line) = (Instant::now(), PAUSE_MIN, None);
         loop {
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
             let grants = client.grants(Some(&self.user)).await?;
-            let grant = grants.iter().find(|grant| grant.directory == directory);
-            if grant.ok_or_else(|| Failure::refused(&self.path, "the grant was revoked meanwhile"))?.is_ready
-            {
-                return Ok(());
+            let grant = grants.into_iter().find(|grant| grant.directory == directory);
+            let grant =
+                grant.ok_or_else(|| Failure::refused(&self.path, "the grant was revoked meanwhile"))?;
+            if grant.is_ready {
+                return Ok(grant);
             }
             if began.elapsed() >= SHOWN_AFTER {
                 let is_alive = client.cluster_map().await?.janitor.is_some_and(|janitor| janitor.alive);

@@ -13,10 +13,11 @@ use crate::roles::state;
 
 /// List the roles that users have in directories
 ///
-/// Admins see those of all users, and others their own. The state is "path not checked" if a shard has not answered within seconds.
+/// Admins see those of all users. Others see their own, those of their groups, and those in directories whose admins they are.
+/// The state is "path not checked" if a shard has not answered within seconds.
 #[derive(Debug, Args)]
 pub struct Grants {
-    /// Only those of this user
+    /// Only those of this user and its groups, or of group:NAME
     #[arg(value_name = "USER")]
     user: Option<String>,
     #[command(flatten)]
@@ -28,12 +29,11 @@ pub struct Grants {
 impl Grants {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let is_own = |name: &str| self.user.as_deref().is_none_or(|user| user == name);
-        let grants = match client.login() {
-            Some(login) if is_own(&login.name) && client.role() != Some(eggs_client::UserRole::Admin) => {
-                client.own_grants().await?
-            }
-            _ => client.grants(self.user.as_deref()).await?,
+        let is_admin = client.role() == Some(eggs_client::UserRole::Admin);
+        let grants = match (client.login().filter(|_| !is_admin), self.user.as_deref()) {
+            (Some(_), None) => client.visible_grants().await?,
+            (Some(login), Some(user)) if user == login.name => client.own_grants().await?,
+            (_, user) => client.grants(user).await?,
         };
         let grants = DirectoryPaths::new(client).of_grants(grants).await?;
         if self.json.json {

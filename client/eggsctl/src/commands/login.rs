@@ -71,7 +71,7 @@ async fn role_at(
     let client = client?;
     let name = |role: UserRole| if role == UserRole::Unknown { "none" } else { role.name() };
     client.role().map(name).ok_or_else(|| {
-        let why = "permission denied: the cluster does not accept this login; ask an admin for a new one";
+        let why = "permission denied: the cluster does not accept this login, which may have expired; ask an admin for a new one";
         Failure::refused("", why)
     })
 }

@@ -1,6 +1,9 @@
 //! `revoke`: ends a grant.
 
+use std::time::Duration;
+
 use clap::Args;
+use eggs_client::WiderRight;
 use eggs_proto::InodeId;
 use eggs_trees::{About, ClusterPath};
 
@@ -8,13 +11,16 @@ use crate::args::SecretArgs;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
-/// End a user's grant on a directory
+/// A revoke must work while a shard is down. After this time, it does not say what a group still allows.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// End the grant of a user or group on a directory
 ///
 /// Programs and mounts of the user lose it within seconds. Grants on other directories stay, also on those above and below. If
 /// several grants have the same path, PATH means the directory that is there now, and --inode names any of them.
 #[derive(Debug, Args)]
 pub struct Revoke {
-    /// The name, as `eggsctl user ls` prints it
+    /// The name, as `eggsctl user ls` prints it, or group:NAME
     #[arg(value_name = "USER")]
     user: String,
     /// The directory, as `eggsctl grants` prints it
@@ -31,7 +37,17 @@ impl Revoke {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
         match (self.path, self.inode) {
-            (Some(path), _) => Ok(client.revoke(&self.user, &path).await.about(&path)?),
+            (Some(path), _) => {
+                client.revoke(&self.user, &path).await.about(&path)?;
+                let left =
+                    tokio::time::timeout(CHECK_TIMEOUT, client.wider_right(&self.user, &path, None)).await;
+                if let Ok(Ok(Some(left))) = left
+                    && matches!(&left, WiderRight::Granted(grant) if grant.group().is_some() && grant.user != self.user)
+                {
+                    context.out.remark(format_args!("{} is still {left}", self.user));
+                }
+                Ok(())
+            }
             (None, Some(inode)) => Ok(client.revoke_inode(&self.user, inode).await.about(inode)?),
             (None, None) => Err(Failure::Usage("PATH or --inode is needed".to_owned())),
         }

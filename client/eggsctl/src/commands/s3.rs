@@ -28,7 +28,7 @@ pub struct S3 {
 
 #[derive(Debug, Subcommand)]
 enum S3Command {
-    /// Manage access keys. A key has the rights of its user in directories
+    /// Manage access keys: your own, or as an admin those of all users. A key has the rights of its user in directories
     #[command(subcommand)]
     Key(KeyCommand),
 }
@@ -56,9 +56,9 @@ enum KeyCommand {
 
 #[derive(Debug, Args)]
 struct KeyAdd {
-    /// The user whose rights the key has
+    /// The user whose rights the key has [default: that of your login]
     #[arg(value_name = "USER")]
-    user: String,
+    user: Option<String>,
     /// Add the user with this role, and without a login, if there is no such user
     #[arg(long, value_name = "ROLE", value_enum)]
     role: Option<TypedRole>,
@@ -68,10 +68,10 @@ struct KeyAdd {
     /// Only read, whatever the user may do
     #[arg(long)]
     read_only: bool,
-    /// The owner of new files [default: you]
+    /// The owner of new files [default: the user's uid, else yours]
     #[arg(long, value_name = "NUMBER")]
     uid: Option<u32>,
-    /// Their group [default: yours]
+    /// Their group [default: the user's gid, else yours]
     #[arg(long, value_name = "NUMBER")]
     gid: Option<u32>,
     /// The permission bits that new files and directories do not get, octal. A file that is replaced keeps its own
@@ -128,11 +128,14 @@ impl S3 {
 
 impl KeyAdd {
     async fn run(self, context: &Context) -> Outcome {
-        let (client, out, user) = (context.admin(&self.secret).await?, &context.out, &self.user);
+        let client = context.admin(&self.secret).await?;
+        let out = &context.out;
+        let user = self.user.as_ref().or(client.login().map(|login| &login.name));
+        let user =
+            user.ok_or_else(|| Failure::Usage("USER is needed, since you have no login".to_owned()))?;
         // A wrong root is found before a user is added.
         let policies = client.policies(&self.root).await.about(&self.root)?.effective;
-        self.ensure_user(context, client).await?;
-        let (uid, gid) = (self.uid.unwrap_or(getuid().as_raw()), self.gid.unwrap_or(getgid().as_raw()));
+        let (uid, gid) = self.owner(self.ensure_user(context, client, user).await?);
         let new = NewAccessKey::default()
             .root(&self.root)
             .owner(uid, gid)
@@ -186,16 +189,36 @@ impl KeyAdd {
         Ok(())
     }
 
-    /// Adds the user if it is missing, and its role is clear. A mistyped name must not get the right to write everywhere.
-    async fn ensure_user(&self, context: &Context, client: &Client) -> Outcome {
-        let (users, name, typed) = (client.accounts().await?, &self.user, self.role.map(ClusterRole::from));
-        let role = match (users.iter().find(|user| user.name == *name), typed) {
+    /// The uid and gid to store with the key. With 0 and 0, it follows those of its user.
+    fn owner(&self, of_user: Option<(u32, u32)>) -> (u32, u32) {
+        if of_user.is_some() && self.uid.is_none() && self.gid.is_none() {
+            return (0, 0);
+        }
+        let (uid, gid) = of_user.unwrap_or((getuid().as_raw(), getgid().as_raw()));
+        (self.uid.unwrap_or(uid), self.gid.unwrap_or(gid))
+    }
+
+    /// Adds the user if it is missing, and its role is clear. A mistyped name must not get the right to write everywhere. Returns the
+    /// user's uid and gid.
+    async fn ensure_user(
+        &self,
+        context: &Context,
+        client: &Client,
+        name: &str,
+    ) -> Outcome<Option<(u32, u32)>> {
+        // Only admins may list users.
+        if self.role.is_none() && client.login().is_some_and(|login| login.name == name) {
+            return Ok(client.owner());
+        }
+        let users = client.accounts().await?;
+        let typed = self.role.map(ClusterRole::from);
+        let role = match (users.iter().find(|user| user.name == name), typed) {
             (Some(user), Some(role)) if user.role != role => {
                 let why =
                     format!("the user has the role {}; `eggsctl user role` changes it", user.role.name());
                 return Err(Failure::refused(name, why));
             }
-            (Some(_), _) => return Ok(()),
+            (Some(user), _) => return Ok(user.owner),
             (None, Some(role)) => role,
             (None, None) if users.is_empty() => UserRole::Writer.into(),
             (None, None) => {
@@ -206,7 +229,7 @@ impl KeyAdd {
         if !self.json.json {
             context.out.remark(format_args!("added the user {name} with the role {}", role.name()));
         }
-        Ok(())
+        Ok(None)
     }
 }
 

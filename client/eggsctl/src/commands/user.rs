@@ -1,9 +1,11 @@
 //! `user`: the people and programs that a closed cluster lets in.
 
 use std::io::IsTerminal as _;
+use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use eggs_client::{Account, ClusterRole, Login};
+use clap::{ArgGroup, Args, Subcommand};
+use eggs_client::{Account, ClusterRole, Expiry, Login, UserSettings};
+use eggs_proto::Time;
 use eggs_trees::{About, times};
 use serde::Serialize;
 
@@ -42,11 +44,15 @@ enum UserCommand {
     },
     /// Print a new login for a user, in place of one that was lost or has leaked. The role, grants and access keys stay
     ///
-    /// The old login ends, and programs that use it are refused within seconds. Example: eggsctl user renew ann
+    /// The old login ends, and programs that use it are refused within seconds. `eggsctl user set` extends a login without replacing it.
+    /// Example: eggsctl user renew ann
     Renew {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
         name: String,
+        /// The user expires this long from now, as in 90d, or `never` [default: as before]
+        #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+        expires: Option<Lifetime>,
         #[command(flatten)]
         secret: SecretArgs,
     },
@@ -61,7 +67,11 @@ enum UserCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// List users with their roles
+    /// Set the uid and gid of a user, or when it expires. The login stays valid
+    ///
+    /// A user that has expired is let in again. Example: eggsctl user set ann --expires 90d
+    Set(UserSet),
+    /// List users with their roles and their last use
     #[command(visible_alias = "list")]
     Ls(UserList),
 }
@@ -78,7 +88,69 @@ struct UserAdd {
     #[arg(long, conflicts_with = "role")]
     gateway: bool,
     #[command(flatten)]
+    settings: Settings,
+    #[command(flatten)]
     secret: SecretArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("change").args(["uid", "expires", "no_owner"]).multiple(true).required(true)))]
+struct UserSet {
+    /// The name, as `eggsctl user ls` prints it
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    settings: Settings,
+    /// Take the uid and gid away
+    #[arg(long, conflicts_with = "uid")]
+    no_owner: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
+
+#[derive(Debug, Args)]
+struct Settings {
+    /// The owner of the files that the user makes
+    #[arg(long, value_name = "NUMBER", requires = "gid")]
+    uid: Option<u32>,
+    /// Their group
+    #[arg(long, value_name = "NUMBER", requires = "uid")]
+    gid: Option<u32>,
+    /// The login, access keys and links of the user end this long from now, as in 90d, or `never`
+    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    expires: Option<Lifetime>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Lifetime {
+    Endless,
+    Of(Duration),
+}
+
+fn lifetime(text: &str) -> Result<Lifetime, String> {
+    if text == "never" { Ok(Lifetime::Endless) } else { times::typed_duration(text).map(Lifetime::Of) }
+}
+
+impl Lifetime {
+    fn end(self, now: Time) -> Expiry {
+        match self {
+            Lifetime::Endless => Expiry::Never,
+            Lifetime::Of(duration) => Expiry::At(now.saturating_add(duration)),
+        }
+    }
+}
+
+impl Settings {
+    fn at(&self, now: Time) -> UserSettings {
+        let mut settings = UserSettings::default();
+        if let Some(owner) = self.uid.zip(self.gid) {
+            settings = settings.owner(Some(owner));
+        }
+        if let Some(lifetime) = self.expires {
+            settings = settings.expiry(lifetime.end(now));
+        }
+        settings
+    }
 }
 
 #[derive(Debug, Args)]
@@ -95,6 +167,12 @@ struct JsonUser {
     role: &'static str,
     added_at_ns: u64,
     added_at: Option<String>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    expires_at_ns: Option<u64>,
+    expires_at: Option<String>,
+    used_at_ns: Option<u64>,
+    used_at: Option<String>,
 }
 
 impl User {
@@ -105,8 +183,16 @@ impl User {
                 let client = context.admin(&secret).await?;
                 client.remove_user(&name).await.map_err(|error| failure(&name, error))
             }
-            UserCommand::Renew { name, secret } => {
-                let login = context.admin(&secret).await?.renew_user(&name).await.about(&name)?;
+            UserCommand::Set(UserSet { name, settings, no_owner, secret }) => {
+                let client = context.admin(&secret).await?;
+                let settings = settings.at(client.now());
+                let settings = if no_owner { settings.owner(None) } else { settings };
+                Ok(client.change_user(&name, &settings).await.about(&name)?)
+            }
+            UserCommand::Renew { name, expires, secret } => {
+                let client = context.admin(&secret).await?;
+                let expiry = expires.map(|lifetime| lifetime.end(client.now()));
+                let login = client.renew_user_with(&name, expiry).await.about(&name)?;
                 print_login(context, &login, &name, "eggsctl login")
             }
             UserCommand::Role { name, role, secret } => {
@@ -121,10 +207,9 @@ impl User {
 impl UserAdd {
     async fn run(self, context: &Context) -> Outcome {
         let client = context.admin(&self.secret).await?;
-        let login = client
-            .add_user_as(&self.name, self.role.map_or(ClusterRole::Gateway, Into::into))
-            .await
-            .about(&self.name)?;
+        let role = self.role.map_or(ClusterRole::Gateway, Into::into);
+        let settings = self.settings.at(client.now());
+        let login = client.add_user_with(&self.name, role, &settings).await.about(&self.name)?;
         let taker = if self.gateway { "eggs-s3 --login-file" } else { "eggsctl login" };
         print_login(context, &login, &self.name, taker)
     }
@@ -152,18 +237,35 @@ impl UserList {
                 role: user.role.name(),
                 added_at_ns: user.added_at.0,
                 added_at: json_time(user.added_at),
+                uid: user.owner.map(|(uid, _)| uid),
+                gid: user.owner.map(|(_, gid)| gid),
+                expires_at_ns: user.expires_at.map(|at| at.0),
+                expires_at: user.expires_at.and_then(json_time),
+                used_at_ns: user.used_at.map(|at| at.0),
+                used_at: user.used_at.and_then(json_time),
             };
             context.out.json(&users.iter().map(json).collect::<Vec<_>>())
         } else if users.is_empty() {
             context.out.line("no users")
         } else {
-            let now = client.now();
-
-            let rows = users.iter().map(|user| {
-                let added = times::age(user.added_at, now);
-                [user.name.clone(), user.role.name().to_owned(), added]
-            });
-            context.out.line(table(["NAME", "ROLE", "ADDED"], &[], rows))
+            let rows = users.iter().map(|user| row(user, client.now()));
+            context.out.line(table(["NAME", "ROLE", "ADDED", "USED", "EXPIRES", "OWNER"], &[], rows))
         }
     }
+}
+
+fn row(user: &Account, now: Time) -> [String; 6] {
+    let expires = match user.expires_at {
+        None => "never".to_owned(),
+        Some(at) if at <= now => "expired".to_owned(),
+        Some(at) => format!("in {}", eggs_proto::text::short_duration(at.since(now).as_secs())),
+    };
+    [
+        user.name.clone(),
+        user.role.name().to_owned(),
+        times::age(user.added_at, now),
+        user.used_at.map_or("-".to_owned(), |at| times::age(at, now)),
+        expires,
+        user.owner.map_or("-".to_owned(), |(uid, gid)| format!("{uid}:{gid}")),
+    ]
 }

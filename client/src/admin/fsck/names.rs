@@ -91,7 +91,7 @@ impl Client {
     pub(super) async fn path_of(&self, directory: InodeId) -> String {
         let (mut at, mut names, mut bytes) = (directory, Vec::new(), 0);
         while at != InodeId::ROOT && bytes < PATH_BYTES_MAX {
-            let Ok(Some(owner)) = self.owner(at).await else { break };
+            let Ok(Some(owner)) = self.owner_of(at).await else { break };
             let found = self.names_for(owner, BTreeSet::from([at])).await.unwrap_or_default();
             let Some((_, edge)) = found.into_iter().next() else { break };
             bytes += 1 + edge.name.len();

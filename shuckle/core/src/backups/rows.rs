@@ -10,6 +10,7 @@ use eggs_machine::table::{RESERVED, after, prefix_end, scan};
 use eggs_machine::{Table, TableError};
 use eggs_proto::{Message, pb};
 
+use crate::history::audit::MERGED_WITHIN;
 use crate::janitor::is_done;
 use crate::schema::{self, RowKind, decode};
 
@@ -41,7 +42,10 @@ type Keep = fn(&Bytes) -> Result<Option<Kept>, TableError>;
 /// `None`: a backup has no row of this kind. There is no wildcard, so a new kind must be named here.
 fn keep_of(kind: RowKind) -> Option<Keep> {
     match kind {
-        RowKind::User | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
+        RowKind::UserGroup | RowKind::Area | RowKind::AccessKey | RowKind::Audit => Some(whole),
+        RowKind::User => Some(user),
+        RowKind::ShareLink => Some(whole),
+        RowKind::AuditOfGrants => Some(whole),
         RowKind::Meta => Some(meta),
         RowKind::Backups => Some(settings),
         RowKind::BlockService => Some(block_service),
@@ -111,14 +115,17 @@ fn kept_kinds<T: Table + ?Sized>(table: &T) -> Result<Vec<(RowKind, Keep)>, Tabl
 fn digest<T: Table + ?Sized>(table: &T, kinds: &[(RowKind, Keep)]) -> Result<Bytes, TableError> {
     let mut hasher = blake3::Hasher::new();
     for &(kind, keep) in kinds {
+        let is_audit = matches!(kind, RowKind::Audit | RowKind::AuditOfGrants);
+        let mut rows = 0;
         scan(table, kind.tag(), &prefix_end(kind.tag()), |key, value| {
             if let Some(Kept { lasting, .. }) = keep(value)? {
                 for part in [key, &lasting] {
                     hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
                 }
             }
-            // The audit log changes only by a new entry, which is its first row.
-            Ok(kind != RowKind::Audit)
+            // The audit log changes only in its newest entries, which are its first rows.
+            rows += 1;
+            Ok(!is_audit || rows < MERGED_WITHIN)
         })?;
     }
     Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
@@ -133,6 +140,12 @@ fn meta(value: &Bytes) -> Result<Option<Kept>, TableError> {
     let row = pb::RegistryMetaRow { removed: Vec::new(), ..decode(value, "meta row")? };
     let lasting = pb::RegistryMetaRow { epoch: 0, purge_fence: 0, ..row.clone() };
     Ok(Some(Kept::of(&row, &lasting)))
+}
+
+/// A program that only runs renews its last use.
+fn user(value: &Bytes) -> Result<Option<Kept>, TableError> {
+    let row: pb::UserRow = decode(value, "user row")?;
+    Ok(Some(Kept::of(&row, &pb::UserRow { used_at: 0, ..row.clone() })))
 }
 
 fn settings(value: &Bytes) -> Result<Option<Kept>, TableError> {

@@ -187,6 +187,8 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
             role,
             ..Default::default()
         }),
+        Op::ChangeUserGroup(pb::ChangeUserGroup { name: "lab".to_owned(), ..Default::default() }),
+        Op::SetUser(pb::SetUser { name: "ann".to_owned(), expires_at: Some(u64::MAX), ..Default::default() }),
         put_pin("s", registry.now),
         Op::PutJob(pb::PutJob { kind, directory: DIRECTORY, ..Default::default() }),
         set_flags(&[1], flags::NO_WRITE),

@@ -241,3 +241,19 @@ fn replicas_are_raised_once_there_are_enough_hosts() {
         [[41, 141, 241], [42, 142, 242], [43, 143, 243]]
     );
 }
+
+/// RG-40.
+#[test]
+fn members_keep_the_grants_of_their_groups() {
+    let mut old = old_cluster();
+    old.change(&add_user("bob"));
+    let add = vec!["bob".to_owned()];
+    old.change(&Op::ChangeUserGroup(pb::ChangeUserGroup {
+        name: "lab".to_owned(),
+        add,
+        ..Default::default()
+    }));
+    old.change(&grant("group:lab", DIRECTORY));
+    let new = start(&old.backup().0, &new_cluster(old.now, 1));
+    assert_eq!(pass(&new, "bob").grants, pass(&old, "ann").grants);
+}

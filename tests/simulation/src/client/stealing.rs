@@ -27,7 +27,7 @@ impl Workload {
             role: Role::Admin,
             number: 1 << 32,
             epoch: 0,
-            grants: Vec::new(),
+            ..Pass::default()
         };
         let thief = self.calls.with_pass(pass.sign(&self.port().cluster.pass_key()));
         let delete = pb::DeletePin { name: pin.name.clone(), directory: pin.directory, ..Default::default() };

@@ -172,7 +172,9 @@ impl Cell<'_> {
         let name = &self.name;
         let directory = format!("{}/top/d", self.base);
         match self.setting {
-            Setting::Quota => succeed(admin, &format!("quota set {directory} --bytes 50K --history 1G --min-parity 1")),
+            Setting::Quota => {
+                succeed(admin, &format!("quota set {directory} --bytes 50K --history 1G --min-parity 1"))
+            }
             Setting::Policies => succeed(
                 admin,
                 &format!("policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on"),

@@ -80,7 +80,7 @@ impl Plain {
             role,
             number: 1_000_000,
             epoch: self.access.epoch,
-            grants: Vec::new(),
+            ..Pass::default()
         }
     }
 

@@ -117,11 +117,16 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
     for command in ["snapshot create hidden /secret", "snapshot create all /", "restripe /secret"] {
         let _ = ctl.run(command.split(' ')).code(0);
     }
-    ann.ok("snapshot create mine /own");
-    for command in ["snapshot create no /own/below", "snapshot create no /secret", "snapshot rm mine /own"] {
+    ctl.ok("snapshot create theirs /own/below");
+    for command in
+        ["snapshot create mine /own", "snapshot create deep /own/below", "snapshot rm deep /own/below"]
+    {
+        ann.ok(command);
+    }
+    for command in ["snapshot create no /secret", "snapshot rm theirs /own/below", "snapshot rm all /"] {
         ann.refused(command, &["permission denied"]);
     }
-    assert_eq!(rows(&ann.ok("snapshot ls --json").json(), &["name"]), ["mine"]);
+    assert_eq!(rows(&ann.ok("snapshot ls --json").json(), &["name"]), ["all", "mine", "theirs"]);
 
     let stranger = runtime.block_on(Plain::connect(up.address()));
     let answers = |grants: &[pb::Grant]| {

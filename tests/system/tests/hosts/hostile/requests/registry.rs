@@ -35,11 +35,32 @@ impl Requests {
         }
     }
 
+    fn about_users(&mut self) -> registry_request::Op {
+        use registry_request::Op;
+        match self.rng.random_range(0..5) {
+            0 => Op::SetUser(pb::SetUser {
+                name: self.user(),
+                owner: self.some(|this| pb::Owner { uid: this.u32(), gid: this.u32() }),
+                expires_at: self.some(Self::u64),
+                clears_owner: self.rng.random(),
+            }),
+            1 => Op::PassOf(pb::PassOf { name: self.user(), id: self.u64() }),
+            2 => Op::ChangeUserGroup(pb::ChangeUserGroup {
+                name: self.user(),
+                add: self.many(Self::user),
+                remove: self.many(Self::user),
+                deletes: self.rng.random(),
+            }),
+            3 => Op::ListGrants(pb::ListGrants { user: format!("group:{}", self.user()), own: false }),
+            _ => Op::ListUserGroups(pb::ListUserGroups {}),
+        }
+    }
+
     pub fn registry(&mut self) -> pb::RegistryRequest {
         use registry_request::Op;
         let header = self.header();
         let address = "hostile:1".to_owned();
-        let op = match self.rng.random_range(0..46) {
+        let op = match self.rng.random_range(0..52) {
             0 => Op::Hello(pb::Hello {}),
             1 => Op::Map(pb::ClusterMap {
                 with_keys: self.rng.random(),
@@ -182,6 +203,10 @@ impl Requests {
             29 => Op::NoteChange(pb::NoteChange {
                 operation: self.user(),
                 object: self.user(),
+                user: self.user(),
+                directory: self.inode(),
+                name: self.bytes(),
+                purged: self.u64(),
                 ..Default::default()
             }),
             30 => Op::SetGrant(pb::SetGrant {
@@ -189,7 +214,6 @@ impl Requests {
                 directory: self.inode(),
                 path: self.bytes(),
                 role: self.rng.random_range(-1..7),
-                ..Default::default()
             }),
             31 => Op::ListGrants(pb::ListGrants { user: self.user(), own: self.rng.random() }),
             32 => Op::ListAreas(pb::ListAreas {}),
@@ -239,6 +263,37 @@ impl Requests {
                     change: Some(pb::change_backups::Change::AddBucket(bucket)),
                 })
             }
+            45 => Op::AddShareLink(pb::ShareLink {
+                token_hash: self.hash(),
+                user: self.user(),
+                directory: self.inode(),
+                name: self.name(),
+                at: self.u64(),
+                expires_at: self.u64(),
+                path: self.bytes(),
+                ..Default::default()
+            }),
+            46 => Op::RemoveShareLink(pb::RemoveShareLink { id: self.u64(), user: self.user() }),
+            47 => Op::ListShareLinks(pb::ListShareLinks { user: self.user() }),
+            48 => Op::OpenShareLink(pb::OpenShareLink { token_hash: self.hash() }),
+            50 => self.about_users(),
+            51 => Op::TakeCredit(pb::TakeCredit {
+                since: self.u64(),
+                directories: self.many(Self::inode),
+                measures: self.many(|this| pb::Measure { inode: this.inode(), name: this.name() }),
+                wanted: self.many(|this| pb::WantedCredit {
+                    quota: Some(pb::Quota {
+                        directory: this.inode(),
+                        bytes: Some(this.u64()),
+                        ..Default::default()
+                    }),
+                    amount: Some(pb::Amount { bytes: this.u64(), entries: this.u64() }),
+                    lease: this.u64(),
+                    ..Default::default()
+                }),
+                ended_lease: self.u64(),
+                ..Default::default()
+            }),
             _ => Op::RegisterBlockServices(pb::RegisterBlockServices {
                 address,
                 failure_domain: "h".repeat(self.rng.random_range(0..200)),

@@ -1,0 +1,55 @@
+//! Groups of users. They get grants under the name `group:NAME`.
+
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::pb;
+
+use crate::Client;
+use crate::error::Result;
+
+/// Its members have its grants ([`Client::user_groups`]). It has nothing to do with the gids of files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UserGroup {
+    pub name: String,
+    /// By name.
+    pub members: Vec<String>,
+}
+
+/// # Administration: groups
+impl Client {
+    /// All groups, by name. Needs an admin of the cluster, as all calls here.
+    pub async fn user_groups(&self) -> Result<Vec<UserGroup>> {
+        if !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
+            return Ok(Vec::new());
+        }
+        let groups = self.shared.ask_registry(pb::ListUserGroups {}).await?.groups;
+        Ok(groups.into_iter().map(|group| UserGroup { name: group.name, members: group.members }).collect())
+    }
+
+    /// Adds all of these users to a group, or none of them. A group that is missing is made, also without users.
+    pub async fn add_to_group(&self, group: &str, users: &[&str]) -> Result<()> {
+        self.change_group(group, pb::ChangeUserGroup { add: owned(users), ..Default::default() }).await
+    }
+
+    /// Takes users out of a group. Their running programs lose its grants within seconds.
+    pub async fn remove_from_group(&self, group: &str, users: &[&str]) -> Result<()> {
+        if users.is_empty() {
+            return Ok(());
+        }
+        self.change_group(group, pb::ChangeUserGroup { remove: owned(users), ..Default::default() }).await
+    }
+
+    /// Removes a group with its grants.
+    pub async fn remove_group(&self, group: &str) -> Result<()> {
+        self.change_group(group, pb::ChangeUserGroup { deletes: true, ..Default::default() }).await
+    }
+
+    async fn change_group(&self, group: &str, change: pb::ChangeUserGroup) -> Result<()> {
+        self.check_upgraded("groups").await?;
+        self.shared.ask_registry(pb::ChangeUserGroup { name: group.to_owned(), ..change }).await.map(drop)
+    }
+}
+
+fn owned(names: &[&str]) -> Vec<String> {
+    names.iter().map(|&name| name.to_owned()).collect()
+}

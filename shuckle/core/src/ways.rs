@@ -1,0 +1,118 @@
+//! The ways of areas: the directories that lead or led to them (ADR 0075).
+//!
+//! Only shards know where a directory is. The shell asks them, and the row of an area keeps what it has found, so that a pass needs no
+//! shard. A way only grows, because snapshots are read through the directories that an area was in.
+
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::limits::{LEVEL_NEEDS, PASS_WAYS_MAX, WAY_MAX};
+use eggs_proto::pass::Pass;
+use eggs_proto::{InodeId, Message, pb};
+use pb::AreaState;
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
+
+use crate::machine::Stop;
+use crate::{level, schema};
+
+/// The ways for a pass with these grants, in ascending order.
+pub(crate) fn of_grants<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Result<Vec<u64>, TableError> {
+    let mut ways = BTreeSet::new();
+    for area in areas_of(view, grants)? {
+        // A top that is not marked yet would be listed as an empty directory.
+        let top = (area.state() == AreaState::Marked).then_some(area.directory);
+        let above = area.way.iter().copied().filter(|directory| *directory != area.directory);
+        for directory in [InodeId::ROOT.0].into_iter().chain(top).chain(above) {
+            if ways.len() < PASS_WAYS_MAX {
+                ways.insert(directory);
+            }
+        }
+    }
+    Ok(ways.into_iter().collect())
+}
+
+fn areas_of<T: Table + ?Sized>(view: &T, grants: &[pb::Grant]) -> Result<Vec<pb::Area>, TableError> {
+    grants.iter().filter_map(|grant| schema::area(view, grant.area).transpose()).collect()
+}
+
+/// The areas whose ways are in a pass.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn of_pass<T: Table + ?Sized>(view: &T, pass: &Pass) -> Result<Vec<pb::Area>, TableError> {
+    if pass.ways.is_empty() { Ok(Vec::new()) } else { areas_of(view, &pass.grants) }
+}
+
+/// The areas that have no way to their present top.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn missing<T: Table + ?Sized>(view: &T) -> Result<Vec<pb::Area>, TableError> {
+    if schema::meta(view)?.is_none_or(|meta| meta.level < LEVEL_NEEDS) {
+        return Ok(Vec::new());
+    }
+    let mut areas = schema::areas(view)?;
+    areas.retain(|area| area.state() != AreaState::Clearing && !area.way.contains(&area.directory));
+    Ok(areas)
+}
+
+/// What must be logged of an area if shards say that this is its way. `None`: its row has all of it.
+pub fn growth(area: &pb::Area, way: Vec<u64>) -> Option<pb::Area> {
+    let is_known = way.iter().all(|directory| area.way.contains(directory));
+    (!is_known).then(|| pb::Area { number: area.number, way, ..Default::default() })
+}
+
+/// The command for the results of [`growth`].
+pub fn command(areas: Vec<pb::Area>) -> pb::RegistryCommand {
+    pb::RegistryCommand { command: Some(Command::SetWays(pb::AreaList { areas })), audit: None }
+}
+
+/// The new way comes first. Of the old one, what was found longest ago makes room.
+pub(crate) fn set<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: pb::AreaList) -> Result<Reply, Stop> {
+    level::meta_at_needs(tx)?;
+    for pb::Area { number, mut way, .. } in op.areas {
+        let Some(mut area) = schema::area(tx, number)? else { continue };
+        area.way.retain(|directory| !way.contains(directory));
+        way.append(&mut area.way);
+        way.truncate(WAY_MAX);
+        tx.put(schema::area_key(number), pb::Area { way, ..area }.encode_to_vec())?;
+    }
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_machine::MemoryTable;
+    use pb::UserRole;
+
+    use super::*;
+    use crate::grants::tests::{directory, grant, pass};
+    use crate::machine::tests::apply;
+    use crate::user_groups::tests::lab;
+
+    /// Returns whether something was logged.
+    fn climb(table: &mut MemoryTable, way: &[u64]) -> bool {
+        let area = schema::area(table, 1).unwrap().unwrap();
+        let grown = growth(&area, way.iter().copied().map(directory).collect());
+        grown.map(|area| apply(table, 6, command(vec![area]).command.unwrap())).is_some()
+    }
+
+    #[test]
+    fn a_pass_has_the_directories_that_lead_or_led_to_its_areas() {
+        let mut table = lab();
+        assert!(pass(&table, "ann").ways.is_empty());
+        grant(&mut table, "ann", 5, UserRole::Writer);
+        assert_eq!(missing(&table).unwrap().len(), 1);
+        assert!(climb(&mut table, &[5, 2, 0]));
+        assert_eq!(missing(&table).unwrap(), []);
+        assert_eq!(pass(&table, "ann").ways, [0, 2].map(directory));
+        let marked = pb::FinishArea { number: 1, done: AreaState::Marking.into(), ..Default::default() };
+        apply(&mut table, 6, Command::FinishArea(marked));
+        assert!(climb(&mut table, &[5, 3, 0]));
+        assert!(!climb(&mut table, &[5, 3, 0]));
+        assert_eq!(pass(&table, "ann").ways, [0, 2, 3, 5].map(directory));
+        grant(&mut table, "ann", 0, UserRole::Reader);
+        assert!(pass(&table, "ann").ways.is_empty());
+    }
+}

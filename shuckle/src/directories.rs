@@ -1,0 +1,132 @@
+//! The registry's only view of directories: their areas, their ways and their paths.
+//!
+//! Shards know these. The registry asks them as a client with the cluster secret, and never on the consensus thread.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use eggs_client::upkeep::Upkeep;
+use eggs_client::{Client, ClientError, ClusterSecret};
+use eggs_daemon::Secret;
+use eggs_proto::limits::{SNAPSHOTS_MAX, WAY_MAX};
+use eggs_proto::{InodeId, RegistryError, ServiceError, pb};
+use eggs_trees::DirectoryPaths;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+/// For one request to a shard. The caller asks again.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A list must come while a shard is down. After this time it goes without the directories that are still unknown.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+const STATS_AT_ONCE: usize = 64;
+/// Enough for the directories of all snapshots and all areas.
+const REMEMBERED_MAX: usize = 2 * SNAPSHOTS_MAX;
+
+#[derive(Debug)]
+pub(crate) struct Directories {
+    advertised: String,
+    secret: Secret,
+    client: OnceCell<Client>,
+    remembered: Mutex<Remembered>,
+}
+
+/// No inode leaves or enters an area by a move (ADR 0055). So its areas stay as they are until another area is marked.
+#[derive(Debug, Default)]
+struct Remembered {
+    /// The areas that were marked when `areas` began to fill.
+    marked: Vec<u64>,
+    areas: BTreeMap<u64, Vec<u64>>,
+}
+
+impl Directories {
+    pub fn new(advertised: &str, secret: Secret) -> Directories {
+        Directories {
+            advertised: advertised.to_owned(),
+            secret,
+            client: OnceCell::new(),
+            remembered: Mutex::default(),
+        }
+    }
+
+    /// A client with the cluster secret.
+    pub async fn client(&self) -> Result<&Client, pb::Error> {
+        let connect = || {
+            let secret = ClusterSecret::new(self.secret.to_bytes());
+            Client::builder().address(&self.advertised).secret(secret).timeout(TIMEOUT).connect()
+        };
+        let client = self.client.get_or_try_init(connect).await;
+        client.map_err(|error| {
+            RegistryError::Busy.with(format_args!("the registry cannot ask shards: {error}"))
+        })
+    }
+
+    /// The areas that an inode lists.
+    pub async fn areas(&self, inode: InodeId) -> Result<Vec<u64>, pb::Error> {
+        let found = Upkeep::new(self.client().await?).attributes_of(inode).await;
+        let found = found.map_err(|error| failed(&error))?;
+        Ok(found.ok_or_else(|| RegistryError::NotFound.with("the inode"))?.areas)
+    }
+
+    /// The areas of many directories, as far as shards tell them in time. `marked` has the numbers of all areas that are marked.
+    pub async fn areas_of_all(&self, wanted: BTreeSet<u64>, marked: Vec<u64>) -> BTreeMap<u64, Vec<u64>> {
+        let mut found = BTreeMap::new();
+        {
+            let mut remembered = self.remembered.lock();
+            if remembered.marked != marked || remembered.areas.len() + wanted.len() > REMEMBERED_MAX {
+                *remembered = Remembered { marked: marked.clone(), areas: BTreeMap::new() };
+            }
+            found.extend(wanted.iter().filter_map(|id| Some((*id, remembered.areas.get(id)?.clone()))));
+        }
+        let unknown = Vec::from_iter(wanted.into_iter().filter(|id| !found.contains_key(id)));
+        let ask = |id: u64| async move { (id, self.areas(InodeId(id)).await) };
+        let mut answers = stream::iter(unknown).map(ask).buffer_unordered(STATS_AT_ONCE);
+        let deadline = tokio::time::Instant::now() + LIST_TIMEOUT;
+        while let Ok(Some((id, areas))) = tokio::time::timeout_at(deadline, answers.next()).await {
+            let Ok(areas) = areas else { continue };
+            let mut remembered = self.remembered.lock();
+            if remembered.marked == marked && remembered.areas.len() < REMEMBERED_MAX {
+                remembered.areas.insert(id, areas.clone());
+            }
+            found.insert(id, areas);
+        }
+        found
+    }
+
+    /// A directory, then those above it, then those that were above any of them: at most [`WAY_MAX`].
+    pub async fn way(&self, directory: InodeId) -> Result<Vec<u64>, pb::Error> {
+        let upkeep = Upkeep::new(self.client().await?);
+        let mut way = Vec::new();
+        // The present parent is pushed last, so the present way comes first.
+        let mut waiting = vec![directory.0];
+        while let Some(next) = waiting.pop().filter(|_| way.len() < WAY_MAX) {
+            if next == 0 || way.contains(&next) {
+                continue;
+            }
+            way.push(next);
+            if next == InodeId::ROOT.0 {
+                continue;
+            }
+            for place in upkeep.places(&[InodeId(next)]).await.map_err(|error| failed(&error))? {
+                waiting.extend(place.was_in.iter().map(|former| former.directory));
+                waiting.push(place.owner);
+            }
+        }
+        Ok(way)
+    }
+
+    /// The present path of a directory, or its inode in words. This lists each directory above it.
+    pub async fn path(&self, directory: InodeId) -> Result<Vec<u8>, pb::Error> {
+        let mut paths = DirectoryPaths::new(self.client().await?);
+        paths.directory(directory).await.map_err(|error| failed(&error))
+    }
+}
+
+/// The error may name what the user must not see, so only the log has it.
+fn failed(error: &ClientError) -> pb::Error {
+    tracing::debug!(%error, "cannot look at a directory");
+    match error.refusal() {
+        Some(_) => RegistryError::NotFound.with("the directory"),
+        None => RegistryError::Busy.with("a shard does not answer"),
+    }
+}
