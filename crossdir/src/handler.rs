@@ -13,6 +13,7 @@ use eggs_crossdir_core::{
 use eggs_daemon::Secret;
 use eggs_daemon::audit::{self, Object};
 use eggs_daemon::registry::Registry;
+use eggs_daemon::registry::notes::is_recorded;
 use eggs_machine::Table;
 use eggs_proto::access::{Caller, Needs};
 use eggs_proto::limits::{LEVEL_NEEDS, SLOW_TRANSACTION, SLOW_TRANSACTIONS_MAX, TRANSACTION_STEP_BYTES_MAX};
@@ -23,9 +24,10 @@ use eggs_proto::{
     ClusterId, CrossdirError, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time,
     TransactionId, pb,
 };
-use eggs_replica::{Measured, Reported, Shell, ShellOptions, Unanswered};
+use eggs_replica::{Measured, Quotas, Reported, Shell, ShellOptions, Unanswered};
 use tokio::sync::oneshot;
 
+use crate::credit;
 use crate::driving::{Driving, Event, GROUP};
 use crate::shards::Shards;
 
@@ -45,6 +47,7 @@ pub(crate) struct Handler {
     /// Set once the cluster is known.
     pub(crate) joined: Arc<OnceLock<(ClusterId, Shards)>>,
     pub(crate) registry: Arc<OnceLock<Registry>>,
+    pub(crate) quotas: Quotas,
 }
 
 impl Handler {
@@ -54,7 +57,7 @@ impl Handler {
         let name = asked.as_ref().map(|(name, ..)| *name);
         let measured = Measured::begin("eggs_crossdir_request_seconds", name)
             .in_history(&self.shell, !caller.is_daemon());
-        let result = self.answer(request, caller).await.unwrap_or_else(Answer::Error);
+        let result = self.answer_recorded(request, caller).await.unwrap_or_else(Answer::Error);
         let error = if let Answer::Error(error) = &result { Some(error) } else { None };
         measured.end(error.is_some());
         // The janitor purges directories all the time.
@@ -64,6 +67,36 @@ impl Handler {
             audit::answered(caller, name, named.as_slice(), error);
         }
         pb::CrossdirReply { header: self.shell.header(), result: Some(result) }
+    }
+
+    /// Answers a request, and has the purge of an admin recorded in the audit log (ADR 0078).
+    async fn answer_recorded(
+        &self,
+        request: pb::CrossdirRequest,
+        caller: &Caller,
+    ) -> Result<Answer, pb::Error> {
+        let level = self.joined.get().map_or(0, |(_, shards)| shards.level());
+        let registry = self.registry.get().filter(|registry| level.max(registry.level()) >= LEVEL_NEEDS);
+        let (Some(Op::PurgeInode(op)), Some(registry)) =
+            (&request.op, registry.filter(|_| is_recorded(caller)))
+        else {
+            return self.answer(request, caller).await;
+        };
+        let note = pb::NoteChange {
+            operation: "purge".to_owned(),
+            directory: op.directory,
+            name: op.name.clone(),
+            purged: 1,
+            ..Default::default()
+        };
+        let handler = self.clone();
+        let admin = caller.clone();
+        let answering = Box::pin(async move {
+            let answered = handler.answer(request, &admin).await;
+            let is_done = answered.as_ref().is_ok_and(|answer| !matches!(answer, Answer::Error(_)));
+            (answered, Vec::from_iter(is_done.then_some(note)))
+        });
+        registry.recorded(caller, answering).await.map_err(|why| CrossdirError::Busy.with(why))?
     }
 
     async fn answer(&self, request: pb::CrossdirRequest, caller: &Caller) -> Result<Answer, pb::Error> {
@@ -93,6 +126,9 @@ impl Handler {
                 if areas.is_ok() && !caller.may(Needs::DAEMON, is_secret(&header.secret)) {
                     areas = self.check_purge(&mut op, caller, shards.level()).await.and(areas);
                 }
+                if areas.is_ok() && shards.has_quotas() {
+                    areas = Box::pin(self.check_quotas(&op, (header.session, sequence))).await.and(areas);
+                }
                 self.transaction(op, session, sequence, (shards.level(), shard), room, (caller.name(), areas))
                     .await
             }
@@ -116,6 +152,14 @@ impl Handler {
             registry.check_locks(entries).await
         };
         purges::guard(op, checked.map_err(|why| CrossdirError::Busy.with(why))?)
+    }
+
+    async fn check_quotas(&self, op: &Op, write: (u64, u64)) -> Result<(), pb::Error> {
+        // Credit that another replica took would be wasted.
+        if self.shell.consensus.leader(GROUP) != Some(self.shell.consensus.store()) {
+            return Err(self.shell.not_leader(GROUP).await);
+        }
+        credit::admit(&self.quotas, self.registry.get().ok_or(CrossdirError::Busy)?, op, write).await
     }
 
     /// The transactions for the heartbeat.

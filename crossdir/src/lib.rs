@@ -7,6 +7,7 @@
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod credit;
 mod driving;
 mod handler;
 mod service;

@@ -47,6 +47,7 @@ impl StoreService for Service {
             secret,
             joined: Arc::new(OnceLock::new()),
             registry: Arc::default(),
+            quotas: eggs_replica::Quotas::new(store.handle().clone()),
         };
         Ok(Service { handler, events: Mutex::new(Some(events)), store })
     }

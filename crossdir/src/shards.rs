@@ -84,6 +84,10 @@ impl Shards {
         self.map.get().level
     }
 
+    pub(crate) fn has_quotas(&self) -> bool {
+        self.map.get().has_quotas
+    }
+
     pub(crate) async fn write(&self, shard: ShardId, op: pb::WriteOp) -> Received<pb::WriteResult> {
         self.call(shard, Op::Write(pb::Write { ops: vec![op], ..Default::default() })).await.write()
     }

@@ -14,6 +14,7 @@ pub mod balance;
 #[doc(hidden)]
 pub mod codec;
 mod counted_paths;
+pub mod credit;
 pub mod errors;
 pub mod flags;
 pub mod ids;

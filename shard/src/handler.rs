@@ -16,22 +16,28 @@ use eggs_proto::{
     ClusterId, InodeId, Message, ServiceError, SessionId, ShardError, ShardId, Time, backups, pb,
 };
 use eggs_replica::{Loads, Measured, Shell, ShellOptions, Unanswered};
+use eggs_shard_core::quota::Lack;
 use eggs_shard_core::read_mode::ReadKind;
 use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
     Admitted, Cluster, admit, check_room, holds, limited_purge, locked, prepare, settings,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::changes;
+use crate::credit::{Bill, Credit, sets_quota};
 use crate::leases::Leases;
 use crate::load::Subject;
 use crate::readers::Readers;
 
+mod acts;
 mod reads;
 
 /// A write with this many operations waits while the store is busy with others like it.
 const BULK_OPS: usize = 32;
+/// Questions to the registry for one write, after which it is answered as busy.
+const FETCHES_MAX: usize = 32;
 /// How the service answers when consensus does not.
 pub(crate) const SHELL: ShellOptions =
     ShellOptions { agree_max: Duration::from_secs(5), refusal: unanswered };
@@ -48,6 +54,8 @@ struct Writer {
     authorized: bool,
     reach: Reach,
     locks: Option<pb::PurgeCheck>,
+    /// `None` in a cluster without quotas.
+    bill: Option<Mutex<Bill>>,
 }
 
 /// How one attempt at a write has ended.
@@ -55,6 +63,8 @@ enum Attempt {
     Answered(pb::WriteReply),
     /// Readers are in its way, at most until this time of [`Readers::now`].
     Waits(Duration),
+    /// Quotas need an answer of the registry.
+    Lacks(Lack),
 }
 
 /// Everything that requests need. Cheap to clone.
@@ -71,6 +81,7 @@ pub(crate) struct Handler {
     /// Set once this store has joined.
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) loads: Arc<Loads>,
+    pub(crate) credit: Arc<Credit>,
 }
 
 impl Handler {
@@ -83,7 +94,7 @@ impl Handler {
         let subject = Subject::of(&request).filter(|_| is_counted);
         let asked = request.op.as_ref().filter(|_| *caller != Caller::Anybody);
         let asked = asked.map(|op| (op.operation(), changes::asked(op)));
-        let answered = self.answer(request, caller).await;
+        let answered = self.answer_recorded(request, caller).await;
         let (result, shared) = answered.unwrap_or_else(|error| (Answer::Error(error), None));
         if let Some(subject) = subject {
             subject.count(&result, &self.loads);
@@ -118,7 +129,7 @@ impl Handler {
             Op::Write(write) => self.write(shard, &header, (caller.clone(), authorized, reach), write).await,
             Op::Status(_) => self.status(shard).await,
             Op::ReadLog(op) => self.shell.read_log(shard.into(), op).await.map(Answer::ReadLog),
-            Op::AwaitChange(op) => Box::pin(self.await_change(shard, op, reach)).await,
+            Op::AwaitChange(op) => Box::pin(self.await_change_or_end(shard, op, reach)).await,
             Op::AwaitRecall(op) => Box::pin(self.readers.await_recall(&self.shell, shard, op, reach)).await,
             read => match eggs_shard_core::read_kind(&read) {
                 ReadKind::Present(present) => return self.read(shard, read, present, reach, share).await,
@@ -140,13 +151,82 @@ impl Handler {
             Some(reach) => Some(self.with_purges(reach, &write).await?),
             None => None,
         };
-        let writer = Arc::new(Writer { caller, authorized, reach, locks });
+        let bill = self.bill(header, &write).await?.map(Mutex::new);
+        let writer = Arc::new(Writer { caller, authorized, reach, locks, bill });
+        let reply = self.attempts(shard, header, &writer, &write).await;
+        if let Some((bill, registry)) = writer.bill.as_ref().zip(self.registry.get()) {
+            match &reply {
+                Ok(reply) => self.credit.release(registry, &write, reply),
+                Err(_) => {
+                    self.credit.quotas.will_repeat((header.session, header.sequence), bill.lock().asked_at);
+                }
+            }
+        }
+        reply.map(Answer::Write)
+    }
+
+    /// Begins what quotas need for a write. `None`: the cluster has none.
+    async fn bill(&self, header: &pb::RequestHeader, write: &pb::Write) -> Result<Option<Bill>, pb::Error> {
+        let has_quotas = self.credit.has_quotas(&self.cluster.borrow());
+        if !has_quotas && !sets_quota(write) {
+            return Ok(None);
+        }
+        let Some(registry) = self.checker()? else { return Ok(None) };
+        if !has_quotas {
+            Box::pin(self.credit.note_quotas(registry)).await.map_err(|why| ShardError::Busy.with(why))?;
+        }
+        Box::pin(self.credit.extend(registry, write)).await;
+        Ok(Some(Bill::new(self.credit.quotas.asked_at((header.session, header.sequence)))))
+    }
+
+    /// A holder that gets an error here sends its queue, and ends its lease (QU-4).
+    async fn await_change_or_end(
+        &self,
+        shard: ShardId,
+        op: pb::AwaitChange,
+        reach: Reach,
+    ) -> Result<Answer, pb::Error> {
+        let lease = op.lease;
+        tokio::select! {
+            answer = self.await_change(shard, op, reach) => answer,
+            () = self.credit.until_ending(lease) => Err(ShardError::Changed.with("a quota has no room for a queue")),
+        }
+    }
+
+    /// Tries a write until it is answered, or has waited too long for readers or for credit.
+    async fn attempts(
+        &self,
+        shard: ShardId,
+        header: &pb::RequestHeader,
+        writer: &Arc<Writer>,
+        write: &pb::Write,
+    ) -> Result<pb::WriteReply, pb::Error> {
         let give_up_at = self.readers.now() + WRITE_WAIT_MAX;
+        let mut fetches = 0;
+        let mut failures = Vec::new();
         loop {
             let released = self.readers.released(shard);
-            let until = match self.attempt(shard, header, Arc::clone(&writer), write.clone()).await? {
-                Attempt::Answered(reply) => return Ok(Answer::Write(reply)),
+            // A write that has had its turn does not wait for another one, in which its credit could end.
+            let is_bulk = write.ops.len() >= BULK_OPS && fetches == 0;
+            let until = match self
+                .attempt((shard, header), Arc::clone(writer), write.clone(), is_bulk)
+                .await?
+            {
+                Attempt::Answered(reply) => return Ok(reply),
                 Attempt::Waits(until) => until,
+                Attempt::Lacks(lack) => {
+                    // One failure may be that of a reserve, which the write does without.
+                    if fetches >= FETCHES_MAX || (failures.len() > 1 && self.readers.now() >= give_up_at) {
+                        let why =
+                            failures.pop().unwrap_or_else(|| "credit for a quota comes too late".to_owned());
+                        return Err(ShardError::Busy.with(why));
+                    }
+                    let (bill, registry) =
+                        writer.bill.as_ref().zip(self.registry.get()).ok_or(ShardError::Busy)?;
+                    failures.extend(Box::pin(self.credit.fetch(registry, lack, bill)).await.err());
+                    fetches += 1;
+                    continue;
+                }
             };
             let now = self.readers.now();
             if now >= give_up_at {
@@ -160,24 +240,33 @@ impl Handler {
     /// Prepares a write, and proposes it unless readers are in its way (HO-9).
     async fn attempt(
         &self,
-        shard: ShardId,
-        header: &pb::RequestHeader,
+        (shard, header): (ShardId, &pb::RequestHeader),
         writer: Arc<Writer>,
         write: pb::Write,
+        is_bulk: bool,
     ) -> Result<Attempt, pb::Error> {
         let cluster = Arc::clone(&self.cluster.borrow());
         let is_full = self.shell.consensus.is_almost_full();
         let room = check_room(shard, &write, writer.authorized, &cluster, is_full);
-        let is_bulk = write.ops.len() >= BULK_OPS;
         let admission = Arc::new(OnceLock::new());
+        let lacking = Arc::new(OnceLock::new());
         let prepare = {
             let (cluster, admission) = (Arc::clone(&cluster), Arc::clone(&admission));
             let readers = Arc::clone(&self.readers);
+            let credit = Arc::clone(&self.credit);
+            let lacking = Arc::clone(&lacking);
             move |view: &dyn Table, now: Time| {
                 let refusal = |error: pb::Error| Bytes::from(error.encode_to_vec());
                 let reader = write.reader;
                 let command = room.and_then(|()| writer.command(shard, view, write, now, &cluster));
                 let mut command = command.map_err(refusal)?;
+                if let Some(bill) = &writer.bill {
+                    let lack = credit.admit((shard, view), &mut command, &bill.lock(), now);
+                    if let Some(lack) = lack.map_err(|error| refusal(internal(shard, &error)))? {
+                        let _ = lacking.set(lack);
+                        return Err(Bytes::new());
+                    }
+                }
                 let admitted = readers.admit(shard, view, &mut command, reader);
                 let admitted = admitted.map_err(|error| refusal(internal(shard, &error)))?;
                 match admission.get_or_init(|| admitted) {
@@ -198,6 +287,9 @@ impl Handler {
                 self.shell.agreed(group, consensus.write(group, session, header.sequence, prepare)).await?
             }
         };
+        if let Some(lack) = lacking.get() {
+            return Ok(Attempt::Lacks(lack.clone()));
+        }
         match admission.get() {
             Some(&Admission::Wait(until)) => return Ok(Attempt::Waits(until)),
             Some(&Admission::Propose(flight)) => self.readers.landed(flight),
@@ -306,7 +398,9 @@ impl Writer {
             locked::guard(&mut command, checked);
         }
         let by = self.caller.name().to_string();
-        Ok(pb::ShardCommand { by, reach: self.reach.as_deref().cloned(), ..command })
+        // Only reads go by the ways.
+        let reach = self.reach.as_deref().map(|reach| pb::Reach { ways: Vec::new(), ..reach.clone() });
+        Ok(pb::ShardCommand { by, reach, ..command })
     }
 }
 

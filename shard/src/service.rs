@@ -6,15 +6,17 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use bytes::Bytes;
 use eggs_consensus::{ConsensusError, GroupId};
-use eggs_daemon::registry::MapWatch;
+use eggs_daemon::registry::{MapWatch, Registry};
 use eggs_daemon::{BoxFuture, CancellationToken};
 use eggs_machine::Table;
-use eggs_proto::{Message, SessionId, ShardId, Time, pb};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::{InodeId, Message, SessionId, ShardId, Time, pb};
 use eggs_replica::{Config, Reported, StartError, Store, StoreService};
 use eggs_shard_core::{Cluster, ShardMachine, shapes};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use crate::credit::Credit;
 use crate::grpc;
 use crate::handler::{Handler, SHELL};
 use crate::leases::Leases;
@@ -64,6 +66,7 @@ impl StoreService for Service {
             readers,
             registry: Arc::default(),
             loads: Arc::clone(store.loads()),
+            credit: Arc::new(Credit::new(store.handle().clone())),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }
@@ -94,6 +97,7 @@ impl StoreService for Service {
                 () = self.expire() => Ok(()),
                 () = self.raise_levels() => Ok(()),
                 () = self.count_spans() => Ok(()),
+                () = self.report_quotas(&joined.registry) => Ok(()),
             }
         })
     }
@@ -157,6 +161,27 @@ impl Service {
             let due = move |view: &dyn Table, _| eggs_shard_core::level::due(view, &cluster).ok().flatten();
             if let Err(error) = self.tidy(usize::MAX, due).await {
                 tracing::warn!(%error, "shards could not be raised to a new level");
+            }
+        }
+    }
+
+    /// Tells the registry of quotas that were set below level 4, if the root is led here. Does not end.
+    async fn report_quotas(&self, registry: &Registry) {
+        let mut clusters = self.cluster.subscribe();
+        loop {
+            let _ = tokio::time::timeout(EXPIRY_INTERVAL, clusters.changed()).await;
+            let cluster = Arc::clone(&clusters.borrow_and_update());
+            if cluster.level < LEVEL_NEEDS || cluster.has_quotas {
+                continue;
+            }
+            let totals = self.handler.shell.consensus.local(|views, _| {
+                let view = views.get(GroupId::from(InodeId::ROOT.shard()))?;
+                eggs_shard_core::totals::read::report(view, InodeId::ROOT).ok()??.totals
+            });
+            if totals.await.ok().flatten().is_some_and(|totals| totals.quotas > 0)
+                && let Err(why) = self.handler.credit.note_quotas(registry).await
+            {
+                tracing::warn!(why, "the registry could not be told of quotas");
             }
         }
     }

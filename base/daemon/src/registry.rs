@@ -5,6 +5,7 @@
 
 mod error;
 mod heartbeat;
+pub mod notes;
 mod remembered;
 mod replicas;
 mod retry;
@@ -35,6 +36,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL: Strategy = Strategy::OneByOne(Duration::from_millis(150), Duration::from_millis(600));
 /// How long the check of a purge may take, for which the registry asks shards.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether the registry may read whole trees for its answer.
+fn is_long(op: &Op) -> bool {
+    matches!(op, Op::CheckPurge(_)) || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
+}
 
 /// A client of the cluster's shuckle. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -153,6 +159,20 @@ impl Registry {
     /// Why there is no answer, for people.
     pub async fn check_locks(&self, entries: Vec<pb::DeadEntry>) -> Result<pb::PurgeCheck, String> {
         self.check(pb::CheckPurge { entries, only_locks: true, ..Default::default() }).await
+    }
+
+    /// Asks the keeper of quotas.
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub async fn take_credit(&self, op: pb::TakeCredit) -> Result<pb::Credits, String> {
+        let op = Op::TakeCredit(op);
+        let timeout = if is_long(&op) { CHECK_TIMEOUT } else { CALL_TIMEOUT };
+        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, timeout)).await {
+            Ok((_, Answer::Credits(credits))) => Ok(credits),
+            Ok((address, _)) => Err(format!("unexpected reply from {address}")),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     async fn check(&self, op: pb::CheckPurge) -> Result<pb::PurgeCheck, String> {

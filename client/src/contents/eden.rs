@@ -151,6 +151,8 @@ pub(crate) struct EdenFile {
     pub last_pieces: Option<(Crc, pb::NewPieces)>,
     /// It begins with all of the version that it replaces.
     pub appends: bool,
+    /// As in [`pb::LinkEden`].
+    pub is_of_upload: bool,
     /// It begins even if its directory has been removed.
     pub may_move: bool,
     /// Size and CRC of the spans placed.
@@ -195,6 +197,7 @@ impl EdenFile {
             late_xattrs: Vec::new(),
             last_pieces: None,
             appends: false,
+            is_of_upload: false,
             may_move: false,
             sum: Crc::default(),
             avoid: BTreeSet::new(),
@@ -403,6 +406,7 @@ impl EdenFile {
             expected,
             pieces: self.last_pieces.clone().map(|(_, pieces)| pieces),
             appends: self.appends && expected != 0,
+            is_of_upload: self.is_of_upload,
             xattrs: self.late_xattrs.clone(),
             ..Default::default()
         }

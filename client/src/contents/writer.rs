@@ -249,6 +249,7 @@ impl FileWriter {
     #[doc(hidden)]
     pub fn claim_room(&mut self, size: u64, leaving_bytes: u64) -> BoxFuture<'_, Result<()>> {
         self.claim.leaving.bytes = leaving_bytes;
+        self.eden.is_of_upload = leaving_bytes > 0;
         Box::pin(self.admit(size))
     }
 

@@ -1,4 +1,4 @@
-//! Enforces quotas: every call that adds to a directory first takes a [`Claim`]. [`eggs_client_core::quota`] decides.
+//! Checks quotas before the servers do (ADR 0076): every call that adds to a directory first takes a [`Claim`]. [`eggs_client_core::quota`] decides.
 //!
 //! The quotas of a directory come with its policies, so nothing is asked where none applies.
 

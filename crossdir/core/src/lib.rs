@@ -64,6 +64,7 @@ pub mod machine;
 mod moves;
 mod prepare;
 pub mod purges;
+pub mod quota;
 mod room;
 mod schema;
 pub mod settings;

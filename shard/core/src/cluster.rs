@@ -24,6 +24,8 @@ pub struct Cluster {
     pub(crate) full: FullHosts,
     /// What all stores can apply, for good.
     pub level: u32,
+    /// Writes need credit where a quota applies.
+    pub has_quotas: bool,
     /// How long the root directory keeps its past from the beginning; 0: it is not said.
     pub(crate) keep_ns: u64,
     /// 0: the usual one.
@@ -62,6 +64,7 @@ impl Cluster {
             domains,
             disks_hash: spread::disks_hash(&map.block_services),
             level: map.level,
+            has_quotas: map.has_quotas,
             keep_ns: map.keep_ns,
             grace_ns: map.grace_ns,
             mean_weight: balance::mean(map),

@@ -77,10 +77,23 @@
 //!   awaited. So a reader that has listed H knows which totals it can believe.
 //! - **TO-3** A C row takes only a report that is later than its own, and that knows its entry.
 //!
+//! Of [`quota`]s:
+//!
+//! - **QU-1** What adds to a tree with a quota is logged only with credit. The registry grants that while its last count of the tree, and all
+//!   credit that had not ended when the count began, stay under the quota's ceiling.
+//! - **QU-2** A write is refused only by a count that began after it was asked for. What adds nothing needs no credit.
+//! - **QU-3** A new leader of the registry counts no tree before the credit of its predecessors has ended.
+//! - **QU-4** A quota refuses no change from a queue while the holder's reserve lasts. A holder that draws on it is told to stop.
+//! - **QU-5** Replicas do not know credit. They refuse as busy an operation whose charge rests on a row that has changed since.
+//!
 //! Of areas (`areas`, `rights`, [`read_access`]):
 //!
 //! - **AR-1** No row lists an area that its inode is not in. A file with hard links is in the areas of all its names.
-//! - **AR-2** Without a grant, a caller gets no listing, no attributes of a file and no contents, and changes nothing.
+//! - **AR-2** Without a grant, a caller gets no listing but that of AR-3, no attributes of a file and no contents, and changes nothing.
+//! - **AR-3** A foreign directory shows a caller only the names that lead to its areas. Every other name gets one refusal,
+//!   whether it exists or not.
+//! - **AR-4** A lease is renewed only while its user may write wherever it has taken a lock, a hold or its key. The end of
+//!   another grant does not end it.
 //!
 //! Of [`leases`]:
 //!
@@ -113,6 +126,7 @@ pub mod check;
 pub mod cluster;
 mod context;
 mod dead_edges;
+mod departed;
 mod eden;
 mod edges;
 mod full_disk;
@@ -139,6 +153,7 @@ mod placement;
 mod places;
 pub mod prepare;
 mod publish;
+pub mod quota;
 pub mod read;
 pub mod read_access;
 pub mod read_mode;
@@ -155,6 +170,7 @@ mod stored;
 mod tally;
 pub mod totals;
 mod trees;
+mod unchecked;
 pub mod uncopied;
 mod walk;
 mod xattrs;

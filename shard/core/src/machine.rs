@@ -58,6 +58,7 @@ impl ShardMachine {
     ) -> Result<(Vec<pb::WriteResult>, Vec<Effect>), TableError> {
         let mut context = Context::new(self.shard, time, tx)?;
         (context.by, context.user) = (by, reach.as_ref().map_or(0, |reach| reach.number));
+        context.reach.clone_from(&reach);
         let mut results: Vec<pb::WriteResult> = Vec::with_capacity(ops.len());
         for (instant, mut op) in (time.0..=u64::MAX).chain(std::iter::repeat(u64::MAX)).zip(ops) {
             context.time = Time(instant);
@@ -82,10 +83,12 @@ fn apply_one<T: Table + ?Sized>(
     let outcome = match (beyond.or(chosen.refused.take().map(Stop::Refused)), op) {
         (Some(stop), _) => settle(context.time, Err(stop)),
         (None, None) => settle(context.time, Err(ShardError::Malformed.with("operation").into())),
-        (None, Some(op)) => match context.check_holder(&op, &chosen) {
-            Err(stop) => settle(context.time, Err(stop)),
-            Ok(()) => dispatch(context, op, &chosen),
-        },
+        (None, Some(op)) => {
+            match context.check_holder(&op, &chosen).and_then(|()| context.check_quotas(&op, &chosen)) {
+                Err(stop) => settle(context.time, Err(stop)),
+                Ok(()) => dispatch(context, op, &chosen),
+            }
+        }
     }?;
     if let Some(domains) = chosen.domains.filter(|_| !is_refusal(&outcome)) {
         context.learn_domains(&domains)?;

@@ -72,6 +72,7 @@ impl Health {
             keep_ns: meta.keep_ns,
             grace_ns: meta.grace_ns,
             collection_paused: meta.collection_paused,
+            has_quotas: meta.has_quotas,
             access: Some(access_of(&meta)),
             access_counts: Some(access_counts(view, now)?),
             now: now.0,

@@ -2,6 +2,8 @@
 //!
 //! `cargo xtask soak` runs many more seeds. A failure prints the command that replays it.
 
+mod credit;
+
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::thread;

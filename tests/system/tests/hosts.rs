@@ -7,7 +7,7 @@ mod collect;
 mod compat;
 mod crash;
 mod daemons;
-mod dashboard;
+pub mod dashboard;
 mod dead;
 mod deep;
 mod disks;

@@ -16,6 +16,7 @@ mod mount;
 mod mounts;
 mod partition;
 mod pid_namespace;
+mod quotas;
 mod settings;
 mod setup;
 mod sync;

@@ -38,7 +38,7 @@ pub const ALL: &[Need] = &[
         probe: "exec 3<>/dev/fuse; unshare --mount mount -t fusectl probe .",
         tests: &[
             "^upgrade::",
-            "^root::(chaos|containers|manual|monitoring|mount|mounts|sync)::",
+            "^root::(chaos|containers|manual|monitoring|mount|mounts|quotas|sync)::",
             "^root::access::areas::a_mount",
             "^root::csi_node::",
             "^hosts::loans::fsx::",
@@ -94,7 +94,7 @@ pub const ALL: &[Need] = &[
         tests: &[
             "^hosts::dashboard::",
             "^hosts::starting::units_with",
-            "^root::(access::python|containers|monitoring)::",
+            "^root::(access::python|containers|monitoring|quotas)::",
             "^foreign::(cloud|manual|s3)::",
         ],
     },

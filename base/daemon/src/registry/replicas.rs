@@ -265,7 +265,7 @@ async fn call(
     op: Op,
 ) -> Result<pb::RegistryReply, RegistryCallError> {
     let unreachable = |reason: String| RegistryCallError::Unreachable { address: address.to_owned(), reason };
-    let timeout = if matches!(op, Op::CheckPurge(_)) { super::CHECK_TIMEOUT } else { ATTEMPT_TIMEOUT };
+    let timeout = if super::is_long(&op) { super::CHECK_TIMEOUT } else { ATTEMPT_TIMEOUT };
     let request = pb::RegistryRequest { header: Some(header), op: Some(op) };
     let reply = tokio::time::timeout(timeout, client.call(request))
         .await

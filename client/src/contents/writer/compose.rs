@@ -228,6 +228,7 @@ impl FileWriter {
     #[doc(hidden)]
     pub fn joins_files_in(&mut self, directory: &Directory) {
         self.counted = directory.quotas();
+        self.eden.is_of_upload = true;
         self.claim = self.directory.claim_except(&self.counted).for_name(self.directory.inode, &self.name);
     }
 

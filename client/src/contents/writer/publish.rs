@@ -9,7 +9,7 @@ use eggs_client_core::encode::is_zero;
 use eggs_client_core::layout::Storage;
 use eggs_client_core::quota::Amount;
 use eggs_proto::pb::write_op;
-use eggs_proto::{InodeId, Time, pb};
+use eggs_proto::{InodeId, Time, credit, pb, totals};
 use futures_util::future::BoxFuture;
 
 use super::{FileWriter, published};
@@ -201,6 +201,7 @@ impl FileWriter {
             more.get_or_insert_default().xattrs.extend_from_slice(&self.eden.late_xattrs);
         }
         let (appends, expected) = (self.eden.appends && !expected.is_null(), expected.0);
+        let file = pb::PutSmall { is_of_upload: self.eden.is_of_upload, ..file };
         let op = write_op::Op::PutSmall(pb::PutSmall { more, replace, expected, pieces, appends, ..file });
         (sum.unwrap_or_else(|| Crc::of(&self.buffer)), op)
     }
@@ -210,6 +211,13 @@ impl FileWriter {
         let (shared, eden) = (&self.directory.client.shared, &self.eden);
         let is_short = !eden.has_begun() && self.buffer.len() as u64 <= SMALL_FILE_BYTES_MAX;
         if !is_short || eden.fence.is_some() || eden.more.afterwards.is_some() || !shared.defers() {
+            return Ok(None);
+        }
+        // The shard may refuse it, which a program must hear before it is told that the file is written.
+        let policies = self.directory.policies();
+        if credit::least_parity(policies)
+            .is_some_and(|parity| parity < credit::parity_min(totals::quotas(policies)))
+        {
             return Ok(None);
         }
         let ((sum, op), policies) = (self.as_one(replace, expected), self.directory.policies().clone());

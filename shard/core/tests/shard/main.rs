@@ -16,6 +16,7 @@ mod model;
 mod name_index;
 mod operations;
 mod past;
+mod quota;
 mod reads;
 mod repair;
 mod reserved;

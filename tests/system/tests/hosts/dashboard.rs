@@ -2,7 +2,7 @@
 
 mod access;
 mod answer;
-mod browser;
+pub mod browser;
 mod description;
 mod files;
 mod links;

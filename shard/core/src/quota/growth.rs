@@ -1,0 +1,458 @@
+//! What the operations of a write add under which quotas, by the leader's rows.
+//!
+//! The leader climbs from a directory to the first one above it that is of another shard. The registry knows the quotas from there on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use eggs_machine::{Table, TableError};
+use eggs_proto::access::{Role, granted};
+use eggs_proto::credit::{RESERVE_LIFETIME, least_parity, parity_min};
+use eggs_proto::names::ANCHORED;
+use eggs_proto::pb::Amount;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use super::{Above, Charge, Lack, Purse, refuse, too_little_parity};
+use crate::schema::{self, Key, ShardTable};
+use crate::{read, tally};
+
+/// Directories that the leader climbs for one write to a directory. The registry does the rest.
+const CLIMBED_MAX: usize = 64;
+/// The names of a file with hard links that are charged for a new version.
+const LINKS_MAX: usize = 64;
+
+/// A living directory of this shard.
+#[derive(Debug, Clone)]
+struct Place {
+    /// At and above it.
+    quotas: Vec<pb::Quota>,
+    /// A caller without rights is charged nothing, or it could use up the credit of others.
+    is_writable: bool,
+    /// The lease that holds it, if that is short enough for a reserve.
+    held_by: u64,
+}
+
+/// A name that an operation gives.
+#[derive(Clone, Copy)]
+struct Name<'a> {
+    directory: u64,
+    name: &'a Bytes,
+    replace: i32,
+}
+
+/// What is found out about one operation.
+#[derive(Default)]
+struct Found {
+    charge: Charge,
+    assumed: Option<pb::Assumed>,
+    parity_min: u32,
+    refusal: Option<pb::Error>,
+}
+
+pub(super) struct Survey<'a, T: ?Sized> {
+    shard: ShardId,
+    view: &'a T,
+    above: Above<'a>,
+    purse: &'a Purse,
+    grants: Option<&'a [pb::Grant]>,
+    places: BTreeMap<InodeId, Option<Place>>,
+    /// The files that earlier operations of a queue make. A queue stops at its first failure, so later ones can rely on them.
+    made: BTreeMap<InodeId, Amount>,
+    /// The names that earlier operations change. The rows do not say what these will lead to.
+    touched: BTreeSet<(u64, Bytes)>,
+    unknown_places: BTreeSet<InodeId>,
+    unknown_sizes: BTreeSet<InodeId>,
+}
+
+impl Found {
+    fn add(&mut self, quotas: &[pb::Quota], amount: Amount) {
+        let limited = quotas.iter().map(|quota| (*quota, quota.limited(amount)));
+        self.charge.growth.extend(limited.filter(|(_, amount)| *amount != Amount::ZERO));
+    }
+
+    /// The operation fails without this inode, so it adds nothing.
+    fn misses(&mut self, inode: InodeId) {
+        self.assumed = Some(pb::Assumed { missing: inode.0, ..Default::default() });
+    }
+}
+
+fn op_of(chosen: &pb::ChosenOp) -> Option<&Op> {
+    chosen.op.as_ref().filter(|_| chosen.refused.is_none())?.op.as_ref()
+}
+
+/// Whether a file is published and deleted at once. That is how a writer keeps what it cannot publish.
+fn is_buried(first: &pb::ChosenOp, second: &pb::ChosenOp) -> bool {
+    let Some(Op::Unlink(unlink)) = op_of(second).filter(|_| second.queued.is_none()) else { return false };
+    let (directory, name, file) = match op_of(first) {
+        Some(Op::LinkEden(op)) if op.expected == 0 => (op.directory, &op.name, op.file),
+        Some(Op::PutSmall(op)) if op.expected == 0 => (op.directory, &op.name, 0),
+        _ => return false,
+    };
+    let is_same = directory == unlink.directory && *name == unlink.name && !InodeId(directory).is_anchor();
+    is_same && !unlink.spares_placeholder && [0, file].contains(&unlink.expected)
+}
+
+fn amount_put(op: &pb::PutSmall) -> Amount {
+    let bytes = match &op.pieces {
+        _ if op.symlink => 0,
+        Some(new) => new.pieces.iter().map(|piece| piece.size).fold(0, u64::saturating_add),
+        None => op.bytes.len() as u64,
+    };
+    Amount { bytes, entries: 1 }
+}
+
+/// The names that an operation may take away or give to another inode.
+fn changed_names(op: &Op) -> Vec<(u64, &Bytes)> {
+    match op {
+        Op::PutSmall(op) => vec![(op.directory, &op.name)],
+        Op::LinkEden(op) => vec![(op.directory, &op.name)],
+        Op::Unlink(op) => vec![(op.directory, &op.name)],
+        Op::LocalRmdir(op) => vec![(op.parent, &op.name)],
+        Op::Rename(op) => vec![(op.directory, &op.old_name), (op.directory, &op.new_name)],
+        Op::Exchange(op) => vec![(op.directory, &op.name), (op.directory, &op.other_name)],
+        Op::HardLink(op) => vec![(op.directory, &op.name), (op.new_directory, &op.new_name)],
+        Op::LocalMove(op) => vec![(op.old_directory, &op.old_name), (op.new_directory, &op.new_name)],
+        Op::LocalExchange(op) => vec![(op.directory, &op.name), (op.other_directory, &op.other_name)],
+        _ => Vec::new(),
+    }
+}
+
+impl<'a, T: Table + ?Sized> Survey<'a, T> {
+    pub fn new(
+        (shard, view): (ShardId, &'a T),
+        above: Above<'a>,
+        purse: &'a Purse,
+        grants: Option<&'a [pb::Grant]>,
+    ) -> Self {
+        Survey {
+            shard,
+            view,
+            above,
+            purse,
+            grants,
+            places: BTreeMap::new(),
+            made: BTreeMap::new(),
+            touched: BTreeSet::new(),
+            unknown_places: BTreeSet::new(),
+            unknown_sizes: BTreeSet::new(),
+        }
+    }
+
+    /// One charge for each operation. They are right only without a [`Survey::lack`].
+    pub fn charges(&mut self, ops: &mut [pb::ChosenOp]) -> Result<Vec<Charge>, TableError> {
+        let mut charges = Vec::with_capacity(ops.len());
+        for index in 0..ops.len() {
+            let mut found = Found::default();
+            let chosen = &ops[index];
+            if let Some(op) =
+                op_of(chosen).filter(|_| !ops.get(index + 1).is_some_and(|next| is_buried(chosen, next)))
+            {
+                found.charge.lease = chosen.queued.map_or(0, |queued| queued.lease);
+                self.look_at(op, &mut found)?;
+                self.note(op, chosen.queued)?;
+            }
+            let chosen = &mut ops[index];
+            chosen.assumed = found.assumed;
+            chosen.parity_min = found.parity_min;
+            if let Some(error) = found.refusal {
+                refuse(chosen, error);
+            }
+            charges.push(found.charge);
+        }
+        Ok(charges)
+    }
+
+    pub fn lack(self) -> Option<Lack> {
+        if !self.unknown_places.is_empty() {
+            return Some(Lack::Places(Vec::from_iter(self.unknown_places)));
+        }
+        (!self.unknown_sizes.is_empty()).then(|| Lack::Sizes(Vec::from_iter(self.unknown_sizes)))
+    }
+
+    fn look_at(&mut self, op: &Op, found: &mut Found) -> Result<(), TableError> {
+        let refuses = pb::Replace::Refuse.into();
+        match op {
+            Op::PutSmall(op) => {
+                found.charge.is_of_upload = op.is_of_upload;
+                let name = Name { directory: op.directory, name: &op.name, replace: op.replace };
+                self.publish(name, op.expected, amount_put(op), found)?;
+            }
+            Op::LinkEden(op) if op.parks => {
+                found.parity_min =
+                    self.place(InodeId(op.directory))?.map_or(0, |place| parity_min(&place.quotas));
+            }
+            Op::LinkEden(op) => {
+                found.charge.is_of_upload = op.is_of_upload;
+                let name = Name { directory: op.directory, name: &op.name, replace: op.replace };
+                found.parity_min =
+                    self.publish(name, op.expected, Amount { bytes: op.size, entries: 1 }, found)?;
+            }
+            Op::LocalMkdir(op) => {
+                let Some(first) = op.names.first() else { return Ok(()) };
+                let quotas = self.written(op.parent, found)?;
+                let amount = Amount { bytes: 0, entries: op.names.len() as u64 };
+                self.add(
+                    &quotas,
+                    Name { directory: op.parent, name: first, replace: refuses },
+                    amount,
+                    found,
+                )?;
+            }
+            Op::HardLink(op) => {
+                let name = Name { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let quotas = self.written(op.new_directory, found)?;
+                self.add_inode(&quotas, name, (op.directory, op.file), found)?;
+            }
+            Op::Undelete(op) => {
+                let name = if op.new_name.is_empty() { &op.name } else { &op.new_name };
+                let name = Name { directory: op.directory, name, replace: refuses };
+                let quotas = self.written(op.directory, found)?;
+                self.add_inode(&quotas, name, (op.directory, op.target), found)?;
+            }
+            Op::LocalMove(op) => {
+                let name = Name { directory: op.new_directory, name: &op.new_name, replace: op.replace };
+                let quotas = self.entered(op.old_directory, op.new_directory, found)?;
+                self.add_inode(&quotas, name, (op.old_directory, op.target), found)?;
+            }
+            Op::LocalExchange(op) => {
+                self.exchange((op.directory, op.target), (op.other_directory, op.other_target), found)?;
+                self.exchange((op.other_directory, op.other_target), (op.directory, op.target), found)?;
+            }
+            Op::TakeHold(op) => {
+                found.charge.lease = op.lease;
+                found.charge.holds_under = self.written(op.directory, found)?;
+                found.charge.holds_under.retain(pb::Quota::limits_growth);
+            }
+            Op::SetPolicy(op) if op.kind() == pb::PolicyKind::PolicySpan => {
+                let Some(parity) = op.value.as_ref().and_then(least_parity) else { return Ok(()) };
+                let least = parity_min(&self.written(op.directory, found)?);
+                found.refusal = (parity < least).then(|| too_little_parity(least));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Remembers what later operations of the write will meet.
+    fn note(&mut self, op: &Op, queued: Option<pb::Queued>) -> Result<(), TableError> {
+        self.touched.extend(changed_names(op).into_iter().map(|(directory, name)| (directory, name.clone())));
+        let Some(inode) = queued.map(|queued| InodeId(queued.inode)) else { return Ok(()) };
+        match op {
+            Op::PutSmall(op) if !inode.is_null() => _ = self.made.insert(inode, amount_put(op)),
+            Op::LinkEden(op) => _ = self.made.insert(InodeId(op.file), Amount { bytes: op.size, entries: 1 }),
+            Op::LocalMkdir(op) if inode.is_directory() && op.names.len() == 1 => {
+                let parent = self.place(InodeId(op.parent))?;
+                self.places.insert(inode, parent);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Charges a new file, or a new version for each name of a file with hard links. Returns the least parity that it must have.
+    fn publish(
+        &mut self,
+        name: Name<'_>,
+        expected: u64,
+        amount: Amount,
+        found: &mut Found,
+    ) -> Result<u32, TableError> {
+        let mut anchor = InodeId(name.directory);
+        let mut is_version = *name.name == ANCHORED;
+        if expected != 0 && !InodeId(expected).is_link() {
+            let before: Option<pb::FileRow> = schema::get(self.view, &schema::file_key(InodeId(expected)))?;
+            if let Some(before) = before.filter(|before| before.anchor != 0) {
+                anchor = InodeId(before.anchor);
+                is_version = true;
+            }
+        }
+        if !anchor.is_anchor() {
+            let quotas = self.written(name.directory, found)?;
+            self.add(&quotas, name, amount, found)?;
+            return Ok(parity_min(&quotas));
+        }
+        let quotas = self.above_links(anchor)?;
+        if is_version {
+            let name = Name { directory: anchor.0, name: &Bytes::from_static(ANCHORED), ..name };
+            self.add(&quotas, name, Amount { entries: 0, ..amount }, found)?;
+        }
+        Ok(parity_min(&quotas))
+    }
+
+    /// A quota is listed once for each name below it.
+    fn above_links(&mut self, anchor: InodeId) -> Result<Vec<pb::Quota>, TableError> {
+        let mut quotas = Vec::new();
+        for (key, _) in self.view.first_rows(schema::CHILD, anchor.0, LINKS_MAX)? {
+            let Some(Key::Child(_, link)) = Key::parse(&key) else { continue };
+            let row: Option<pb::FileRow> = schema::get(self.view, &schema::file_key(link))?;
+            if let Some(row) = row.filter(|row| row.named && row.counted_in != 0) {
+                quotas.extend(self.climb(InodeId(row.counted_in))?);
+            }
+        }
+        Ok(quotas)
+    }
+
+    /// Charges what a name has more than before.
+    fn add(
+        &mut self,
+        quotas: &[pb::Quota],
+        name: Name<'_>,
+        amount: Amount,
+        found: &mut Found,
+    ) -> Result<(), TableError> {
+        if quotas.iter().all(|quota| quota.limited(amount) == Amount::ZERO) {
+            return Ok(());
+        }
+        let Name { directory, name, replace } = name;
+        let edge: Option<pb::EdgeRow> =
+            schema::get(self.view, &schema::living_key(InodeId(directory), name))?;
+        let Some(edge) = edge.filter(|_| !self.touched.contains(&(directory, name.clone()))) else {
+            found.add(quotas, amount);
+            return Ok(());
+        };
+        let mut bytes = 0;
+        // Otherwise the operation fails, because the name is taken.
+        if replace != i32::from(pb::Replace::Refuse) {
+            let replaced = self.amount_of(directory, InodeId(edge.target))?.unwrap_or_default();
+            bytes = replaced.bytes.min(amount.bytes);
+            found.add(quotas, amount.minus(replaced));
+        }
+        found.assumed =
+            Some(pb::Assumed { missing: 0, directory, name: name.clone(), target: edge.target, bytes });
+        Ok(())
+    }
+
+    /// The same for a name of a file that exists, and has or had a name in `from`.
+    fn add_inode(
+        &mut self,
+        quotas: &[pb::Quota],
+        name: Name<'_>,
+        (from, inode): (u64, u64),
+        found: &mut Found,
+    ) -> Result<(), TableError> {
+        if !quotas.iter().any(pb::Quota::limits_growth) {
+            return Ok(());
+        }
+        match self.amount_of(from, InodeId(inode))? {
+            Some(amount) => self.add(quotas, name, amount, found)?,
+            None if inode == 0 => {}
+            None => found.misses(InodeId(inode)),
+        }
+        Ok(())
+    }
+
+    /// Charges the directory of `to` for one half of an exchange. Each pair is a directory and the file that leaves it.
+    fn exchange(&mut self, from: (u64, u64), to: (u64, u64), found: &mut Found) -> Result<(), TableError> {
+        let quotas = self.entered(from.0, to.0, found)?;
+        if !quotas.iter().any(pb::Quota::limits_growth) || from.1 == 0 {
+            return Ok(());
+        }
+        let leaving = self.amount_of(to.0, InodeId(to.1))?.unwrap_or_default();
+        match self.amount_of(from.0, InodeId(from.1))? {
+            Some(coming) => found.add(&quotas, coming.minus(leaving)),
+            None => found.misses(InodeId(from.1)),
+        }
+        Ok(())
+    }
+
+    /// What the target of an entry of `directory` counts as. `None`: it is of this shard, and does not exist.
+    fn amount_of(&mut self, directory: u64, inode: InodeId) -> Result<Option<Amount>, TableError> {
+        if let Some(&amount) = self.made.get(&inode) {
+            return Ok(Some(amount));
+        }
+        if inode.is_directory() || inode.is_symlink() {
+            return Ok(Some(Amount::of(inode, 0)));
+        }
+        if inode.shard() == self.shard {
+            return Ok(
+                read::attributes(self.view, inode, Time::ZERO)?.map(|found| Amount::of(inode, found.size))
+            );
+        }
+        let child: Option<pb::ChildRow> =
+            schema::get(self.view, &schema::child_key(InodeId(directory), inode))?;
+        // The size behind a link changes without its row.
+        let reported =
+            child.filter(|child| child.version != 0 && !inode.is_link()).and_then(|child| child.totals);
+        let known =
+            reported.map(|totals| Amount::of(inode, totals.bytes)).or_else(|| self.purse.size_of(inode));
+        if known.is_none() {
+            self.unknown_sizes.insert(inode);
+        }
+        Ok(Some(known.unwrap_or_default()))
+    }
+
+    /// The quotas that a file comes under when it moves.
+    fn entered(&mut self, from: u64, to: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
+        let mut quotas = self.written(to, found)?;
+        if !quotas.is_empty() {
+            let left = self.place(InodeId(from))?.map(|place| place.quotas).unwrap_or_default();
+            quotas.retain(|quota| left.iter().all(|left| left.directory != quota.directory));
+        }
+        Ok(quotas)
+    }
+
+    /// The quotas of the directory that an operation changes. There are none if the operation will fail.
+    fn written(&mut self, directory: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
+        let directory = InodeId(directory);
+        if !self.is_local(directory) {
+            return Ok(Vec::new());
+        }
+        let Some(place) = self.place(directory)? else {
+            found.misses(directory);
+            return Ok(Vec::new());
+        };
+        found.charge.is_held = place.held_by != 0 && place.held_by == found.charge.lease;
+        Ok(if place.is_writable { place.quotas } else { Vec::new() })
+    }
+
+    fn is_local(&self, directory: InodeId) -> bool {
+        directory.is_directory() && !directory.is_anchor() && directory.shard() == self.shard
+    }
+
+    /// `None`: the directory does not live here.
+    fn place(&mut self, directory: InodeId) -> Result<Option<Place>, TableError> {
+        if let Some(place) = self.places.get(&directory) {
+            return Ok(place.clone());
+        }
+        let row: Option<pb::DirectoryRow> = schema::get(self.view, &schema::directory_key(directory))?;
+        let Some(row) = row.filter(|row| row.owner != 0 && self.is_local(directory)) else { return Ok(None) };
+        let mut quotas = Vec::from_iter(tally::quota(&row));
+        if directory != InodeId::ROOT {
+            quotas.extend(self.climb(InodeId(row.owner))?);
+        }
+        let mut held_by = 0;
+        if row.held_by != 0 && !quotas.is_empty() {
+            let lease: Option<pb::LeaseRow> = schema::get(self.view, &schema::lease_key(row.held_by))?;
+            let is_short =
+                lease.is_some_and(|lease| u128::from(lease.lifetime_ms) < RESERVE_LIFETIME.as_millis());
+            held_by = if is_short { row.held_by } else { 0 };
+        }
+        let is_writable = self.grants.is_none_or(|grants| granted(grants, &row.areas) >= Role::Writer);
+        let place = Some(Place { quotas, is_writable, held_by });
+        self.places.insert(directory, place.clone());
+        Ok(place)
+    }
+
+    /// The quotas at and above a directory of any shard.
+    fn climb(&mut self, mut here: InodeId) -> Result<Vec<pb::Quota>, TableError> {
+        let mut quotas = Vec::new();
+        for _ in 0..CLIMBED_MAX {
+            if here.shard() != self.shard {
+                break;
+            }
+            let row: pb::DirectoryRow =
+                schema::get(self.view, &schema::directory_key(here))?.unwrap_or_default();
+            quotas.extend(tally::quota(&row));
+            if here == InodeId::ROOT || row.owner == 0 {
+                return Ok(quotas);
+            }
+            here = InodeId(row.owner);
+        }
+        match (self.above)(here) {
+            Some(above) => quotas.extend(above),
+            None => _ = self.unknown_places.insert(here),
+        }
+        Ok(quotas)
+    }
+}

@@ -1,0 +1,290 @@
+//! The credit of one host of shards: spare credit that all writes share, and reserves for the queues of holders.
+//!
+//! A holder confirms changes to programs before the shard has them, so these must not be refused (QU-4). It gets a hold under a quota only
+//! with a reserve, which its queue draws on once the registry denies credit. From then on its lease is *ending*: it gets no more holds,
+//! and the shell fails its `AwaitChange`, on which every holder stops confirming, sends its queue and ends the lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_proto::credit::{RESERVE, RESERVE_LIFETIME};
+use eggs_proto::pb::Amount;
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+
+/// Of the writes that find no spare credit within this time, only the first asks for more.
+const REFILL_PAUSE: Duration = Duration::from_millis(100);
+/// Beyond this many of either, ended spare credit and silent holders are forgotten.
+const REMEMBERED_MAX: usize = 4096;
+/// A lease with a reserve that was not renewed for this long has ended.
+const SILENT_MAX: Duration = Duration::from_secs(60);
+
+/// What one operation needs.
+#[derive(Debug, Clone, Default)]
+pub struct Charge {
+    /// What it adds under each quota. A quota may be listed several times.
+    pub growth: Vec<(pb::Quota, Amount)>,
+    pub is_of_upload: bool,
+    /// Not 0: it comes from the queue of this lease, or takes a hold for it.
+    pub lease: u64,
+    /// That lease holds its directory.
+    pub is_held: bool,
+    /// It takes a hold under these quotas.
+    pub holds_under: Vec<pb::Quota>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Verdict {
+    Admitted,
+    Refused(pb::Error),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Credit {
+    left: Amount,
+    until: Time,
+}
+
+impl Credit {
+    fn covers(&self, amount: Amount, now: Time) -> bool {
+        now < self.until && amount.fits(self.left)
+    }
+}
+
+/// What the registry has answered for one write. No other write can take its credit, so large writes are not starved by small ones.
+#[derive(Debug, Default)]
+pub struct Purse {
+    credit: BTreeMap<u64, Credit>,
+    full: BTreeMap<u64, pb::FullQuota>,
+    sizes: BTreeMap<InodeId, Amount>,
+    has_asked_for_reserves: bool,
+    was_denied: bool,
+}
+
+impl Purse {
+    pub fn measured(&mut self, inodes: &[InodeId], amounts: &[Amount]) {
+        self.sizes.extend(inodes.iter().copied().zip(amounts.iter().copied()));
+    }
+
+    pub(super) fn size_of(&self, inode: InodeId) -> Option<Amount> {
+        self.sizes.get(&inode).copied()
+    }
+}
+
+#[derive(Debug, Default)]
+struct Spare {
+    credit: Credit,
+    asked_at: Time,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Holder {
+    reserves: BTreeMap<u64, (pb::Quota, Credit)>,
+    is_ending: bool,
+    seen_at: Time,
+}
+
+impl Holder {
+    /// Takes the growth of a queued operation from the reserves, if they cover all of it.
+    fn draw(&mut self, charge: &Charge, now: Time) -> bool {
+        let mut reserves = self.reserves.clone();
+        for (quota, amount) in &charge.growth {
+            // The hold is older than the quota, or than this leader.
+            if charge.is_held {
+                let credit = Credit { left: RESERVE, until: now.saturating_add(RESERVE_LIFETIME) };
+                reserves.entry(quota.directory).or_insert((*quota, credit));
+            }
+            match reserves.get_mut(&quota.directory) {
+                Some((_, credit)) if credit.covers(*amount, now) => credit.left = credit.left.minus(*amount),
+                _ => return false,
+            }
+        }
+        *self = Holder { reserves, is_ending: true, seen_at: now };
+        true
+    }
+}
+
+/// What a write needs in all, by the directories of the quotas.
+type Needs = BTreeMap<u64, pb::WantedCredit>;
+
+/// The credit that a host has. Times are those of the hybrid clock.
+#[derive(Debug, Default)]
+pub struct Spender {
+    spare: BTreeMap<u64, Spare>,
+    holders: BTreeMap<u64, Holder>,
+}
+
+impl Spender {
+    /// Pays for the operations of a write that gets the instant `now`.
+    ///
+    /// # Errors
+    /// Nothing was paid. Ask the registry for this, call [`Spender::answered`], and try again.
+    pub fn spend(
+        &mut self,
+        charges: &[Charge],
+        purse: &Purse,
+        now: Time,
+    ) -> Result<Vec<Verdict>, Vec<pb::WantedCredit>> {
+        let mut needs = Needs::new();
+        let mut drawn: BTreeMap<u64, Holder> = BTreeMap::new();
+        let mut verdicts = Vec::with_capacity(charges.len());
+        for charge in charges {
+            if !charge.holds_under.is_empty() {
+                verdicts.push(self.hold(charge, purse, now)?);
+                continue;
+            }
+            if purse.was_denied && charge.lease != 0 && !charge.growth.is_empty() {
+                let mut holder =
+                    drawn.get(&charge.lease).or(self.holders.get(&charge.lease)).cloned().unwrap_or_default();
+                if holder.draw(charge, now) {
+                    drawn.insert(charge.lease, holder);
+                    verdicts.push(Verdict::Admitted);
+                    continue;
+                }
+            }
+            verdicts.push(add_unless_full(&mut needs, charge, purse));
+        }
+        self.pay(needs, purse, now)?;
+        for (lease, holder) in drawn {
+            *self.holder(lease, now) = holder;
+        }
+        Ok(verdicts)
+    }
+
+    fn pay(&mut self, mut needs: Needs, purse: &Purse, now: Time) -> Result<(), Vec<pb::WantedCredit>> {
+        let amount = |need: &pb::WantedCredit| need.amount.unwrap_or_default();
+        needs.retain(|quota, need| !purse.credit.get(quota).is_some_and(|own| own.covers(amount(need), now)));
+        if self.spare.len() > REMEMBERED_MAX {
+            self.spare.retain(|_, spare| now < spare.credit.until);
+        }
+        let mut wanted = Vec::new();
+        for (&quota, need) in &needs {
+            let spare = self.spare.entry(quota).or_default();
+            if !spare.credit.covers(amount(need), now) {
+                let wants_spare = now.since(spare.asked_at) >= REFILL_PAUSE;
+                spare.asked_at = if wants_spare { now } else { spare.asked_at };
+                wanted.push(pb::WantedCredit { wants_spare, ..*need });
+            }
+        }
+        if !wanted.is_empty() {
+            return Err(wanted);
+        }
+        for (quota, need) in needs {
+            let credit = &mut self.spare.entry(quota).or_default().credit;
+            credit.left = credit.left.minus(amount(&need));
+        }
+        Ok(())
+    }
+
+    fn hold(&self, charge: &Charge, purse: &Purse, now: Time) -> Result<Verdict, Vec<pb::WantedCredit>> {
+        let holder = self.holders.get(&charge.lease);
+        let has_reserve = |quota: &&pb::Quota| {
+            let reserve = holder.and_then(|holder| holder.reserves.get(&quota.directory));
+            reserve.is_some_and(|(_, credit)| now < credit.until)
+        };
+        let lacking = Vec::from_iter(charge.holds_under.iter().filter(|quota| !has_reserve(quota)));
+        let is_ending = holder.is_some_and(|holder| holder.is_ending);
+        if lacking.is_empty() && !is_ending {
+            return Ok(Verdict::Admitted);
+        }
+        if is_ending
+            || purse.has_asked_for_reserves
+            || lacking.iter().any(|quota| !RESERVE.fits(quota.limit()))
+        {
+            return Ok(Verdict::Refused(ShardError::Changed.with("a quota has no room for a queue")));
+        }
+        Err(lacking.into_iter().map(|quota| reserve(charge.lease, *quota)).collect())
+    }
+
+    fn holder(&mut self, lease: u64, now: Time) -> &mut Holder {
+        if self.holders.len() > REMEMBERED_MAX {
+            self.holders.retain(|_, holder| now.since(holder.seen_at) < SILENT_MAX);
+        }
+        let holder = self.holders.entry(lease).or_default();
+        holder.seen_at = now;
+        holder
+    }
+
+    /// Takes in the answer to what [`Spender::spend`] has wanted. Without an answer, pass an empty one.
+    pub fn answered(
+        &mut self,
+        wanted: &[pb::WantedCredit],
+        answer: &pb::Credits,
+        purse: &mut Purse,
+        now: Time,
+    ) {
+        let until = Time(answer.until);
+        if wanted.iter().any(|wanted| wanted.lease != 0) {
+            // A write may take holds under several quotas, and asks for each in turn.
+            purse.has_asked_for_reserves |= until <= now;
+            return self.reserved(wanted, until, now);
+        }
+        purse.was_denied |= until <= now;
+        if let Some(full) = answer.full {
+            purse.full.insert(full.quota.unwrap_or_default().directory, full);
+        }
+        for (wanted, &left) in wanted.iter().zip(&answer.spare) {
+            let quota = wanted.quota.unwrap_or_default().directory;
+            purse.credit.insert(quota, Credit { left: wanted.amount.unwrap_or_default(), until });
+            if wanted.wants_spare {
+                self.spare.entry(quota).or_default().credit = Credit { left, until };
+            }
+        }
+    }
+
+    fn reserved(&mut self, wanted: &[pb::WantedCredit], until: Time, now: Time) {
+        for wanted in wanted.iter().filter(|_| now < until) {
+            let quota = wanted.quota.unwrap_or_default();
+            let holder = self.holder(wanted.lease, now);
+            if !holder.is_ending {
+                holder.reserves.insert(quota.directory, (quota, Credit { left: RESERVE, until }));
+            }
+        }
+    }
+
+    /// The reserves that must be extended before a lease is renewed. Unless there are none, call [`Spender::extended`] then.
+    pub fn renewing(&mut self, lease: u64, now: Time) -> Vec<pb::WantedCredit> {
+        let Some(holder) = self.holders.get_mut(&lease) else { return Vec::new() };
+        holder.seen_at = now;
+        let reserves = holder.reserves.values().filter(|_| !holder.is_ending);
+        reserves.map(|(quota, _)| reserve(lease, *quota)).collect()
+    }
+
+    pub fn extended(&mut self, lease: u64, wanted: &[pb::WantedCredit], answer: &pb::Credits, now: Time) {
+        self.holder(lease, now).is_ending |= Time(answer.until) <= now;
+        self.reserved(wanted, Time(answer.until), now);
+    }
+
+    /// Whether the holder of this lease must stop.
+    pub fn is_ending(&self, lease: u64) -> bool {
+        self.holders.get(&lease).is_some_and(|holder| holder.is_ending)
+    }
+
+    /// A lease has ended. Returns whether it had reserves.
+    pub fn forget(&mut self, lease: u64) -> bool {
+        self.holders.remove(&lease).is_some()
+    }
+}
+
+fn reserve(lease: u64, quota: pb::Quota) -> pb::WantedCredit {
+    pb::WantedCredit { quota: Some(quota), lease, ..Default::default() }
+}
+
+/// Adds a charge to the needs of its write, unless the registry has said that the sum does not fit.
+fn add_unless_full(needs: &mut Needs, charge: &Charge, purse: &Purse) -> Verdict {
+    let mut changed = Needs::new();
+    for &(quota, more) in &charge.growth {
+        let before = changed.get(&quota.directory).or(needs.get(&quota.directory));
+        let amount = before.and_then(|before| before.amount).unwrap_or_default().plus(more);
+        let is_of_upload = charge.is_of_upload && before.is_none_or(|before| before.is_of_upload);
+        if let Some(full) = purse.full.get(&quota.directory)
+            && !full.quota.unwrap_or(quota).limited(amount).fits(full.room.unwrap_or_default())
+        {
+            return Verdict::Refused(full.refusal(ShardError::NoSpace, amount));
+        }
+        let need =
+            pb::WantedCredit { quota: Some(quota), amount: Some(amount), is_of_upload, ..Default::default() };
+        changed.insert(quota.directory, need);
+    }
+    needs.append(&mut changed);
+    Verdict::Admitted
+}

@@ -1,0 +1,184 @@
+//! Fetches from the registry what [`eggs_shard_core::quota`] lacks to admit a write. In a cluster without quotas nothing here runs.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use eggs_consensus::Handle;
+use eggs_daemon::registry::Registry;
+use eggs_machine::{Table, TableError};
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::pb::write_result::Result as Written;
+use eggs_proto::{ShardId, Time, pb};
+use eggs_replica::Quotas;
+use eggs_shard_core::Cluster;
+use eggs_shard_core::quota::{self, Lack, Purse, Spender};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// The wait for credit. The registry answers sooner unless it is away, and a queue then draws on its reserve.
+const ASK_MAX: Duration = Duration::from_secs(1);
+/// A reserve may be refused by a count of this age: a hold only saves time.
+const RESERVE_COUNT_NS: u64 = 2_000_000_000;
+
+/// What one write has learned in its attempts.
+#[derive(Debug)]
+pub(crate) struct Bill {
+    pub asked_at: Time,
+    purse: Purse,
+    /// A refusal must not rest on where a directory was before the write was asked for.
+    places_since: Time,
+}
+
+#[derive(Debug)]
+pub(crate) struct Credit {
+    pub quotas: Quotas,
+    clock: Handle,
+    spender: Mutex<Spender>,
+    /// This host has reported a quota, which its map may not have yet.
+    has_noted: AtomicBool,
+    /// Signals that a lease may be ending.
+    ending: Notify,
+}
+
+impl Bill {
+    pub fn new(asked_at: Time) -> Bill {
+        Bill { asked_at, purse: Purse::default(), places_since: Time::ZERO }
+    }
+}
+
+fn ops(write: &pb::Write) -> impl Iterator<Item = &Op> {
+    write.ops.iter().filter_map(|op| op.op.as_ref())
+}
+
+pub(crate) fn sets_quota(write: &pb::Write) -> bool {
+    ops(write).any(|op| matches!(op, Op::SetQuota(_)))
+}
+
+impl Credit {
+    pub fn new(clock: Handle) -> Credit {
+        Credit {
+            quotas: Quotas::new(clock.clone()),
+            clock,
+            spender: Mutex::default(),
+            has_noted: AtomicBool::new(false),
+            ending: Notify::new(),
+        }
+    }
+
+    pub fn has_quotas(&self, cluster: &Cluster) -> bool {
+        cluster.has_quotas || self.has_noted.load(Ordering::Relaxed)
+    }
+
+    /// Makes the map tell all hosts that there are quotas.
+    pub async fn note_quotas(&self, registry: &Registry) -> Result<(), String> {
+        self.quotas.ask(registry, pb::TakeCredit { notes_quotas: true, ..Default::default() }).await?;
+        self.has_noted.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Runs on the consensus thread, just before `command` is proposed.
+    pub fn admit(
+        &self,
+        (shard, view): (ShardId, &dyn Table),
+        command: &mut pb::ShardCommand,
+        bill: &Bill,
+        now: Time,
+    ) -> Result<Option<Lack>, TableError> {
+        let now = now.max(eggs_machine::group::clock(view)?);
+        let above = |directory| self.quotas.above(directory, bill.places_since, now);
+        let mut spender = self.spender.lock();
+        let lack = quota::admit((shard, view), command, &above, (&mut spender, &bill.purse), now)?;
+        if command.ops.first().and_then(|op| op.queued).is_some_and(|queued| spender.is_ending(queued.lease))
+        {
+            self.ending.notify_waiters();
+        }
+        Ok(lack)
+    }
+
+    /// The error says for people why the write must still wait.
+    pub async fn fetch(&self, registry: &Registry, lack: Lack, bill: &Mutex<Bill>) -> Result<(), String> {
+        match lack {
+            Lack::Places(directories) => {
+                let since = bill.lock().places_since;
+                self.quotas.locate(registry, directories, since).await
+            }
+            Lack::Sizes(inodes) => {
+                let measures =
+                    inodes.iter().map(|inode| pb::Measure { inode: inode.0, ..Default::default() }).collect();
+                let answer =
+                    self.quotas.ask(registry, pb::TakeCredit { measures, ..Default::default() }).await?;
+                bill.lock().purse.measured(&inodes, &answer.measured);
+                Ok(())
+            }
+            Lack::Credit(wanted) => {
+                let asked_at = bill.lock().asked_at;
+                let answer = self.ask(registry, &wanted, asked_at).await;
+                let empty = pb::Credits::default();
+                let credits = answer.as_ref().unwrap_or(&empty);
+                let mut bill = bill.lock();
+                self.spender.lock().answered(&wanted, credits, &mut bill.purse, self.clock.now());
+                let is_full = credits.full.is_some();
+                if is_full {
+                    bill.places_since = asked_at;
+                }
+                let is_decided = answer?.until != 0 || is_full;
+                is_decided
+                    .then_some(())
+                    .ok_or_else(|| "the registry counts a tree that has a quota".to_owned())
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        registry: &Registry,
+        wanted: &[pb::WantedCredit],
+        asked_at: Time,
+    ) -> Result<pb::Credits, String> {
+        let is_reserve = wanted.iter().any(|wanted| wanted.lease != 0);
+        let since = asked_at.0.saturating_sub(if is_reserve { RESERVE_COUNT_NS } else { 0 });
+        let op = pb::TakeCredit { since, wanted: wanted.to_vec(), ..Default::default() };
+        let late = |_| Err("the registry, which gives credit for quotas, does not answer".to_owned());
+        timeout(ASK_MAX, self.quotas.ask(registry, op)).await.unwrap_or_else(late)
+    }
+
+    /// Extends the reserves of the leases that a write renews.
+    pub async fn extend(&self, registry: &Registry, write: &pb::Write) {
+        for op in &write.ops {
+            let Some(Op::RenewLease(pb::RenewLease { lease })) = op.op else { continue };
+            let wanted = self.spender.lock().renewing(lease, self.clock.now());
+            if !wanted.is_empty() {
+                let answer = self.ask(registry, &wanted, self.clock.now()).await.unwrap_or_default();
+                self.spender.lock().extended(lease, &wanted, &answer, self.clock.now());
+                self.ending.notify_waiters();
+            }
+        }
+    }
+
+    /// Gives back the reserves of the leases that a write has ended. If that fails, they end by themselves.
+    pub fn release(&self, registry: &Registry, write: &pb::Write, reply: &pb::WriteReply) {
+        for (op, result) in write.ops.iter().zip(&reply.results) {
+            if let Some(Op::EndLease(pb::EndLease { lease })) = op.op
+                && !matches!(result.result, Some(Written::Error(_)))
+                && self.spender.lock().forget(lease)
+            {
+                let quotas = self.quotas.clone();
+                let registry = registry.clone();
+                let op = pb::TakeCredit { ended_lease: lease, ..Default::default() };
+                tokio::spawn(async move { quotas.ask(&registry, op).await });
+            }
+        }
+    }
+
+    /// Returns once the holder of a lease must stop, because a quota has no room for its queue any more.
+    pub async fn until_ending(&self, lease: u64) {
+        loop {
+            let signalled = self.ending.notified();
+            if self.spender.lock().is_ending(lease) {
+                return;
+            }
+            signalled.await;
+        }
+    }
+}

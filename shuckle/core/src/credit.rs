@@ -1,0 +1,278 @@
+//! The keeper of quotas: it gives shards and the coordinator credit for what they add to a tree (ADR 0076).
+//!
+//! For each quota it has an *estimate*: the last exact count, plus all credit that had not ended when that count began. It grants while
+//! the estimate stays under the quota's ceiling (QU-1). Only a count lowers the estimate, and only one that began after the write was asked
+//! for refuses it (QU-2). All of this is in the leader's memory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_machine::{Table, TableError, Tx};
+use eggs_proto::credit::{CREDIT_LIFETIME, RESERVE, RESERVE_LIFETIME};
+use eggs_proto::limits::{CLOCK_OFFSET_MAX, LEVEL_NEEDS};
+use eggs_proto::pb::Amount;
+use eggs_proto::pb::registry_reply::Result as Reply;
+use eggs_proto::{InodeId, Message, RegistryError, ServiceError, Time, pb};
+
+use crate::machine::Stop;
+use crate::{Health, schema};
+
+/// Credit that ends within one such step is booked together, a whole step late: a command's instant is a little after its leader's check.
+const STEP_NS: u64 = 100_000_000;
+/// Of one quota. Beyond this, the oldest are joined.
+const BOOKINGS_MAX: usize = 64;
+/// Reserves under one quota. Further holds are refused.
+const HOLDERS_MAX: usize = 4096;
+/// Beyond this, quotas without recent credit are forgotten.
+const ACCOUNTS_MAX: usize = 16_384;
+/// Counts that run at once.
+const COUNTS_MAX: usize = 16;
+/// Spare credit is this part of the room, and at most [`SPARE_MAX`].
+const SPARE_PARTS: u64 = 16;
+const SPARE_MAX: Amount = Amount { bytes: 256 << 20, entries: 4096 };
+/// A tree in use is counted this often, to find what has grown without credit.
+const COUNT_EVERY: Duration = Duration::from_secs(30);
+/// Writers wait for the successor of a count of this age, but for no longer than [`PATIENCE`]: a shard may be away.
+const OUTDATED_AFTER: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// An exact count of a tree.
+#[derive(Debug, Clone, Copy)]
+struct Count {
+    /// It includes every change up to this instant.
+    began: Time,
+    quota: pb::Quota,
+    used: Amount,
+}
+
+enum Verdict {
+    Fits,
+    Wait,
+    Full(pb::FullQuota),
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    count: Option<Count>,
+    /// The credit that the count may lack, by when it ends.
+    bookings: BTreeMap<Time, Amount>,
+    /// The leases with a reserve, and when each reserve ends.
+    holders: BTreeMap<u64, Time>,
+    is_due: bool,
+    /// When the running count began.
+    counting: Option<Time>,
+    outdated_since: Option<Time>,
+    /// When a writer last had to wait for the credit of others.
+    awaited_at: Time,
+    asked_at: Time,
+}
+
+/// The credit of all quotas. Times are those of the hybrid clock.
+#[derive(Debug)]
+pub struct Keeper {
+    /// No count begins before the credit of former keepers has ended (QU-3).
+    opens_at: Time,
+    accounts: BTreeMap<InodeId, Account>,
+    counts: usize,
+}
+
+impl Account {
+    fn open(&self) -> Amount {
+        let holders = self.holders.len() as u64;
+        let reserved = Amount { bytes: RESERVE.bytes * holders, entries: RESERVE.entries * holders };
+        self.bookings.values().fold(reserved, |sum, &amount| sum.plus(amount))
+    }
+
+    fn estimate(&self) -> Amount {
+        self.count.map_or(Amount::ZERO, |count| count.used).plus(self.open())
+    }
+
+    fn is_awaited(&self, now: Time) -> bool {
+        now.since(self.awaited_at) < CREDIT_LIFETIME
+    }
+
+    fn count_first(&mut self) -> Verdict {
+        self.is_due = true;
+        Verdict::Wait
+    }
+
+    fn judge(&mut self, wanted: &pb::WantedCredit, since: Time, now: Time) -> Verdict {
+        self.asked_at = now;
+        let Some(count) = self.count else { return self.count_first() };
+        let is_fresh = count.began >= since;
+        let quota = if is_fresh { count.quota } else { wanted.quota.unwrap_or_default() };
+        // A tree may have grown without credit while it had other limits.
+        let is_outdated = now.since(count.began) > OUTDATED_AFTER || quota.limit() != count.quota.limit();
+        if is_outdated && !is_fresh && now.since(*self.outdated_since.get_or_insert(now)) < PATIENCE {
+            return self.count_first();
+        }
+        let (ceiling, amount) = self.demand(wanted, &quota);
+        let is_unwelcome = wanted.lease != 0 && self.is_awaited(now);
+        if !is_unwelcome && quota.limited(amount).fits(ceiling.minus(self.estimate())) {
+            return Verdict::Fits;
+        }
+        if !is_fresh {
+            return self.count_first();
+        }
+        let room = ceiling.minus(count.used);
+        if wanted.lease != 0 || !quota.limited(amount).fits(room) {
+            return Verdict::Full(pb::FullQuota { quota: Some(quota), room: Some(room) });
+        }
+        // Only credit is in the way. What became of it shows in a count after its end.
+        self.awaited_at = now;
+        self.is_due |= self.bookings.keys().chain(self.holders.values()).any(|&until| until <= now);
+        Verdict::Wait
+    }
+
+    /// The most that the tree may hold for this request, and the room that the request needs.
+    fn demand(&self, wanted: &pb::WantedCredit, quota: &pb::Quota) -> (Amount, Amount) {
+        let amount = wanted.amount.unwrap_or_default();
+        match wanted.lease {
+            0 if wanted.is_of_upload => (quota.ceiling().plus(quota.limit()), amount),
+            0 => (quota.ceiling(), amount),
+            lease if self.holders.contains_key(&lease) => (quota.limit(), Amount { bytes: 1, entries: 1 }),
+            _ if self.holders.len() >= HOLDERS_MAX => (Amount::ZERO, RESERVE),
+            // Without a margin, the first write would end the hold.
+            _ => (quota.limit(), RESERVE.plus(RESERVE.part(4))),
+        }
+    }
+
+    /// Books what was wanted, and returns the spare credit that comes with it.
+    fn grant(&mut self, wanted: &pb::WantedCredit, until: Time, now: Time) -> Amount {
+        let ends_at = Time((until.0 / STEP_NS).saturating_add(2).saturating_mul(STEP_NS));
+        if wanted.lease != 0 {
+            self.holders.insert(wanted.lease, ends_at);
+            return Amount::ZERO;
+        }
+        let amount = wanted.amount.unwrap_or_default();
+        let quota = wanted.quota.unwrap_or_default();
+        let count = self.count.unwrap_or(Count { began: now, quota, used: Amount::ZERO });
+        let limit = quota.limit().with(count.quota.limit(), u64::min);
+        let spare = match wanted.wants_spare && !self.is_awaited(now) {
+            true => limit.minus(self.estimate()).minus(amount).part(SPARE_PARTS).with(SPARE_MAX, u64::min),
+            false => Amount::ZERO,
+        };
+        self.book(ends_at, amount.plus(spare));
+        // A count ahead of time spares writers the wait for one.
+        let has_ended = self.bookings.keys().next().is_some_and(|&until| until <= now);
+        let is_half_used = !self.open().fits(limit.minus(count.used).part(2));
+        self.is_due |=
+            now.since(count.began) > if is_half_used && has_ended { CREDIT_LIFETIME } else { COUNT_EVERY };
+        spare
+    }
+
+    fn book(&mut self, ends_at: Time, amount: Amount) {
+        let booked = self.bookings.entry(ends_at).or_default();
+        *booked = booked.plus(amount);
+        if self.bookings.len() > BOOKINGS_MAX
+            && let Some((_, oldest)) = self.bookings.pop_first()
+            && let Some(next) = self.bookings.values_mut().next()
+        {
+            *next = next.plus(oldest);
+        }
+    }
+}
+
+impl Keeper {
+    /// Of a leader that has led since this instant.
+    pub fn new(leads_since: Time) -> Keeper {
+        let opens_at = leads_since.saturating_add(CREDIT_LIFETIME + CLOCK_OFFSET_MAX);
+        Keeper { opens_at, accounts: BTreeMap::new(), counts: 0 }
+    }
+
+    /// Answers the wishes of a request. `None`: run the counts of [`Keeper::begin_count`], and ask again.
+    ///
+    /// `confirmed`: this store was still the leader at some moment after that instant.
+    pub fn ask(&mut self, op: &pb::TakeCredit, confirmed: Time, now: Time) -> Option<pb::Credits> {
+        if self.accounts.len() >= ACCOUNTS_MAX {
+            self.accounts
+                .retain(|_, it| it.counting.is_some() || now.since(it.asked_at) < 2 * RESERVE_LIFETIME);
+        }
+        let since = Time(op.since).min(confirmed);
+        let mut must_wait = false;
+        for wanted in &op.wanted {
+            match self.account(wanted).judge(wanted, since, now) {
+                Verdict::Fits => {}
+                Verdict::Wait => must_wait = true,
+                Verdict::Full(full) => return Some(pb::Credits { full: Some(full), ..Default::default() }),
+            }
+        }
+        if must_wait {
+            return None;
+        }
+        let is_reserve = op.wanted.iter().all(|wanted| wanted.lease != 0);
+        let until = confirmed.saturating_add(if is_reserve { RESERVE_LIFETIME } else { CREDIT_LIFETIME });
+        let spare = op.wanted.iter().map(|wanted| self.account(wanted).grant(wanted, until, now)).collect();
+        Some(pb::Credits { until: until.0, spare, ..Default::default() })
+    }
+
+    fn account(&mut self, wanted: &pb::WantedCredit) -> &mut Account {
+        self.accounts.entry(InodeId(wanted.quota.unwrap_or_default().directory)).or_default()
+    }
+
+    /// The reserves of a lease end now.
+    pub fn end_lease(&mut self, lease: u64, now: Time) {
+        for until in self.accounts.values_mut().filter_map(|account| account.holders.get_mut(&lease)) {
+            *until = now.min(*until);
+        }
+    }
+
+    /// A directory that the caller must count, including every change up to `now`. Then it calls [`Keeper::end_count`].
+    pub fn begin_count(&mut self, op: &pb::TakeCredit, now: Time) -> Option<InodeId> {
+        if now < self.opens_at || self.counts >= COUNTS_MAX {
+            return None;
+        }
+        for directory in
+            op.wanted.iter().filter_map(|wanted| wanted.quota).map(|quota| InodeId(quota.directory))
+        {
+            if let Some(account) =
+                self.accounts.get_mut(&directory).filter(|it| it.is_due && it.counting.is_none())
+            {
+                account.counting = Some(now);
+                self.counts += 1;
+                return Some(directory);
+            }
+        }
+        None
+    }
+
+    /// `found` is `None` if the count has failed. A count that a former keeper began is ignored.
+    pub fn end_count(&mut self, directory: InodeId, began: Time, found: Option<(pb::Quota, Amount)>) {
+        let Some(account) = self.accounts.get_mut(&directory).filter(|it| it.counting == Some(began)) else {
+            return;
+        };
+        self.counts -= 1;
+        account.counting = None;
+        account.is_due = false;
+        let Some((quota, used)) = found else { return };
+        account.count = Some(Count { began, quota: pb::Quota { directory: directory.0, ..quota }, used });
+        account.outdated_since = None;
+        account.bookings.retain(|&until, _| until > began);
+        account.holders.retain(|_, until| *until > began);
+    }
+}
+
+impl Health {
+    /// `steady` is the time of the heartbeats, and `now` that of the hybrid clock.
+    pub fn keeper(&mut self, steady: Time, now: Time) -> &mut Keeper {
+        let led_for = steady.0.saturating_sub(self.started_at.0);
+        self.keeper.get_or_insert_with(|| Keeper::new(Time(now.0.saturating_sub(led_for))))
+    }
+}
+
+/// The command that makes the map say that there are quotas. `None`: it does so already, or the cluster's level is too low.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn first_quota<T: Table + ?Sized>(view: &T) -> Result<Option<pb::RegistryCommand>, TableError> {
+    let is_due = schema::meta(view)?.is_some_and(|meta| meta.level >= LEVEL_NEEDS && !meta.has_quotas);
+    let command = Some(pb::registry_command::Command::NoteQuotas(true));
+    Ok(is_due.then_some(pb::RegistryCommand { command, audit: None }))
+}
+
+pub(crate) fn note_quotas<T: Table + ?Sized>(tx: &mut Tx<'_, T>) -> Result<Reply, Stop> {
+    let meta = schema::meta(tx)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    let meta = meta.ok_or_else(|| RegistryError::Malformed.with("command"))?;
+    tx.put(schema::META, pb::RegistryMetaRow { has_quotas: true, ..meta }.encode_to_vec())?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}
