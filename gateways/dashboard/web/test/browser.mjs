@@ -84,6 +84,19 @@ export async function assertAccessible(page) {
   }
 }
 
+/** Saves pictures of the page on a phone and on a desk, if `EGGS_TEST_SCREENSHOTS` names a directory for them. */
+export async function photograph(page, name) {
+  const folder = process.env.EGGS_TEST_SCREENSHOTS;
+  if (!folder) return;
+  for (const [width, height] of [
+    [390, 844],
+    [1280, 900],
+  ]) {
+    await page.setViewportSize({ width, height });
+    await page.screenshot({ path: join(folder, `${name}-${width}.png`) });
+  }
+}
+
 /** A size as the page should write it. It is not the page's own function, which is under test. */
 export function size(bytes) {
   const power = Math.max(0, Math.floor(Math.log2(bytes) / 10));

@@ -67,7 +67,7 @@ await run(browser, faults, {
     await answered(/^attention$/);
     await page.setViewportSize({ width: 390, height: 844 });
     assert((await problem.boundingBox()).y < 400);
-    assert.equal(await problem.locator("h2").innerText(), `A disk of ${lost.host} is lost: there is no such directory`);
+    assert.equal(await problem.locator("h2").innerText(), `Disk ${lost.host}:${lost.path} is lost`);
     const [title, button] = [await problem.locator("h2").boundingBox(), await problem.locator(".apart > button").boundingBox()];
     assert(button.y >= title.y + title.height);
     await assertAccessible(page);

@@ -5,7 +5,7 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { api, assertAccessible, figure, launch, open, size, until, visit } from "./browser.mjs";
+import { api, assertAccessible, figure, launch, open, photograph, size, until, visit } from "./browser.mjs";
 import { addUser, data, megabyte, owner, run } from "./cluster.mjs";
 
 const HOSTILE = '<img src=x onerror=alert(1)>"&%41 #?.html';
@@ -59,10 +59,11 @@ await run(browser, faults, {
       await page.locator(".row .size").allInnerTexts(),
       entries.map((entry) => size(entry.size)),
     );
+    await photograph(page, "admin");
   },
 
   async "the slider goes back to a deleted file, and restores it"() {
-    await page.getByLabel("Deleted").uncheck();
+    await page.getByLabel("Deleted", { exact: true }).uncheck();
     await row("report.txt").waitFor({ state: "detached" });
     await slider.hover();
     await page.mouse.down();
@@ -120,7 +121,9 @@ await run(browser, faults, {
   },
 
   async "an upload is stored, and is among the changes since the snapshot"() {
-    await page.locator("input[type=file]").setInputFiles({ name: "100%.txt", mimeType: "text/plain", buffer: Buffer.from("sent") });
+    await page
+      .locator("input[type=file][multiple]")
+      .setInputFiles({ name: "100%.txt", mimeType: "text/plain", buffer: Buffer.from("sent") });
     await row("100%.txt").waitFor();
     assert.equal(ann(["cat", "/docs/100%.txt"]), "sent");
     await button("Snapshot draft").click();
@@ -170,9 +173,12 @@ await run(browser, faults, {
       await page.locator(".rows").evaluate((list) => list.scrollTo(0, list.scrollHeight));
       assert.equal((await names()).at(-1), `${MANY - 1}`);
     });
-    assert.equal(await page.locator(".counts").innerText(), "1,300 names");
+    assert.equal(await page.locator(".counts").innerText(), "1,300 files");
     assert((await names()).length < 50);
-    await page.getByLabel("Names that begin with").fill("0777");
+    await page.reload();
+    await page.getByRole("checkbox", { name: "Select all" }).click();
+    await page.getByText("1,300 selected").waitFor();
+    await page.getByRole("searchbox").fill("0777");
     await until(async () => assert.deepEqual(await names(), ["0777"]));
   },
 
@@ -228,7 +234,11 @@ await run(browser, faults, {
     const own = [];
     const limited = await visit(browser, tom(["dashboard"]), own);
     await limited.getByRole("heading", { name: "Your directories" }).waitFor();
-    assert.deepEqual(await limited.getByRole("navigation", { name: "Tabs" }).getByRole("link").allInnerTexts(), ["Files", "Space"]);
+    assert.deepEqual(await limited.getByRole("navigation", { name: "Tabs" }).getByRole("link").allInnerTexts(), [
+      "Files",
+      "Space",
+      "Access",
+    ]);
     await assertAccessible(limited);
     await limited.getByRole("link", { name: "/docs" }).click();
     await limited.locator(".row.deleted").first().waitFor();
@@ -240,7 +250,10 @@ await run(browser, faults, {
     await limited.locator(".rows").getByText("plans").first().waitFor();
     await button("Revoke /docs from tom").click();
     await button("Revoke", dialog).click();
-    await limited.getByRole("heading", { name: "Your session has ended" }).waitFor();
+    // The session goes on with the grant that is left.
+    await until(async () => assert.equal((await api(limited, "/grants")).grants.length, 1));
+    await limited.reload();
+    await limited.locator(".rows").getByText("plans").first().waitFor();
     await limited.context().close();
   },
 

@@ -1,4 +1,5 @@
 //! The dashboard in Chromium. Each test starts a closed cluster, and runs a script of `gateways/dashboard/web/test/` against it.
+//! The scripts save screenshots in the directory that `EGGS_TEST_SCREENSHOTS` names.
 
 use std::process::Command;
 
@@ -31,4 +32,9 @@ fn a_deleted_file_is_restored_with_the_slider() {
 #[test]
 fn a_lost_disk_and_its_repair_are_shown() {
     drive("disks.mjs");
+}
+
+#[test]
+fn a_member_gets_through_the_day_without_a_terminal() {
+    drive("member.mjs");
 }

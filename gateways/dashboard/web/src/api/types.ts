@@ -19,6 +19,7 @@ export type Mount = Schemas["Mount"];
 export type Problem = Schemas["Problem"];
 export type Role = Schemas["Role"];
 export type Session = Schemas["Session"];
+export type Snapshot = Schemas["Snapshot"];
 export type Store = Schemas["Store"];
 export type Task = Schemas["Task"];
 export type Timeline = Schemas["Timeline"];

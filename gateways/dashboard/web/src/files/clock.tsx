@@ -27,7 +27,7 @@ function words({ at, from }: When, timeline?: Timeline): [string, string] {
       `${moment(toMs(first))} to ${last ? moment(toMs(last)) : "now"}`,
     ];
   }
-  if (!at) return ["Now", "Drag the slider to see this directory as it was."];
+  if (!at) return ["Now", "Drag the slider to go back."];
   const snapshot = timeline?.snapshots.find(({ instant }) => instant === at);
   return [moment(toMs(at)), joined([snapshot && `Snapshot ${snapshot.name}`, since(at)])];
 }
@@ -64,6 +64,10 @@ function Jump({ timeline, at, onPick, onClose }: { timeline: Timeline; at?: Inst
 
 export function Clock({ timeline, when, onMove }: Props) {
   const [isJumping, setJumping] = useState(false);
+  // A phone has room for the slider only on request.
+  const [isUnfolded, setUnfolded] = useState(false);
+  const isPast = Boolean(when.at || when.from);
+  if (isPast && !isUnfolded) setUnfolded(true);
   const [title, detail] = words(when, timeline);
   const go = (at?: Instant) => onMove({ ...when, at }, true);
   const step = (way: "earlier" | "later") => timeline && go(scaleOf(timeline)[way](when.at));
@@ -72,45 +76,44 @@ export function Clock({ timeline, when, onMove }: Props) {
     else onMove({ from: when.at ?? (timeline && scaleOf(timeline).earlier()) }, true);
   };
   return (
-    <div class={`clock ${when.at || when.from ? "then" : ""}`}>
-      <div class="card-head">
-        <div>
-          <h2>{title}</h2>
-          <p class="quiet">{detail}</p>
-        </div>
-        <div class="tools">
-          <span class="joined">
-            <button
-              type="button"
-              aria-label="Before the previous change"
-              title="Before the previous change"
-              onClick={() => step("earlier")}
-            >
-              <Icon name="left" />
-            </button>
-            <button type="button" aria-label="Go to an instant" title="Go to an instant" onClick={() => setJumping(true)}>
-              <Icon name="clock" />
-            </button>
-            <button
-              type="button"
-              aria-label="After the next change"
-              title="After the next change"
-              aria-disabled={!when.at}
-              onClick={() => step("later")}
-            >
-              <Icon name="right" />
-            </button>
-          </span>
-          <button type="button" aria-pressed={Boolean(when.from)} onClick={compare}>
-            <Icon name="compare" />
-            Changes
-          </button>
-          <button type="button" class={when.at ? "primary" : ""} aria-disabled={!when.at} onClick={() => go()}>
-            Now
-          </button>
-        </div>
+    <div class={joined(["clock", isPast && "then", !isUnfolded && "folded"], " ")}>
+      <div class="instant">
+        <h2>{title}</h2>
+        <p class="quiet">{detail}</p>
       </div>
+      {!isUnfolded && (
+        <button type="button" class="bare unfold" onClick={() => setUnfolded(true)}>
+          <Icon name="restore" />
+          Go back in time
+        </button>
+      )}
       {timeline ? <Slider timeline={timeline} when={when} onMove={onMove} /> : <div class="slider" />}
+      <div class="tools">
+        <span class="joined">
+          <button type="button" aria-label="Before the previous change" title="Before the previous change" onClick={() => step("earlier")}>
+            <Icon name="left" />
+          </button>
+          <button type="button" aria-label="Go to an instant" title="Go to an instant" onClick={() => setJumping(true)}>
+            <Icon name="clock" />
+          </button>
+          <button
+            type="button"
+            aria-label="After the next change"
+            title="After the next change"
+            aria-disabled={!when.at}
+            onClick={() => step("later")}
+          >
+            <Icon name="right" />
+          </button>
+        </span>
+        <button type="button" aria-pressed={Boolean(when.from)} onClick={compare}>
+          <Icon name="compare" />
+          Changes
+        </button>
+        <button type="button" class={when.at ? "primary" : ""} aria-disabled={!when.at} onClick={() => go()}>
+          Now
+        </button>
+      </div>
       {timeline?.complete === false && <small>This directory is large: the slider marks the changes of its first names only.</small>}
       {isJumping && timeline && <Jump timeline={timeline} at={when.at} onPick={go} onClose={() => setJumping(false)} />}
     </div>

@@ -2,17 +2,17 @@
 
 import { useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
-import { failure, fetched, get, send, url } from "../api/request";
+import { failure, fetched, get, url } from "../api/request";
 import { isBefore, toMs } from "../api/time";
 import type { Instant, Reply, Version } from "../api/types";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
-import { Ask } from "../ui/ask";
 import { useFocusHeir } from "../ui/focus";
 import { Icon } from "../ui/icon";
 import { Empty } from "../ui/parts";
 import { Await } from "../ui/states";
 import { bytes, counted, joined, moment, SECOND } from "../words";
+import type { Act } from "./actions";
 import { nameOf } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
 
@@ -63,23 +63,11 @@ function Preview({ path, version: { kind, size }, at }: { path: string; version:
   return <img src={address} alt={`Preview of ${nameOf(path)}`} onError={() => setBroken(true)} />;
 }
 
-function DeleteButton({ path }: { path: string }) {
-  const [isAsking, setAsking] = useState(false);
-  const remove = async () => {
-    await send("delete", "/files", { query: { path } });
-    return `Deleted ${nameOf(path)}.`;
-  };
+function DeleteButton({ onClick }: { onClick: () => void }) {
   return (
-    <>
-      <button ref={useFocusHeir()} type="button" class="small" onClick={() => setAsking(true)}>
-        Delete
-      </button>
-      {isAsking && (
-        <Ask title={`Delete ${nameOf(path)}`} verb="Delete" isRisky act={remove} onClose={() => setAsking(false)}>
-          <p>You can restore it for as long as the directory keeps its history.</p>
-        </Ask>
-      )}
-    </>
+    <button ref={useFocusHeir()} type="button" class="small" onClick={onClick}>
+      Delete
+    </button>
   );
 }
 
@@ -88,9 +76,10 @@ interface Props {
   at?: Instant;
   here: (params: Params) => string;
   restore: Restore;
+  act: Act;
 }
 
-function Versions({ path, at, here, restore, of, isCurrent }: Props & { of: Reply<"/files/versions">; isCurrent: boolean }) {
+function Versions({ path, at, here, restore, act, of, isCurrent }: Props & { of: Reply<"/files/versions">; isCurrent: boolean }) {
   const { versions, more, former_directory: isFormer } = of;
   const can = useCan();
   // The current version is read in the present: the instant of its creation may no longer be kept.
@@ -115,7 +104,17 @@ function Versions({ path, at, here, restore, of, isCurrent }: Props & { of: Repl
       <div class="apart">
         <h4>{more ? `The latest ${versions.length} versions` : counted(versions.length, "version")}</h4>
         <div class="tools">
-          {mayDelete && <DeleteButton path={path} />}
+          {mayDelete && <DeleteButton onClick={() => act({ verb: "delete", targets: [{ path, kind: shown.kind }] })} />}
+          {can.share && shown?.kind === "file" && (
+            <button
+              type="button"
+              class="small"
+              onClick={() => act({ verb: "share", targets: [{ path, kind: "file" }], at: instantOf(shown) })}
+            >
+              <Icon name="share" />
+              Share
+            </button>
+          )}
           {shown?.kind === "file" && (
             <a class="button small" href={url("/files/content", { path, at: instantOf(shown) })} download>
               <Icon name="download" />

@@ -1,25 +1,29 @@
 // The names of a directory. Pages are loaded as the list is scrolled, and only the rows in view exist.
 
+import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { useLoad } from "../api/load";
 import { failure } from "../api/request";
+import type { Entry } from "../api/types";
 import type { Params } from "../route";
 import { useCan } from "../shell/session";
-import { Icon } from "../ui/icon";
+import { KindIcon } from "../ui/icon";
 import { Empty } from "../ui/parts";
 import { Await, Since, Trouble } from "../ui/states";
-import { bytes, counted, joined, SECOND } from "../words";
-import { loadPage, type Name, PAGE_MAX, type Page, type Query } from "./pages";
+import { bytes, count, counted, joined, SECOND } from "../words";
+import type { Act } from "./actions";
+import { loadPage, PAGE_MAX, type Page, type Query } from "./pages";
 import { visible } from "./paths";
 import { type Restore, RestoreButton } from "./restore";
+import { Head, type Selection, useSelection } from "./selection";
 
-/** As in files.css. */
+/** As in listing.css. */
 const ROW_HEIGHT = 44;
-/** Enough for the highest list, and for the Tab key to find a next row. */
+/** Enough for the highest list, and for the keyboard to find a next row. */
 const ROWS_DRAWN = 44;
 const ROWS_ABOVE = 10;
 const FIRST_PAGE = 200;
-/** After a change or at another instant, the list loads pages again to keep its place, but only this far. */
+/** After a change or at another instant, the list loads pages again to keep its place, but only this far. Nor are more selected at once. */
 const ROWS_KEPT_MAX = 10_000;
 const REFRESH_MS = 3 * SECOND;
 
@@ -28,12 +32,14 @@ interface Props {
   open?: string;
   here: (params: Params) => string;
   restore: Restore;
+  act: Act;
+  /** Stands below the list, beside the counts. */
+  children?: ComponentChildren;
 }
 
-function Fate({ entry }: { entry: Name }) {
+function Fate({ entry }: { entry: Entry }) {
   if (!entry.died_at) return <Since at={entry.modified_at ?? entry.created_at} />;
-  const loss = entry.deleted || entry.restored || entry.isTaken === false ? "deleted" : entry.isTaken ? "changed" : "changed or deleted";
-  const verb = entry.moved ? "moved away" : loss;
+  const verb = entry.moved ? "moved away" : entry.replaced && !entry.deleted && !entry.restored ? "changed" : "deleted";
   return (
     <>
       {joined([verb, !entry.deleted && "later", entry.by && `by ${entry.by}`], " ")},{" "}
@@ -42,20 +48,48 @@ function Fate({ entry }: { entry: Name }) {
   );
 }
 
-function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> & { entry: Name; index: number; total: number }) {
+interface RowProps extends Omit<Props, "query"> {
+  entry: Entry;
+  index: number;
+  total: number;
+  selection: Selection;
+}
+
+function Row({ entry, index, total, open, here, restore, selection }: RowProps) {
   const { name, path, kind, size, deleted, died_at, at } = entry;
   const isDirectory = kind === "directory";
   const href = isDirectory ? here({ path, open: undefined, ...(deleted && { at: at ?? undefined }) }) : here({ open: path });
+  const isSelected = selection.has(entry);
+  const press = (event: KeyboardEvent) => {
+    const row = (event.currentTarget as Element).closest("li");
+    const next = { ArrowDown: row?.nextElementSibling, ArrowUp: row?.previousElementSibling }[event.key];
+    if (next) next.querySelector("a")?.focus();
+    else if (event.key === " " && event.currentTarget instanceof HTMLAnchorElement) selection.toggle(entry, event.shiftKey);
+    else if (!selection.press(event.key, entry)) return;
+    event.preventDefault();
+  };
   return (
     <li
-      class={joined(["row", deleted ? "deleted" : died_at && "later", path === open && "open"], " ")}
+      class={joined(["row", deleted ? "deleted" : died_at && "later", path === open && "open", isSelected && "selected"], " ")}
       aria-posinset={index + 1}
       aria-setsize={total}
     >
-      <Icon name={isDirectory ? "directory" : kind === "symlink" ? "link" : "file"} />
-      <a class="name" href={href} title={visible(name)} aria-current={path === open}>
+      <label class="pick">
+        <input
+          type="checkbox"
+          aria-label={`Select ${visible(name)}`}
+          // Space on the name does the same, so that each row is one stop of the Tab key.
+          tabIndex={-1}
+          disabled={deleted}
+          checked={isSelected}
+          onClick={(event) => selection.toggle(entry, event.shiftKey)}
+          onKeyDown={press}
+        />
+      </label>
+      <KindIcon kind={kind} />
+      <a class="name" href={href} title={visible(name)} aria-current={path === open} onKeyDown={press}>
         <bdi>{visible(name)}</bdi>
-        {isDirectory && <span class="unseen">, directory</span>}
+        {(isDirectory || isSelected) && <span class="unseen">, {joined([isDirectory && "directory", isSelected && "selected"])}</span>}
       </a>
       <span class="fate">
         <Fate entry={entry} />
@@ -63,26 +97,24 @@ function Row({ entry, index, total, open, here, restore }: Omit<Props, "query"> 
       <span class="size">{size !== null && bytes(size)}</span>
       <span class="act">
         {useCan().write && died_at && !entry.moved && !entry.restored && (
-          <RestoreButton path={path} at={at} isTaken={entry.isTaken} restore={restore} />
+          <RestoreButton path={path} at={at} isTaken={entry.replaced} restore={restore} />
         )}
       </span>
     </li>
   );
 }
 
-function Rows({ first, ...props }: Props & { first: Page }) {
-  const { query } = first;
-  const [top, setTop] = useState(0);
-  const [more, setMore] = useState({ first, entries: first.entries, next: first.next, trouble: "" });
-  const pages = more.first === first ? more : { first, entries: first.entries, next: first.next, trouble: "" };
+/** The first page and as many more as it takes to have `wanted` names. */
+function usePages(first: Page, wanted: number) {
+  const fresh = { first, entries: first.entries, next: first.next, trouble: "" };
+  const [more, setMore] = useState(fresh);
+  const pages = more.first === first ? more : fresh;
   const { entries, next, trouble } = pages;
-  const start = Math.max(0, Math.min(top, entries.length) - ROWS_ABOVE);
-  const rows = next !== null && top < ROWS_KEPT_MAX ? Math.max(entries.length, top + ROWS_DRAWN) : entries.length;
-  const wantsMore = next !== null && !trouble && start + 3 * ROWS_DRAWN > entries.length;
+  const wantsMore = next !== null && !trouble && wanted > entries.length;
   useEffect(() => {
     if (!wantsMore) return;
     let isWanted = true;
-    loadPage(query, PAGE_MAX, next).then(
+    loadPage(first.query, PAGE_MAX, next).then(
       (page) => isWanted && setMore({ ...pages, entries: entries.concat(page.entries), next: page.next }),
       (error) => isWanted && setMore({ ...pages, trouble: failure(error).message }),
     );
@@ -90,25 +122,66 @@ function Rows({ first, ...props }: Props & { first: Page }) {
       isWanted = false;
     };
   }, [first, next, wantsMore]);
+  return { entries, next, trouble, isLoading: wantsMore, retry: () => setMore({ ...pages, trouble: "" }) };
+}
 
-  const list = useRef<HTMLDivElement>(null);
-  useEffect(() => list.current?.scrollTo(0, 0), [query.prefix]);
-  const dead = entries.reduce((number, entry) => number + Number(entry.deleted), 0);
-  const counts = joined([counted(entries.length - dead, "name"), dead && `${counted(dead, "deleted name")}`], " and ");
-  if (entries.length === 0 && next === null) {
-    return <Empty>{query.prefix ? `No name begins with “${query.prefix}”.` : `This directory ${query.at ? "was" : "is"} empty.`}</Empty>;
+function kinds(all: number, directories: number) {
+  const files = all - directories;
+  return joined([directories && counted(directories, "directory", "directories"), files && counted(files, "file")], " and ");
+}
+
+function counts({ total, directories, query }: Page, entries: Entry[], isWhole: boolean): string {
+  if (isWhole) {
+    const living = entries.filter((entry) => !entry.deleted);
+    const gone = entries.length - living.length;
+    return joined([
+      kinds(living.length, living.filter(({ kind }) => kind === "directory").length),
+      gone && `${count(gone)} deleted or moved`,
+    ]);
   }
+  if (total !== null) return joined([kinds(total, directories ?? 0), query.deleted && "deleted ones included"]);
+  return `${counted(entries.length, "name")} so far. This directory is too large to sort: scroll on, or type the beginning of a name.`;
+}
+
+function Rows({ first, children, ...props }: Props & { first: Page }) {
+  const { query } = first;
+  const [top, setTop] = useState(0);
+  const [wantsAll, setWantsAll] = useState(false);
+  const { entries, next, trouble, isLoading, retry } = usePages(first, wantsAll ? ROWS_KEPT_MAX : top + 3 * ROWS_DRAWN);
+  const selection = useSelection(entries, query, next === null, props.act);
+  useEffect(() => {
+    if (!wantsAll || isLoading) return;
+    if (!trouble) selection.all();
+    setWantsAll(false);
+  }, [wantsAll, isLoading]);
+  const list = useRef<HTMLDivElement>(null);
+  useEffect(() => list.current?.scrollTo(0, 0), [query.prefix, query.sort, query.descending]);
+  const mayAdd = useCan().write && !query.at;
+
+  if (entries.length === 0 && next === null) {
+    if (query.prefix) return <Empty>No name here begins with “{query.prefix}”. Press Enter to search below.</Empty>;
+    return (
+      <Empty>{`This directory ${query.at ? "was" : "is"} empty.${mayAdd ? " Drop files or directories here to upload them." : ""}`}</Empty>
+    );
+  }
+  const start = Math.max(0, Math.min(top, entries.length) - ROWS_ABOVE);
+  const rowsMin = next !== null && top < ROWS_KEPT_MAX ? (first.total ?? top + ROWS_DRAWN) : 0;
+  const total = next === null ? entries.length : (first.total ?? -1);
   return (
     <>
+      <Head page={first} selection={selection} onAll={() => setWantsAll(true)} here={props.here} />
       <div class="rows" ref={list} onScroll={(event) => setTop(Math.floor(event.currentTarget.scrollTop / ROW_HEIGHT))}>
-        <ul aria-label="Names" style={{ height: rows * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
+        <ul aria-label="Names" style={{ height: Math.max(entries.length, rowsMin) * ROW_HEIGHT, paddingTop: start * ROW_HEIGHT }}>
           {entries.slice(start, start + ROWS_DRAWN).map((entry, i) => (
-            <Row key={entry.path} entry={entry} index={start + i} total={next === null ? entries.length : -1} {...props} />
+            <Row key={entry.path} entry={entry} index={start + i} total={total} selection={selection} {...props} />
           ))}
         </ul>
       </div>
-      {trouble && <Trouble text={trouble} retry={() => setMore({ ...pages, trouble: "" })} />}
-      <p class="counts quiet">{next === null ? counts : `${counts} so far. Scroll on, or type the beginning of a name.`}</p>
+      {trouble && <Trouble text={trouble} retry={retry} />}
+      <div class="foot">
+        <p class="counts quiet">{counts(first, entries, next === null)}</p>
+        {children}
+      </div>
     </>
   );
 }

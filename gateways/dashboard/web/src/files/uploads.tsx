@@ -2,15 +2,18 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { changed } from "../api/load";
-import { type Failure, failure, upload } from "../api/request";
+import { type Failure, failure, send, upload } from "../api/request";
 import { Icon } from "../ui/icon";
+import { Menu } from "../ui/menu";
 import { Bar } from "../ui/parts";
 import { say } from "../ui/states";
-import { bytes, capital, count, counted } from "../words";
+import { bytes, capital, count, counted, joined } from "../words";
+import { chosen, dropped, SOURCES_MAX, type Source } from "./dropped";
 import { child, nameOf } from "./paths";
 
 interface Job {
-  file: File;
+  /** Without a file, the job makes a directory. */
+  file?: File;
   path: string;
   replace: boolean;
   sent: number;
@@ -18,32 +21,38 @@ interface Job {
   stop: AbortController;
 }
 
-const JOBS_SHOWN_MAX = 4;
+const FAILURES_SHOWN_MAX = 2;
 
-const jobs = new Set<Job>();
+const waiting = new Set<Job>();
+const failed = new Set<Job>();
 let redraw = () => {};
 let isRunning = false;
 
-const nextJob = () => [...jobs].find((job) => !job.error);
+async function perform(job: Job) {
+  const { file, path, replace } = job;
+  const progress = (sent: number) => {
+    job.sent = sent;
+    redraw();
+  };
+  if (file) await upload({ path, replace }, file, progress, job.stop.signal);
+  else await send("post", "/files/directory", { body: { path, parents: true } });
+}
 
 async function run() {
   redraw();
   if (isRunning) return;
   isRunning = true;
   const done: string[] = [];
-  for (let job = nextJob(); job; job = nextJob()) {
-    const current = job;
-    const progress = (sent: number) => {
-      current.sent = sent;
-      redraw();
-    };
+  // The loop also meets the jobs that are added meanwhile.
+  for (const job of waiting) {
     try {
-      await upload({ path: job.path, replace: job.replace }, job.file, progress, job.stop.signal);
-      jobs.delete(job);
-      done.push(nameOf(job.path));
+      await perform(job);
+      if (job.file) done.push(nameOf(job.path));
     } catch (error) {
       job.error = failure(error);
+      if (!job.stop.signal.aborted) failed.add(job);
     }
+    waiting.delete(job);
     redraw();
   }
   isRunning = false;
@@ -53,13 +62,19 @@ async function run() {
 
 addEventListener("beforeunload", (event) => isRunning && event.preventDefault());
 
-export function useUploads(directory: string) {
+function add(directory: string, sources: Source[]) {
+  if (waiting.size + failed.size + sources.length > SOURCES_MAX) {
+    return say(`Nothing was added: at most ${count(SOURCES_MAX)} files can wait for their upload.`);
+  }
+  for (const { path, file } of sources)
+    waiting.add({ file, path: child(directory, path), replace: false, sent: 0, stop: new AbortController() });
+  run();
+}
+
+/** The attributes of an element onto which files and directories can be dropped. */
+export function useDropZone(directory: string) {
   const [isOver, setOver] = useState(false);
-  const add = (files: File[]) => {
-    for (const file of files) jobs.add({ file, path: child(directory, file.name), replace: false, sent: 0, stop: new AbortController() });
-    run();
-  };
-  const dropZone = {
+  return {
     "data-drop": isOver || undefined,
     onDragOver(event: DragEvent) {
       if (!event.dataTransfer?.types.includes("Files")) return;
@@ -70,61 +85,89 @@ export function useUploads(directory: string) {
     onDrop(event: DragEvent) {
       event.preventDefault();
       setOver(false);
-      const items = [...(event.dataTransfer?.items ?? [])];
-      const files = items.filter((item) => !item.webkitGetAsEntry()?.isDirectory);
-      if (files.length < items.length) say("Directories are left out. Copy them with eggsctl put -r.");
-      add(files.flatMap((item) => item.getAsFile() ?? []));
+      if (!event.dataTransfer) return;
+      dropped(event.dataTransfer).then(
+        (sources) => add(directory, sources),
+        (error) => say(`Nothing was uploaded: ${failure(error).message}`),
+      );
     },
   };
-  return { add, dropZone };
 }
 
-export function UploadButton({ onFiles }: { onFiles: (files: File[]) => void }) {
-  const input = useRef<HTMLInputElement>(null);
+export function UploadButton({ directory }: { directory: string }) {
+  const files = useRef<HTMLInputElement>(null);
+  const tree = useRef<HTMLInputElement>(null);
+  useEffect(() => tree.current?.setAttribute("webkitdirectory", ""), []);
   const take = (input: HTMLInputElement) => {
-    onFiles([...(input.files ?? [])]);
+    add(directory, chosen([...(input.files ?? [])]));
     input.value = "";
   };
   return (
     <>
-      <button type="button" onClick={() => input.current?.click()}>
+      <Menu
+        label="Upload"
+        items={[
+          ["file", "Files…", () => files.current?.click()],
+          ["directory", "A directory…", () => tree.current?.click()],
+        ]}
+      >
         <Icon name="upload" />
-        Upload
-      </button>
-      <input ref={input} type="file" multiple hidden onChange={(event) => take(event.currentTarget)} />
+        <span class="word">Upload</span>
+      </Menu>
+      <input ref={files} type="file" multiple hidden onChange={(event) => take(event.currentTarget)} />
+      <input ref={tree} type="file" hidden onChange={(event) => take(event.currentTarget)} />
     </>
   );
 }
 
-function Upload({ job }: { job: Job }) {
-  const { file, path, sent, error } = job;
-  const replace = () => {
-    Object.assign(job, { replace: true, sent: 0, error: undefined });
-    run();
-  };
-  const cancel = () => {
+const isTaken = (job: Job) => job.file !== undefined && job.error?.code === "exists";
+
+function cancel(jobs: Job[]) {
+  for (const job of jobs) {
     job.stop.abort();
-    jobs.delete(job);
-    redraw();
-  };
+    waiting.delete(job);
+    failed.delete(job);
+  }
+  redraw();
+}
+
+function retry(jobs: Job[]) {
+  for (const job of jobs) {
+    failed.delete(job);
+    waiting.add({ ...job, replace: job.replace || isTaken(job), sent: 0, error: undefined });
+  }
+  run();
+}
+
+const button = (words: string, act: () => void) => (
+  <button type="button" class="small" onClick={act}>
+    {words}
+  </button>
+);
+
+function Running({ job: { file, path, sent } }: { job: Job }) {
+  const size = file?.size ?? 0;
   return (
-    <li class={`notice ${error ? "warn" : "plain"}`}>
+    <li class="notice plain">
       <bdi>{nameOf(path)}</bdi>
-      {error ? (
-        <p role="alert">{error.code === "exists" ? "A file has this name already." : capital(error.message)}</p>
-      ) : (
-        <Bar parts={[["used", sent]]} whole={file.size} label={`${bytes(sent)} of ${bytes(file.size)} sent`} />
-      )}
-      {error?.code === "exists" && (
-        <button type="button" class="small" onClick={replace}>
-          Replace
-        </button>
-      )}
-      <button type="button" class="small" onClick={cancel}>
-        Cancel
-      </button>
+      <Bar parts={[["used", sent]]} whole={size} label={`${bytes(sent)} of ${bytes(size)} sent`} />
+      {waiting.size > 1 && <span>and {count(waiting.size - 1)} more</span>}
+      {button(waiting.size > 1 ? "Cancel all" : "Cancel", () => cancel([...waiting]))}
     </li>
   );
+}
+
+/** One line for each job, or one for all if they are many. */
+function Failed({ jobs }: { jobs: Job[] }) {
+  const line = (job: Job, all: Job[]) => (
+    <li key={job.path} class="notice warn">
+      <bdi>{joined([nameOf(job.path), all.length > 1 && `and ${count(all.length - 1)} more`], " ")}</bdi>
+      <p role="alert">{isTaken(job) ? "A file has this name already." : capital(job.error?.message ?? "")}</p>
+      {button(isTaken(job) ? joined(["Replace", all.length > 1 && "all"], " ") : "Try again", () => retry(all))}
+      {button("Skip", () => cancel(all))}
+    </li>
+  );
+  return <>{jobs.length > FAILURES_SHOWN_MAX && jobs[0] ? line(jobs[0], jobs) : jobs.map((job) => line(job, [job]))}</>;
 }
 
 export function Uploads() {
@@ -132,13 +175,13 @@ export function Uploads() {
   useEffect(() => {
     redraw = () => setRound((round) => round + 1);
   }, []);
-  if (jobs.size === 0) return null;
+  const [running] = waiting;
+  if (!running && failed.size === 0) return null;
   return (
     <ul class="uploads" aria-label="Uploads">
-      {[...jobs].slice(0, JOBS_SHOWN_MAX).map((job) => (
-        <Upload key={job.path} job={job} />
-      ))}
-      {jobs.size > JOBS_SHOWN_MAX && <li class="quiet">and {count(jobs.size - JOBS_SHOWN_MAX)} more</li>}
+      {running && <Running job={running} />}
+      <Failed jobs={[...failed].filter(isTaken)} />
+      <Failed jobs={[...failed].filter((job) => !isTaken(job))} />
     </ul>
   );
 }

@@ -1,6 +1,5 @@
-// The grants and the access keys of all users, for the cluster's admins.
+// Grants and access keys: those of all users for the cluster's admins, and else those that the user manages.
 
-import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { useGet } from "../api/load";
 import { send } from "../api/request";
@@ -9,11 +8,11 @@ import { DirectoryState } from "../files/granted";
 import { escaped, pathText } from "../files/paths";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
-import { Icon } from "../ui/icon";
+import { Add, End, PathInput, Select } from "../ui/fields";
 import { Card, Command, Facts, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
-import { Table } from "../ui/table";
-import { SECOND } from "../words";
+import { type Column, Table } from "../ui/table";
+import { capital, SECOND } from "../words";
 
 const REFRESH_MS = 5 * SECOND;
 /** The user whose grants unsigned requests of S3 have. Its first grant adds it. */
@@ -22,67 +21,65 @@ const ANONYMOUS = "anonymous";
 /** The empty name comes first, so that no user is chosen by mistake. */
 const namesOf = (users: User[]) => ["", ...users.filter((user) => user.role !== "gateway").map((user) => user.name)];
 
-function Select({ label, name, of }: { label: string; name: string; of: Iterable<string> }) {
-  return (
-    <label>
-      {label}
-      <select name={name} required>
-        {[...of].map((value) => (
-          <option key={value}>{value}</option>
-        ))}
-      </select>
-    </label>
-  );
-}
-
-function PathInput({ label, first }: { label: string; first?: string }) {
-  return (
-    <label>
-      {label}
-      <input name="path" required pattern="/.*" title="A path that begins with a slash" autocomplete="off" defaultValue={first} />
-    </label>
-  );
+/** Only the cluster's admins know the `users`. Others have their own `directories` to choose from. */
+interface Props {
+  users?: User[];
+  directories?: string[];
 }
 
 function IdInput({ label, name }: { label: string; name: string }) {
   return (
     <label>
       {label}
-      <input name={name} type="number" required min="0" max={2 ** 32 - 1} />
+      <input name={name} type="number" min="0" max={2 ** 32 - 1} placeholder="that of the user" />
     </label>
   );
 }
 
-function Add({ onClick, children }: { onClick: () => void; children: ComponentChildren }) {
+const holderOf = (grant: Grant) => (grant.group ? `the group ${grant.group}` : grant.user);
+
+function NewGrant({ users, directories, onClose }: Props & { onClose: () => void }) {
+  const [kind, setKind] = useState("user");
+  const add = async (field: (name: string) => string) => {
+    await send("put", "/grants", { body: { [kind]: field("name"), path: escaped(field("path")), role: field("role") as Grant["role"] } });
+    return `${field("name")} has the role ${field("role")} in ${field("path")} now.`;
+  };
   return (
-    <button type="button" onClick={onClick}>
-      <Icon name="plus" />
-      {children}
-    </button>
+    <Ask title="Grant a directory" verb="Grant" act={add} onClose={onClose}>
+      <div class="pairs">
+        <label>
+          To
+          <select value={kind} onChange={(event) => setKind(event.currentTarget.value)}>
+            <option value="user">one person</option>
+            <option value="group">a group</option>
+          </select>
+        </label>
+        {users && kind === "user" ? (
+          <Select label="User" name="name" of={new Set([...namesOf(users), ANONYMOUS])} />
+        ) : (
+          <label>
+            {capital(kind)}
+            <input name="name" required autocomplete="off" />
+          </label>
+        )}
+      </div>
+      <PathInput label="Directory" of={directories?.map(pathText)} />
+      <Select label="Role" name="role" of={["reader", "writer", "admin"]} />
+      {users && <p class="quiet">What is granted to {ANONYMOUS} is open to everybody who reaches an S3 gateway.</p>}
+    </Ask>
   );
 }
 
-function End({ verb, what, onClick }: { verb: string; what: string; onClick: () => void }) {
-  return (
-    <button type="button" class="small" aria-label={`${verb} ${what}`} onClick={onClick}>
-      {verb}
-    </button>
-  );
-}
-
-export function Grants({ users }: { users: User[] }) {
-  const grants = useGet("/grants", undefined, REFRESH_MS);
+export function Grants({ users, directories }: Props) {
+  const grants = useGet("/grants", { managed: true }, REFRESH_MS);
   const [step, setStep] = useState<"add" | Grant>();
   const close = () => setStep(undefined);
-  const add = async (field: (name: string) => string) => {
-    await send("put", "/grants", { body: { user: field("user"), path: escaped(field("path")), role: field("role") as Grant["role"] } });
-    return `${field("user")} has the role ${field("role")} in ${field("path")} now.`;
+  const revoke = async (grant: Grant) => {
+    const { user, group, inode } = grant;
+    await send("delete", "/grants", { query: group ? { group, inode } : { user, inode } });
+    return `Revoked the grant of ${holderOf(grant)}.`;
   };
-  const revoke = async ({ user, inode }: Grant) => {
-    await send("delete", "/grants", { query: { user, inode } });
-    return `Revoked the grant of ${user}.`;
-  };
-  const what = (grant: Grant) => `${pathText(grant.path)} from ${grant.user}`;
+  const what = (grant: Grant) => `${pathText(grant.path)} from ${holderOf(grant)}`;
   return (
     <Card
       title="Grants"
@@ -99,7 +96,7 @@ export function Grants({ users }: { users: User[] }) {
             id={(_, index) => index}
             empty="There are no grants."
             columns={[
-              ["User", (grant) => <b>{grant.user}</b>],
+              ["To", (grant) => <b>{holderOf(grant)}</b>],
               ["Directory", (grant) => <bdi>{pathText(grant.path)}</bdi>, "wide"],
               ["Role", (grant) => <Tag mark={["plain", grant.role]} />],
               ["State", (grant) => <DirectoryState found={grant.found} ready={grant.ready} />],
@@ -108,31 +105,25 @@ export function Grants({ users }: { users: User[] }) {
           />
         )}
       </Await>
-      {step === "add" && (
-        <Ask title="Grant a directory" verb="Grant" act={add} onClose={close}>
-          <Select label="User" name="user" of={new Set([...namesOf(users), ANONYMOUS])} />
-          <PathInput label="Directory" />
-          <Select label="Role" name="role" of={["reader", "writer", "admin"]} />
-          <p class="quiet">What is granted to {ANONYMOUS} is open to everybody who reaches an S3 gateway.</p>
-        </Ask>
-      )}
+      {step === "add" && <NewGrant users={users} directories={directories} onClose={close} />}
       {step && step !== "add" && (
         <Ask title={`Revoke ${what(step)}`} verb="Revoke" isRisky act={() => revoke(step)} onClose={close}>
-          <p>Mounts and programs of {step.user} lose this grant within seconds. No file is deleted.</p>
+          <p>Mounts and programs of {holderOf(step)} lose this grant within seconds. No file is deleted.</p>
         </Ask>
       )}
     </Card>
   );
 }
 
-export function AccessKeys({ users }: { users: User[] }) {
+export function AccessKeys({ users, directories = ["/"] }: Props) {
   const keys = useGet("/access-keys", undefined, REFRESH_MS);
   const [step, setStep] = useState<"add" | AccessKey>();
   const [added, setAdded] = useState<{ id: string; secret: string }>();
   const close = () => setStep(undefined);
   const add = async (field: (name: string) => string) => {
-    const [uid, gid] = [Number(field("uid")), Number(field("gid"))];
-    const body = { user: field("user"), root: escaped(field("path")), uid, gid, read_only: field("read_only") !== "" };
+    const id = (name: string) => (field(name) ? Number(field(name)) : undefined);
+    const owner = { user: field("user") || undefined, uid: id("uid"), gid: id("gid") };
+    const body = { ...owner, root: escaped(field("path")), read_only: field("read_only") !== "" };
     setAdded(await send("post", "/access-keys", { body }));
     return "";
   };
@@ -140,9 +131,10 @@ export function AccessKeys({ users }: { users: User[] }) {
     await send("delete", "/access-keys", { query: { id } });
     return `Removed ${id}.`;
   };
+  const user: Column<AccessKey>[] = users ? [["User", (key) => <b>{key.user}</b>]] : [];
   const tools = <Add onClick={() => setStep("add")}>Make a key</Add>;
   return (
-    <Card title="Access keys" note="With a key, programs act as its user through S3." tools={tools}>
+    <Card title="Access keys" note={`With a key, programs act as ${users ? "its user" : "you"} through S3.`} tools={tools}>
       <Await of={keys}>
         {({ keys }) => (
           <Table
@@ -152,7 +144,7 @@ export function AccessKeys({ users }: { users: User[] }) {
             id={(key) => key.id}
             empty="There are no access keys."
             columns={[
-              ["User", (key) => <b>{key.user}</b>],
+              ...user,
               ["Id", (key) => <code>{key.id}</code>],
               ["Buckets in", (key) => <bdi>{pathText(key.root)}</bdi>, "wide"],
               ["Access", (key) => (key.read_only ? "read-only" : "as the user")],
@@ -166,10 +158,14 @@ export function AccessKeys({ users }: { users: User[] }) {
       </Await>
       {step === "add" && (
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
-          <Select label="User" name="user" of={namesOf(users)} />
-          <PathInput label="The directory whose subdirectories are the buckets" first="/" />
-          <IdInput label="Owner of new files (uid)" name="uid" />
-          <IdInput label="Group of new files (gid)" name="gid" />
+          {users && <Select label="User" name="user" of={namesOf(users)} />}
+          <PathInput label="The directory whose subdirectories are the buckets" of={directories.map(pathText)} />
+          {users && (
+            <div class="pairs">
+              <IdInput label="Owner of new files (uid)" name="uid" />
+              <IdInput label="Group of new files (gid)" name="gid" />
+            </div>
+          )}
           <label class="check">
             <input type="checkbox" name="read_only" />
             Read-only

@@ -129,7 +129,8 @@ function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
       {added && !step && (
         <Dialog title={`The login of ${added.name}`} onClose={() => setAdded(undefined)}>
           <p>
-            It is shown only now. Pass it on like a password: {added.name} pastes it into <code>eggsctl login</code>.
+            It is shown only now. Pass it on like a password: {added.name} pastes it into this dashboard, or into <code>eggsctl login</code>
+            .
           </p>
           <Command line={added.login} />
         </Dialog>

@@ -1,4 +1,4 @@
-// Logs in with the token of a link, and shows how to get one when the server does not know this browser.
+// Logs in with the token of a link, and asks for a login when the server does not know this browser.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
@@ -8,6 +8,7 @@ import { link, replace } from "../route";
 import { Command } from "../ui/parts";
 import { Loading, Trouble } from "../ui/states";
 import { MINUTE } from "../words";
+import { LoginForm } from "./login";
 import { Page } from "./page";
 import { SessionContext } from "./session";
 
@@ -70,7 +71,8 @@ export function Gate() {
   if (hasEnded && (session || error)) {
     return (
       <Door title={session ? "Your session has ended" : token ? "This link was used or has expired" : "Log in to EggsFS"}>
-        <p>On a machine where you are logged in, this command prints a link that works once:</p>
+        <LoginForm />
+        <p class="quiet">Or, on a machine where you are logged in, get a link that works once:</p>
         <Command line="eggsctl dashboard" />
       </Door>
     );

@@ -1,7 +1,8 @@
 // The frame of all tabs: the header, the answer on top, and the footer.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useErrorBoundary, useRef } from "preact/hooks";
+import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
+import { Access } from "../access/access";
 import { Activity } from "../activity/activity";
 import { useGet, useLoad } from "../api/load";
 import { failure, get, send } from "../api/request";
@@ -16,10 +17,12 @@ import { Events } from "../records/events";
 import { Users } from "../records/users";
 import { link, type Params, useRoute } from "../route";
 import { Space } from "../space/space";
+import { Dialog } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 import { Await, Said, say, Trouble } from "../ui/states";
 import { capital, joined, SECOND } from "../words";
 import { FirstSteps, OpenCluster, TheAnswer } from "./answer";
+import { LoginForm } from "./login";
 import { useTheme } from "./theme";
 import "./shell.css";
 
@@ -34,6 +37,7 @@ function WithCluster({ children }: { children: (cluster: Cluster) => ComponentCh
 const TABS: Record<string, (params: Params) => ComponentChildren> = {
   files: (params) => <Files key={params.path} params={params} />,
   space: (params) => <Space params={params} />,
+  access: () => <Access />,
   activity: (params) => <Activity params={params} />,
   hosts: (params) => <WithCluster>{(cluster) => <Hosts cluster={cluster} params={params} />}</WithCluster>,
   events: (params) => <Events params={params} />,
@@ -44,9 +48,17 @@ const TABS: Record<string, (params: Params) => ComponentChildren> = {
 /** These tabs need only the map of the cluster, which is shown under any name of the host. */
 const MAP_TABS = ["hosts", "internals"];
 
-/** The tabs of a user who has only grants. */
+/** These tabs show one directory. */
 const DIRECTORY_TABS = ["files", "space"];
 const neverAnswered = () => new Promise<never>(() => {});
+
+function tabsOf({ role, can }: Session): string[] {
+  const isShown = (name: string) => {
+    if (name === "access") return can.share || (!can.administer && (can.grant || can.keys));
+    return name === "users" ? can.administer : role !== "none" || DIRECTORY_TABS.includes(name);
+  };
+  return Object.keys(TABS).filter(isShown);
+}
 
 /** A fault in one tab leaves the answer and the other tabs working. */
 function Tab({ children }: { children: ComponentChildren }) {
@@ -56,6 +68,7 @@ function Tab({ children }: { children: ComponentChildren }) {
 
 function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) {
   const [theme, toggle] = useTheme();
+  const [isLoggingIn, setLoggingIn] = useState(false);
   const logOut = () => send("delete", "/session").then(onLogOut, (error) => say(`Not logged out: ${failure(error).message}`));
   return (
     <div class="who">
@@ -69,6 +82,16 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
           Log out
         </button>
       )}
+      {session.login === "local" && session.closed && (
+        <button type="button" class="bare" onClick={() => setLoggingIn(true)}>
+          Log in
+        </button>
+      )}
+      {isLoggingIn && (
+        <Dialog title="Log in" onClose={() => setLoggingIn(false)}>
+          <LoginForm />
+        </Dialog>
+      )}
       <button type="button" class="bare" aria-label={theme === "dark" ? "Use the light theme" : "Use the dark theme"} onClick={toggle}>
         <Icon name="theme" />
       </button>
@@ -79,7 +102,7 @@ function Who({ session, onLogOut }: { session: Session; onLogOut: () => void }) 
 export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; wasLinkRefused: boolean; onLogOut: () => void }) {
   const route = useRoute();
   const isLimited = session.role === "none";
-  const tabs = isLimited ? DIRECTORY_TABS : Object.keys(TABS).filter((name) => name !== "users" || session.can.administer);
+  const tabs = tabsOf(session);
   const tab = tabs.includes(route.tab) ? route.tab : "files";
   const whyNot = !MAP_TABS.includes(tab) && session.why_no_files;
   const ask = async () => {
@@ -89,13 +112,14 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
   };
   const answer = useLoad("", isLimited ? neverAnswered : ask, REFRESH_MS);
   const shown = TABS[tab]?.(route.params);
-  const allowed = isLimited ? (
-    <Granted tab={tab} path={route.params.path ?? "/"}>
-      {shown}
-    </Granted>
-  ) : (
-    shown
-  );
+  const allowed =
+    isLimited && DIRECTORY_TABS.includes(tab) ? (
+      <Granted tab={tab} path={route.params.path}>
+        {shown}
+      </Granted>
+    ) : (
+      shown
+    );
   const alarm = answer.error ? "No connection" : answer.data?.state !== "safe" && answer.data?.headline;
   useEffect(() => {
     document.title = joined([alarm, capital(tab), "EggsFS"], " · ");
@@ -128,7 +152,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         </nav>
         <Who session={session} onLogOut={onLogOut} />
       </header>
-      <main>
+      <main data-tab={tab}>
         {!isLimited && <TheAnswer of={answer} />}
         {wasLinkRefused && (
           <p class="notice warn" role="alert">
@@ -149,7 +173,7 @@ export function Page({ session, wasLinkRefused, onLogOut }: { session: Session; 
         <nav aria-label="For programs">
           <a href="/api/v1/openapi.yaml">API</a>
           {!isLimited && <a href="/api/v1/status">Status as JSON</a>}
-          <a href="/metrics">Metrics</a>
+          {!isLimited && <a href="/metrics">Metrics</a>}
         </nav>
         <Said />
       </footer>

@@ -6,7 +6,12 @@ import type { Session } from "../api/types";
 
 export const SessionContext = createContext<Session | null>(null);
 
-export const useCan = (): Session["can"] => useContext(SessionContext)?.can ?? { write: false, set_quota: false, administer: false };
+const NOTHING: Session["can"] = { write: false, set_quota: false, administer: false, grant: false, keys: false, share: false };
+
+export const useSession = () => useContext(SessionContext);
+
+/** Inside the tab of files, these are the abilities in the open directory. */
+export const useCan = () => useSession()?.can ?? NOTHING;
 
 /** Whether the user has only grants, and so sees nothing of the cluster itself. */
-export const useIsLimited = () => useContext(SessionContext)?.role === "none";
+export const useIsLimited = () => useSession()?.role === "none";

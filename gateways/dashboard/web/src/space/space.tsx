@@ -14,32 +14,22 @@ import { Await, Since } from "../ui/states";
 import { bytes, count, counted, joined, MINUTE, roughly, SECOND, sum } from "../words";
 import { Growth } from "./growth";
 import { QuotaDialog } from "./quota";
+import { quotaUse } from "./use";
 import "./space.css";
 
 const REFRESH_MS = 5 * SECOND;
 /** The totals of many directories cost the cluster much, so an answer that is slow or leaves directories out is asked for less often. */
 const LARGE_REFRESH_MS = MINUTE;
 const SLOW_MS = SECOND;
-const NEARLY_FULL_PERCENT = 90;
 
 type Amounts = Pick<Usage, "bytes" | "past_bytes" | "snapshot_bytes">;
 
 const total = (usage: Amounts) => usage.bytes + usage.past_bytes;
 const pastOnly = (usage: Amounts) => Math.max(0, usage.past_bytes - usage.snapshot_bytes);
 
-/** How much of the quota is used, by the limit that is nearer. Only live data counts. */
-function quotaMark({ quota, bytes: size, entries }: Usage): Mark | undefined {
-  const limits: [number, number | null | undefined, (amount: number) => string][] = [
-    [size, quota?.bytes, bytes],
-    [entries, quota?.files, (amount) => counted(amount, "file")],
-  ];
-  const shares = limits.flatMap(([used, limit, words]) =>
-    limit == null ? [] : [[limit ? (100 * used) / limit : 100, words(used), words(limit)] as const],
-  );
-  const [nearest] = shares.sort(([a], [b]) => b - a);
-  if (!nearest) return undefined;
-  const [share, used, limit] = nearest;
-  return [share >= 100 ? "bad" : share >= NEARLY_FULL_PERCENT ? "warn" : "plain", `${used} live data:\n${Math.floor(share)} % of ${limit}`];
+function quotaMark(usage: Usage): Mark | undefined {
+  const use = quotaUse(usage);
+  return use && [use.level, `${use.used} live data:\n${Math.floor(use.share)} % of ${use.limit}`];
 }
 
 /** What a directory may still grow by, as far as there is room for it in a bar of the length `whole`. */

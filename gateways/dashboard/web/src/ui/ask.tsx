@@ -15,10 +15,12 @@ interface Props {
   /** Gets the form's fields by name, and returns the words that report the success. */
   act: (field: (name: string) => string) => Promise<string>;
   onClose: () => void;
+  /** Called after a success instead of `onClose`. */
+  onDone?: () => void;
   children: ComponentChildren;
 }
 
-export function Ask({ title, verb, isRisky, act, onClose, children }: Props) {
+export function Ask({ title, verb, isRisky, act, onClose, onDone = onClose, children }: Props) {
   const [isBusy, setBusy] = useState(false);
   const [trouble, setTrouble] = useState("");
   const submit = async (form: HTMLFormElement) => {
@@ -26,7 +28,7 @@ export function Ask({ title, verb, isRisky, act, onClose, children }: Props) {
     setBusy(true);
     try {
       say(await act((name) => `${fields.get(name) ?? ""}`));
-      onClose();
+      onDone();
     } catch (error) {
       setTrouble(failure(error).message);
       setBusy(false);

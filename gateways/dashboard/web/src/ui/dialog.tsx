@@ -10,7 +10,7 @@ export function Dialog({ title, onClose, children }: { title: string; onClose: (
   useLayoutEffect(() => {
     const element = dialog.current;
     element?.showModal();
-    element?.querySelector("input")?.focus();
+    element?.querySelector<HTMLElement>("[autofocus], input, select")?.focus();
     return () => element?.close();
   }, []);
   return (

@@ -1,5 +1,7 @@
 // Line icons on a grid of 20 by 20. They only decorate: the words beside them carry the meaning.
 
+import type { Entry } from "../api/types";
+
 const PAGE = "M5.5 2.5h6l4 4v10a1 1 0 0 1-1 1h-9a1 1 0 0 1-1-1v-13a1 1 0 0 1 1-1zM11.5 2.5v4h4";
 const RING = "M10 2.5a7.5 7.5 0 1 0 0 15 7.5 7.5 0 0 0 0-15z";
 
@@ -20,6 +22,14 @@ const PATHS = {
   clock: `${RING}M10 6v4l2.5 2`,
   copy: "M7.5 7.5h9v9h-9zM4.5 12.5h-1v-9h9v1",
   theme: `${RING}M10 2.5v15M10 6.5h6.5M10 10h7.5M10 13.5h6.5`,
+  up: "M10 16V4M5.5 8.5L10 4l4.5 4.5",
+  down: "M10 4v12M5.5 11.5L10 16l4.5-4.5",
+  more: "M4 10a.6.6 0 1 0 0 .01M10.6 10a.6.6 0 1 0 0 .01M17.2 10a.6.6 0 1 0 0 .01",
+  search: "M9 3.5a5.5 5.5 0 1 0 0 11 5.5 5.5 0 0 0 0-11zM13 13l4 4",
+  share: "M8.5 11.5l3-3M9 6l1.5-1.5a3.5 3.5 0 0 1 5 5L14 11M11 14l-1.5 1.5a3.5 3.5 0 0 1-5-5L6 9",
+  pencil: "M3.5 16.5l1-4 9-9 3 3-9 9zM11.5 5.5l3 3",
+  move: "M3 10h10M9.5 6l4 4-4 4M17 4v12",
+  bin: "M3.5 5.5h13M8 5.5v-2h4v2M5 5.5l1 11h8l1-11",
   plus: "M10 4v12M4 10h12",
 };
 
@@ -32,3 +42,7 @@ export function Icon({ name }: { name: IconName }) {
     </svg>
   );
 }
+
+export const KindIcon = ({ kind }: { kind: Entry["kind"] }) => (
+  <Icon name={kind === "directory" ? "directory" : kind === "symlink" ? "link" : "file"} />
+);

@@ -1,0 +1,97 @@
+// Share links: the dialog that makes one, and the list that revokes them.
+
+import { useState } from "preact/hooks";
+import { useGet } from "../api/load";
+import { send } from "../api/request";
+import { toMs } from "../api/time";
+import type { Instant, Reply } from "../api/types";
+import { nameOf, pathText } from "../files/paths";
+import { useCan } from "../shell/session";
+import { Ask } from "../ui/ask";
+import { Dialog } from "../ui/dialog";
+import { End, Lifetime } from "../ui/fields";
+import { Card, Command } from "../ui/parts";
+import { Await, Since } from "../ui/states";
+import { type Column, Table } from "../ui/table";
+import { moment, SECOND } from "../words";
+
+const REFRESH_MS = 10 * SECOND;
+
+type Link = Reply<"/shares">["links"][number];
+
+export function ShareDialog({ path, at, onClose }: { path: string; at?: Instant; onClose: () => void }) {
+  const [made, setMade] = useState<Reply<"/shares", "post">>();
+  const title = `Share ${nameOf(path)}`;
+  if (made) {
+    return (
+      <Dialog title={title} onClose={onClose}>
+        <p>The link is shown only now. It works until {moment(toMs(made.expires_at))}, unless you revoke it under Access.</p>
+        <Command line={location.origin + made.url} />
+        {made.kept_until && (
+          <p class="notice warn">The history that it shows may end sooner, on {moment(toMs(made.kept_until))}. A snapshot would keep it.</p>
+        )}
+      </Dialog>
+    );
+  }
+  const share = async (field: (name: string) => string) => {
+    setMade(await send("post", "/shares", { body: { path, at, seconds: Number(field("seconds")) } }));
+    return "";
+  };
+  return (
+    <Ask title={title} verb="Make link" act={share} onClose={onClose} onDone={() => {}}>
+      <p>
+        Everybody who has the link can read this without a login, {at ? `as it was on ${moment(toMs(at))}` : "with all later changes"}. The
+        link shows nothing else, and ends with your own rights.
+      </p>
+      <Lifetime label="Works for" />
+    </Ask>
+  );
+}
+
+export function ShareLinks() {
+  const links = useGet("/shares", undefined, REFRESH_MS);
+  const [ending, setEnding] = useState<Link>();
+  const revoke = async ({ id, path }: Link) => {
+    await send("delete", "/shares", { query: { id } });
+    return `Revoked the link to ${nameOf(path)}.`;
+  };
+  const maker: Column<Link>[] = useCan().administer ? [["User", (link) => link.user && <b>{link.user}</b>]] : [];
+  return (
+    <Card title="Share links" note="With a link, people read a file or a directory without a login.">
+      <Await of={links}>
+        {({ links }) => (
+          <Table
+            label="Share links"
+            rows={links}
+            first={50}
+            id={(link) => link.id}
+            empty="There are no links. To make one, select a name under Files and press Share."
+            columns={[
+              ["Path", (link) => <bdi>{pathText(link.path)}</bdi>, "wide"],
+              ...maker,
+              ["Shows", (link) => (link.at ? moment(toMs(link.at)) : "the present")],
+              ["Made", (link) => <Since at={link.made_at} />],
+              ["Ends", (link) => moment(toMs(link.expires_at))],
+              [
+                "Actions",
+                (link) => <End verb="Revoke" what={`the link to ${nameOf(link.path)}`} onClick={() => setEnding(link)} />,
+                "number",
+              ],
+            ]}
+          />
+        )}
+      </Await>
+      {ending && (
+        <Ask
+          title={`Revoke the link to ${nameOf(ending.path)}`}
+          verb="Revoke"
+          isRisky
+          act={() => revoke(ending)}
+          onClose={() => setEnding(undefined)}
+        >
+          <p>The link stops working, and its downloads end within seconds. No file is deleted.</p>
+        </Ask>
+      )}
+    </Card>
+  );
+}

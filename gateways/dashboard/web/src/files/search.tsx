@@ -1,0 +1,59 @@
+// The names that a search has found below a directory.
+
+import { useGet } from "../api/load";
+import type { Instant, Reply } from "../api/types";
+import { link } from "../route";
+import { KindIcon } from "../ui/icon";
+import { Await, Since } from "../ui/states";
+import { Table } from "../ui/table";
+import { bytes, counted } from "../words";
+import { nameOf, pathText, visible } from "./paths";
+
+const FOUND_MAX = 1000;
+
+type Found = Reply<"/files/search">["entries"][number];
+
+export function Search({ path, text, at }: { path: string; text: string; at?: Instant }) {
+  const search = useGet("/files/search", { path, text, at, limit: FOUND_MAX });
+  const name = (found: Found) => (
+    <span class="found">
+      <KindIcon kind={found.kind} />
+      <a href={link("files", found.kind === "directory" ? { path: found.path, at } : { path: found.directory, at, open: found.path })}>
+        <bdi>{visible(found.name)}</bdi>
+      </a>
+    </span>
+  );
+  const place = ({ directory }: Found) => (
+    <a class="quiet" href={link("files", { path: directory, at })}>
+      <bdi>{pathText(directory)}</bdi>
+    </a>
+  );
+  return (
+    <div class="stack" aria-busy={!search.isCurrent}>
+      <Await of={search}>
+        {({ entries, complete }) => (
+          <>
+            <p role="status">
+              <b>{counted(entries.length, "name")}</b> with “{text}” in <bdi>{path === "/" ? "all files" : nameOf(path)}</bdi> and below.
+              {!complete && " There may be more: search for more letters, or in a subdirectory."}
+            </p>
+            <Table
+              label="Found"
+              rows={entries}
+              first={100}
+              isPlain
+              id={(found) => found.path}
+              empty="Search for a part of a name, or for a pattern such as *.csv."
+              columns={[
+                ["Name", name, "wide"],
+                ["In", place, "wide"],
+                ["Modified", ({ modified_at }) => modified_at && <Since at={modified_at} />, "number"],
+                ["Size", ({ size }) => size !== null && bytes(size), "number"],
+              ]}
+            />
+          </>
+        )}
+      </Await>
+    </div>
+  );
+}
