@@ -35,8 +35,8 @@ mod purges;
 pub mod registry;
 mod rights;
 pub mod service;
-pub mod share_links;
-mod state;
+mod share_links;
+pub mod state;
 mod web;
 
 pub use last_known::last_known_stores;

@@ -155,9 +155,9 @@ fn the_digest_changes_with_what_people_store_and_not_while_idle() {
     let idle = registry.digest();
     let before = registry.table.clone();
     registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch: 1, ..Default::default() }));
-    (2..9).for_each(|epoch| {
-        drop(registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() })))
-    });
+    for epoch in 2..9 {
+        registry.apply(Command::RaiseEpoch(pb::RaiseEpoch { epoch, ..Default::default() }));
+    }
     registry.apply(Command::RaisePurgeFence(START));
     let sample = Some(pb::Sample { start: START, ..Default::default() });
     registry.apply(Command::RecordHistory(pb::RecordHistory { sample, events: vec![Default::default()] }));
