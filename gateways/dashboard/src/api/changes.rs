@@ -148,7 +148,7 @@ async fn move_all(
                 // Each further move would wait as long.
                 Err(error) if error.code == Code::Unavailable => return Err(error),
                 Err(error) => {
-                    refused.push(json!({ "path": from, "error": error.message, "code": error.code }))
+                    refused.push(json!({ "path": from, "error": error.message, "code": error.code }));
                 }
             }
         }

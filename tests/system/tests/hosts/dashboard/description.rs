@@ -96,7 +96,7 @@ fn examples(up: &Up, browser: &Browser) -> Vec<(&'static str, String, Value)> {
         ("GET", route("/files?path=/d&deleted=true&limit=2"), none.clone()),
         ("POST", route("/snapshots"), json!({ "path": "/d", "name": "s" })),
         ("GET", route("/snapshots?path=/d"), none.clone()),
-        ("GET", route("/files/search?path=/&text=f&limit=5"), none.clone()),
+        ("GET", route("/files/search?path=/d&text=f&limit=5"), none.clone()),
         ("GET", route("/files/zip?path=/d&names=f/below&check=true"), none.clone()),
         ("GET", route("/policies?path=/d"), none.clone()),
         ("PUT", route("/policies"), json!({ "path": "/d", "set": ["stripe=1M"] })),
