@@ -73,6 +73,8 @@ pub(crate) struct Context<'c, 't, T: Table + ?Sized> {
     pub by: String,
     /// The number of a user who asks by a grant.
     pub user: u64,
+    /// What limits that user.
+    pub reach: Option<pb::Reach>,
     /// The tallies that this command has read, as they are now ([`crate::tally`]).
     pub tallies: BTreeMap<InodeId, pb::Tally>,
 }
@@ -100,6 +102,7 @@ impl<'c, 't, T: Table + ?Sized> Context<'c, 't, T> {
             queued: None,
             by: String::new(),
             user: 0,
+            reach: None,
             tallies: BTreeMap::new(),
         })
     }

@@ -4,6 +4,7 @@
 //! [`eggs_proto::shard_writes`] names the function of each operation.
 
 pub(crate) mod abandon_eden;
+mod check_area;
 pub(crate) mod collect;
 pub(crate) mod collect_attributes;
 pub(crate) mod count_entries;
