@@ -145,6 +145,9 @@ async fn sync(
     transfer.remote = remote.as_ref().map(|remote| remote.client.clone());
     let view = transfer.remote.as_ref().unwrap_or(run.client()).at(options.at).with_whole_trees();
     let (from, state) = ends::source(&view, source).await?;
+    if options.delete {
+        from.check_whole(view.client()).await?;
+    }
     let destination = destination.for_source(source)?;
     let is_rollback = remote.is_none() && rollback::is_rollback(source, &destination, options.at);
     let mirrored = match (&remote, source) {
@@ -154,6 +157,7 @@ async fn sync(
         (None, Location::Cluster(_)) => Mirrored::Objects,
     };
     let copier = Copier::new(&transfer, &view, keeps_owners, options.checksum, mirrored);
+    let copier = if matches!(source, Location::Local(_)) { copier.uploading() } else { copier };
     let device = ends::check_mounts(&view, source, &destination, options).await?;
     let to = match remote {
         Some(_) => ends::destination(&run.client().at(Time::ZERO), &destination, None, options).await?,

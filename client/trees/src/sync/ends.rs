@@ -19,7 +19,7 @@ use crate::overlap::{CopyEnds, Direction, SOURCE_INSIDE};
 use crate::path::{IN_CLUSTER, behind_links, stat_behind_links};
 use crate::run::Run;
 use crate::transfer::blocking;
-use crate::transfer::destination::{INTO_ITSELF, is_below, own_attributes};
+use crate::transfer::destination::{INTO_ITSELF, is_below};
 use crate::{About, ClusterPath, Error, Hint, NotKept, Result, walk, xattrs};
 
 /// A directory on this host or in the cluster.
@@ -85,6 +85,18 @@ pub(crate) enum ReadEnd {
 }
 
 impl ReadEnd {
+    /// Refuses a directory above the user's grants. It lists only the way to them, so all else would seem to be deleted.
+    pub(crate) async fn check_whole(&self, client: &Client) -> Result {
+        let ReadEnd::Cluster(inode, path) = self else { return Ok(()) };
+        if client.reads_all_of(*inode).await.about(path)? {
+            return Ok(());
+        }
+        Err(Error::refused(
+            path,
+            "permission denied: deleting what the source lacks needs a grant for all of it",
+        ))
+    }
+
     pub(crate) fn below(&self, item: &Item) -> ReadEnd {
         match (self, &item.source) {
             (ReadEnd::Cluster(_, path), Origin::Cluster(entry)) => {
@@ -207,7 +219,7 @@ pub(crate) async fn destination(
         if options.dry_run {
             return Ok(WriteEnd::Nothing);
         }
-        client.mkdir_all_with(above.as_bytes(), Some(own_attributes(0o755))).await.about(&above)?;
+        client.mkdir_all_with(above.as_bytes(), Some(client.own_attributes(0o755))).await.about(&above)?;
     }
     let path = behind_links(&client.at(Time::ZERO), path).await?;
     let above = path.parent();
