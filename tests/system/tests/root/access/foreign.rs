@@ -247,7 +247,7 @@ async fn try_reads(scene: &Scene, ann: &Plain) -> BTreeSet<&'static str> {
                 Some(Reply::GetTotals(totals)) => assert_eq!(totals.reports, []),
                 Some(Reply::GetPlaces(places)) => assert_eq!(places.directories[0].retention, None),
                 Some(Reply::Stat(stat)) => {
-                    assert_eq!(stat.attributes.unwrap().policies.unwrap().retention, None)
+                    assert_eq!(stat.attributes.unwrap().policies.unwrap().retention, None);
                 }
                 Some(Reply::Walk(walk)) => assert_eq!(walk.policies.unwrap().retention, None),
                 Some(Reply::ListUntold(page)) => {
