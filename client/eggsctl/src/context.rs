@@ -11,7 +11,7 @@ use eggs_client::{
     Program, Refusal,
 };
 use eggs_report::view::is_closed;
-use eggs_trees::{ClusterPath, Event, Trees, own_attributes};
+use eggs_trees::{ClusterPath, Event, Trees};
 
 use crate::cache::PeerArgs;
 use crate::failure::{Failure, Outcome, was_denied};
@@ -272,7 +272,7 @@ pub async fn failure_in_directory(client: &Client, path: &ClusterPath, error: Cl
 
 /// Begins a new entry of this user, which inherits from its directory.
 pub fn own_entry<'a>(client: &'a Client, path: &ClusterPath) -> NewEntry<'a> {
-    let own = own_attributes(0);
+    let own = client.own_attributes(0);
     client.make(path).owner(own.uid, own.gid).inherit()
 }
 

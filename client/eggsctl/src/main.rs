@@ -22,6 +22,7 @@ mod modes;
 mod moment;
 mod mount_helper;
 mod output;
+mod own_part;
 mod printer;
 mod progress;
 mod prompt;

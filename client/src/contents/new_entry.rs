@@ -69,6 +69,13 @@ impl Directory {
 }
 
 impl Target<'_> {
+    fn client(&self) -> &Client {
+        match self {
+            Target::Path(client, _) => client,
+            Target::Name(directory, _) => &directory.client,
+        }
+    }
+
     /// The directory, and the name in it.
     async fn find(&self) -> Result<(Directory, Bytes)> {
         match self {
@@ -81,7 +88,9 @@ impl Target<'_> {
 /// # Options
 impl<'a> NewEntry<'a> {
     fn new(target: Target<'a>) -> Self {
-        let (attributes, more, replace) = Default::default();
+        let (more, replace) = Default::default();
+        let (uid, gid) = target.client().owner().unwrap_or_default();
+        let attributes = NewAttributes { uid, gid, ..NewAttributes::default() };
         NewEntry {
             target,
             mode: None,
@@ -108,7 +117,7 @@ impl<'a> NewEntry<'a> {
         NewEntry { mode: Some(mode), ..self }
     }
 
-    /// Default: user and group 0.
+    /// Default: those of the [user](Client::owner), or else user and group 0.
     pub fn owner(mut self, uid: u32, gid: u32) -> Self {
         (self.attributes.uid, self.attributes.gid) = (uid, gid);
         self

@@ -33,7 +33,7 @@ const TRY_EVERY: Duration = Duration::from_secs(5);
 /// Directories that an earlier version has filled are listed, until the janitor has counted them.
 #[derive(Debug)]
 pub struct Census {
-    client: Client,
+    pub(super) client: Client,
     freshness: Freshness,
     /// Of the directories whose stored totals were not believed.
     sums: Mutex<HashMap<InodeId, Totals>>,

@@ -14,7 +14,7 @@ use crate::path::behind_links;
 use crate::run::Run;
 use crate::transfer::Transfer;
 use crate::transfer::destination::{
-    INTO_ITSELF, give_more, is_below, make_or_find, make_or_update, named_file, own_attributes, update,
+    INTO_ITSELF, give_more, is_below, make_or_find, make_or_update, named_file, update,
 };
 use crate::transfer::hard_links::{CopyName, LinkedFile};
 use crate::transfer::inherit::{Carried, Filling};
@@ -178,7 +178,7 @@ impl CopyTree {
                 let own = Carried { attributes: to.attributes, more };
                 let new = self
                     .filling
-                    .inherit(own, InodeType::Directory, &to.directory, name, Replace::Refuse)
+                    .inherit(client, own, InodeType::Directory, &to.directory, name, Replace::Refuse)
                     .await?;
                 let directory = make_or_find(&to.directory, name, new.attributes, new.more).await?;
                 self.filling.enter(client, directory.inode()).await?;
@@ -207,8 +207,8 @@ impl CopyTree {
                 let mtime = Some(of.mtime.0).filter(|_| !of.mtime.is_unset());
                 NewAttributes { mode: of.mode, uid: of.uid, gid: of.gid, mtime }
             }
-            Some(of) => own_copy(of),
-            None => own_attributes(usual_mode),
+            Some(of) => own_copy(self.view.client(), of),
+            None => self.view.client().own_attributes(usual_mode),
         }
     }
 
@@ -236,7 +236,8 @@ impl CopyTree {
         }
         let kind = original.kind().unwrap_or(InodeType::File);
         let replace = if original.is_file() { self.replace } else { Replace::Refuse };
-        self.filling.inherit(own, kind, into, to.name().unwrap_or_default(), replace).await.about(to)
+        let name = to.name().unwrap_or_default();
+        self.filling.inherit(self.view.client(), own, kind, into, name, replace).await.about(to)
     }
 
     fn options(&self, attributes: NewAttributes, size_hint: Option<u64>) -> CreateOptions {
@@ -408,8 +409,8 @@ impl PageVisitor for CopyTree {
 }
 
 /// Attributes of a copy that belongs to this user. A program that runs as its owner must not run as another user.
-fn own_copy(of: &Metadata) -> NewAttributes {
-    let mut copy = own_attributes(xattrs::mode_without_acl(&of.xattrs, of.mode));
+fn own_copy(client: &Client, of: &Metadata) -> NewAttributes {
+    let mut copy = client.own_attributes(xattrs::mode_without_acl(&of.xattrs, of.mode));
     if copy.uid != of.uid {
         copy.mode &= !0o4000;
     }

@@ -23,7 +23,7 @@ use crate::local::{ShortPath, own_name, special_file};
 use crate::overlap::{CopyEnds, Direction};
 use crate::path::check_local;
 use crate::run::Run;
-use crate::transfer::destination::{named_file, own_attributes};
+use crate::transfer::destination::named_file;
 use crate::transfer::{Transfer, blocking};
 use crate::walk::{self, Entered, Visitor};
 use crate::xattrs::{self, Xattrs};
@@ -61,6 +61,7 @@ impl Trees {
     /// into that directory under its own name. A file appears when it is complete.
     ///
     /// Below a setgid directory, copies get its group in place of this user's. Those without an ACL get its default ACL.
+    /// If the cluster's user has a uid and gid, all copies belong to those.
     pub fn put<'a>(
         &'a self,
         sources: Vec<Input>,
@@ -229,7 +230,7 @@ async fn put_stream(
 ) -> Result {
     let Uploader { transfer, replace, .. } = uploader;
     let to = named_file(transfer.client(), to, *replace).await?;
-    let own = own_attributes(0);
+    let own = transfer.client().own_attributes(0);
     let new = transfer.client().make(&to).owner(own.uid, own.gid).replace(*replace).inherit();
     let put = new.progress(transfer.progress.counter(0, 1.0)).file_from_stream(input).await;
     transfer.copied(put.map_err(|error| Error::of_copy(name, &to, error))?.size);

@@ -9,6 +9,7 @@ use eggs_client::{Client, ListOptions, ListedSnapshot, Snapshot};
 use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
+use crate::error::unless_refused;
 use crate::options::options;
 use crate::path::escape;
 use crate::retention::collect_soon;
@@ -278,7 +279,7 @@ async fn of_deleted(client: &Client, path: &ClusterPath, mut snapshots: Vec<List
             continue;
         }
         while !missing.is_empty()
-            && let Some(death) = deaths.next().await.about(path)?
+            && let Some(death) = unless_refused(deaths.next().await).about(path)?.flatten()
         {
             if death.owned {
                 missing.remove(&death.target);

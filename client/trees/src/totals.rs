@@ -37,7 +37,8 @@ impl TotalsOptions {
 }
 
 impl Trees {
-    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file counts as itself.
+    /// Adds up what is below a directory, like `du`. A link at the end of `path` is followed, and a file counts as itself. A directory
+    /// above the user's grants has only what is granted below it.
     ///
     /// Reports [`Event::Summed`] for a directory after those in it.
     pub fn totals<'a>(
@@ -56,7 +57,7 @@ impl Trees {
                 }
                 if view.time().is_unset() {
                     let census = options.census(view.client()).await.about(&path)?;
-                    let usage = census.usage(found.inode).await.about(&path)?;
+                    let usage = census.visible_usage(found.inode).await.about(&path)?;
                     *totals.lock() = Totals::of(usage);
                     let visitor = ReadTree { run: run.clone(), census, options: options.clone() };
                     let root = Node::root(found.inode, path, Totals::of(usage));
@@ -87,7 +88,7 @@ impl Visitor for ReadTree {
         if node.depth == self.options.report_depth || (usage.directories == 0 && !has_past(usage)) {
             return Ok(());
         }
-        let children = self.census.children(node.inode).await.about(&node.path)?;
+        let children = self.census.visible_children(node.inode).await.about(&node.path)?;
         entered.children.extend(
             children.into_iter().filter(|child| !child.is_deleted || has_past(child.usage)).map(|child| {
                 Node {

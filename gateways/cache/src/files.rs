@@ -80,12 +80,11 @@ async fn store(state: &Shared, path: &[u8], request: Request) -> Answer {
     if request.headers().contains_key(header::CONTENT_RANGE) || path.ends_with(b"/") {
         return Err(Failure(StatusCode::BAD_REQUEST, "PUT stores one whole file".to_owned()));
     }
-    let uid = rustix::process::geteuid().as_raw();
-    let gid = rustix::process::getegid().as_raw();
+    let own = client.own_attributes(0);
     let above = &path[..path.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1)];
-    client.mkdir_all_inheriting(above, uid, gid, None).await?;
+    client.mkdir_all_inheriting(above, own.uid, own.gid, None).await?;
     let parent = client.directory(above).await?;
-    let entry = client.make(path).replace(Replace::File).owner(uid, gid).inherit();
+    let entry = client.make(path).replace(Replace::File).owner(own.uid, own.gid).inherit();
     let published = upload(&state.budget, &parent, entry, RequestBody::of(request)).await?;
     metrics::counter!("eggs_cache_stored_bytes_total").increment(published.size);
     metrics::counter!("eggs_cache_stored_files_total").increment(1);

@@ -16,7 +16,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use eggs_client::{
     AttributeChanges, Client, ClientError, CreateOptions, Directory, Entry, FileReader, ListOptions, Made,
-    Metadata, MoreAttributes, MountRoot, NewAttributes, PUBLISH_PAUSE, Policies, Refusal, Replace, file_time,
+    Metadata, MoreAttributes, MountRoot, NewAttributes, PUBLISH_PAUSE, Policies, Replace, file_time,
 };
 use eggs_mount_core::attributes::{Changes, Links};
 use eggs_mount_core::names::{EGGS_NAME, TRUSTED_FOR};
@@ -31,6 +31,7 @@ use eggs_proto::{Device, InodeId, SpecialFile, Time};
 use tokio::sync::watch;
 
 use crate::backend::errors::Failure;
+pub(crate) use crate::backend::errors::{is_out_of_reach, leads_nowhere};
 use crate::backend::kept_past::{KeptPast, PageKey};
 use crate::dispatch::Mount;
 use crate::options::ReadTime;
@@ -93,14 +94,6 @@ pub(crate) fn found(metadata: Metadata) -> InodeInfo {
     InodeInfo { attributes, xattrs }
 }
 
-/// Whether an error says that a path cannot be followed to a directory.
-pub(crate) fn leads_nowhere(error: &ClientError) -> bool {
-    matches!(
-        error.refusal(),
-        Some(Refusal::NotFound | Refusal::NotDirectory | Refusal::TooDeep | Refusal::NameTooLong)
-    )
-}
-
 pub(crate) fn listed(entry: Entry) -> Listed {
     Listed { name: entry.name, inode: entry.target, found: entry.metadata.map(found) }
 }
@@ -116,7 +109,7 @@ impl Cluster {
         if let Some(names) = names {
             match self.client.resolve([&self.root[..], &names.join(&b'/')].join(&b'/')).await {
                 Ok(there) if there == directory => return Ok(false),
-                Err(error) if !leads_nowhere(&error) => return Err(error),
+                Err(error) if !is_out_of_reach(&error) => return Err(error),
                 _ => {}
             }
         }
@@ -368,6 +361,9 @@ impl Mount {
         after: &Bytes,
         plus: bool,
     ) -> Result<Page, Failure> {
+        if after.is_empty() {
+            Box::pin(self.cluster.client.look_for_new_grants_in(directory)).await;
+        }
         match view {
             View::Now => self.cluster.page(Time::ZERO, directory, after, plus).await,
             View::At(at) => past::page(self, PageKey { at, directory, after: after.clone(), plus }).await,

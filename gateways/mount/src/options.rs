@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use eggs_client::Durable;
+use eggs_client::{Client, Durable};
+use eggs_mount_core::request::Owner;
 use eggs_proto::Time;
+use rustix::process::geteuid;
 
 /// Reads a time as people type it; the second argument is now. `None`: the text is not a valid time, or names one in the future.
 pub type ReadTime = fn(&str, Time) -> Option<Time>;
@@ -60,9 +62,22 @@ pub struct MoreOptions {
     pub durable: Durable,
     /// The mount holds no directories, so its death delays no other host. Then `durable` has no effect.
     pub no_holds: bool,
+    /// The mount shows the stored owners and stores those of the calling process, whoever its user is.
+    pub stored_owners: bool,
 }
 
 impl MoreOptions {
+    /// The owner of new entries, if the mount stands for one user of the cluster. Such a mount shows everything as owned by the user of
+    /// this host, so that grants decide, and not the modes that colleagues have given their files.
+    pub(crate) fn personal_owner(self, options: &Options, client: &Client) -> Option<Owner> {
+        // No mode stops root.
+        let needs_it = client.is_limited() && !geteuid().is_root();
+        let is_personal =
+            !options.allow_other && !self.stored_owners && (needs_it || client.owner().is_some());
+        let own = client.own_attributes(0);
+        is_personal.then_some(Owner { uid: own.uid, gid: own.gid })
+    }
+
     pub(crate) fn locks_across_hosts(self, options: &Options) -> bool {
         !self.host_locks && !options.read_only && options.at.is_unset()
     }

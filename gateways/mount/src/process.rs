@@ -29,7 +29,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backend::{Cluster, found, leads_nowhere};
+use crate::backend::{Cluster, found, is_out_of_reach};
 use crate::dispatch::Mount;
 use crate::dispatch::deadlines::{enforce_deadlines, report_alive};
 use crate::kernel::{Connection, Gate, Session};
@@ -249,7 +249,7 @@ async fn find(
         past: Default::default(),
     };
     let inode = match tree.directory(&options.path).await {
-        Err(error) if can_lack_root && leads_nowhere(&error) => {
+        Err(error) if can_lack_root && is_out_of_reach(&error) => {
             find_moved(&cluster, pending.mountpoint(), options).await
         }
         directory => Some(directory?.inode()),
@@ -258,11 +258,13 @@ async fn find(
         cluster.shown.send_modify(|shown| shown.directory = inode);
     }
     let root = found(tree.stat_inode(inode.unwrap_or(InodeId::ROOT)).await?);
+    let owner = more.personal_owner(options, &client);
     let settings = Settings {
         view,
         read_only: options.read_only,
-        uid: options.uid,
-        gid: options.gid,
+        uid: options.uid.or(owner.map(|_| rustix::process::geteuid().as_raw())),
+        gid: options.gid.or(owner.map(|_| rustix::process::getegid().as_raw())),
+        owner,
         believed: options.believed,
     };
     let stage = match options.read_only || view != View::Now {

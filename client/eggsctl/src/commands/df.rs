@@ -11,11 +11,13 @@ use eggs_report::{ClassSpace, Collection, Disk, heard_map};
 use eggs_trees::{ClusterPath, DirectoryUsage, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::args::{HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::{JsonStored, count, json_time, percent, size, stored_remark, table};
+use crate::own_part::OwnPart;
 use crate::stderr::warn;
 use crate::tables::{collection_line, disk_table, sort_disks};
 
@@ -27,6 +29,8 @@ const TOTALS_MAX: Duration = Duration::from_secs(6);
 /// The last lines say what uses it: live data and history. Those are sizes as files are read. The disks hold more for
 /// redundancy, and less where files share contents, have holes, or are small enough to be kept with their names.
 /// `eggsctl du --past -h -d 1` says in which directories they are.
+///
+/// Users without a role in the cluster get their granted directories instead.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub struct Df {
@@ -82,6 +86,13 @@ impl JsonTotals {
 impl Df {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
+        if client.is_limited() {
+            let own = OwnPart::read(context, client).await?;
+            return match self.json.json {
+                true => context.out.json(&json!({ "directories": own.json() })),
+                false => context.out.line(own.text()),
+            };
+        }
         let mut map = heard_map(client).await?;
         let collection = Collection::of(&map);
         sort_disks(&mut map);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use eggs_proto::lease::FILE_CLAIMS_MAX;
-use eggs_trees::{ClusterPath, own_attributes, times};
+use eggs_trees::{ClusterPath, times};
 
 use crate::context::{Context, failure_in_directory};
 use crate::failure::Outcome;
@@ -46,7 +46,7 @@ fn time_or_zero(text: &str) -> Result<Duration, String> {
 impl Lock {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
-        let mut lock = client.lock(self.path.as_bytes()).attributes(own_attributes(0o644));
+        let mut lock = client.lock(self.path.as_bytes()).attributes(client.own_attributes(0o644));
         lock = lock
             .shared(self.shared)
             .lifetime(self.ttl)

@@ -5,7 +5,7 @@ use clap::Args;
 use eggs_client::{AttributeChanges, Client, MoreAttributes, Refusal};
 use eggs_proto::InodeId;
 use eggs_proto::balance::SPREAD;
-use eggs_trees::{About, ClusterPath, own_attributes};
+use eggs_trees::{About, ClusterPath};
 
 use crate::context::{Context, failure, own_entry};
 use crate::failure::{Failure, Outcome};
@@ -57,7 +57,7 @@ impl Mkdir {
             new.directory().await.about(path)?;
             return Ok(());
         }
-        let own = own_attributes(0);
+        let own = client.own_attributes(0);
         let made = client.mkdir_all_inheriting(path, own.uid, own.gid, self.mode).await.about(path)?;
         if self.spread {
             let changes = AttributeChanges { set_xattrs: mark, ..AttributeChanges::default() };

@@ -63,6 +63,10 @@ pub struct Mount {
     /// Show everything as owned by this group
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
+    /// Show the owners that are stored, and give new files those of the calling process. Without this and --allow-other, a user who has
+    /// only grants, or a uid in the cluster, is shown as the owner of everything
+    #[arg(long)]
+    stored_owners: bool,
     /// How long names and attributes are cached. With --offline, the default is 0
     #[arg(long, value_name = "TIME", default_value = "1s", default_value_if("offline", "true", "0s"), value_parser = duration_or_none)]
     meta_ttl: Duration,
@@ -278,6 +282,7 @@ impl Mount {
         let flags = [
             (self.read_only, "--read-only"),
             (self.allow_other, "--allow-other"),
+            (self.stored_owners, "--stored-owners"),
             (self.no_exec, "--no-exec"),
             (self.whole_files, "--whole-files"),
             (self.no_holds, "--no-holds"),

@@ -1,17 +1,22 @@
 //! `status`: the health of the cluster, by the rules of the registry itself.
 
 use clap::Args;
+use eggs_client::Client;
 use eggs_proto::{GroupId, pb};
 use eggs_report::view::View;
 use eggs_report::{GroupCounts, Status as Report, check_health, heard_map, old_policies};
+use serde_json::json;
 
 use crate::args::JsonFlag;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::count;
+use crate::own_part::OwnPart;
 use crate::tables::{self, collection_line, disk_table, host_table, more_old_policies, sort_disks};
 
 /// Print the health of the cluster: what it can lose, replicas, leaders, hosts, disks
+///
+/// Users without a role in the cluster get their granted directories instead.
 ///
 /// For scripts: eggsctl status --check
 #[derive(Debug, Args)]
@@ -30,6 +35,10 @@ pub struct Status {
 impl Status {
     pub async fn run(self, context: &Context) -> Outcome {
         let client = context.client().await?;
+        // Scripts that ask about the health are refused, since such a user cannot know it.
+        if client.is_limited() && !self.wait && !self.check {
+            return self.print_own_part(context, client).await;
+        }
         let (mut map, well) = match (self.wait, self.check) {
             (true, _) => tables::wait(context, client).until_healthy().await?,
             (false, true) => check_health(client).await?,
@@ -69,6 +78,20 @@ impl Status {
             }
         }
         Ok(())
+    }
+
+    async fn print_own_part(&self, context: &Context, client: &Client) -> Outcome {
+        let own = OwnPart::read(context, client).await?;
+        let cluster = client.cluster_id().to_string();
+        let user = client.login().map_or("", |login| login.name.as_str());
+        let out = &context.out;
+        if self.json.json {
+            return out.json(&json!({ "cluster": cluster, "user": user, "directories": own.json() }));
+        }
+        out.line(format_args!("cluster  {cluster} at {}", context.global.shuckle().join(", ")))?;
+        out.line(format_args!("user     {user}; hosts, disks and their health need a role in the cluster"))?;
+        out.line("")?;
+        out.line(own.text())
     }
 }
 

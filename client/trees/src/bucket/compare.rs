@@ -120,7 +120,7 @@ pub(super) async fn is_sent(job: &Job, key: &str, file: &Metadata, listed: &List
         return Ok(has_access && stated.extra.of == attributes::fingerprint(&xattrs));
     }
     // The object of another program may have more than the file.
-    let has = stated.with_tags(job, key).await?.imported(file.crc.unwrap_or_default(), None).xattrs;
+    let has = stated.with_tags(job, key).await?.imported(job, file.crc.unwrap_or_default(), None).xattrs;
     let headers = |xattrs: &Xattrs| attributes::record_in(xattrs).unwrap_or_default().headers;
     let has_headers = headers(&has);
     Ok(xattrs.iter().all(|xattr| xattr.0 == RECORD || xattr.0 == NOTED || has.contains(xattr))

@@ -17,7 +17,7 @@ use super::{Job, folder_blobs};
 use crate::error::unless_missing;
 use crate::transfer::destination::make_or_find;
 use crate::walk::{self, Entered, Visitor};
-use crate::{About, ClusterPath, Error, Result, SyncChange, TreePath, own_attributes};
+use crate::{About, ClusterPath, Error, Result, SyncChange, TreePath};
 
 struct Fetch {
     job: Arc<Job>,
@@ -67,7 +67,7 @@ pub(super) async fn run(job: &Arc<Job>, destination: &ClusterPath) -> Result {
     let path = if is_into { destination.join(address.name().as_bytes()) } else { destination.clone() };
     let mut directory = unless_missing(client.directory(&path).await).about(&path)?;
     if directory.is_none() && !job.options.dry_run {
-        client.mkdir_all_with(&path, Some(own_attributes(0o755))).await.about(&path)?;
+        client.mkdir_all_with(&path, Some(client.own_attributes(0o755))).await.about(&path)?;
         directory = Some(client.directory(&path).await.about(&path)?);
     }
     job.summary.lock().has_started = true;
@@ -130,7 +130,7 @@ impl Visitor for Fetch {
                     make_or_find(
                         above,
                         name,
-                        own_attributes(0o755),
+                        job.run.client().own_attributes(0o755),
                         MoreAttributes { xattrs, ..Default::default() },
                     )
                     .await

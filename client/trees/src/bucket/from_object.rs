@@ -13,7 +13,7 @@ use eggs_s3_core::record::{self, Algorithm, Record, Sum, Tags};
 use super::Job;
 use super::attributes::{self, CONTENT_TYPE, DIRECTORY_TYPE, EXPORT, EXTRA, Extra, FIELDS, FOLDER};
 use crate::xattrs::{self, Xattrs};
-use crate::{NotKept, Result, own_attributes};
+use crate::{NotKept, Result};
 
 const XATTR_NAME_BYTES_MAX: usize = 255;
 /// What servers answer for an object that was stored without a type.
@@ -94,13 +94,13 @@ impl Stated {
     }
 
     /// `crc` is that of the contents. `existing` has these contents already, and keeps what the object does not say.
-    pub fn imported(&self, crc: u32, existing: Option<&Metadata>) -> Imported {
+    pub fn imported(&self, job: &Job, crc: u32, existing: Option<&Metadata>) -> Imported {
         let (mut xattrs, has_all) = match existing.filter(|existing| self.may_be_copy_of(existing)) {
             Some(original) => (attributes::xattrs_of(original), true),
             None => self.xattrs(crc),
         };
         let usual = existing.map_or_else(
-            || own_attributes(attributes::usual_mode(self.kind)),
+            || job.run.client().own_attributes(attributes::usual_mode(self.kind)),
             |&Metadata { mode, uid, gid, .. }| NewAttributes { mode, uid, gid, mtime: None },
         );
         let mut mode = self.mode.unwrap_or(usual.mode);

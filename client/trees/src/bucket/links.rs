@@ -12,12 +12,12 @@ use crate::{About, Result};
 const RCLONE_SUFFIX: &str = ".rclonelink";
 
 /// The attributes of the link that an object is. `None`: it is a file.
-pub(super) fn attributes(object: &Object, key: &str) -> Option<NewAttributes> {
+pub(super) fn attributes(job: &Job, object: &Object, key: &str) -> Option<NewAttributes> {
     let stated = Stated::of(object.clone(), key, InodeType::Symlink);
     let is_marked = object.metadata.get("is_symlink").is_some_and(|mark| mark == "true");
     let has_link_mode = stated.mode.is_some() && !key.ends_with(RCLONE_SUFFIX);
     let is_link = (is_marked || has_link_mode) && !stated.is_ours && object.size > 0;
-    is_link.then(|| NewAttributes { mode: 0o777, ..stated.imported(0, None).attributes })
+    is_link.then(|| NewAttributes { mode: 0o777, ..stated.imported(job, 0, None).attributes })
 }
 
 /// Whether both are links, with the same target.
@@ -31,5 +31,5 @@ pub(super) async fn are_same(job: &Job, key: &str, link: &Metadata, listed: &Lis
         read => read.map_err(|error| job.read_failure(key, &error))?,
     };
     let target = job.run.client().read_link_inode(link.inode).await.about(key)?;
-    Ok(attributes(&object, key).is_some() && object.size == link.size && target == pieces.concat())
+    Ok(attributes(job, &object, key).is_some() && object.size == link.size && target == pieces.concat())
 }

@@ -50,6 +50,10 @@ pub(super) async fn run(
     export: Option<u64>,
     left_out: Arc<Tally>,
 ) -> Result {
+    if job.options.delete && !view.client().reads_all_of(directory).await.about(&path)? {
+        let why = "permission denied: your grants cover only a part of it, and the objects of the rest would be deleted";
+        return Err(Error::refused(&path, why));
+    }
     if earlier.is_none() {
         // Wrong keys and a missing bucket are refused before anything is counted.
         job.bucket.list("", None).await.map_err(|error| Error::of_bucket(job.bucket.address(), &error))?;

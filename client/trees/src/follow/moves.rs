@@ -17,7 +17,7 @@ use super::replica::Replica;
 use crate::diff::Matching;
 use crate::error::{unless_missing, unless_refused};
 use crate::run::Run;
-use crate::transfer::destination::{make_or_find, own_attributes};
+use crate::transfer::destination::make_or_find;
 use crate::{About, ClusterPath, Difference, Error, Event, Result, TreePath, Trees};
 
 /// Of each kind, files and directories, in one round. Further ones are copied.
@@ -175,7 +175,8 @@ impl Mover<'_> {
                     self.client.directory_with(found.inode, found.policies, String::from_utf8_lossy(name))?
                 }
                 None => {
-                    make_or_find(&directory, name, own_attributes(0o700), MoreAttributes::default()).await?
+                    let private = self.client.own_attributes(0o700);
+                    make_or_find(&directory, name, private, MoreAttributes::default()).await?
                 }
             };
         }

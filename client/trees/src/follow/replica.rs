@@ -10,7 +10,7 @@ use eggs_proto::{InodeId, Time};
 use super::record::Record;
 use crate::error::unless_missing;
 use crate::path::{behind_links, escape};
-use crate::transfer::destination::{make_or_find, own_attributes};
+use crate::transfer::destination::make_or_find;
 use crate::{
     About, ClusterPath, Error, Event, Hint, Location, Observer, Result, SnapshotOptions, TreePath, Trees,
 };
@@ -47,11 +47,11 @@ pub(super) async fn find(
 async fn make(client: &Client, path: &ClusterPath) -> eggs_client::Result<Directory> {
     let above = path.parent();
     if unless_missing(client.directory(&above).await)?.is_none() {
-        client.mkdir_all_with(&above, Some(own_attributes(0o755))).await?;
+        client.mkdir_all_with(&above, Some(client.own_attributes(0o755))).await?;
     }
     let parent = client.directory(&above).await?;
-    make_or_find(&parent, path.name().unwrap_or_default(), own_attributes(0o700), MoreAttributes::default())
-        .await
+    let private = client.own_attributes(0o700);
+    make_or_find(&parent, path.name().unwrap_or_default(), private, MoreAttributes::default()).await
 }
 
 /// A destination that this follower alone writes.

@@ -17,7 +17,7 @@ use crate::local::read::{LocalFile, read_small};
 use crate::local::special_file;
 use crate::transfer::destination::{find_instead, give_more};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
-use crate::transfer::inherit::Carried;
+use crate::transfer::inherit::{Carried, owned_by};
 use crate::transfer::sending::{Original, Sending, span_bytes_max};
 use crate::transfer::{Transfer, blocking};
 use crate::{About, ClusterPath, Error, Result, xattrs};
@@ -77,11 +77,13 @@ impl Uploader {
     }
 
     fn carried(&self, local: &Metadata, xattrs: &Xattrs) -> Carried {
-        let exact = Carried { attributes: attributes_of(local), more: xattrs::more(xattrs) };
+        let client = self.transfer.client();
+        let attributes = owned_by(client.owner(), attributes_of(local), local.is_dir());
+        let exact = Carried { attributes, more: xattrs::more(xattrs) };
         match &self.above {
-            Some(above) if local.is_dir() => exact.below(above, InodeType::Directory),
-            Some(above) if local.is_symlink() => exact.below(above, InodeType::Symlink),
-            Some(above) => exact.below(above, InodeType::File),
+            Some(above) if local.is_dir() => exact.below(client, above, InodeType::Directory),
+            Some(above) if local.is_symlink() => exact.below(client, above, InodeType::Symlink),
+            Some(above) => exact.below(client, above, InodeType::File),
             None => exact,
         }
     }
@@ -242,7 +244,7 @@ fn batches(files: Vec<LocalFile>) -> Vec<Vec<LocalFile>> {
     batches
 }
 
-/// The copy has the same owner and permissions.
+/// The owner and permissions of the original.
 fn attributes_of(local: &Metadata) -> NewAttributes {
     NewAttributes { mode: local.mode() & 0o7777, uid: local.uid(), gid: local.gid(), mtime: None }
 }

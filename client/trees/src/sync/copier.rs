@@ -21,6 +21,7 @@ use crate::put::files::Uploader;
 use crate::remove::remove_tree;
 use crate::transfer::destination::{make_or_find, update};
 use crate::transfer::hard_links::{CopyName, LinkedFile};
+use crate::transfer::inherit::owned_by;
 use crate::transfer::{Transfer, blocking};
 use crate::xattrs::Mirrored;
 use crate::{About, ClusterPath, Error, Removed, Result, xattrs};
@@ -33,6 +34,8 @@ pub(crate) struct Copier {
     get: Downloader,
     copy: CopyTree,
     keeps_owners: bool,
+    /// Copies belong to this uid and gid, whatever their originals have.
+    owner: Option<(u32, u32)>,
     checksum: bool,
     mirrored: Mirrored,
 }
@@ -51,9 +54,16 @@ impl Copier {
             get: Downloader { transfer: transfer.clone(), view: view.clone(), no_clobber: false },
             copy: CopyTree::exact(transfer.clone(), view, Replace::File),
             keeps_owners,
+            owner: None,
             checksum,
             mirrored,
         }
+    }
+
+    /// For a local source. If the cluster's user has a uid and gid, copies get those, and another owner is no difference.
+    pub(crate) fn uploading(self) -> Copier {
+        let owner = self.transfer.client().owner();
+        Copier { owner, keeps_owners: self.keeps_owners && owner.is_none(), ..self }
     }
 
     /// The directory itself. With `make` it is made, with these attributes; otherwise it may not exist.
@@ -70,7 +80,8 @@ impl Copier {
             }
             (WriteEnd::Named(parent, path), Some(state @ &State { mode, uid, gid, .. })) => {
                 let (name, more) = (path.name().unwrap_or_default(), xattrs::more(&state.xattrs));
-                let made = make_or_find(parent, name, NewAttributes { mode, uid, gid, mtime: None }, more);
+                let attributes = owned_by(self.owner, NewAttributes { mode, uid, gid, mtime: None }, true);
+                let made = make_or_find(parent, name, attributes, more);
                 WriteEnd::Cluster(made.await.about(path)?, path.clone())
             }
             (WriteEnd::Named(parent, path), None) => {
@@ -273,6 +284,7 @@ impl Copier {
     async fn set(&self, found: &Metadata, path: &ClusterPath, state: &State, mtime: Option<Time>) -> Result {
         let &State { mode, uid, gid, .. } = state;
         let attributes = NewAttributes { mode, uid, gid, mtime: mtime.map(|time| time.0) };
+        let attributes = owned_by(self.owner, attributes, found.is_directory());
         update(self.transfer.client(), found, attributes, &state.xattrs, self.mirrored).await.about(path)
     }
 

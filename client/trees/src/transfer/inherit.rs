@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 
 use eggs_client::{Client, Directory, ListOptions, MoreAttributes, NewAttributes, Replace, Result};
+use eggs_proto::acl::SETGID;
 use eggs_proto::properties::Permissions;
 use eggs_proto::{InodeId, InodeType};
 use parking_lot::Mutex;
+
+const SETUID: u32 = 0o4000;
 
 /// The attributes that a copy is made with.
 pub(crate) struct Carried {
@@ -15,10 +18,10 @@ pub(crate) struct Carried {
 
 impl Carried {
     /// With the group and the default ACL of a directory.
-    pub(crate) fn below(self, directory: &Permissions, kind: InodeType) -> Carried {
+    pub(crate) fn below(self, client: &Client, directory: &Permissions, kind: InodeType) -> Carried {
         let NewAttributes { mode, uid, gid, .. } = self.attributes;
         let original = Permissions { mode, uid, gid, xattrs: self.more.xattrs.clone() };
-        self.with(&directory.of_copy(original, kind, rustix::process::getegid().as_raw()))
+        self.with(&directory.of_copy(original, kind, client.own_attributes(0).gid))
     }
 
     fn with(mut self, permissions: &Permissions) -> Carried {
@@ -26,6 +29,20 @@ impl Carried {
         permissions.give_to(&mut self.more.xattrs);
         Carried { attributes: NewAttributes { mode, uid, gid, ..self.attributes }, ..self }
     }
+}
+
+/// The attributes of the copy of a local entry, for a user with the uid and gid `owner`. A program that runs as its owner must not run as
+/// another user.
+pub(crate) fn owned_by(owner: Option<(u32, u32)>, local: NewAttributes, is_directory: bool) -> NewAttributes {
+    let Some((uid, gid)) = owner else { return local };
+    let mut mode = local.mode;
+    if uid != local.uid && !is_directory {
+        mode &= !SETUID;
+    }
+    if gid != local.gid && !is_directory {
+        mode &= !SETGID;
+    }
+    NewAttributes { mode, uid, gid, ..local }
 }
 
 /// The permissions of the directories that a copy has found empty and is filling. Their entries need no look-up.
@@ -50,6 +67,7 @@ impl Filling {
     /// As with cp(1), a file that is replaced keeps its permissions.
     pub(crate) async fn inherit(
         &self,
+        client: &Client,
         carried: Carried,
         kind: InodeType,
         into: &Directory,
@@ -58,11 +76,11 @@ impl Filling {
     ) -> Result<Carried> {
         let known = self.0.lock().get(&into.inode()).cloned();
         if let Some(directory) = known {
-            return Ok(carried.below(&directory, kind));
+            return Ok(carried.below(client, &directory, kind));
         }
         let found = into.inherited_from(name, replace).await?;
         Ok(match found.is_directory() {
-            true => carried.below(&found.permissions(), kind),
+            true => carried.below(client, &found.permissions(), kind),
             false => carried.with(&found.permissions().of_replacement()),
         })
     }

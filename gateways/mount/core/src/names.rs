@@ -50,7 +50,8 @@ use crate::attributes::{Attributes, InodeInfo, View};
 use crate::errno::Errno;
 use crate::numbers::{Incarnation, NodeId};
 use crate::request::{
-    Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Question, Reply, Request, RequestId, Shown,
+    Answer, Call, Event, HandleId, Held, NameInDir, New, Output, Owner, Question, Reply, Request, RequestId,
+    Shown,
 };
 
 pub use dot_eggs::EGGS_NAME;
@@ -83,6 +84,8 @@ pub struct Settings {
     /// Shown as the owner of everything.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
+    /// Set if the mount stands for one user of the cluster. New entries get this owner in place of the calling process's.
+    pub owner: Option<Owner>,
     /// How long the kernel may believe names and attributes.
     pub believed: Duration,
 }

@@ -73,3 +73,16 @@ fn refusal(refusal: Refusal) -> Errno {
         Refusal::Expired | Refusal::Other => Errno::IO,
     }
 }
+
+/// Whether an error says that a path cannot be followed to a directory.
+pub(crate) fn leads_nowhere(error: &ClientError) -> bool {
+    matches!(
+        error.refusal(),
+        Some(Refusal::NotFound | Refusal::NotDirectory | Refusal::TooDeep | Refusal::NameTooLong)
+    )
+}
+
+/// As [`leads_nowhere`]. Above the grants of a user, a missing name is refused like a foreign one.
+pub(crate) fn is_out_of_reach(error: &ClientError) -> bool {
+    leads_nowhere(error) || error.is_outside_grants()
+}

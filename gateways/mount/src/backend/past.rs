@@ -15,7 +15,7 @@ use eggs_proto::{InodeId, Time, names, pb};
 
 use crate::backend::errors::Failure;
 use crate::backend::kept_past::PageKey;
-use crate::backend::{Cluster, found};
+use crate::backend::{Cluster, found, is_out_of_reach};
 use crate::dispatch::Mount;
 
 /// What a name in `.eggs/at` leads to. A name that can be read as a time is one.
@@ -200,7 +200,10 @@ impl SnapshotFinder<'_> {
     async fn parent(&mut self, directory: InodeId, at: Time) -> Result<InodeId, ClientError> {
         let places = match self.places.remove(&directory) {
             Some(places) => places,
-            None => Upkeep::new(&self.cluster.client).places(&[directory]).await?.pop().unwrap_or_default(),
+            None => {
+                let found = if_there(Upkeep::new(&self.cluster.client).places(&[directory]).await)?;
+                found.unwrap_or_default().pop().unwrap_or_default()
+            }
         };
         let left = places.was_in.iter().find(|former| former.until > at.0);
         let parent = InodeId(left.map_or(places.owner, |former| former.directory));
@@ -209,10 +212,10 @@ impl SnapshotFinder<'_> {
     }
 }
 
-/// `None`: it did not exist, or is not kept.
+/// `None`: it did not exist, is not kept, or is outside the user's grants.
 fn if_there<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     match answer {
-        Err(error) if crate::backend::leads_nowhere(&error) || error.is_not_kept() => Ok(None),
+        Err(error) if is_out_of_reach(&error) || error.is_not_kept() => Ok(None),
         answer => answer.map(Some),
     }
 }

@@ -7,13 +7,13 @@ use eggs_client::{ClientError, Metadata, MountRoot};
 use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::{InodeId, Time};
 
-use super::{Cluster, leads_nowhere};
+use super::{Cluster, is_out_of_reach};
 
 impl Cluster {
     /// The directory that the mount shows now. Notes the result in [`Cluster::shown`].
     pub async fn mounted(&self) -> Result<Metadata, ClientError> {
         let nowhere = match self.at_path().await {
-            Err(error) if leads_nowhere(&error) => error,
+            Err(error) if is_out_of_reach(&error) => error,
             found => {
                 let found = found?;
                 *self.moved_to.lock() = None;
@@ -26,6 +26,10 @@ impl Cluster {
             Err(error) if error.is_not_found() || error.is_outside_grants() => None,
             moved => moved?,
         };
+        // A grant that has ended is no move.
+        if nowhere.is_outside_grants() && !self.is_granted(moved.as_ref()).await? {
+            return Err(nowhere);
+        }
         if let Some(moved) = &moved {
             let known = self.moved_to.lock().clone();
             let path = self.find_path(moved.inode, known).await;
@@ -84,7 +88,7 @@ impl Cluster {
     pub(super) async fn mounted_at(&self, at: Time) -> Result<InodeId, ClientError> {
         let view = self.client.at(at);
         let nowhere = match view.directory(&self.root).await {
-            Err(error) if leads_nowhere(&error) => error,
+            Err(error) if is_out_of_reach(&error) => error,
             found => return Ok(found?.inode()),
         };
         let shown = *self.shown.borrow();
@@ -110,6 +114,11 @@ impl Cluster {
             return Ok(None);
         }
         self.client.stat_inode(directory).await.map(Some)
+    }
+
+    async fn is_granted(&self, directory: Option<&Metadata>) -> Result<bool, ClientError> {
+        let Some(directory) = directory else { return Ok(false) };
+        self.client.reads_all_of(directory.inode).await
     }
 
     fn note(&self, root: MountRoot) {

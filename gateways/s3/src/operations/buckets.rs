@@ -1,6 +1,7 @@
 //! Buckets are the directories in the root of an access key.
 
 use std::collections::BTreeMap;
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use eggs_client::{Directory, InodeId, ListOptions, Refusal, Time, UserRole};
@@ -46,7 +47,8 @@ pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBuck
     let continuation_token = found.keys().nth(count_max - 1).filter(|_| found.len() > count_max).cloned();
     let buckets = found.into_iter().take(count_max).map(|(name, created_at)| Bucket {
         name: Some(name),
-        creation_date: eggs_client::system_time(created_at).map(Into::into),
+        // Programs rely on this field, and a directory above the grants may show no time.
+        creation_date: Some(eggs_client::system_time(created_at).unwrap_or(UNIX_EPOCH).into()),
         bucket_region: None,
     });
     Ok(ListBucketsOutput {
@@ -57,7 +59,7 @@ pub async fn list(call: &mut Call, input: ListBucketsInput) -> S3Result<ListBuck
     })
 }
 
-/// For a caller who may not list its root: the buckets in which it has grants.
+/// For a caller who may not list its root, as with hosts of 0.3.0: the buckets in which it has grants.
 async fn granted(call: &Call) -> S3Result<BTreeMap<String, Time>> {
     let key = &call.caller.key;
     let mut found = BTreeMap::new();
@@ -136,7 +138,9 @@ async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Resul
     let has_policies = settings.contains(&Setting::Quota) || settings.contains(&Setting::Policies);
     settings.retain(|setting| match setting {
         Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Mount => true,
-        Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Keys => false,
+        Setting::Quota | Setting::Policies | Setting::Snapshots | Setting::Keys | Setting::ShareLinks => {
+            false
+        }
     });
     if settings.is_empty() {
         return if has_policies { check_may_end_policies(call, directory).await } else { Ok(()) };

@@ -157,6 +157,7 @@ impl Mount {
         };
         let mut more = MoreOptions::default();
         (more.whole_files, more.no_holds) = (self.whole_files, self.no_holds);
+        more.stored_owners = self.stored_owners;
         more.durable = if self.durable == When::Fsync { Durable::AtSync } else { Durable::AtOnce };
         (more.host_locks, more.lock_lifetime) = (self.locks == Locks::Host, Some(self.lock_ttl));
         let served = eggs_mount::serve_at(client, pending, (&options, more), stop, &ready).await;

@@ -32,7 +32,7 @@ pub(super) async fn apply_marker(job: &Job, key: &str, directory: &Directory, pa
     }
     let found = job.run.client().stat_inode(directory.inode()).await.about(path)?;
     let Some(stated) = compare::with_same_contents(job, key, &found, 0).await? else { return Ok(()) };
-    let imported = stated.with_tags(job, key).await?.imported(0, Some(&found));
+    let imported = stated.with_tags(job, key).await?.imported(job, 0, Some(&found));
     give(job, &found, &imported, path).await
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn update_in_place(
         return Ok(false);
     };
     let stated = stated.with_tags(job, key).await?;
-    let mut imported = stated.imported(file.crc.unwrap_or_default(), Some(file));
+    let mut imported = stated.imported(job, file.crc.unwrap_or_default(), Some(file));
     let without_note = Metadata { xattrs: xattrs_of(file), ..file.clone() };
     let is_same =
         xattrs::changes(&without_note, imported.attributes, &imported.xattrs, Mirrored::Objects).is_none();
@@ -106,7 +106,7 @@ pub(super) async fn download(
     };
     // Only a file can have the second name beside a directory.
     if let Some(name) = path.name().filter(|name| key.as_bytes().ends_with(name))
-        && let Some(attributes) = links::attributes(&object, key)
+        && let Some(attributes) = links::attributes(job, &object, key)
     {
         let entry = directory.make(name).replace(Replace::File).attributes(Some(attributes));
         entry.symlink(first.concat()).await.about(path)?;
@@ -115,7 +115,7 @@ pub(super) async fn download(
     }
     let stated = Stated::of(object, key, InodeType::File).with_tags(job, key).await?;
     // Only the extended attributes depend on the CRC.
-    let Imported { attributes, lacks, .. } = stated.imported(0, None);
+    let Imported { attributes, lacks, .. } = stated.imported(job, 0, None);
     let entry =
         directory.make(path.name().unwrap_or_default()).replace(Replace::File).size_hint(stated.object.size);
     let entry = entry
@@ -147,7 +147,7 @@ fn checked(job: &Job, key: &str, listed: &Listed, stated: &Stated, crc: u32) -> 
     if stated.crc.is_some_and(|stated| stated != crc) {
         return Err(Error::refused(job.name(key), "its bytes do not have the checksum in its metadata"));
     }
-    let mut imported = stated.imported(crc, None);
+    let mut imported = stated.imported(job, crc, None);
     compare::add_note(&mut imported, listed, stated);
     Ok(xattrs::more(&imported.xattrs))
 }

@@ -2,7 +2,7 @@
 //!
 //! A directory that an import would make anyway gets none. A marker stays as long as its directory.
 
-use eggs_client::{Metadata, View};
+use eggs_client::{Client, Metadata, View};
 use eggs_cloud::{Listed, Provider};
 use eggs_proto::InodeId;
 use eggs_s3_core::record::{self, IMPLIED};
@@ -10,15 +10,15 @@ use eggs_s3_core::record::{self, IMPLIED};
 use super::{Node, Sender};
 use crate::bucket::left_out::{Presence, Reason};
 use crate::bucket::{attributes, compare};
-use crate::{About, NotKept, Result, SyncChange, own_attributes};
+use crate::{About, NotKept, Result, SyncChange};
 
 fn has_usual_permissions(directory: &Metadata) -> bool {
     directory.mode == attributes::usual_mode(directory.kind) && attributes::xattrs_of(directory).is_empty()
 }
 
 /// A directory that was made only for the keys below it has no owner that people chose, if it is this user's.
-fn needs_marker(directory: &Metadata) -> bool {
-    let own = own_attributes(0);
+fn needs_marker(client: &Client, directory: &Metadata) -> bool {
+    let own = client.own_attributes(0);
     let owner = (directory.uid, directory.gid);
     let is_implied = record::find(&directory.xattrs, IMPLIED).is_some() && owner == (own.uid, own.gid);
     !has_usual_permissions(directory) || !(owner == (0, 0) || is_implied)
@@ -54,13 +54,14 @@ impl Sender {
             let may_exist = has_key && (before.is_some() || listed.is_some());
             return if may_exist { self.lacks(node.key.clone()).await } else { Ok(()) };
         };
-        let (change, is_current) = match (before.filter(needs_marker), listed) {
-            (Some(before), _) => (SyncChange::Update, compare::is_unchanged(&before, &now)),
-            (None, Some(listed)) => {
-                (SyncChange::Update, compare::is_sent(job, &node.key, &now, &listed).await?)
-            }
-            (None, None) => (SyncChange::Add, !needs_marker(&now)),
-        };
+        let (change, is_current) =
+            match (before.filter(|before| needs_marker(job.run.client(), before)), listed) {
+                (Some(before), _) => (SyncChange::Update, compare::is_unchanged(&before, &now)),
+                (None, Some(listed)) => {
+                    (SyncChange::Update, compare::is_sent(job, &node.key, &now, &listed).await?)
+                }
+                (None, None) => (SyncChange::Add, !needs_marker(job.run.client(), &now)),
+            };
         if is_current || job.is_planned(change, &node.key)? {
             return Ok(());
         }

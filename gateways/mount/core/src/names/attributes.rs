@@ -57,11 +57,13 @@ impl Names {
 
     pub(super) fn set_attributes(&mut self, id: NodeId, changes: Changes) -> Decision {
         let inode = self.to_change(id)?;
-        // As on a FAT file system: what is shown as the owner of everything cannot be changed.
+        // As on a FAT file system: what is shown as the owner of everything cannot be changed. The mount of one user stores the change
+        // without showing it, because `rsync -a` fails if it cannot give a file another of the user's groups.
         let is_other = |shown: Option<u32>, given: Option<u32>| {
             given.is_some_and(|given| shown.is_some_and(|shown| shown != given))
         };
-        if is_other(self.settings.uid, changes.uid) || is_other(self.settings.gid, changes.gid) {
+        let is_hidden = is_other(self.settings.uid, changes.uid) || is_other(self.settings.gid, changes.gid);
+        if is_hidden && self.settings.owner.is_none() {
             return Err(Errno::PERM);
         }
         let before = self.nodes.get(id).ok_or(Errno::STALE)?.attributes;
@@ -69,8 +71,8 @@ impl Names {
         let mode = Some(without_setid(before.mode)).filter(|mode| removes_setid && *mode != before.mode);
         let changes = Changes {
             mode: changes.mode.or(mode),
-            uid: changes.uid.filter(|_| self.settings.uid.is_none()),
-            gid: changes.gid.filter(|_| self.settings.gid.is_none()),
+            uid: changes.uid.filter(|&uid| self.settings.uid != Some(uid)),
+            gid: changes.gid.filter(|&gid| self.settings.gid != Some(gid)),
             removes_setid: false,
             ..changes
         };

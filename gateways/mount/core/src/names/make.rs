@@ -25,9 +25,10 @@ impl Names {
     pub(super) fn inherit(&self, parent: NodeId, what: &New, by: Creator) -> Result<NewPermissions, Errno> {
         let Node { attributes, xattrs, .. } = self.nodes.get(parent).ok_or(Errno::STALE)?;
         let parent = acl::Parent { mode: attributes.mode, gid: attributes.gid, xattrs };
-        let creation = acl::Creation { kind: what.kind(), mode: by.mode, umask: by.umask, gid: by.owner.gid };
+        let owner = self.settings.owner.unwrap_or(by.owner);
+        let creation = acl::Creation { kind: what.kind(), mode: by.mode, umask: by.umask, gid: owner.gid };
         let acl::Permissions { mode, gid, xattrs } = acl::of_new(parent, creation);
-        Ok(NewPermissions { mode, owner: Owner { gid, ..by.owner }, acls: xattrs })
+        Ok(NewPermissions { mode, owner: Owner { gid, ..owner }, acls: xattrs })
     }
 
     /// The entry of what was made. It counts as a look-up.
@@ -112,6 +113,7 @@ impl Names {
         moved.into_iter().for_each(|node| self.nodes.put(node, Some(to.clone())));
         Ok(match question.request {
             Request::Rename { whiteout: Some(owner), .. } => {
+                let owner = self.settings.owner.unwrap_or(owner);
                 Next::Ask(Call::Whiteout { place: from.clone(), owner })
             }
             _ => Next::Reply(Reply::Done),

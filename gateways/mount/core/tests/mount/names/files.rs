@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use eggs_mount_core::attributes::Changes;
 use eggs_mount_core::numbers::Incarnation;
-use eggs_mount_core::request::{Groups, New, Opening, Renaming, When};
+use eggs_mount_core::request::{Groups, New, Opening, Owner, Renaming, When};
 use eggs_mount_core::{Answer, Call, Errno, Event, NodeId, Notice, Reply, Request};
 use eggs_proto::{Device, InodeId, InodeType, SpecialFile};
 
@@ -391,6 +391,23 @@ fn one_owner_may_be_shown_for_all() {
     };
     assert!(world.ask(chown(5)).is_ok());
     assert_eq!(world.ask(chown(6)), Err(Errno::PERM));
+}
+
+#[test]
+fn the_mount_of_one_user_stores_that_owner_and_shows_the_local_one() {
+    let mut world = World::with(|settings| {
+        settings.uid = Some(1000);
+        settings.gid = Some(100);
+        settings.owner = Some(Owner { uid: 7, gid: 8 });
+    });
+    let made = world.make(ROOT, "f", New::File, 0o644).unwrap().shown;
+    assert_eq!((made.attributes.uid, made.attributes.gid), (1000, 100));
+    for (gid, stored_gid) in [(100, 8), (50, 50)] {
+        let changes = Changes { uid: Some(1000), gid: Some(gid), ..Changes::default() };
+        assert!(world.ask(Request::SetAttributes { node: made.node, changes }).is_ok());
+        let stored = world.cluster.inodes[&made.attributes.inode].attributes;
+        assert_eq!((stored.uid, stored.gid), (7, stored_gid));
+    }
 }
 
 #[test]

@@ -247,8 +247,14 @@ impl World {
     }
 
     pub fn with(change: impl FnOnce(&mut Settings)) -> World {
-        let mut settings =
-            Settings { view: View::Now, read_only: false, uid: None, gid: None, believed: BELIEVED };
+        let mut settings = Settings {
+            view: View::Now,
+            read_only: false,
+            uid: None,
+            gid: None,
+            owner: None,
+            believed: BELIEVED,
+        };
         change(&mut settings);
         let mut cluster = Cluster { page: 3, ..Cluster::default() };
         let mut root = cluster.new_inode(InodeType::Directory);

@@ -1,0 +1,74 @@
+//! Totals as a user with grants sees them. A directory above the grants has only the directories that lead to them.
+//!
+//! Quotas count what is really there, so they do not use these sums.
+
+use eggs_proto::InodeId;
+use futures_util::future::BoxFuture;
+
+use super::census::Census;
+use super::usage::{ChildUsage, Usage};
+use crate::ListOptions;
+use crate::error::Result;
+
+impl Census {
+    /// As [`Census::usage`]. For a directory above the user's grants, this is the sum of what the user may read below it.
+    #[doc(hidden)]
+    pub fn visible_usage(&self, directory: InodeId) -> BoxFuture<'_, Result<Usage>> {
+        Box::pin(async move {
+            if self.client.reads_all_of(directory).await? {
+                return self.usage(directory).await;
+            }
+            let children = self.on_ways(directory).await?;
+            Ok(children.iter().fold(Usage::default(), |sum, child| with_directory(sum, &child.usage)))
+        })
+    }
+
+    /// As [`Census::children`], in the same way.
+    #[doc(hidden)]
+    pub fn visible_children(&self, directory: InodeId) -> BoxFuture<'_, Result<Vec<ChildUsage>>> {
+        Box::pin(async move {
+            match self.client.reads_all_of(directory).await? {
+                true => self.children(directory).await,
+                false => self.on_ways(directory).await,
+            }
+        })
+    }
+
+    /// The shard lists only the directories on the user's ways, and those bound the recursion.
+    async fn on_ways(&self, directory: InodeId) -> Result<Vec<ChildUsage>> {
+        let mut listing = self.client.list_inode(directory, ListOptions::default());
+        let mut children = Vec::new();
+        while let Some(entry) = listing.next().await? {
+            if !entry.target.is_directory() {
+                continue;
+            }
+            let usage = match self.visible_usage(entry.target).await {
+                // It was removed or revoked meanwhile.
+                Err(error) if error.is_not_found() || error.is_outside_grants() => continue,
+                usage => usage?,
+            };
+            children.push(ChildUsage { name: entry.name, inode: entry.target, is_deleted: false, usage });
+        }
+        Ok(children)
+    }
+}
+
+/// Adds a directory with what is `below` it.
+fn with_directory(sum: Usage, below: &Usage) -> Usage {
+    Usage {
+        files: sum.files.saturating_add(below.files),
+        symlinks: sum.symlinks.saturating_add(below.symlinks),
+        directories: sum.directories.saturating_add(below.directories).saturating_add(1),
+        bytes: sum.bytes.saturating_add(below.bytes),
+        past_files: sum.past_files.saturating_add(below.past_files),
+        past_bytes: sum.past_bytes.saturating_add(below.past_bytes),
+        snapshot_bytes: sum.snapshot_bytes.saturating_add(below.snapshot_bytes),
+        deleted_at: sum.deleted_at.max(below.deleted_at),
+        changed_at: sum.changed_at.max(below.changed_at),
+        quotas: sum.quotas.saturating_add(below.quotas),
+        is_stored: sum.is_stored || below.is_stored,
+        // All stored totals of one census have the same instant, and exact ones have none.
+        current_to: sum.current_to.max(below.current_to),
+        ..sum
+    }
+}

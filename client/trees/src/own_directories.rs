@@ -1,0 +1,63 @@
+//! The directories that are granted to a user, with what they hold and how much more fits.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use eggs_client::{Census, Client, Grant, Headroom, Usage, UserRole};
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::timeout;
+
+use crate::{About, DirectoryPaths, Result, Trees};
+
+/// The list is also needed while a shard is down. This leaves time for the stored totals.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// A directory that is granted to the user, or to a group of the user.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct OwnDirectory {
+    /// The grant with the highest role there.
+    pub grant: Grant,
+    /// Whether the grant's path leads to it, as in [`DirectoryPaths::of_grants`].
+    pub is_found: Option<bool>,
+    /// `None`: it is gone or not marked yet, or a shard has not answered within seconds.
+    pub usage: Option<Usage>,
+    /// The limit of the tightest quota at or above it, in bytes. `None`: there is none, or it is not known.
+    pub quota_bytes: Option<u64>,
+    /// What that quota has left.
+    pub quota_bytes_left: Option<u64>,
+}
+
+impl Trees {
+    /// The directories that are granted to this client's user, by path.
+    pub fn own_directories(&self) -> BoxFuture<'_, Result<Vec<OwnDirectory>>> {
+        Box::pin(async move {
+            let client = &self.client;
+            let mut grants = client.own_grants().await.about("")?;
+            grants.sort_by_key(|grant| (grant.directory, Reverse(rank(grant.role))));
+            grants.dedup_by_key(|grant| grant.directory);
+            let mut grants = DirectoryPaths::new(client).of_grants(grants).await.about("")?;
+            grants.sort_by(|(one, _), (other, _)| one.path.cmp(&other.path));
+            if grants.is_empty() {
+                return Ok(Vec::new());
+            }
+            let census = client.census_within(Census::PATIENCE).await.about("")?;
+            let counts = grants.into_iter().map(|(grant, is_found)| count(client, &census, grant, is_found));
+            Ok(join_all(Vec::from_iter(counts)).await)
+        })
+    }
+}
+
+fn rank(role: UserRole) -> Option<usize> {
+    [UserRole::Reader, UserRole::Writer, UserRole::Admin].into_iter().position(|known| known == role)
+}
+
+async fn count(client: &Client, census: &Census, grant: Grant, is_found: Option<bool>) -> OwnDirectory {
+    let headroom = async { Some(client.directory_inode(grant.directory).await.ok()?.headroom().await) };
+    let (usage, headroom) =
+        tokio::join!(timeout(COUNT_TIMEOUT, census.usage(grant.directory)), timeout(COUNT_TIMEOUT, headroom));
+    let Headroom { bytes, .. } = headroom.ok().flatten().unwrap_or_default();
+    let (quota_bytes, quota_bytes_left) = bytes.unzip();
+    let usage = usage.ok().and_then(std::result::Result::ok);
+    OwnDirectory { grant, is_found, usage, quota_bytes, quota_bytes_left }
+}
