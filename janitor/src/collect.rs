@@ -4,10 +4,12 @@
 //! `janitor/core` decides which entries are removed (GC-1 …) and how fast, and the shards check every removal. This file finds
 //! the directories in the shards of this janitor's share (JA-15). Regular rounds ask the shards which ones are due, and a `job` looks at all
 //! directories below one. `round` looks at them, `look` at the entries of one, and `count` tells people how much is left.
+//! `limit` runs rounds of its own where a quota limits history.
 
 mod attributes;
 pub(crate) mod count;
 mod job;
+pub(crate) mod limit;
 mod look;
 mod pace;
 mod round;

@@ -72,6 +72,8 @@ pub(crate) struct Context {
     pub at_risk: Mutex<pb::FilesAtRisk>,
     /// Removed directories that still have grants or access keys.
     pub lost_directories: Mutex<pb::LostDirectories>,
+    /// Quotas that are nearly full, and directories without parity.
+    pub limits: Mutex<pb::LimitsReport>,
     /// What only snapshots keep.
     pub pinned: Mutex<Pinned>,
     /// What the collector has still to remove.
@@ -117,6 +119,7 @@ impl Context {
             corrupt_objects: Mutex::default(),
             at_risk: Mutex::default(),
             lost_directories: Mutex::default(),
+            limits: Mutex::default(),
             pinned: Mutex::default(),
             backlog: Mutex::default(),
             lateness: Mutex::default(),
@@ -309,6 +312,7 @@ impl Context {
             outlooks: if works { self.board.outlooks.lock().clone() } else { Vec::new() },
             at_risk: works.then(|| *self.at_risk.lock()),
             lost_directories: works.then(|| self.lost_directories.lock().clone()),
+            limits: works.then(|| self.limits.lock().clone()),
             backups: works.then(|| self.backup_report()),
             share: Some(share.into()),
             totals: Some(self.propagated.lock().report(self.upkeep_share(), &self.map.get())),

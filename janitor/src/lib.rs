@@ -24,6 +24,7 @@ mod exports;
 mod garbage;
 mod handovers;
 mod jobs;
+mod limits;
 mod lost;
 mod lost_directories;
 mod lost_spans;

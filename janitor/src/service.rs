@@ -13,8 +13,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    areas, backups, collect, exports, garbage, handovers, lost, lost_directories, rebalance, recovered,
-    repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
+    areas, backups, collect, exports, garbage, handovers, limits, lost, lost_directories, rebalance,
+    recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
 };
 
 /// The pause between attempts to reach the cluster, which may be starting.
@@ -131,6 +131,7 @@ impl Service {
                 Box::pin(areas::run(&context)),
                 Box::pin(handovers::run(&context)),
                 Box::pin(lost_directories::run(&context)),
+                Box::pin(limits::run(&context)),
                 Box::pin(exports::run(&context)),
                 Box::pin(backups::run(&context)),
             ];

@@ -75,7 +75,8 @@ pub fn quotas(policies: &Policies) -> &[Quota] {
 
 /// Sets the quota among a directory's own policies, or removes it if it has no limits.
 pub fn set_quota(own: &mut Policies, quota: Quota) {
-    let new = Vec::from_iter(quota.bytes.or(quota.files).map(|_| quota));
+    let has_limits = quota != Quota { directory: quota.directory, ..Quota::default() };
+    let new = Vec::from_iter(has_limits.then_some(quota));
     if quotas(own) != new {
         let retention = Retention { quotas: new, ..retention::own(own).unwrap_or_default() };
         own.retention = (retention != Retention::default()).then_some(retention);

@@ -5,6 +5,7 @@
 //!
 //! Shards check again what they can see themselves, because facts change between the question and the command.
 
+pub mod history_limit;
 pub mod older;
 pub mod open_files;
 pub mod redundancy;
@@ -84,6 +85,8 @@ impl Need {
 pub enum Destroyer {
     Purge,
     Collection,
+    /// The collector, where a quota limits history. See [`history_limit`].
+    HistoryLimit,
     Restripe,
     Tiering,
 }
@@ -101,14 +104,19 @@ pub enum Duty {
 }
 
 impl Destroyer {
-    pub const ALL: [Destroyer; 4] =
-        [Destroyer::Purge, Destroyer::Collection, Destroyer::Restripe, Destroyer::Tiering];
+    pub const ALL: [Destroyer; 5] = [
+        Destroyer::Purge,
+        Destroyer::Collection,
+        Destroyer::HistoryLimit,
+        Destroyer::Restripe,
+        Destroyer::Tiering,
+    ];
 
     pub fn owes(self, need: Need) -> Duty {
         match self {
-            Destroyer::Purge | Destroyer::Collection => match need {
-                // Ending that early is what a purge is for.
-                Need::Retention if self == Destroyer::Purge => Duty::Nothing,
+            Destroyer::Purge | Destroyer::Collection | Destroyer::HistoryLimit => match need {
+                // Ending that early is what a purge and a limit are for.
+                Need::Retention if self != Destroyer::Collection => Duty::Nothing,
                 // No dead entry owns what has a name (SH-16), and a lender stays without one (LN-1).
                 Need::Name | Need::Borrower => Duty::KeepContents,
                 Need::Retention

@@ -307,6 +307,28 @@ impl Places {
         found
     }
 
+    /// The last time at which a directory was not at or below `top`. Unset if it always was, and `Time::MAX` if it is not now. A place that
+    /// is unknown counts as outside.
+    pub fn entered_at(&self, directory: InodeId, top: InodeId) -> Time {
+        let mut waiting = vec![(directory, Time::MAX)];
+        let mut seen = BTreeMap::<InodeId, Time>::new();
+        let mut entered_at = Time::ZERO;
+        for _ in 0..STEPS_MAX {
+            let Some((inode, until)) = waiting.pop() else { return entered_at };
+            if inode == top || seen.get(&inode).is_some_and(|&known| known >= until) {
+                continue;
+            }
+            seen.insert(inode, until);
+            let place = self.known.get(&inode).and_then(Option::as_ref).filter(|_| inode != InodeId::ROOT);
+            let parents = Vec::from_iter(place.into_iter().flat_map(|place| above(place, until)));
+            if parents.is_empty() {
+                entered_at = entered_at.max(until);
+            }
+            waiting.extend(parents);
+        }
+        Time::MAX
+    }
+
     /// The value of a word in the directory's own policy, for snapshots that the janitor makes.
     pub fn own(place: &DirectoryPlaces, word: Word) -> u64 {
         let kept = place.retention.as_ref().and_then(|retention| retention.kept);

@@ -8,7 +8,7 @@ use eggs_proto::{InodeId, pb, policy, totals};
 
 use crate::Client;
 use crate::error::Result;
-use crate::totals::usage::Quota;
+use crate::totals::limits::Limits;
 use crate::types::{KeptPast, Policies, PolicyKind};
 
 /// One policy, as it is set.
@@ -19,7 +19,7 @@ pub(super) enum Policy {
     Locked(bool),
     Share(bool),
     Tiers(pb::Tiers),
-    Quota(Quota),
+    Quota(Limits),
 }
 
 impl Policy {
@@ -46,7 +46,7 @@ impl Policy {
             |kind, value| (value != Policies::default()).then(|| Policy::Layout(kind, Box::new(value)));
         let kept = |word, value| (value != KeptPast::default()).then_some(Policy::Kept(word, value));
         let tiers = |value: pb::Tiers| value.if_set().map(Policy::Tiers);
-        let quota = |quota: &pb::Quota| Policy::Quota(Quota { bytes: quota.bytes, files: quota.files });
+        let quota = |quota: &pb::Quota| Policy::Quota(Limits::from_wire(*quota));
         [
             ("span", layout(PolicyKind::PolicySpan, Policies { span, ..Default::default() })),
             ("block", layout(PolicyKind::PolicyBlock, Policies { block, ..Default::default() })),
@@ -81,9 +81,7 @@ impl Policy {
                 policies.retention.get_or_insert_default().kept.get_or_insert_default().locked = Some(locked);
             }
             Policy::Share(share) => policy::set_share(policies, Some(share)),
-            Policy::Quota(Quota { bytes, files }) => {
-                totals::set_quota(policies, pb::Quota { directory: 0, bytes, files, ..Default::default() });
-            }
+            Policy::Quota(limits) => totals::set_quota(policies, limits.to_wire(InodeId::NULL)),
             Policy::Layout(..) | Policy::Tiers(_) => {}
         }
     }
@@ -100,7 +98,7 @@ impl Policy {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            Policy::Quota(quota) => client.set_quota(directory, *quota).await,
+            Policy::Quota(limits) => client.set_limits(directory, *limits).await,
         }
     }
 
@@ -116,7 +114,7 @@ impl Policy {
                 let op = pb::SetTiers { directory: directory.0, set: None, unset: Some(*tiers) };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            Policy::Quota(_) => client.set_quota(directory, Quota { bytes: None, files: None }).await,
+            Policy::Quota(_) => client.set_limits(directory, Limits::default()).await,
         }
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::{InodeId, Time, pb};
 
+use super::limits::Limits;
 use crate::Client;
 use crate::error::Result;
 
@@ -26,6 +27,8 @@ pub struct Usage {
     pub changed_at: Time,
     /// The directory's own quota.
     pub quota: Quota,
+    /// The same, with its limits on history and redundancy.
+    pub limits: Limits,
     /// How many directories have one, this one included.
     pub quotas: u64,
     /// These are the stored totals, which may lack recent changes ([`Client::census_within`]).
@@ -68,6 +71,7 @@ impl Usage {
             deleted_at: Time(totals.deleted_at),
             changed_at: Time(totals.changed_at),
             quota: Quota { bytes: quota.bytes, files: quota.files },
+            limits: Limits::from_wire(quota),
             quotas,
             is_stored: false,
             current_to: Time::ZERO,
@@ -83,6 +87,7 @@ impl Usage {
 /// # Quotas
 impl Client {
     /// Sets the quota of a directory. One without limits removes it. It may be below what the directory holds already.
+    /// The other [`Limits`] stay.
     pub async fn set_quota(&self, directory: InodeId, Quota { bytes, files }: Quota) -> Result<()> {
         let quota = Some(pb::Quota { directory: directory.0, bytes, files, ..Default::default() });
         self.change(directory, Op::SetQuota(pb::SetQuota { quota, ..Default::default() })).await

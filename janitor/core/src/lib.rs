@@ -57,7 +57,7 @@
 //!
 //! - **GC-1** A dead entry is removed only when no instant at which it was visible is kept: not by the policy of its
 //!   directory, not by the policies of the places where that directory was, and not by a snapshot of one of them. An
-//!   entry that died less than the cluster's grace (an hour) ago is never removed.
+//!   entry that died less than the cluster's grace (an hour) ago is never removed. GC-17 is the one exception for policies.
 //! - **GC-2** The names of one inode are removed in the order in which it had them, and the inode with the last one. So
 //!   what was moved stays readable at its old place. If people purge one of these names, the names before it no longer
 //!   keep the inode.
@@ -88,6 +88,8 @@
 //!   that kept one is gone.
 //! - **GC-16** In a directory with an index, a regular look reads only names whose verdict may have changed since the last complete look.
 //!   It judges each with all its deaths.
+//! - **GC-17** A limit on history ends only retention, only below its directory, and only of entries that were made there. It takes the oldest
+//!   deaths first, and no more of them than it must.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -100,6 +102,7 @@ pub mod effort;
 pub mod exports;
 pub mod garbage;
 pub mod glance;
+pub mod limits;
 pub mod lost;
 pub mod marked;
 pub mod need;

@@ -8,7 +8,7 @@ use eggs_client::{ClientError, Refusal};
 use eggs_janitor_core::collect::{Sum, Verdict, Visit, size, takes_transaction};
 use eggs_janitor_core::descent::Left;
 use eggs_janitor_core::effort::Effort;
-use eggs_janitor_core::needs::{DeadName, Destroyer, Reason, Version, older_name};
+use eggs_janitor_core::needs::{DeadName, Reason, Version, older_name};
 use eggs_janitor_core::places::{Places, Rule};
 use eggs_janitor_core::settled::{LARGE_ENTRIES, Stamp};
 use eggs_proto::policy::DEFAULT_INLINE_BYTES;
@@ -263,7 +263,7 @@ impl<'a> Look<'a> {
             file: context.upkeep.owned_file(entry).await?,
             other_links: 0,
         };
-        match version.spared_from(Destroyer::Collection, context.now()) {
+        match version.spared_from(self.round.destroyer(), context.now()) {
             Some(Reason::Snapshot(pin)) => Ok(Fate::Pinned(pin)),
             Some(_) => Ok(Fate::Postponed),
             None if !takes_transaction(self.directory, entry, *level) => Ok(Fate::Local),

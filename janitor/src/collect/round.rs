@@ -9,6 +9,8 @@ use eggs_client::upkeep::Keepers;
 use eggs_janitor_core::Share;
 use eggs_janitor_core::collect::{self, Sum};
 use eggs_janitor_core::descent::{Descent, Left};
+use eggs_janitor_core::needs::Destroyer;
+use eggs_janitor_core::needs::history_limit::Cut;
 use eggs_janitor_core::places::{Longest, Places, Rule};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -56,6 +58,14 @@ impl Known {
     }
 }
 
+/// Makes a round enforce a limit on history (GC-17).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limit {
+    pub cut: Cut,
+    /// The limit from which the cut follows.
+    pub bytes: u64,
+}
+
 /// What all removals of one round are based on.
 pub(super) struct Round<'a> {
     pub context: &'a Context,
@@ -69,6 +79,7 @@ pub(super) struct Round<'a> {
     pub level: u32,
     pub share: Share,
     pub job: Option<&'a pb::Job>,
+    pub limit: Option<Limit>,
     stopped: AtomicBool,
     /// Read when the first anchor is looked at.
     longest: OnceCell<Longest>,
@@ -89,6 +100,7 @@ impl<'a> Round<'a> {
             level,
             share,
             job: None,
+            limit: None,
             stopped: AtomicBool::new(false),
             longest: OnceCell::new(),
         })
@@ -109,12 +121,29 @@ impl<'a> Round<'a> {
     /// Whether people have paused collection or cancelled the job, or the shares have changed. People may pause it because it
     /// removes what they need, so this is asked before every step. A round that was stopped does not continue.
     pub fn is_stopped(&self) -> bool {
-        let goes_on = super::goes_on(self.context, self.share, self.job);
+        let goes_on = match self.limit {
+            Some(_) => self.context.collects() && self.context.works(),
+            None => super::goes_on(self.context, self.share, self.job),
+        };
         self.stopped.fetch_or(!goes_on, Ordering::Relaxed) || !goes_on
     }
 
-    /// Asks the shards for all places that decide about a directory.
+    pub fn destroyer(&self) -> Destroyer {
+        if self.limit.is_some() { Destroyer::HistoryLimit } else { Destroyer::Collection }
+    }
+
+    /// Stops the round if people have raised or lifted its limit.
+    async fn check_limit(&self) -> Result<(), ClientError> {
+        let Some(limit) = self.limit else { return Ok(()) };
+        let report = self.context.upkeep.stored_totals(limit.cut.top).await?;
+        let present = report.and_then(|report| report.quota?.history_bytes);
+        self.stopped.fetch_or(present.is_none_or(|bytes| bytes > limit.bytes), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Asks the shards for all places that decide about a directory, and for the round's limit.
     pub async fn learn(&self, places: &mut Places, directory: InodeId) -> Result<(), ClientError> {
+        self.check_limit().await?;
         if directory.is_anchor() {
             places.longest =
                 Some(*self.longest.get_or_try_init(|| self.context.upkeep.longest_kept(self.now)).await?);
@@ -130,7 +159,11 @@ impl<'a> Round<'a> {
     }
 
     pub fn rule(&self, places: &Places, directory: InodeId) -> Rule {
-        places.rule(directory, self.keepers.pins(), self.grace_ns)
+        let rule = places.rule(directory, self.keepers.pins(), self.grace_ns);
+        match self.limit {
+            Some(limit) => limit.cut.shorten(rule, places, directory, self.now),
+            None => rule,
+        }
     }
 
     /// Looks at directories of one host, and adds what is removed to `gone`. Returns whether the shards have refused none of them.

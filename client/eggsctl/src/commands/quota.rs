@@ -1,21 +1,22 @@
 //! `quota`: limits on what lives below directories.
 
-use clap::{ArgGroup, Args, Subcommand};
-use eggs_client::{Census, Quota as Limits, Usage};
+use clap::{Args, Subcommand};
+use eggs_client::{Limits, Usage};
+use eggs_proto::limits::PARITY_BLOCKS_MAX;
 use eggs_trees::path::escape;
 use eggs_trees::{About as _, ClusterPath, sizes};
 use serde::Serialize;
 
 use crate::args::{self, JsonFlag};
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, JsonStored, percent, size, stored_remark, table};
 
-/// Limit the bytes and files in a directory
+/// Limit the bytes, files and history of a directory
 ///
 /// A quota counts all live data in the directory and below it: the sizes of files as they are read, and the number of files, symbolic
 /// links and directories. Deleted files and old versions do not count, so `rm` makes room at once. What would exceed a quota is refused; in
-/// a mount with EDQUOT. Writers on several hosts notice each other after some seconds, and may exceed it until then.
+/// a mount with EDQUOT.
 #[derive(Debug, Args)]
 pub struct Quota {
     #[command(subcommand)]
@@ -27,17 +28,15 @@ enum QuotaCommand {
     /// Set limits on a directory; one that is not given stays as it is
     ///
     /// A limit may be below what the directory holds. In a closed cluster only admins may do this.
-    #[command(group(ArgGroup::new("limits").required(true).multiple(true)))]
     Set {
         /// The directory
         #[arg(value_name = "PATH", value_parser = args::path())]
         path: ClusterPath,
-        /// The most bytes, as in 500M or 10G (powers of 1024), or none
-        #[arg(long, group = "limits", value_name = "SIZE", value_parser = bytes)]
-        bytes: Option<Limit>,
-        /// The most files, symbolic links and directories, or none
-        #[arg(long, group = "limits", value_name = "N", value_parser = files)]
-        files: Option<Limit>,
+        #[command(flatten)]
+        limits: LimitArgs,
+        /// Set --history although the directory has more, which is then removed
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         json: JsonFlag,
     },
@@ -58,7 +57,7 @@ enum QuotaCommand {
         #[command(flatten)]
         json: JsonFlag,
     },
-    /// Remove both limits from a directory
+    /// Remove all limits from a directory
     #[command(visible_alias = "rm")]
     Remove {
         /// The directory
@@ -67,6 +66,39 @@ enum QuotaCommand {
         #[command(flatten)]
         json: JsonFlag,
     },
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+#[group(required = true, multiple = true)]
+struct LimitArgs {
+    /// The most bytes, as in 500M or 10G (powers of 1024), or none
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    bytes: Option<Limit>,
+    /// The most files, symbolic links and directories, or none
+    #[arg(long, value_name = "N", value_parser = files)]
+    files: Option<Limit>,
+    /// The most bytes of deleted files and old versions, or none. Beyond it, the oldest that no snapshot keeps are removed permanently,
+    /// whatever the policy keep says
+    #[arg(long, value_name = "SIZE", value_parser = bytes)]
+    history: Option<Limit>,
+    /// The fewest parity blocks that writers may choose, or none. Both 4+2 and mirror3 have 2
+    #[arg(long, value_name = "N", value_parser = parity)]
+    min_parity: Option<Limit>,
+}
+
+impl LimitArgs {
+    const NONE: LimitArgs = {
+        let none = Some(Limit(None));
+        LimitArgs { bytes: none, files: none, history: none, min_parity: none }
+    };
+
+    fn applied_to(self, mut limits: Limits) -> Limits {
+        limits.bytes = self.bytes.map_or(limits.bytes, |limit| limit.0);
+        limits.files = self.files.map_or(limits.files, |limit| limit.0);
+        limits.history_bytes = self.history.map_or(limits.history_bytes, |limit| limit.0);
+        limits.parity_min = self.min_parity.map_or(limits.parity_min, |limit| u32::try_from(limit.0?).ok());
+        limits
+    }
 }
 
 /// A number, or `none`.
@@ -82,6 +114,14 @@ fn files(text: &str) -> Result<Limit, String> {
     number.map(Limit).map_err(|_| format!("'{text}' is not a number of files; use 1000000 or none"))
 }
 
+fn parity(text: &str) -> Result<Limit, String> {
+    let is_possible = |limit: &Limit| limit.0.is_none_or(|parity| parity <= u64::from(PARITY_BLOCKS_MAX));
+    let limit = files(text).ok().filter(is_possible);
+    limit.ok_or_else(|| {
+        format!("'{text}' is not a number of parity blocks; use 0 to {PARITY_BLOCKS_MAX}, or none")
+    })
+}
+
 #[derive(Debug, Serialize)]
 struct JsonQuota {
     #[serde(flatten)]
@@ -91,6 +131,13 @@ struct JsonQuota {
     limit_bytes: Option<u64>,
     used_files: u64,
     limit_files: Option<u64>,
+    /// These three only where such a limit is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    used_history_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit_history_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    min_parity: Option<u32>,
     #[serde(flatten)]
     stored: Option<JsonStored>,
     /// Only of one directory: the quotas above it, the nearest first.
@@ -108,6 +155,9 @@ fn json_quota((path, usage): &Row) -> JsonQuota {
         limit_bytes: usage.quota.bytes,
         used_files: usage.entries(),
         limit_files: usage.quota.files,
+        used_history_bytes: usage.limits.history_bytes.map(|_| usage.past_bytes),
+        limit_history_bytes: usage.limits.history_bytes,
+        min_parity: usage.limits.parity_min,
         stored: JsonStored::of(usage),
         above: None,
     }
@@ -120,7 +170,7 @@ fn print(context: &Context, rows: &[Row]) -> Outcome {
     let cells = |used: u64, limit: Option<u64>, text: fn(u64) -> String| {
         [text(used), limit.map_or_else(|| "none".to_owned(), text), percent(used, limit.unwrap_or(0))]
     };
-    let rows = rows.iter().map(|(path, usage)| {
+    let lines = rows.iter().map(|(path, usage)| {
         let [bytes, bytes_limit, bytes_share] = cells(usage.bytes, usage.quota.bytes, size);
         let [files, files_limit, files_share] = cells(usage.entries(), usage.quota.files, |n| n.to_string());
         [bytes, bytes_limit, bytes_share, files, files_limit, files_share, escape(path)]
@@ -128,18 +178,37 @@ fn print(context: &Context, rows: &[Row]) -> Outcome {
     context.out.line(table(
         ["SIZE", "LIMIT", "USE", "FILES", "LIMIT", "USE", "PATH"],
         &[0, 1, 2, 3, 4, 5],
-        rows,
-    ))
+        lines,
+    ))?;
+    for (path, usage) in rows {
+        let path = escape(path);
+        if let Some(limit) = usage.limits.history_bytes {
+            context.out.line(format!(
+                "{path}: {} of history, limit {}",
+                size(usage.past_bytes),
+                size(limit)
+            ))?;
+        }
+        if let Some(parity) = usage.limits.parity_min {
+            context.out.line(format!("{path}: new files need a parity of at least {parity}"))?;
+        }
+    }
+    Ok(())
 }
 
 impl Quota {
     pub async fn run(self, context: &Context) -> Outcome {
         match self.command {
-            QuotaCommand::Set { path, bytes, files, json } => {
-                set(context, &path, [bytes, files], json.json).await
+            QuotaCommand::Set { path, limits, yes, json } => {
+                if let (Some(Limit(Some(limit))), false) = (limits.history, yes) {
+                    check_history_fits(context, &path, limit).await?;
+                }
+                set(context, &path, limits).await?;
+                get(context, &path, json.json).await
             }
             QuotaCommand::Remove { path, json } => {
-                set(context, &path, [Some(Limit(None)); 2], json.json).await
+                set(context, &path, LimitArgs::NONE).await?;
+                get(context, &path, json.json).await
             }
             QuotaCommand::Get { path, json } => get(context, &path, json.json).await,
             QuotaCommand::Ls { path, json } => list(context, &path, json.json).await,
@@ -147,44 +216,49 @@ impl Quota {
     }
 }
 
-async fn set(
-    context: &Context,
-    path: &ClusterPath,
-    [bytes, files]: [Option<Limit>; 2],
-    json: bool,
-) -> Outcome {
+/// A slip of the finger must not destroy history.
+async fn check_history_fits(context: &Context, path: &ClusterPath, limit: u64) -> Outcome {
+    let past_bytes = context.trees().await?.usage(path).await?.usage.past_bytes;
+    if past_bytes <= limit {
+        return Ok(());
+    }
+    let reason = format!(
+        "it has {} of history, of which this limit permanently removes up to {}; add --yes to set it",
+        size(past_bytes),
+        size(past_bytes - limit)
+    );
+    Err(Failure::refused(path, reason))
+}
+
+async fn set(context: &Context, path: &ClusterPath, change: LimitArgs) -> Outcome {
     let client = context.client().await?;
     let directory = client.directory(path).await.about(path)?;
     let nearest = eggs_proto::totals::quotas(directory.policies()).first();
     let own = nearest.filter(|quota| quota.directory == directory.inode().0).copied().unwrap_or_default();
-    let limits = Limits {
-        bytes: bytes.map_or(own.bytes, |limit| limit.0),
-        files: files.map_or(own.files, |limit| limit.0),
-    };
-    client.set_quota(directory.inode(), limits).await.about(path)?;
-    let [bytes, files] =
-        [limits.bytes, limits.files].map(|limit| limit.map_or("none".to_owned(), |limit| limit.to_string()));
-    // The quota is set even if this is lost.
-    let _ = client.note_in_audit_log("set_quota", &format!("{path} (bytes: {bytes}, files: {files})")).await;
-    get(context, path, json).await
+    let limits = change.applied_to(Limits::from_wire(own));
+    client.set_limits(directory.inode(), limits).await.about(path)?;
+    let [bytes, files, history] = [limits.bytes, limits.files, limits.history_bytes]
+        .map(|limit| limit.map_or("none".to_owned(), |limit| limit.to_string()));
+    let parity = limits.parity_min.unwrap_or(0);
+    let object = format!("{path} (bytes: {bytes}, files: {files}, history: {history}, parity: {parity})");
+    client.note_unless_recorded("set_quota", &object).await;
+    if parity > 0 {
+        let span = client.policies(path).await.about(path)?.effective.span.unwrap_or_default();
+        if span.rules.iter().any(|rule| rule.data > 0 && rule.parity < parity) {
+            context.out.remark(format_args!(
+                "warning: the policy span of {path} has less parity, so such files are refused until `eggsctl policy set` raises it"
+            ));
+        }
+    }
+    Ok(())
 }
 
 async fn get(context: &Context, path: &ClusterPath, json: bool) -> Outcome {
-    let client = context.client().await?;
-    let (directory, census, mut real) = tokio::try_join!(
-        client.directory(path),
-        client.census_within(Census::PATIENCE),
-        client.real_path(path)
-    )
-    .about(path)?;
-    let mut rows = vec![(real.clone(), census.usage(directory.inode()).await.about(path)?)];
-    let quotas = eggs_proto::totals::quotas(directory.policies());
-    while real.len() > 1 && quotas.iter().any(|quota| quota.directory != directory.inode().0) {
-        real.truncate(real.iter().rposition(|&byte| byte == b'/').unwrap_or(0).max(1));
-        let inode = client.resolve(&real).await.about(path)?;
-        if quotas.iter().any(|quota| quota.directory == inode.0) {
-            rows.push((real.clone(), census.usage(inode).await.about(path)?));
-        }
+    let trees = context.trees().await?;
+    let real = context.client().await?.real_path(path).await.about(path)?;
+    let mut rows = trees.quotas_over(path).await?;
+    if rows.first().is_none_or(|(nearest, _)| *nearest != real) {
+        rows.insert(0, (real, trees.usage(path).await?.usage));
     }
     if !json {
         return print(context, &rows);

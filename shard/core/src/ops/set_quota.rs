@@ -7,8 +7,13 @@ use crate::context::{Answer, Context, done};
 use crate::{schema, tally};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::SetQuota) -> Answer {
-    let quota = op.quota.unwrap_or_default();
+    let mut quota = op.quota.unwrap_or_default();
     let (directory, mut row) = context.directory(quota.directory)?;
+    if !op.sets_all {
+        let before = tally::quota(&row).unwrap_or_default();
+        quota.history_bytes = before.history_bytes;
+        quota.parity_min = before.parity_min;
+    }
     let mut policies = row.policies.take().unwrap_or_default();
     totals::set_quota(&mut policies, quota);
     row.policies = (policies != pb::Policies::default()).then_some(policies);

@@ -1,0 +1,50 @@
+//! All limits of a directory. [`Quota`](crate::Quota) has only the first two, and cannot grow.
+
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, pb};
+
+use crate::Client;
+use crate::error::{ClientError, Result};
+
+/// Limits a directory and all below it. `None` is no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Limits {
+    /// These two are those of a [`Quota`](crate::Quota).
+    pub bytes: Option<u64>,
+    pub files: Option<u64>,
+    /// Of deleted files and old versions. Beyond it, the janitor permanently removes the oldest that no snapshot keeps, whatever `keep` says.
+    pub history_bytes: Option<u64>,
+    /// The fewest parity blocks that writers may choose. Three copies count as 2.
+    pub parity_min: Option<u32>,
+}
+
+impl Limits {
+    #[doc(hidden)]
+    pub fn from_wire(quota: pb::Quota) -> Limits {
+        let pb::Quota { directory: _, bytes, files, history_bytes, parity_min } = quota;
+        Limits { bytes, files, history_bytes, parity_min }
+    }
+
+    #[doc(hidden)]
+    pub fn to_wire(self, directory: InodeId) -> pb::Quota {
+        let Limits { bytes, files, history_bytes, parity_min } = self;
+        pb::Quota { directory: directory.0, bytes, files, history_bytes, parity_min }
+    }
+}
+
+/// # Limits
+impl Client {
+    /// Replaces all limits of a directory. [`Usage::limits`](crate::Usage::limits) has the present ones.
+    pub async fn set_limits(&self, directory: InodeId, limits: Limits) -> Result<()> {
+        // Hosts of earlier versions would ignore them.
+        let are_new = limits.history_bytes.is_some() || limits.parity_min.is_some();
+        if are_new && !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
+            let why = "limits on history and redundancy are available once all hosts are upgraded";
+            return Err(ClientError::Invalid(why.to_owned()));
+        }
+        let op = pb::SetQuota { quota: Some(limits.to_wire(directory)), sets_all: true };
+        self.change(directory, Op::SetQuota(op)).await
+    }
+}

@@ -1,0 +1,178 @@
+//! Tests the limit on history against a model that knows where each entry was made.
+
+use eggs_client_core::needs::history_limit::Cut;
+use eggs_client_core::retention::{Places, Said};
+use eggs_proto::pb::{DirectoryPlaces, FormerParent, Kept, Pin, Retention};
+use eggs_proto::{InodeId, InodeType, ShardId};
+use proptest::prelude::*;
+
+use super::*;
+
+const NOW: Time = Time(1000);
+const GRACE: u64 = 50;
+const KEEP: u64 = 800;
+/// When the directories of [`Site`] were moved or removed.
+const MOVED_AT: u64 = 600;
+
+/// The directories of the model. `Top` has the limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Site {
+    Top = 1,
+    Below,
+    /// From `Below` to `Top`.
+    MovedWithin,
+    Removed,
+    /// It keeps nothing.
+    Scratch,
+    MovedIn,
+    BelowMovedIn,
+    MovedOut,
+    Outside,
+}
+
+impl Site {
+    const ALL: [Site; 9] = {
+        use Site::*;
+        [Top, Below, MovedWithin, Removed, Scratch, MovedIn, BelowMovedIn, MovedOut, Outside]
+    };
+
+    fn inode(self) -> InodeId {
+        InodeId::new(InodeType::Directory, ShardId(2), self as u64)
+    }
+
+    fn place(self) -> DirectoryPlaces {
+        let (owner, left) = match self {
+            Site::Top | Site::Outside => (InodeId::ROOT, None),
+            Site::Below | Site::Scratch => (Site::Top.inode(), None),
+            Site::MovedWithin => (Site::Top.inode(), Some(Site::Below)),
+            Site::Removed => (InodeId::NULL, Some(Site::Below)),
+            Site::MovedIn => (Site::Top.inode(), Some(Site::Outside)),
+            Site::BelowMovedIn => (Site::MovedIn.inode(), None),
+            Site::MovedOut => (Site::Outside.inode(), Some(Site::Top)),
+        };
+        let was_in =
+            Vec::from_iter(left.map(|left| FormerParent { directory: left.inode().0, until: MOVED_AT }));
+        let retention = (self == Site::Scratch).then(|| keep(0));
+        DirectoryPlaces { directory: self.inode().0, owner: owner.0, was_in, retention, ..Default::default() }
+    }
+
+    fn is_below_top(self) -> bool {
+        !matches!(self, Site::MovedOut | Site::Outside)
+    }
+}
+
+fn keep(keep_ns: u64) -> Retention {
+    Retention { kept: Some(Kept { keep_ns: Some(keep_ns), ..Kept::default() }), ..Retention::default() }
+}
+
+fn places() -> Places {
+    let root = InodeId::ROOT.0;
+    let root =
+        DirectoryPlaces { directory: root, owner: root, retention: Some(keep(KEEP)), ..Default::default() };
+    let all = Vec::from_iter(Site::ALL.into_iter().map(Site::place).chain([root]));
+    let asked = Vec::from_iter(all.iter().map(|place| InodeId(place.directory)));
+    let mut places = Places::default();
+    places.learn(&asked, all);
+    places
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Dead {
+    site: Site,
+    created_at: u64,
+    died_at: u64,
+    size: u64,
+}
+
+impl Dead {
+    fn entry(self) -> Entry {
+        Entry { created_at: self.created_at, died_at: self.died_at, size: self.size, ..Entry::default() }
+    }
+
+    fn verdict(self, rule: &Rule) -> Verdict {
+        rule.judge(Time(self.created_at), Time(self.died_at), 0, NOW)
+    }
+
+    fn is_pinned(self, instants: &[u64]) -> bool {
+        instants.iter().any(|instant| (self.created_at..self.died_at).contains(instant))
+    }
+
+    fn is_retained(self) -> bool {
+        self.site != Site::Scratch && self.died_at + KEEP > NOW.0
+    }
+
+    fn was_made_below_top(self) -> bool {
+        let came_later =
+            matches!(self.site, Site::MovedIn | Site::BelowMovedIn) && self.created_at < MOVED_AT;
+        self.site.is_below_top() && !came_later
+    }
+}
+
+fn dead() -> impl Strategy<Value = Dead> {
+    (0..Site::ALL.len(), 1..NOW.0, 1..NOW.0, 0..100u64).prop_map(|(site, one, other, size)| {
+        let site = Site::ALL[site];
+        let end = if site == Site::Removed { MOVED_AT } else { NOW.0 };
+        Dead { site, created_at: one.min(other).min(end - 1), died_at: one.max(other).min(end), size }
+    })
+}
+
+proptest! {
+    /// GC-17.
+    #[test]
+    fn a_limit_takes_the_oldest_history_and_nothing_else(
+        all in prop::collection::vec(dead(), 0..60),
+        instants in prop::collection::vec(1..NOW.0, 0..2),
+        limit in 0..1500u64,
+    ) {
+        let places = places();
+        let top = Site::Top.inode();
+        let pin = |&instant: &u64| Pin { directory: InodeId::ROOT.0, instant, ..Pin::default() };
+        let pins = Vec::from_iter(instants.iter().map(pin));
+        let rule = |dead: &Dead| places.rule(dead.site.inode(), &pins, GRACE);
+        let mut history = History::default();
+        for dead in all.iter().filter(|dead| dead.site.is_below_top()) {
+            let entered_at = places.entered_at(dead.site.inode(), top);
+            history.add(&dead.entry(), &dead.verdict(&rule(dead)), &rule(dead), entered_at);
+        }
+        let until = history.cut(limit, u64::MAX).unwrap_or_default();
+
+        let counts = |dead: &&Dead| dead.site.is_below_top() && (dead.is_retained() || dead.is_pinned(&instants));
+        let may_go = |dead: &Dead| dead.was_made_below_top() && !dead.is_pinned(&instants);
+        let left_after = |until: u64| -> u64 {
+            all.iter().filter(counts).filter(|dead| !may_go(dead) || dead.died_at > until).map(|dead| dead.size).sum()
+        };
+        prop_assert!(left_after(until.0) <= limit.max(left_after(u64::MAX)), "too little goes");
+        prop_assert!(until.is_unset() || left_after(until.0 - 1) > limit, "too much goes");
+
+        // Also in directories that the count has not reached.
+        for dead in &all {
+            let cut = Cut { top, until }.shorten(rule(dead), &places, dead.site.inode(), NOW);
+            let is_taken = may_go(dead) && dead.died_at <= until.0 && dead.died_at + GRACE <= NOW.0;
+            let goes = is_taken || dead.verdict(&rule(dead)) == Verdict::Goes;
+            prop_assert_eq!(dead.verdict(&cut) == Verdict::Goes, goes, "{:?}", dead);
+        }
+    }
+}
+
+#[test]
+fn a_large_history_is_counted_in_bounded_memory() {
+    let always = vec![Said { value: u64::MAX, left: Time::MAX, ends: Time::MAX }];
+    let rule = Rule { keep: always.clone(), versions: always, pins: Vec::new(), grace_ns: 0 };
+    let mut history = History::default();
+    let entries = 3 * DEATHS_MAX as u64;
+    for died_at in 1..=entries {
+        let entry = Entry { died_at, size: 1, ..Entry::default() };
+        assert!(history.add(&entry, &Verdict::Stays(Time::MAX), &rule, Time::ZERO));
+    }
+    assert!(history.removable.len() <= DEATHS_MAX);
+    // Four deaths share a step.
+    assert_eq!(history.cut(entries - 100, u64::MAX), Some(Time(103)));
+    assert_eq!(history.cut(entries - 100, entries - 100), None, "a purge has made room");
+}
+
+#[test]
+fn a_quota_is_nearly_full_from_ninety_percent_on() {
+    assert_eq!([89, 90, 241].map(|used| nearly_full(used, Some(100))), [None, Some(90), Some(241)]);
+    assert_eq!(nearly_full(u64::MAX, None), None);
+    assert_eq!(nearly_full(0, Some(0)), None);
+}

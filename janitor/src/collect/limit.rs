@@ -1,0 +1,113 @@
+//! Holds the history below a directory to its limit: counts the dead entries, and has the collector remove the oldest (GC-17).
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use eggs_client::{Census, ClientError};
+use eggs_janitor_core::collect::{Sum, Visit};
+use eggs_janitor_core::limits::History;
+use eggs_janitor_core::needs::history_limit::Cut;
+use eggs_proto::{InodeId, Time};
+
+use super::DIRECTORIES;
+use super::pace::{effort, rest};
+use super::round::{Known, Limit, PLACES_TOGETHER, Round};
+use crate::context::Context;
+
+/// The most directories in one count (JA-5). The history of further ones stays, and does not count.
+const COUNTED_MAX: usize = 1 << 20;
+
+/// Removes what exceeds `bytes` of history below `top`. Returns the bytes that the limit cannot take.
+pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Result<u64, ClientError> {
+    let Count { history, oldest } = Count::of(context, top).await?;
+    let usage = context.client.census_within(Census::PATIENCE).await?.usage(top).await?;
+    let Some(until) = history.cut(bytes, usage.past_bytes) else { return Ok(history.fixed_bytes()) };
+    let due_until = until.min(Time(context.now().0.saturating_sub(context.grace_ns())));
+    let due = oldest.into_iter().filter(|&(_, died_at)| died_at <= due_until);
+    let due = Vec::from_iter(due.map(|(directory, _)| directory));
+    let mut gone = Sum::default();
+    for directories in due.chunks(DIRECTORIES as usize) {
+        let Some(mut round) = Round::begin(context, context.upkeep_share(), None).await? else { break };
+        round.limit = Some(Limit { cut: Cut { top, until }, bytes });
+        round.look_at(directories.to_vec(), &mut gone).await?;
+        if round.is_stopped() {
+            break;
+        }
+    }
+    if gone.entries > 0 {
+        tracing::info!(directory = %top, entries = gone.entries, bytes = gone.bytes, "removed history beyond its limit");
+    }
+    Ok(history.fixed_bytes())
+}
+
+#[derive(Default)]
+struct Count {
+    history: History,
+    /// Each directory that was reached, with the oldest death in it that the limit may take. A move cannot make one count twice.
+    oldest: BTreeMap<InodeId, Time>,
+}
+
+impl Count {
+    /// Enters only trees that have history, living or deleted.
+    async fn of(context: &Context, top: InodeId) -> Result<Count, ClientError> {
+        let round = Round::read(context, context.upkeep_share()).await?;
+        let census = context.client.census_within(Census::PATIENCE).await?;
+        let mut known = Known::new();
+        let mut count = Count::default();
+        let mut waiting = vec![top];
+        while let Some(directory) = waiting.pop() {
+            let upcoming = &waiting[waiting.len().saturating_sub(PLACES_TOGETHER - 1)..];
+            let places = known.of(&round, directory, upcoming).await?;
+            let entered_at = places.entered_at(directory, top);
+            // It has been moved out meanwhile.
+            if entered_at == Time::MAX {
+                continue;
+            }
+            let visit = Visit::new(round.rule(places, directory), round.now);
+            let read = async {
+                count.read(context, directory, visit, entered_at).await?;
+                census.children(directory).await
+            };
+            let children = match read.await {
+                Err(error) if error.is_not_found() => continue,
+                children => children?,
+            };
+            for child in children.into_iter().filter(|child| child.usage.past_files > 0) {
+                if count.oldest.len() < COUNTED_MAX && !count.oldest.contains_key(&child.inode) {
+                    count.oldest.insert(child.inode, Time::MAX);
+                    waiting.push(child.inode);
+                }
+            }
+        }
+        Ok(count)
+    }
+
+    async fn read(
+        &mut self,
+        context: &Context,
+        directory: InodeId,
+        mut visit: Visit,
+        entered_at: Time,
+    ) -> Result<(), ClientError> {
+        let oldest = self.oldest.entry(directory).or_insert(Time::MAX);
+        let mut entries = context.upkeep.dead_entries(directory);
+        loop {
+            let began = Instant::now();
+            let page = entries.next_page(effort(context).page_entries(1)).await?;
+            let is_last = page.is_none();
+            let judged = match page {
+                Some(page) => page.into_iter().flat_map(|entry| visit.entry(entry)).collect(),
+                None => visit.end(),
+            };
+            for (entry, verdict) in judged {
+                if self.history.add(&entry, &verdict, visit.rule(), entered_at) {
+                    *oldest = Time(entry.died_at).min(*oldest);
+                }
+            }
+            if is_last {
+                return Ok(());
+            }
+            rest(effort(context), began).await;
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Watches quotas: names those that are nearly full in the heartbeat, and has the limits on history enforced. Also names the directories that
+//! store files without parity.
+//!
+//! Only the chosen janitor does this, and only after a shard has logged something. So an idle cluster stays asleep.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use eggs_client::{ClientError, Usage};
+use eggs_janitor_core::limits::nearly_full;
+use eggs_proto::limits::{LEVEL_NEEDS, LEVEL_TOTALS, SHARDS};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_trees::{ClusterPath, TreePath, Trees};
+
+use crate::collect::limit;
+use crate::context::Context;
+
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// A pause is this many times as long as the round before it.
+const PAUSE_FACTOR: u32 = 4;
+/// History that stays beyond its limit is counted this often within the grace: entries leave the grace, and snapshots end.
+const COUNTS_PER_GRACE: u64 = 4;
+/// To find policies without parity, all shards are asked. That happens at most once in this many rounds.
+const ROUNDS_PER_SEARCH: u32 = 6;
+
+pub(crate) async fn run(context: &Context) {
+    let mut watch = Watch::default();
+    let mut pause = PAUSE_MIN;
+    loop {
+        tokio::time::sleep(pause.max(context.collect_interval())).await;
+        context.until(|map| context.is_chosen(map) && map.level >= LEVEL_TOTALS).await;
+        let began = Instant::now();
+        if let Err(error) = watch.round(context).await {
+            tracing::debug!(%error, "cannot look at the quotas");
+        }
+        pause = began.elapsed().saturating_mul(PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+    }
+}
+
+/// The last count of a history that exceeds its limit.
+#[derive(Debug, Clone, Copy)]
+struct Counted {
+    past_bytes: u64,
+    limit: u64,
+    /// What the limit cannot take.
+    fixed_bytes: u64,
+    again_at: Time,
+}
+
+#[derive(Default)]
+struct Watch {
+    /// The sum of the shards' log indexes before the last complete look at the quotas.
+    logged: Option<u64>,
+    histories: BTreeMap<InodeId, Counted>,
+    /// The same before the last search for policies without parity.
+    searched: Option<u64>,
+    rounds_until_search: u32,
+}
+
+impl Watch {
+    async fn round(&mut self, context: &Context) -> eggs_trees::Result {
+        // The janitor's own map is not renewed when only these numbers change.
+        let map = context.client.cluster_map().await.map_err(about_cluster)?;
+        let shards = map.groups.iter().filter(|place| place.group < u32::from(SHARDS));
+        let logged = shards.map(|place| place.applied_index).fold(0, u64::wrapping_add);
+        let now = context.now();
+        let is_due = context.collects() && self.histories.values().any(|counted| counted.again_at <= now);
+        if is_due || self.logged != Some(logged) {
+            self.logged = self.look_at_quotas(context).await?.then_some(logged);
+        }
+        self.look_at_parity(context, &map, logged).await.map_err(about_cluster)
+    }
+
+    /// Returns whether all limits on history were looked after.
+    async fn look_at_quotas(&mut self, context: &Context) -> eggs_trees::Result<bool> {
+        let root = context.upkeep.stored_totals(InodeId::ROOT).await.map_err(about_cluster)?;
+        let has_quotas = root.and_then(|report| report.totals).is_some_and(|totals| totals.quotas > 0);
+        let quotas = match has_quotas {
+            true => Trees::new(&context.client).quotas_with_inodes(&ClusterPath::root()).await?,
+            false => Vec::new(),
+        };
+        let exceeded = BTreeMap::from_iter(quotas.iter().filter_map(|(_, directory, usage)| {
+            let limit = usage.limits.history_bytes.filter(|&limit| usage.past_bytes > limit)?;
+            Some((*directory, (usage.past_bytes, limit)))
+        }));
+        self.histories.retain(|directory, _| exceeded.contains_key(directory));
+        // To remove history may take long.
+        self.report(context, &quotas);
+        let mut is_whole = true;
+        for (directory, (past_bytes, limit)) in exceeded {
+            is_whole &= self.hold_history(context, directory, past_bytes, limit).await;
+        }
+        self.report(context, &quotas);
+        Ok(is_whole)
+    }
+
+    /// Returns false if it must be tried again.
+    async fn hold_history(&mut self, context: &Context, top: InodeId, past_bytes: u64, limit: u64) -> bool {
+        if !context.collects() || context.map.get().level < LEVEL_NEEDS {
+            return false;
+        }
+        let is_same = |last: &Counted| last.past_bytes == past_bytes && last.limit == limit;
+        if self.histories.get(&top).is_some_and(|last| is_same(last) && context.now() < last.again_at) {
+            return true;
+        }
+        match limit::enforce(context, top, limit).await {
+            Ok(fixed_bytes) => {
+                let again_at = Time(context.now().0.saturating_add(context.grace_ns() / COUNTS_PER_GRACE));
+                self.histories.insert(top, Counted { past_bytes, limit, fixed_bytes, again_at });
+                true
+            }
+            Err(error) => {
+                tracing::debug!(%error, directory = %top, "cannot hold history to its limit");
+                false
+            }
+        }
+    }
+
+    /// A full history is usual. It is reported only if the limit cannot make room in it.
+    fn report(&self, context: &Context, quotas: &[(TreePath, InodeId, Usage)]) {
+        let described = quotas.iter().filter_map(|(path, directory, usage)| {
+            let fixed_bytes = self.histories.get(directory).map_or(0, |counted| counted.fixed_bytes);
+            let uses = [
+                (nearly_full(usage.bytes, usage.limits.bytes), "bytes"),
+                (nearly_full(usage.entries(), usage.limits.files), "files"),
+                (nearly_full(fixed_bytes, usage.limits.history_bytes), "history"),
+            ];
+            let (percent, what) = uses.into_iter().max()?;
+            Some(format!("{path} ({} % of its {what})", percent?))
+        });
+        context.limits.lock().nearly_full = pb::CountedPaths::of(described);
+    }
+
+    async fn look_at_parity(
+        &mut self,
+        context: &Context,
+        map: &pb::ClusterMapReply,
+        logged: u64,
+    ) -> Result<(), ClientError> {
+        self.rounds_until_search = self.rounds_until_search.saturating_sub(1);
+        let mut counts = map.spans.iter().flat_map(|spans| &spans.counts).flat_map(|counts| &counts.shapes);
+        let has_such = counts
+            .any(|count| count.spans > 0 && count.shape.as_ref().is_some_and(|shape| shape.parity == 0));
+        if !has_such {
+            self.searched = None;
+            context.limits.lock().without_parity = None;
+        } else if self.searched != Some(logged) && self.rounds_until_search == 0 {
+            self.rounds_until_search = ROUNDS_PER_SEARCH;
+            let found = without_parity(context).await?;
+            context.limits.lock().without_parity = Some(found);
+            self.searched = Some(logged);
+        }
+        Ok(())
+    }
+}
+
+/// The directories, living or deleted, whose own policies ask for spans without parity.
+async fn without_parity(context: &Context) -> Result<pb::CountedPaths, ClientError> {
+    let mut found = pb::CountedPaths::default();
+    for shard in ShardId::all() {
+        let mut after = InodeId::NULL;
+        loop {
+            let page = context.upkeep.directories_of_shard(shard, after, false).await?;
+            for place in page.directories.iter().filter(|place| place.lacks_parity) {
+                if found.paths.len() < pb::CountedPaths::PATHS_MAX {
+                    found.insert(&context.upkeep.path_of(InodeId(place.directory)).await?);
+                } else {
+                    found.count += 1;
+                }
+            }
+            after = InodeId(page.looked_at);
+            if after.is_null() {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn about_cluster(error: ClientError) -> eggs_trees::Error {
+    eggs_trees::Error::of("", error)
+}
