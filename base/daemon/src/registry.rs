@@ -37,9 +37,10 @@ const CALL: Strategy = Strategy::OneByOne(Duration::from_millis(150), Duration::
 /// How long the check of a purge may take, for which the registry asks shards.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether the registry may read whole trees for its answer.
+/// Whether the registry may read whole trees, or the way to a directory, for its answer.
 fn is_long(op: &Op) -> bool {
-    matches!(op, Op::CheckPurge(_)) || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
+    matches!(op, Op::CheckPurge(_) | Op::NoteChange(_))
+        || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
 }
 
 /// A client of the cluster's shuckle. Cheap to clone.

@@ -100,11 +100,11 @@ impl Client {
             .collect())
     }
 
-    /// As [`events`](Self::events), of the last 10,000 changes. A closed cluster answers only admins.
+    /// As [`events`](Self::events), of the last 10,000 changes by the cluster's admins, and as many by others. A closed cluster answers only admins.
     pub async fn audit_log(&self, before: Option<u64>, limit: u32) -> Result<HistoryPage<AuditEntry>> {
         let list = pb::ListAudit { before: before.map_or(0, |id| id.max(1)), limit };
         let page = self.shared.ask_registry(list).await?;
-        let entry = |pb::AuditEntry { id, at, user, address, operation, object, reported }| {
+        let entry = |pb::AuditEntry { id, at, user, address, operation, object, reported, .. }| {
             let address = (!address.is_empty()).then_some(address);
             AuditEntry { id, at: Time(at), user, address, operation, object, reported }
         };
@@ -120,5 +120,16 @@ impl Client {
             ..Default::default()
         };
         self.shared.ask_registry(note).await.map(drop)
+    }
+
+    /// The same for a change on a shard, unless the shard has recorded it. It does for the logins of a closed cluster, from level 4 on. The
+    /// change was made even if the note is lost.
+    #[doc(hidden)]
+    pub async fn note_unless_recorded(&self, operation: &str, object: &str) {
+        let is_recorded =
+            self.shared.map().has_level_needs && self.is_closed() && self.shared.options.secret.is_none();
+        if !is_recorded {
+            let _ = self.note_in_audit_log(operation, object).await;
+        }
     }
 }

@@ -8,6 +8,7 @@ mod keepers;
 mod loans;
 mod logs;
 mod needs;
+mod paths;
 mod places;
 mod presence;
 mod purge_check;

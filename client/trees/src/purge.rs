@@ -99,14 +99,8 @@ impl Trees {
             let (run, mut purged) = (Run::new(self), Purged::default());
             let result = purge(&run, path, options, &mut purged).await;
             if !options.dry_run && purged.files + purged.directories + purged.names > 0 {
-                // Shards log each name. This is the summary, and the purge has happened even if it is lost.
-                let _ = self
-                    .client
-                    .note_in_audit_log(
-                        "purge",
-                        &format!("{path} (files: {}, bytes: {})", purged.files, purged.bytes),
-                    )
-                    .await;
+                let summary = format!("{path} (files: {}, bytes: {})", purged.files, purged.bytes);
+                self.client.note_unless_recorded("purge", &summary).await;
             }
             run.finish(result, purged)
         })

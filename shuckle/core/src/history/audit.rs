@@ -1,8 +1,13 @@
 //! The audit log: who has changed the cluster. An entry is part of the command that makes the change, so both are stored or neither is
-//! (RG-34).
+//! (RG-34). What admins do on shards is reported by those afterwards (ADR 0078).
+//!
+//! The entries are in two rings, each with numbers of its own. The id of an entry is the sum of the newest numbers of both.
+
+use std::cmp::Reverse;
+use std::time::Duration;
 
 use eggs_machine::{Table, TableError, Tx};
-use eggs_proto::limits::{LEVEL_HISTORY, MOUNT_TEXT_BYTES_MAX};
+use eggs_proto::limits::{HISTORY_PAGE_MAX, LEVEL_HISTORY, LEVEL_NEEDS, MOUNT_TEXT_BYTES_MAX};
 use eggs_proto::names::mount_text;
 use eggs_proto::{BlockServiceId, RegistryError, ServiceError, Time, address, flags, pb};
 use pb::registry_command::Command;
@@ -13,6 +18,13 @@ use crate::machine::Stop;
 use crate::{level, schema, validate};
 
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
+/// Of users who are no admins of the cluster. However much they do, the other entries stay.
+const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
+/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges among this many newest entries, further ones
+/// are merged into the last of them, until there is a pause of [`PURGE_PAUSE`].
+pub(crate) const MERGED_WITHIN: u32 = 64;
+const PURGES_APART: usize = 8;
+const PURGE_PAUSE: Duration = Duration::from_secs(60);
 const OPERATION_BYTES_MAX: usize = 32;
 /// Disks that an entry names; more are counted.
 const NAMED_MAX: usize = 4;
@@ -27,7 +39,8 @@ pub fn audited<T: Table + ?Sized>(
     entry: Option<pb::AuditEntry>,
 ) -> Result<pb::RegistryCommand, TableError> {
     let Some(entry) = entry else { return Ok(command) };
-    if !super::is_stored(view)? {
+    let since = if entry.is_by_grant { LEVEL_NEEDS } else { LEVEL_HISTORY };
+    if schema::meta(view)?.is_none_or(|meta| meta.level < since) {
         return Ok(command);
     }
     let object = match &command.command {
@@ -71,7 +84,8 @@ pub(crate) fn note<T: Table + ?Sized>(view: &T, op: &pb::NoteChange) -> Result<S
         return Err(RegistryError::Malformed.with(what).into());
     }
     validate::text("object", &op.object, MOUNT_TEXT_BYTES_MAX)?;
-    Ok(log(Command::NoteChange(op.clone())))
+    // The entry has all that is stored.
+    Ok(log(Command::NoteChange(pb::NoteChange::default())))
 }
 
 /// Stores the entry of a command that has succeeded.
@@ -80,10 +94,128 @@ pub(crate) fn store<T: Table + ?Sized>(
     time: Time,
     entry: pb::AuditEntry,
 ) -> Result<(), TableError> {
-    ENTRIES.push(tx, |id| pb::AuditEntry { id, at: time.0, ..entry })
+    let [ring, other] = if entry.is_by_grant { [&OF_GRANTS, &ENTRIES] } else { [&ENTRIES, &OF_GRANTS] };
+    if let Some((number, last)) = purge_to_extend(&*tx, ring, &entry, time)? {
+        let object = common_path(&last.object, &entry.object);
+        let purged = last.purged.saturating_add(entry.purged);
+        return ring.replace(tx, number, &pb::AuditEntry { at: time.0, object, purged, ..last });
+    }
+    let others = other.newest(&*tx)?;
+    ring.push(tx, |number| pb::AuditEntry { id: number + others, at: time.0, ..entry })
+}
+
+/// The entry into which this one is merged, with its number in the ring.
+fn purge_to_extend<T: Table + ?Sized>(
+    view: &T,
+    ring: &Ring,
+    entry: &pb::AuditEntry,
+    time: Time,
+) -> Result<Option<(u64, pb::AuditEntry)>, TableError> {
+    if entry.purged == 0 {
+        return Ok(None);
+    }
+    let (rows, _) = ring.page::<_, pb::AuditEntry>(view, 0, MERGED_WITHIN)?;
+    let numbered = (1..=ring.newest(view)?).rev().zip(rows);
+    let purges = Vec::from_iter(numbered.filter(|(_, row)| row.purged > 0 && row.user == entry.user));
+    if purges.len() < PURGES_APART {
+        return Ok(None);
+    }
+    Ok(purges.into_iter().next().filter(|(_, last)| time.since(Time(last.at)) < PURGE_PAUSE))
+}
+
+/// The longest path that both are at or below.
+fn common_path(one: &str, other: &str) -> String {
+    let same = one.split('/').zip(other.split('/')).take_while(|(one, other)| one == other);
+    let path = Vec::from_iter(same.map(|(name, _)| name)).join("/");
+    if path.is_empty() { "/".to_owned() } else { path }
 }
 
 pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListAudit) -> Result<pb::AuditEntries, TableError> {
-    let (entries, next) = ENTRIES.page(view, op.before, op.limit)?;
+    let limit = op.limit.clamp(1, HISTORY_PAGE_MAX);
+    let mut entries = Vec::new();
+    let mut has_more = false;
+    for ring in [&ENTRIES, &OF_GRANTS] {
+        let before = if op.before == 0 { 0 } else { first_number_from(view, ring, op.before)? };
+        let (page, next) = ring.page::<_, pb::AuditEntry>(view, before, limit)?;
+        entries.extend(page);
+        has_more |= next != 0;
+    }
+    entries.sort_by_key(|entry| Reverse(entry.id));
+    has_more |= entries.len() > limit as usize;
+    entries.truncate(limit as usize);
+    for entry in entries.iter_mut().filter(|entry| entry.purged > 1) {
+        entry.object = format!("{} ({} names)", entry.object, entry.purged);
+    }
+    let next = entries.last().filter(|_| has_more).map_or(0, |last| last.id);
     Ok(pb::AuditEntries { entries, next })
+}
+
+/// The lowest number in a ring whose entry has this id or a higher one. If there is none, the number that comes next.
+fn first_number_from<T: Table + ?Sized>(view: &T, ring: &Ring, id: u64) -> Result<u64, TableError> {
+    let mut numbers = 1..ring.newest(view)? + 1;
+    while !numbers.is_empty() {
+        let middle = numbers.start.midpoint(numbers.end);
+        let (rows, _) = ring.page::<_, pb::AuditEntry>(view, middle + 1, 1)?;
+        match rows.first().is_some_and(|row| row.id >= id) {
+            true => numbers.end = middle,
+            false => numbers.start = middle + 1,
+        }
+    }
+    Ok(numbers.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use eggs_machine::MemoryTable;
+    use eggs_machine::hash::StateHash;
+
+    use super::*;
+
+    /// All entries, read in pages.
+    fn listed<T: Table + ?Sized>(view: &T, limit: u32) -> Vec<pb::AuditEntry> {
+        let mut all = Vec::new();
+        let mut before = 0;
+        loop {
+            let page = list(view, pb::ListAudit { before, limit }).unwrap();
+            all.extend(page.entries);
+            before = page.next;
+            if before == 0 {
+                return all;
+            }
+        }
+    }
+
+    #[test]
+    fn users_with_grants_push_out_only_their_own_entries() {
+        let table = MemoryTable::default();
+        let mut tx = Tx::new(&table, StateHash::default());
+        let last = OF_GRANTS.rows_max + 5;
+        let of_admins = [1, last - 2];
+        for id in 1..=last {
+            let entry = pb::AuditEntry { is_by_grant: !of_admins.contains(&id), ..Default::default() };
+            store(&mut tx, Time(1), entry).unwrap();
+        }
+        let ids = Vec::from_iter(listed(&tx, 500).iter().map(|entry| entry.id));
+        assert_eq!(ids, Vec::from_iter((5..=last).rev().chain([1])));
+    }
+
+    #[test]
+    fn a_long_purge_takes_few_entries_and_hides_no_other() {
+        let table = MemoryTable::default();
+        let mut tx = Tx::new(&table, StateHash::default());
+        let mut purge = |user: &str, path: &str, time| {
+            let entry =
+                pb::AuditEntry { user: user.into(), object: path.into(), purged: 1, ..Default::default() };
+            store(&mut tx, time, entry).unwrap();
+        };
+        for index in 0..100 {
+            purge("ann", &format!("/tree/below/{index}"), Time(1));
+        }
+        purge("bob", "/b", Time(1));
+        purge("ann", "/tree/beside", Time(1));
+        purge("ann", "/later", Time(1).saturating_add(PURGE_PAUSE));
+        let objects = Vec::from_iter(listed(&tx, 3).into_iter().map(|entry| entry.object));
+        assert_eq!(objects[..4], ["/later", "/b", "/tree (94 names)", "/tree/below/6"]);
+        assert_eq!(objects.len(), PURGES_APART + 2);
+    }
 }

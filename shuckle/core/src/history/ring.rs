@@ -25,14 +25,28 @@ impl Ring {
         Ok(!u64::from_be_bytes(*id))
     }
 
+    /// The id of the newest row, or 0.
+    pub(super) fn newest<T: Table + ?Sized>(&self, view: &T) -> Result<u64, TableError> {
+        let newest = view.page(self.tag, &prefix_end(self.tag), 1)?;
+        newest.first().map_or(Ok(0), |(key, _)| Ring::id(key))
+    }
+
+    pub(super) fn replace<T: Table + ?Sized>(
+        &self,
+        tx: &mut Tx<'_, T>,
+        id: u64,
+        row: &impl Message,
+    ) -> Result<(), TableError> {
+        tx.put(self.key(id), row.encode_to_vec())
+    }
+
     /// Adds the row that `row` makes of the next id, and drops the oldest one if the list is full.
     pub(super) fn push<T: Table + ?Sized, R: Message>(
         &self,
         tx: &mut Tx<'_, T>,
         row: impl FnOnce(u64) -> R,
     ) -> Result<(), TableError> {
-        let newest = tx.page(self.tag, &prefix_end(self.tag), 1)?;
-        let id = newest.first().map_or(Ok(0), |(key, _)| Ring::id(key))? + 1;
+        let id = self.newest(&*tx)? + 1;
         tx.put(self.key(id), row(id).encode_to_vec())?;
         if id > self.rows_max {
             tx.delete(self.key(id - self.rows_max))?;
