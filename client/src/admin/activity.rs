@@ -12,8 +12,11 @@ use eggs_proto::names::mount_text;
 use eggs_proto::pb::{self, registry_request};
 
 use crate::Client;
-use crate::connection::shared::Shared;
+use crate::connection::shared::{Reporter, Shared};
 use crate::error::Result;
+
+/// A program that ends waits no longer than this for the registry.
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What a client calls itself in [`Client::report_activity`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,45 +111,68 @@ impl Client {
     }
 
     /// Shows this client in `eggsctl top` until its last clone is dropped: a task reports to the registry every two seconds, unless the
-    /// client was idle. Call this once, within a runtime.
+    /// client was idle, and [`close`](Self::close) reports the rest. Call this once, within a runtime.
     pub fn report_activity(&self, host: &str, program: Program) {
         let is_mount = matches!(program, Program::Mount(_));
         let (Program::Mount(name) | Program::Named(name)) = program;
         let (host, name) = (mount_text(host.as_bytes()), mount_text(name.as_bytes()));
         let sender = pb::Activity { host, name, is_mount, process: std::process::id(), ..Default::default() };
-        tokio::spawn(report(Arc::downgrade(&self.shared), sender, self.shared.counters.activity()));
+        let before = self.shared.counters.activity();
+        let reporter = Reporter { client: eggs_wire::entropy(), sender, before, began: Instant::now() };
+        if self.shared.reporter.lock().replace(reporter).is_none() {
+            tokio::spawn(report(Arc::downgrade(&self.shared)));
+        }
+    }
+
+    /// Reports what was done since the last report, so that short programs count, too.
+    pub(crate) async fn report_last_activity(&self) {
+        send(&self.shared, LAST_REPORT_TIMEOUT).await;
     }
 }
 
-/// `sender` has the texts of each report, and `before` the counters at the start of the first period.
-async fn report(shared: Weak<Shared>, sender: pb::Activity, mut before: pb::Activity) {
-    let (client, mut began) = (eggs_wire::entropy(), Instant::now());
+async fn report(shared: Weak<Shared>) {
+    let mut pause = ACTIVITY_PERIOD;
     loop {
-        tokio::time::sleep(ACTIVITY_PERIOD.saturating_sub(began.elapsed())).await;
+        tokio::time::sleep(pause).await;
         let Some(shared) = shared.upgrade() else { return };
-        let (now, period) = (shared.counters.activity(), began.elapsed());
-        began += period;
-        if now == before {
-            continue;
-        }
-        let mut cache = now.cache.unwrap_or_default();
-        cache.subtract(&before.cache.unwrap_or_default());
-        let activity = Some(pb::Activity {
-            period_us: period.as_micros() as u64,
-            metadata_requests: now.metadata_requests - before.metadata_requests,
-            metadata_us: now.metadata_us - before.metadata_us,
-            block_requests: now.block_requests - before.block_requests,
-            block_us: now.block_us - before.block_us,
-            bytes_read: now.bytes_read - before.bytes_read,
-            bytes_written: now.bytes_written - before.bytes_written,
-            errors: now.errors - before.errors,
-            cache: Some(cache),
-            ..sender.clone()
-        });
-        before = now;
-        let op = registry_request::Op::ReportActivity(pb::ReportActivity { client, activity });
-        if let Err(error) = shared.registry(op, ACTIVITY_PERIOD).await {
-            tracing::debug!(%error, "activity not reported");
-        }
+        let began = Instant::now();
+        send(&shared, ACTIVITY_PERIOD).await;
+        pause = ACTIVITY_PERIOD.saturating_sub(began.elapsed());
     }
+}
+
+async fn send(shared: &Arc<Shared>, patience: Duration) {
+    let Some(report) = end_period(shared) else { return };
+    let sending = Box::pin(shared.registry(registry_request::Op::ReportActivity(report), patience));
+    if let Ok(Err(error)) = tokio::time::timeout(patience, sending).await {
+        tracing::debug!(%error, "activity not reported");
+    }
+}
+
+/// Begins the next period, and returns the report of the last one. `None` if the client was idle, or does not report.
+fn end_period(shared: &Shared) -> Option<pb::ReportActivity> {
+    let mut reporter = shared.reporter.lock();
+    let reporter = reporter.as_mut()?;
+    let now = shared.counters.activity();
+    let before = std::mem::replace(&mut reporter.before, now.clone());
+    // A report is listed for a whole period, however short the program was.
+    let period = std::mem::replace(&mut reporter.began, Instant::now()).elapsed().max(ACTIVITY_PERIOD);
+    if now == before {
+        return None;
+    }
+    let mut cache = now.cache.unwrap_or_default();
+    cache.subtract(&before.cache.unwrap_or_default());
+    let activity = pb::Activity {
+        period_us: period.as_micros() as u64,
+        metadata_requests: now.metadata_requests - before.metadata_requests,
+        metadata_us: now.metadata_us - before.metadata_us,
+        block_requests: now.block_requests - before.block_requests,
+        block_us: now.block_us - before.block_us,
+        bytes_read: now.bytes_read - before.bytes_read,
+        bytes_written: now.bytes_written - before.bytes_written,
+        errors: now.errors - before.errors,
+        cache: Some(cache),
+        ..reporter.sender.clone()
+    };
+    Some(pb::ReportActivity { client: reporter.client, activity: Some(activity) })
 }

@@ -92,6 +92,8 @@ pub(crate) struct Shared {
     pub uses: super::in_use::Uses,
     pub tasks: TaskTracker,
     pub counters: Counters,
+    /// Set if this client reports its activity.
+    pub reporter: Mutex<Option<Reporter>>,
     pub placings: Mutex<PlacementCache>,
     pub budgets: Mutex<Budgets>,
     /// Held while the usage of a quota is counted, so that callers share a count.
@@ -104,6 +106,18 @@ pub(crate) struct Shared {
     pub partition: OnceLock<Partition>,
     pub caches: Caches,
     pub offline: OnceLock<Offline>,
+}
+
+/// What the next report of activity is made from.
+#[derive(Debug)]
+pub(crate) struct Reporter {
+    /// Tells this client from others of its user.
+    pub client: u64,
+    /// The texts of each report.
+    pub sender: pb::Activity,
+    /// The counters at the start of the period.
+    pub before: pb::Activity,
+    pub began: Instant,
 }
 
 pub(crate) fn wall() -> Time {
@@ -144,6 +158,7 @@ impl Shared {
             uses: super::in_use::Uses::default(),
             tasks: TaskTracker::new(),
             counters: Counters::default(),
+            reporter: Mutex::default(),
             placings: Mutex::default(),
             budgets: Mutex::default(),
             counting: tokio::sync::Mutex::default(),

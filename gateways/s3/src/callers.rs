@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client::{AccessKey, Client, Directory, InodeId, OpenAccessKey, PUBLISH_PAUSE, Time};
+use eggs_client::{AccessKey, Client, Directory, InodeId, OpenAccessKey, PUBLISH_PAUSE, Program, Time};
+use eggs_daemon::args::HostArgs;
 use eggs_proto::names::ANONYMOUS_HISTORY;
 use parking_lot::Mutex;
 use s3s::auth::{S3Auth, SecretKey};
@@ -107,7 +108,7 @@ impl Callers {
         let key = known.key.clone();
         let client = match &known.client {
             Some(client) => client.clone(),
-            None => self.gateway.connect_with_key(&key).await.s3()?,
+            None => self.connect(&key).await?,
         };
         known.client = Some(client.clone());
         client.renew_pass(&key);
@@ -123,6 +124,14 @@ impl Callers {
         }?;
         let rooted_at = rooted_at(&client, &key.key).await?;
         Ok(Arc::clone(known.caller.insert(Arc::new(Caller { key, client, root, rooted_at }))))
+    }
+
+    /// A client for the key's user, which `eggsctl top` shows.
+    async fn connect(&self, key: &OpenAccessKey) -> S3Result<Client> {
+        let client = self.gateway.connect_with_key(key).await.s3()?;
+        let host = HostArgs { host: None }.name().unwrap_or_default();
+        client.report_activity(&host, Program::Named("S3".to_owned()));
+        Ok(client)
     }
 
     /// As whom a caller reads snapshots. A deleted file of a public directory is not public (S3-8).

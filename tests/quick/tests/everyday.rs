@@ -109,7 +109,8 @@ fn top_sums_busy_clients_by_host_and_user() {
         for program in &programs {
             runtime.block_on(program.make("/f").replace(Replace::File).file(bytes(100_000, 1))).unwrap();
         }
-        Some(sample()).filter(|top| top["hosts"].as_array().unwrap().len() == 2)
+        Some(sample())
+            .filter(|top| top["hosts"].as_array().unwrap().len() == 2 && !top.to_string().contains("eggsctl"))
     });
     assert_eq!((&top["users"][0]["user"], &top["clients"][1]["name"]), (&"ann".into(), &"trainer".into()));
     let rate = |row: &Value| row["metadata_requests_per_second"].as_f64().unwrap();
@@ -117,6 +118,11 @@ fn top_sums_busy_clients_by_host_and_user() {
     assert!((rate(&top["hosts"][0]) + rate(&top["hosts"][1]) - rate(&top["users"][0])).abs() < 1e-6, "{top}");
     until("idle clients are not listed", TOO_LONG, || sample()["clients"][0].is_null().then_some(()));
     assert!(ctl.ok("top --once").text().contains("busy mounts and programs: 0"));
+    let short = until("a short command is seen", TOO_LONG, || {
+        ann.ok("stat /f");
+        Some(sample()["clients"][0].clone()).filter(|client| !client.is_null())
+    });
+    assert_eq!([&short["name"], &short["user"]], ["eggsctl stat", "ann"]);
     up.stop();
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use eggs_tests::{Up, bytes, reserve_port, runtime, scratch, until_upgraded};
+use eggs_tests::{TOO_LONG, Up, bytes, reserve_port, runtime, scratch, until, until_upgraded};
 
 const FILES: [(&str, usize); 3] = [("empty", 0), ("small", 100), ("below/large", 3_000_000)];
 
@@ -28,7 +28,12 @@ fn a_tree_goes_through_the_gateway_and_comes_back() {
     ctl.ok("mkdir /bucket");
 
     ctl.ok("sync eggs:/source s3://bucket/copy");
-    ctl.ok("sync s3://bucket/copy eggs:/back");
+    until("top shows the user of S3", TOO_LONG, || {
+        ctl.ok("sync s3://bucket/copy eggs:/back");
+        let top = ctl.ok("top --once --json").json();
+        let is_ann = |client: &serde_json::Value| client["name"] == "S3" && client["user"] == "ann";
+        top["clients"].as_array()?.iter().any(is_ann).then_some(())
+    });
     for (name, size) in FILES {
         for directory in ["/bucket/copy", "/back"] {
             assert!(

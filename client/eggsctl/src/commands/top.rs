@@ -20,10 +20,11 @@ const OTHER_LINES: usize = 4;
 
 /// Show requests, bytes and latency right now, by host, user and mount
 ///
-/// Mounts and commands of eggsctl report every two seconds what they have asked of the cluster. METADATA counts requests to shards and
+/// Mounts, users of S3 and commands of eggsctl report every two seconds what they have asked of the cluster, and commands also when they
+/// end. METADATA counts requests to shards and
 /// coordinator, and BLOCKS those to disks; each has its mean latency. Bytes include parity. Hosts are those that the clients run on.
 ///
-/// It does not see commands that end within two seconds, what a cache answers, the janitor, clients of 0.2.0 and before, and programs that
+/// It does not see what a cache answers, the janitor, clients of 0.2.0 and before, and programs that
 /// do not call `report_activity`. A closed cluster shows this only to admins.
 #[derive(Debug, Args)]
 pub struct Top {

@@ -21,7 +21,8 @@ fn a_mount_follows_the_role_of_its_login_and_is_seen_in_top() {
     until("the mount writes", TOO_LONG, || write().ok());
     let seen = until("top shows the mount", TOO_LONG, || {
         write().unwrap();
-        let client = ctl.ok("top --once --json").json()["clients"][0].clone();
+        let top = ctl.ok("top --once --json").json();
+        let client = top["clients"].as_array()?.iter().find(|client| client["kind"] == "mount")?.clone();
         (client["written_bytes_per_second"].as_f64()? > 0.0).then_some(client)
     });
     assert_eq!(
