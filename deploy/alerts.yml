@@ -111,6 +111,11 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations: { summary: "Since the restore nothing is collected and no lost disk is repaired: `eggsctl gc run` resumes both" }
+      - alert: EggsQuotaNearlyFull
+        expr: max by (eggsfs_cluster) (eggs_shuckle_quotas_nearly_full) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Quotas that are at least 90 % full: {{ $value }}. `eggsctl doctor` names them" }
       - alert: EggsCollectionLate
         expr: |
           max by (eggsfs_cluster) (eggs_shuckle_collection_late_seconds) > 600

@@ -331,6 +331,16 @@ tests:
             exp_annotations: { summary: "No disk has got a backup of the metadata for an hour: `eggsctl backup status` says why" }
   - interval: 1m
     input_series:
+      - { series: eggs_shuckle_quotas_nearly_full, values: 0x9 2x14 }
+    alert_rule_test:
+      - { alertname: EggsQuotaNearlyFull, eval_time: 14m }
+      - alertname: EggsQuotaNearlyFull
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations: { summary: "Quotas that are at least 90 % full: 2. `eggsctl doctor` names them" }
+  - interval: 1m
+    input_series:
       - { series: 'eggs_shuckle_findings{finding="backup_late"}', values: 0x9 1x14 }
       - { series: 'eggs_shuckle_findings{finding="single_replica"}', values: 1x24 }
     alert_rule_test:

@@ -143,6 +143,10 @@ impl Known {
 }
 
 fn record_findings(map: &pb::ClusterMapReply) {
+    let report = map.janitor.as_ref().and_then(|janitor| janitor.limits.as_ref());
+    let nearly_full = report.map(|report| report.nearly_full.as_ref().map_or(0, |paths| paths.count));
+    metrics::gauge!("eggs_shuckle_quotas_nearly_full")
+        .set(nearly_full.map_or(f64::NAN, |count| count as f64));
     let found = findings::of(map);
     for &kind in findings::KINDS {
         let count = found.iter().filter(|finding| finding.kind == kind).count();

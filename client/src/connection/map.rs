@@ -16,6 +16,8 @@ pub(crate) struct Map {
     hosts: BTreeMap<Arc<str>, String>,
     /// With their flags and storage classes.
     services: BTreeMap<u64, (Peer, u32, u32)>,
+    /// Host and path of the disks that are lost or down, for people.
+    away: BTreeMap<u64, String>,
     /// The addresses of all hosts that serve each bucket.
     bucket_hosts: BTreeMap<u64, Vec<String>>,
     /// Whether the cluster has switched to [`LEVEL_PAST`]: all shards and the coordinator do what is new there.
@@ -57,8 +59,14 @@ impl Map {
             || reply.block_services.iter().filter(|info| info.storage_class == u32::from(CLASS_CLOUD));
         let has_bucket = cloud().any(|info| flags::is_bucket(info.flags) && flags::writable(info.flags));
         let has_cloud_on_disks = cloud().any(|info| !flags::is_bucket(info.flags));
+        let away = reply.block_services.iter().filter(|info| {
+            info.flags & (flags::LOST | flags::STALE) != 0
+                && !flags::is_bucket(info.flags)
+                && !info.path.is_empty()
+        });
         Map {
             hosts,
+            away: away.map(|info| (info.id, format!("{}:{}", info.host, info.path))).collect(),
             services,
             bucket_hosts: bucket_hosts.collect(),
             has_level_past,
@@ -74,6 +82,14 @@ impl Map {
     /// The machine at an address, for messages.
     pub fn host(&self, address: &str) -> Option<&str> {
         self.hosts.get(address).map(String::as_str)
+    }
+
+    /// Adds host and path to the ids of these disks in a message, for those that are lost or down.
+    pub fn name_disks(&self, mut message: String, disks: impl IntoIterator<Item = BlockServiceId>) -> String {
+        for (disk, place) in disks.into_iter().filter_map(|disk| Some((disk, self.away.get(&disk.0)?))) {
+            message = message.replace(&format!(" on {disk}:"), &format!(" on disk {place} ({disk}):"));
+        }
+        message
     }
 
     pub fn service(&self, service: BlockServiceId) -> Option<&Peer> {

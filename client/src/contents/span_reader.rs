@@ -179,7 +179,7 @@ impl SpanReader {
                     Err(_) if self.find_out(span, &attempt.missing).await? => return Ok(None),
                     // The question has brought tickets that were missing, or had ended.
                     Err(_) if self.tickets(span) != shown && started.elapsed() < self.patience => continue,
-                    Err(missing) => (missing, attempt.away),
+                    Err(missing) => (self.name_disks(span, missing), attempt.away),
                 };
                 if away.is_empty() {
                     let (file, path, offset) = (self.file, self.what.to_string(), span.offset);
@@ -227,6 +227,11 @@ impl SpanReader {
             missing.iter().for_each(|bad| self.report(bad));
         }
         Ok(moved)
+    }
+
+    fn name_disks(&self, span: &StoredSpan, message: String) -> String {
+        let Body::Blocks { blocks, .. } = &span.body else { return message };
+        self.client.shared.map_at_hand().name_disks(message, blocks.iter().map(|block| block.service))
     }
 
     fn tickets(&self, span: &StoredSpan) -> Vec<pb::Ticket> {

@@ -119,7 +119,9 @@ fn take_reserved_places(op: &mut Op) -> Addition {
 
 /// The part of level 4 that is about limits on history and redundancy.
 fn take_further_limits(op: &mut Op) -> Addition {
-    let Op::SetQuota(pb::SetQuota { quota: Some(quota), sets_all }) = op else { return Addition::Parts(None) };
+    let Op::SetQuota(pb::SetQuota { quota: Some(quota), sets_all }) = op else {
+        return Addition::Parts(None);
+    };
     *sets_all = false;
     let has_them = quota.history_bytes.take().is_some() | quota.parity_min.take().is_some();
     Addition::Parts(has_them.then_some("limits on history and redundancy"))

@@ -58,7 +58,7 @@ pub(crate) fn list_policies<T: Table + ?Sized>(
         let place = of(directory, row);
         let is_meant = match op.with_dead {
             true => view.has_rows(schema::DEAD, directory.0)?,
-            false => place.retention.is_some() || place.keeps_all || place.has_tiers,
+            false => place.retention.is_some() || place.keeps_all || place.has_tiers || place.lacks_parity,
         };
         if is_meant {
             reply.directories.push(place);
@@ -84,6 +84,11 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
         owner: row.owner,
         was_in: row.was_in,
         has_tiers: pb::Tiers::of(&own).if_set().is_some(),
+        lacks_parity: own
+            .span
+            .iter()
+            .flat_map(|span| &span.rules)
+            .any(|rule| rule.data > 0 && rule.parity == 0),
         keeps_all: retention::keeps_all(&own),
         retention: own.retention.filter(|retention| retention.kept.is_some()),
     }

@@ -10,6 +10,7 @@ mod groups;
 mod hosts;
 mod hot_shards;
 pub(crate) mod janitor;
+mod limits;
 mod lost_directories;
 mod network;
 mod space;
@@ -78,6 +79,8 @@ pub const KINDS: &[Kind] = &[
     Kind::CheckingShards,
     Kind::HotShard,
     Kind::BlockLimit,
+    Kind::QuotaNearlyFull,
+    Kind::WithoutParity,
 ];
 
 /// How urgent a finding is. The most urgent sorts first.
@@ -218,6 +221,7 @@ pub fn of(map: &pb::ClusterMapReply) -> Vec<Finding> {
     // An export is the cause of neither, so it must not hide them.
     found.extend(map.exports_behind.iter().map(exports::behind));
     found.extend(lost_directories::find(map));
+    found.extend(limits::find(map));
     found.extend(backups::find(map));
     found.sort_by_key(|finding| Reverse(finding.state));
     found

@@ -97,6 +97,10 @@ pub enum Kind {
     HotShard,
     /// A disk has nearly as many blocks as the memory of its host allows.
     BlockLimit,
+    /// A directory has used 90 % of its quota.
+    QuotaNearlyFull,
+    /// Files were stored without parity.
+    WithoutParity,
 }
 
 impl Kind {

@@ -169,8 +169,15 @@ pub fn routes(map: &pb::ClusterMapReply) -> pb::ClusterMapReply {
         founding: place.founding.clone(),
         ..Default::default()
     };
+    // Clients name such disks in their errors.
+    let if_away = |info: &pb::BlockServiceInfo, text: &str| match crate::away::is_away(info) {
+        true => text.to_owned(),
+        false => String::new(),
+    };
     let disk = |info: &pb::BlockServiceInfo| pb::BlockServiceInfo {
         id: info.id,
+        host: if_away(info, &info.host),
+        path: if_away(info, &info.path),
         address: info.address.clone(),
         flags: info.flags,
         storage_class: info.storage_class,

@@ -116,6 +116,7 @@ impl Janitors {
             at_risk: chosen.report.at_risk,
             totals_current_to: self.totals_current_to,
             lost_directories: chosen.report.lost_directories.clone(),
+            limits: chosen.report.limits.clone(),
             backups: chosen.report.backups.as_ref().map(|report| reports::shown(report, silent)),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
             ..Default::default()

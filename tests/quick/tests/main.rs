@@ -19,6 +19,7 @@ mod isolation;
 mod json_forms;
 mod late_queue;
 mod lifecycle;
+mod limits;
 mod links;
 mod manual;
 mod past;

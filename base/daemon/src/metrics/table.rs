@@ -119,6 +119,8 @@ sections! {
             "Answers to requests for the cluster map";
         Gauge "eggs_shuckle_health" [] "0, 1 or 2":
             "Health of the cluster: 0 healthy, 1 degraded, 2 unavailable";
+        Gauge "eggs_shuckle_quotas_nearly_full" [] "quotas":
+            "Quotas that are at least 90 % full; `eggsctl doctor` names them";
         Gauge "eggs_shuckle_findings" ["finding"] "findings":
             "Problems and notes that the cluster map shows, by their kind in `eggsctl doctor --json`";
         Gauge "eggs_shuckle_can_lose" ["what"] "hosts or disks":

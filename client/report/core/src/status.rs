@@ -97,7 +97,8 @@ pub struct Service {
 fn warnings(map: &pb::ClusterMapReply) -> Vec<String> {
     let mut found = findings::of(map);
     found.retain(|finding| {
-        matches!(finding.kind, Kind::DirectoryLost | Kind::Restored) && finding.state == State::Healthy
+        matches!(finding.kind, Kind::DirectoryLost | Kind::Restored | Kind::QuotaNearlyFull)
+            && finding.state == State::Healthy
     });
     found.into_iter().map(|finding| finding.text).collect()
 }

@@ -212,17 +212,13 @@ fn text(disks: &[&BlockServiceInfo], state: &str) -> String {
     format!("{} {state}: {}", count(disks.len() as u64, "disk", "disks"), places(disks))
 }
 
-/// `a disk of eggs1 is down`, `2 disks are down`.
+/// `disk eggs1:/disks/0 is down`, `2 disks are down`. The error that the host reports is only in the long text.
 pub(super) fn title(disks: &[&BlockServiceInfo], state: &str) -> String {
     let are_buckets = disks.iter().all(|info| flags::is_bucket(info.flags));
     let [disk] = disks else {
         return format!("{} {} are {state}", disks.len(), if are_buckets { "buckets" } else { "disks" });
     };
-    let subject = if are_buckets { "a bucket".to_owned() } else { format!("a disk of {}", away::host(disk)) };
-    match is_away(disk) && !disk.problem.is_empty() {
-        true => format!("{subject} is {state}: {}", disk.problem),
-        false => format!("{subject} is {state}"),
-    }
+    format!("{} {} is {state}", if are_buckets { "bucket" } else { "disk" }, away::place(disk))
 }
 
 fn places(disks: &[&BlockServiceInfo]) -> String {

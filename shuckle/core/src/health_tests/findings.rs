@@ -65,6 +65,10 @@ fn spread_disks(map: &mut Map) -> &mut pb::ClusterSpans {
     map.spans.insert(pb::ClusterSpans::default())
 }
 
+fn limits(map: &mut Map) -> &mut pb::LimitsReport {
+    map.janitor.as_mut().unwrap().limits.get_or_insert_default()
+}
+
 fn expose(map: &mut Map) {
     let counts = spread_disks(map).counts.get_or_insert_default();
     let shape = pb::Shape { data: 4, parity: 2, storage_class: 3, in_domains: vec![6], ..Default::default() };
@@ -211,6 +215,18 @@ const FAULTS: &[Fault] = &[
         lost_directories(map).of_access_keys = pb::CountedPaths::of(["/k"; 12]);
     }),
     (Kind::DirectoryLost, Healthy, "h:/m", |map| map.lost_mounts = pb::CountedPaths::of(["h:/m"])),
+    (Kind::QuotaNearlyFull, Healthy, "1 quota is nearly full: /q", |map| {
+        limits(map).nearly_full = pb::CountedPaths::of(["/q"]);
+    }),
+    (Kind::WithoutParity, Healthy, "(5 spans): the policy span asks for that in /p", |map| {
+        let shape = Some(pb::Shape { data: 1, storage_class: 3, ..Default::default() });
+        spread_disks(map).counts.get_or_insert_default().shapes.push(pb::ShapeCount {
+            shape,
+            spans: 5,
+            files: 0,
+        });
+        limits(map).without_parity = pb::CountedPaths::of(["/p"]);
+    }),
     (Kind::BackupLate, Healthy, "the backup on b:/disks/01 is late", |map| late_disk(map, "")),
     (Kind::BackupLate, Degraded, "is late: full", |map| late_disk(map, "full")),
     (Kind::BackupLate, Degraded, "no disk has got a backup", |map| backups(map).stalled_ns = 5 * MINUTE),

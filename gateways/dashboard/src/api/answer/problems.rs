@@ -181,12 +181,13 @@ mod tests {
         map.block_services[1].id = 1;
         (map.block_services[0].flags, map.block_services[0].last_seen) = (flags::STALE, 7);
         map.block_services[0].host = "a".to_owned();
+        map.block_services[0].path = "/disks/0".to_owned();
         let id = BlockServiceId(map.block_services[0].id).to_string();
         let card = |map: &ClusterMapReply| {
             cards(findings::of(map), map, &[]).into_iter().find(|card| card.kind == Kind::DisksDown).unwrap()
         };
         let one = card(&map);
-        assert_eq!(one.title, "a disk of a is down");
+        assert_eq!(one.title, format!("disk a:{} is down", map.block_services[0].path));
         assert_eq!((one.places[0].disk.as_ref(), one.since), (Some(&id), Some(Instant(Time(7)))));
         assert_eq!(one.command, Some(format!("eggsctl disk remove --wait {id}")));
         assert_eq!(one.action, Some(Action { action: Verb::RemoveDisk, target: id }));

@@ -43,7 +43,7 @@ fn a_lost_disk_has_a_card_whose_button_repairs_it() {
     let card = problem(&lost, "disks_lost").unwrap();
     assert!(text(&card["where"][0]["path"]).ends_with("disks/02"), "{card}");
     let host = text(&card["where"][0]["host"]);
-    assert_eq!(card["title"], format!("a disk of {host} is lost: there is no such directory"));
+    assert_eq!(card["title"], format!("disk {host}:{} is lost", text(&card["where"][0]["path"])));
     let disk = text(&card["action"]["target"]);
     let effect = browser.get(&format!("/actions/effect?action=remove_disk&target={disk}")).ok();
     assert!(effect["warning"].is_null() && effect["refusal"].is_null(), "{effect}");

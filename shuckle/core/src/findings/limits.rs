@@ -1,0 +1,51 @@
+//! Findings about quotas that are nearly full, and about files without parity.
+//!
+//! They leave the cluster healthy, because any writer can cause them.
+
+use eggs_proto::pb;
+use eggs_proto::text::count;
+
+use super::{Finding, Severity};
+use crate::Kind;
+use crate::safety::Spans;
+
+pub(super) fn find(map: &pb::ClusterMapReply) -> Vec<Finding> {
+    let Some(report) = map.janitor.as_ref().and_then(|janitor| janitor.limits.as_ref()) else {
+        return Vec::new();
+    };
+    let spans = Spans::of(map).map_or(0, |spans| spans.without_parity);
+    let mut found = Vec::from_iter(report.nearly_full.as_ref().map(nearly_full));
+    found.extend(
+        report.without_parity.as_ref().filter(|_| spans > 0).map(|paths| without_parity(spans, paths)),
+    );
+    found
+}
+
+fn nearly_full(paths: &pb::CountedPaths) -> Finding {
+    let title = format!("{} nearly full", count(paths.count, "quota is", "quotas are"));
+    let command = "eggsctl quota ls";
+    let advice = format!(
+        "delete files, or raise the limit with `eggsctl quota set`. If it is the history, remove snapshots. `{command}` lists all quotas"
+    );
+    Finding::new(Kind::QuotaNearlyFull, Severity::Warning, format!("{title}: {paths}"), advice)
+        .with_title(title)
+        .with_command(command)
+}
+
+fn without_parity(spans: u64, directories: &pb::CountedPaths) -> Finding {
+    let title = "some files have no parity, and are lost with one disk";
+    let spans = count(spans, "span", "spans");
+    let (cause, advice) = match directories.count {
+        0 => (
+            "no policy asks for that any more".to_owned(),
+            "`eggsctl restripe /` stores them as the policies say now",
+        ),
+        _ => (
+            format!("the policy span asks for that in {directories}"),
+            "if that is not wanted, set another policy there, and run `eggsctl restripe PATH`. \
+             `eggsctl quota set PATH --min-parity 1` keeps writers from choosing it again",
+        ),
+    };
+    Finding::new(Kind::WithoutParity, Severity::Note, format!("{title} ({spans}): {cause}"), advice)
+        .with_title(title)
+}
