@@ -116,6 +116,14 @@ fn golden_rows() {
     );
 }
 
+#[test]
+fn golden_note_of_quotas() {
+    let command = pb::RegistryCommand { command: Some(Command::NoteQuotas(true)), audit: None };
+    assert_eq!(hex(&command.encode_to_vec()), "901c01");
+    let meta = pb::RegistryMetaRow { has_quotas: true, ..Default::default() };
+    assert_eq!(hex(&meta.encode_to_vec()), "901c01");
+}
+
 /// RG-21.
 #[test]
 fn the_level_never_falls() {

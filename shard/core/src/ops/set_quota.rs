@@ -1,4 +1,4 @@
-//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and clients enforce it.
+//! SetQuota: limits what lives below a directory. The quota is inherited with the policies, and [`crate::quota`] holds it.
 
 use eggs_machine::Table;
 use eggs_proto::{pb, totals};

@@ -48,6 +48,8 @@ struct Found {
     assumed: Option<pb::Assumed>,
     parity_min: u32,
     refusal: Option<pb::Error>,
+    /// The file that it publishes in a directory, which is no anchor.
+    published: Option<Amount>,
 }
 
 pub(super) struct Survey<'a, T: ?Sized> {
@@ -59,8 +61,8 @@ pub(super) struct Survey<'a, T: ?Sized> {
     places: BTreeMap<InodeId, Option<Place>>,
     /// The files that earlier operations of a queue make. A queue stops at its first failure, so later ones can rely on them.
     made: BTreeMap<InodeId, Amount>,
-    /// The names that earlier operations change. The rows do not say what these will lead to.
-    touched: BTreeSet<(u64, Bytes)>,
+    /// The names that earlier operations change. The rows do not say what these will lead to. It is known only after a queue's publication.
+    touched: BTreeMap<(u64, Bytes), Option<Amount>>,
     unknown_places: BTreeSet<InodeId>,
     unknown_sizes: BTreeSet<InodeId>,
 }
@@ -133,7 +135,7 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
             grants,
             places: BTreeMap::new(),
             made: BTreeMap::new(),
-            touched: BTreeSet::new(),
+            touched: BTreeMap::new(),
             unknown_places: BTreeSet::new(),
             unknown_sizes: BTreeSet::new(),
         }
@@ -150,7 +152,7 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
             {
                 found.charge.lease = chosen.queued.map_or(0, |queued| queued.lease);
                 self.look_at(op, &mut found)?;
-                self.note(op, chosen.queued)?;
+                self.note(op, chosen.queued, found.published)?;
             }
             let chosen = &mut ops[index];
             chosen.assumed = found.assumed;
@@ -235,8 +237,15 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
     }
 
     /// Remembers what later operations of the write will meet.
-    fn note(&mut self, op: &Op, queued: Option<pb::Queued>) -> Result<(), TableError> {
-        self.touched.extend(changed_names(op).into_iter().map(|(directory, name)| (directory, name.clone())));
+    fn note(
+        &mut self,
+        op: &Op,
+        queued: Option<pb::Queued>,
+        published: Option<Amount>,
+    ) -> Result<(), TableError> {
+        for (directory, name) in changed_names(op) {
+            self.touched.insert((directory, name.clone()), queued.and(published));
+        }
         let Some(inode) = queued.map(|queued| InodeId(queued.inode)) else { return Ok(()) };
         match op {
             Op::PutSmall(op) if !inode.is_null() => _ = self.made.insert(inode, amount_put(op)),
@@ -270,6 +279,7 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
         if !anchor.is_anchor() {
             let quotas = self.written(name.directory, found)?;
             self.add(&quotas, name, amount, found)?;
+            found.published = Some(amount);
             return Ok(parity_min(&quotas));
         }
         let quotas = self.above_links(anchor)?;
@@ -305,9 +315,13 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
             return Ok(());
         }
         let Name { directory, name, replace } = name;
+        if let Some(replaced) = self.touched.get(&(directory, name.clone())) {
+            found.add(quotas, amount.minus(replaced.unwrap_or_default()));
+            return Ok(());
+        }
         let edge: Option<pb::EdgeRow> =
             schema::get(self.view, &schema::living_key(InodeId(directory), name))?;
-        let Some(edge) = edge.filter(|_| !self.touched.contains(&(directory, name.clone()))) else {
+        let Some(edge) = edge else {
             found.add(quotas, amount);
             return Ok(());
         };

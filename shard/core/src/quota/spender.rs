@@ -132,7 +132,9 @@ impl Spender {
                 verdicts.push(self.hold(charge, purse, now)?);
                 continue;
             }
-            if purse.was_denied && charge.lease != 0 && !charge.growth.is_empty() {
+            // If each batch of an ending lease waited to be denied, its reserve would end before its queue.
+            let may_draw = purse.was_denied || self.is_ending(charge.lease);
+            if may_draw && charge.lease != 0 && !charge.growth.is_empty() {
                 let mut holder =
                     drawn.get(&charge.lease).or(self.holders.get(&charge.lease)).cloned().unwrap_or_default();
                 if holder.draw(charge, now) {

@@ -121,6 +121,15 @@ fn a_row_of_copies() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&row)), golden);
 }
 
+/// What the leader logs for quotas.
+#[test]
+fn choices_for_quotas() {
+    let assumed = pb::Assumed { missing: 1, directory: 2, name: "a".into(), target: 4, bytes: 5 };
+    let chosen = pb::ChosenOp { assumed: Some(assumed), parity_min: 2, ..Default::default() };
+    let golden = "f81a02921c200901000000000000001102000000000000001a01612104000000000000002805";
+    assert_eq!(hex(&prost::Message::encode_to_vec(&chosen)), golden);
+}
+
 /// What the collector leaves.
 #[test]
 fn rows_of_the_collector() {

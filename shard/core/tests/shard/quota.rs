@@ -82,6 +82,19 @@ fn only_what_grows_a_tree_needs_credit() {
     }
 }
 
+#[test]
+fn versions_in_one_batch_of_a_queue_count_by_their_growth() {
+    let (mut shard, [_, sub, _]) = limited(both_limits());
+    let mut command = shard.prepare(vec![put(sub, "f", 100), put(sub, "f", 130)], false).unwrap();
+    for chosen in &mut command.ops {
+        chosen.queued = Some(pb::Queued { lease: 1, ..Default::default() });
+    }
+    let credit = (&mut Spender::default(), &Purse::default());
+    let lack = quota::admit((shard.shard, &shard.table), &mut command, &|_| None, credit, Time(shard.now));
+    let Some(Lack::Credit(wanted)) = lack.unwrap() else { panic!("no credit is wanted") };
+    assert_eq!(wanted[0].amount, Some(Amount { bytes: 130, entries: 1 }));
+}
+
 /// QU-5
 #[test]
 fn a_write_that_was_ahead_in_the_log_makes_nothing_free() {
