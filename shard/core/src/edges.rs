@@ -191,6 +191,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
         if owned {
             self.mark_link(InodeId(old.target), false, died_at)?;
         }
+        // The target stays in these areas, so the marking of another one does not hide the entry from their users (AR-6).
+        let target_areas = match !owned && InodeId(old.target).shard() != self.shard && self.checks_areas() {
+            true => crate::areas::of(&*self.tx, directory)?.unwrap_or_default(),
+            false => Vec::new(),
+        };
         let row = pb::DeadEdgeRow {
             target: old.target,
             created_at: old.created_at,
@@ -201,7 +206,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             transaction: 0,
             size,
             ended_by: if self.has_totals() { self.by.clone() } else { String::new() },
-            ..Default::default()
+            target_areas,
         };
         self.has_buried |= self.has_past();
         self.put(schema::dead_key(directory, name, died_at), &row)

@@ -101,6 +101,8 @@ pub struct Catalog {
 pub(super) struct KnownFile {
     pub sum: Crc,
     pub hole_bytes: u64,
+    /// When it was opened. Empty if this client has written it, or may not know them.
+    areas: Vec<u64>,
     /// `None`: its spans are its contents.
     pub composition: Option<pb::Composition>,
     /// From the first on.
@@ -194,6 +196,7 @@ impl Catalog {
         let pb::Composed { composition, pieces, spans, all_spans } = opened.composed.unwrap_or(plain);
         let mut known = KnownFile { sum, composition, is_used: true, ..KnownFile::default() };
         known.hole_bytes = attributes.hole_bytes.min(attributes.size);
+        known.areas = attributes.areas;
         let spans = check_page(spans, 0, false, known.own().length, all_spans)?;
         self.added += FILE_BYTES + known.add_spans(spans) + known.add_pieces(file, &pieces)?;
         // Another read may have added it, and more of its pieces.
@@ -273,6 +276,22 @@ impl Catalog {
             Some(offset) => Err(Need::Pieces { file, offset }.into()),
             None => Ok(known),
         }
+    }
+
+    /// Whether all of these files are in all of these areas. One that this client has written counts as inside, which saves a request.
+    pub(super) fn are_in(&self, files: &[InodeId], areas: &[u64]) -> Result<bool, Lack> {
+        if areas.is_empty() {
+            return Ok(true);
+        }
+        let mut needs = Needs::default();
+        let mut are_in = true;
+        for &file in files {
+            let known = needs.note(self.files.get(&file).ok_or(Lack::from(Need::File(file))))?;
+            are_in &= known.is_none_or(|known| {
+                known.written.is_some() || areas.iter().all(|area| known.areas.contains(area))
+            });
+        }
+        if are_in { needs.none().map(|()| true) } else { Ok(false) }
     }
 
     /// The pieces of a file; none if its spans are its contents.

@@ -82,6 +82,8 @@ pub struct Recipe {
     sources: BTreeSet<InodeId>,
     /// The marked files that were asked for again.
     refreshed: BTreeSet<InodeId>,
+    /// Rule 1 adds no lender that is outside one of these.
+    areas: Vec<u64>,
 }
 
 /// The pieces of a new file.
@@ -102,6 +104,11 @@ pub struct Plan {
 impl Recipe {
     pub fn new(limits: Limits) -> Recipe {
         Recipe { limits, ..Recipe::default() }
+    }
+
+    /// Keeps lenders outside these areas out of the plan, because the shard would close the file until the janitor has come (AR-5).
+    pub fn keep_within(&mut self, areas: Vec<u64>) {
+        self.areas = areas;
     }
 
     /// Whether the file's own spans are all of it, so that it needs no plan.
@@ -240,7 +247,12 @@ impl Recipe {
                 break;
             }
             let merged = take_over(&pieces, is_lent, &known.pieces);
-            if lent_bytes(&merged).len() > LENDERS_MAX / 2 {
+            let mut lenders = Vec::from_iter(lent_bytes(&merged).into_iter().map(|(_, lender)| lender));
+            if lenders.len() > LENDERS_MAX / 2 {
+                break;
+            }
+            lenders.retain(|lender| !self.sources.contains(lender));
+            if !catalog.are_in(&lenders, &self.areas)? {
                 break;
             }
             pieces = merged;

@@ -208,6 +208,9 @@ impl FileWriter {
             || self.directory.may_borrow(source).await?)
             && self.note(length, |recipe, own| recipe.borrow(own, file, source.size(), range.clone()))
         {
+            if self.composer.sources.is_empty() {
+                self.keep_within_areas().await?;
+            }
             self.composer.sources.insert(file, source.clone());
             self.composer.catalog.get_or_insert_with(|| resolver.catalog.clone());
         } else if is_here && length < ZERO_SPAN_BYTES_MIN as u64 {
@@ -219,6 +222,19 @@ impl FileWriter {
                 self.copy_some(resolver, &mut ranges).await?;
                 progress(self.written());
             }
+        }
+        Ok(())
+    }
+
+    /// Tells the recipe in which areas the shard wants all lenders. Those in which the user writes by a grant are not among them (AR-5).
+    async fn keep_within_areas(&mut self) -> Result<()> {
+        let client = &self.directory.client;
+        let mut areas = if_found(client.recent_areas_of(self.directory.inode).await)?.unwrap_or_default();
+        if let Some((_, grants)) = client.shared.rights().filter(|_| !client.shared.writes_in(&[])) {
+            areas.retain(|&area| grants.iter().all(|grant| grant.area != area));
+        }
+        if let Stage::Noting(recipe) = &mut self.composer.stage {
+            recipe.keep_within(areas);
         }
         Ok(())
     }

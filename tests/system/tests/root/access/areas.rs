@@ -65,6 +65,9 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     ann.with("get -r /team/x", &[folder.path().join("copy").as_os_str()]).ok();
     assert_eq!(fs::read_dir(folder.path().join("copy/deep")).unwrap().count(), 301);
     assert_eq!(ann.ok("du --json /team/x").json(), ctl.ok("du --json /team/x").json());
+    // A copy that named the outside lender itself would wait for the janitor.
+    ctl.ok("cp /team/x/borrowed /team/x/deep/of-the-admin");
+    assert_has(&ann, "/team/x/deep/of-the-admin", 9);
     for command in [
         "ls -lR /team/x",
         "ls --dead /team/x",
@@ -74,13 +77,9 @@ fn a_grant_covers_what_was_there_with_its_past_its_links_and_its_lenders() {
     ] {
         ann.ok(command);
     }
-    for command in [
-        "ls /team/y",
-        "cat /team/y/theirs",
-        "stat /team/y/missing",
-        "rm /team/x/moved",
-        "mkdir /team/x/d",
-    ] {
+    for command in
+        ["ls /team/y", "cat /team/y/theirs", "stat /team/y/missing", "rm /team/x/moved", "mkdir /team/x/d"]
+    {
         ann.refused(command, &DENIED);
     }
 

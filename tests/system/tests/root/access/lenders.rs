@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use eggs_client::{Client, Login, Replace};
 use eggs_proto::InodeId;
-use eggs_tests::{Up, runtime, scratch};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_tests::{Up, runtime, scratch, until_level};
 
 use super::rights::limited;
 
@@ -72,6 +73,7 @@ fn a_grant_opens_neither_lenders_nor_former_names_outside_its_area() {
     ctl.ok("mkdir -p /team/x /team/y");
     let ann = limited(&ctl, folder.path(), "ann");
     let client = runtime.block_on(up.client());
+    runtime.block_on(until_level(&client, LEVEL_NEEDS));
     let before = runtime.block_on(fill(&client));
     // The lock keeps the parity that the policy would take away (BK-7).
     ctl.ok("snapshot create safe /team/x --for 1d --locked");
