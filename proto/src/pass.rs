@@ -4,7 +4,8 @@
 //! has grants, they come before the MAC, as in `:0r,7w,9a`: each is an area and the first letter of a role. Daemons of 0.2.0 refuse such a
 //! pass, and one with the role `none`.
 //!
-//! From level 4 on, `:ID:WAYS:OWNER:LOWERED` follows the grants, which may then be empty: `:3:8000000000000000,8000000000000101:1000.100:0`.
+//! From level 4 on, `~ID~WAYS~OWNER~LOWERED` follows the name: `ann~3~8000000000000000,8000000000000101~1000.100~0`. Block services of 0.3.0
+//! may still run then. They take all that for the name, and accept the pass.
 //!
 //! A pass ends by the count of [`Access::epoch`], not by a clock (WI-10).
 
@@ -37,8 +38,8 @@ pub struct Pass {
     pub number: u64,
     pub epoch: u64,
     pub grants: Vec<Grant>,
-    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed, since daemons of 0.3.0 would
-    /// refuse the pass.
+    /// As in [`UserRow`](crate::pb::UserRow). 0 below level 4: then the fields from here on are not signed, since stores of 0.3.0 would
+    /// take them for a part of the name.
     pub id: u64,
     /// The directories that lead or led to its areas, in ascending order. Empty if it may read everything.
     pub ways: Vec<u64>,
@@ -56,20 +57,20 @@ impl Pass {
     pub fn sign(&self, key: &Key) -> String {
         let Pass { name, role, number, epoch, grants, .. } = self;
         let grants = Vec::from_iter(grants.iter().filter_map(write_grant)).join(",");
-        let colon = if grants.is_empty() && self.id == 0 { "" } else { ":" };
-        let signed = format!("{name}:{}:{number}:{epoch}{colon}{grants}{}", role_name(*role), self.tail());
+        let colon = if grants.is_empty() { "" } else { ":" };
+        let signed = format!("{name}{}:{}:{number}:{epoch}{colon}{grants}", self.tail(), role_name(*role));
         let mac = HEXLOWER.encode(&seal(key, &signed));
         format!("{signed}:{mac}")
     }
 
-    /// What follows the grants.
+    /// What follows the name.
     fn tail(&self) -> String {
         if self.id == 0 {
             return String::new();
         }
         let ways = Vec::from_iter(self.ways.iter().map(|directory| format!("{directory:x}"))).join(",");
         let owner = self.owner.map(|Owner { uid, gid }| format!("{uid}.{gid}")).unwrap_or_default();
-        format!(":{}:{ways}:{owner}:{}", self.id, u8::from(self.is_lowered))
+        format!("~{}~{ways}~{owner}~{}", self.id, u8::from(self.is_lowered))
     }
 
     /// Reads the parts of [`tail`](Self::tail).
@@ -92,12 +93,15 @@ impl Pass {
             return None;
         }
         let mut parts = signed.split(':');
-        let (name, role) = (parts.next()?.to_owned(), parts.next()?);
+        let mut head = parts.next()?.split('~');
+        let name = head.next()?.to_owned();
+        let role = parts.next()?;
         let role = ROLES.into_iter().find(|known| role_name(*known) == role)?;
         let (number, epoch) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let grants = parts.next().into_iter().flat_map(|grants| grants.split_terminator(','));
+        let grants = parts.next().into_iter().flat_map(|grants| grants.split(','));
         let grants = grants.map(read_grant).collect::<Option<_>>()?;
-        Pass { name, role, number, epoch, grants, ..Pass::default() }.with_tail(&Vec::from_iter(parts))
+        let pass = Pass { name, role, number, epoch, grants, ..Pass::default() };
+        pass.with_tail(&Vec::from_iter(head)).filter(|_| parts.next().is_none())
     }
 
     /// The sender of the requests that show it.
@@ -193,12 +197,13 @@ mod tests {
         let owner = Some(Owner { uid: 1000, gid: 100 });
         let full = Pass { id: 2, ways: vec![10, 255], owner, ..limited() };
         for (pass, beginning) in [
-            (Pass { id: 2, ..pass() }, "ann:writer:3:9::2:::0:"),
-            (full.clone().at_most(Role::Admin), "ann:none:3:9:0r,7w,9a:2:a,ff:1000.100:0:"),
-            (full.clone().at_most(Role::Reader), "ann:none:3:9:0r,7r,9r:2:a,ff:1000.100:1:"),
+            (Pass { id: 2, ..pass() }, "ann~2~~~0:writer:3:9:"),
+            (full.clone().at_most(Role::Admin), "ann~2~a,ff~1000.100~0:none:3:9:0r,7w,9a:"),
+            (full.clone().at_most(Role::Reader), "ann~2~a,ff~1000.100~1:none:3:9:0r,7r,9r:"),
         ] {
             let text = pass.sign(&KEY);
-            assert!(text.starts_with(beginning), "{text}");
+            // Block services of 0.3.0 allow no further part.
+            assert_eq!(text.rsplit_once(':').map(|(signed, _)| signed), beginning.strip_suffix(':'));
             assert_eq!(Pass::open(&text, &KEY), Some(pass));
         }
         assert_eq!(Pass { id: 0, ..full }.sign(&KEY), limited().sign(&KEY));
