@@ -7,6 +7,9 @@
 //!
 //! Replicas that do not lead name the leader or pass requests on to it, and answer `Hello`.
 
+mod known;
+mod snapshots;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -23,7 +26,7 @@ use eggs_proto::pb::registry_request::Op;
 use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
-    Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited, locked,
+    Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited,
     operation_name,
 };
 use parking_lot::Mutex;
@@ -35,15 +38,12 @@ use crate::directories::Directories;
 use crate::purges::Purges;
 use crate::rights::Claim;
 use crate::service::GROUP;
-use crate::state::Known;
 
 const NO_PASS: &str = "this cluster is closed, and the request has no valid pass: log in (`eggsctl login`), or ask whoever \
                        runs the cluster";
 
 /// How the registry answers when consensus does not.
 const SHELL: ShellOptions = ShellOptions { agree_max: Duration::from_millis(900), refusal: unanswered };
-/// How long a page waits for the leader's map.
-const ASK_MAX: Duration = Duration::from_millis(1500);
 
 /// Answers requests. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -316,67 +316,6 @@ impl Registry {
         self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
     }
 
-    /// Orders a purge of what died `until` then with the snapshots that are being made (GC-14).
-    async fn fence_purge(&self, until: Time) -> Result<(), pb::Error> {
-        if until.is_unset() {
-            return Ok(());
-        }
-        let shell = &self.inner.shell;
-        shell.consensus.observe(until);
-        let prepare =
-            move |view: &dyn Table, now: Time| match eggs_shuckle_core::fence_purge(view, until, now) {
-                Ok(Some(command)) => Ok(command.encode_to_vec().into()),
-                Ok(None) => Err(encode(Answer::Registered(pb::Registered::default()))),
-                Err(error) => Err(encode(Answer::Error(storage(&error)))),
-            };
-        let written = shell.consensus.write(GROUP, SessionId(0), 0, prepare);
-        match decode(shell.agreed(GROUP, written).await?)? {
-            Answer::Error(error) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a user.
-    async fn check_purge(
-        &self,
-        op: pb::CheckPurge,
-        limited: Option<Caller>,
-    ) -> Result<pb::PurgeCheck, pb::Error> {
-        let Inner { purges, directories, .. } = &*self.inner;
-        let Some(caller) = limited else { return purges.check(directories, &op, &[]).await };
-        let op = pb::CheckPurge { grants: caller.grants().to_vec(), ..op };
-        let visible = self.pins(Some(caller)).await?.pins;
-        Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(directories, &op, &visible).await? })
-    }
-
-    /// What locked snapshots keep from a purge (BK-7). Without any lock, no shard is asked.
-    async fn check_locks(&self, op: &pb::CheckPurge) -> Result<pb::PurgeCheck, pb::Error> {
-        let until = op.entries.iter().map(|entry| entry.died_at).max().unwrap_or(0);
-        let mut all = self.pins(None).await?;
-        // The library has raised the fence itself, but other clients need not.
-        if all.purge_fence < until {
-            self.fence_purge(Time(until)).await?;
-            all = self.pins(None).await?;
-        }
-        let Some(lock) = locked::longest_of(&all).map(pb::Pin::lock_text) else {
-            return Ok(locked::without_locks(&op.entries, all.purge_fence));
-        };
-        let checked = self.inner.purges.check_locks(&self.inner.directories, op, all).await?;
-        Ok(pb::PurgeCheck { lock, ..checked })
-    }
-
-    /// Why a lock keeps a caller without the cluster secret from a request (BK-7).
-    async fn refusal_for_lock(&self, op: &Op) -> Result<Option<pb::Error>, pb::Error> {
-        if locked::guarded(op).is_none() {
-            return Ok(None);
-        }
-        let (op, health, stopwatch) = (op.clone(), Arc::clone(&self.inner.health), self.inner.stopwatch);
-        let read = move |views: &Views<'_>, time: Time| {
-            views.get(GROUP).map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), time))
-        };
-        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
-    }
-
     /// Rows for a backup. The leader asks the others whether it still leads, so they have all that was acknowledged.
     async fn rows(&self, op: pb::ReadRegistry) -> Result<pb::RegistryRows, pb::Error> {
         let read =
@@ -578,110 +517,6 @@ impl Registry {
             _ => {}
         }
         Ok(())
-    }
-
-    // ---- the dashboard ----
-
-    /// The present cluster for the dashboard: the map of the leader, here or on another host. Without a leader, the
-    /// last known map with the reason.
-    ///
-    /// # Errors
-    /// If this shuckle is not part of a cluster yet, or is stopping.
-    pub async fn known(&self) -> Result<Known, pb::Error> {
-        let cluster = self.cluster().ok_or_else(pb::Error::no_cluster)?;
-        // A shuckle that has joined and waits for its replica knows less.
-        let hello = self.hello().await.unwrap_or_default();
-        let (map, trouble) = match self.current_map().await {
-            Ok(map) => (map, None),
-            Err(error) => (self.last_map().await?, Some(error.message)),
-        };
-        let mounts = if trouble.is_none() { self.mounts().await } else { Vec::new() };
-        Ok(Known { mounts, ..self.knows(cluster, &hello, map, trouble) })
-    }
-
-    /// The cluster as this leader knows it, for its metrics. `None` if it does not lead.
-    pub(crate) async fn known_here(&self) -> Option<Known> {
-        let (cluster, hello) = (self.cluster()?, self.hello().await.ok()?);
-        let op = pb::ClusterMap::default();
-        let map = self.finished(&*self.map_here(op).await.ok()?, op);
-        Some(Known { mounts: self.mounts().await, ..self.knows(cluster, &hello, map, None) })
-    }
-
-    fn knows(
-        &self,
-        cluster: ClusterId,
-        hello: &pb::HelloReply,
-        map: pb::ClusterMapReply,
-        trouble: Option<String>,
-    ) -> Known {
-        Known {
-            cluster,
-            created_at: Time(hello.created_at),
-            uptime: self.inner.stopwatch.now().since(self.inner.started),
-            leads: self.leads(),
-            leader: self.inner.shell.consensus.leader_address(GROUP).unwrap_or_default(),
-            now: Time(map.now),
-            map,
-            mounts: Vec::new(),
-            trouble,
-        }
-    }
-
-    async fn current_map(&self) -> Result<pb::ClusterMapReply, pb::Error> {
-        let error = match self.map(pb::ClusterMap::default()).await {
-            Ok(map) => return Ok(map),
-            Err(error) => error,
-        };
-        let Some(joined) = self.inner.joined.get() else { return Err(error) };
-        match tokio::time::timeout(ASK_MAX, joined.registry.map(false)).await {
-            Ok(Ok(map)) => Ok(map),
-            Ok(Err(_)) | Err(_) => {
-                let why = self.inner.shell.quorum.missing(GROUP).await;
-                let why = why.unwrap_or_else(|| "no replica of it leads".to_owned());
-                Err(pb::Error { message: format!("the registry cannot be asked: {why}"), ..error })
-            }
-        }
-    }
-
-    /// The mounts that the leader has heard of, here or on another host. The list is empty if the leader does not answer or
-    /// runs an earlier version.
-    async fn mounts(&self) -> Vec<pb::MountInfo> {
-        match self.ask_leader(Op::ListMounts(pb::ListMounts {})).await {
-            Some(Answer::ListMounts(list)) => list.mounts,
-            _ => Vec::new(),
-        }
-    }
-
-    /// The same of the caches of all logins.
-    pub(crate) async fn caches(&self) -> Vec<pb::PeerCache> {
-        match self.ask_leader(Op::ListCaches(pb::ListCaches { all: true, ..Default::default() })).await {
-            Some(Answer::Caches(list)) => list.caches,
-            _ => Vec::new(),
-        }
-    }
-
-    async fn ask_leader(&self, op: Op) -> Option<Answer> {
-        if self.leads() {
-            self.run(op, WriteId::NONE, None, None).await.ok()
-        } else if let Some(joined) = self.inner.joined.get() {
-            let asked = tokio::time::timeout(ASK_MAX, joined.registry.call(op)).await;
-            asked.ok().and_then(Result::ok)
-        } else {
-            None
-        }
-    }
-
-    /// The last map that was received, else one from the rows here.
-    pub(crate) async fn last_map(&self) -> Result<pb::ClusterMapReply, pb::Error> {
-        if let Some(map) = self.inner.joined.get().map(|joined| joined.map.get()).filter(|map| map.now != 0) {
-            return Ok((*map).clone());
-        }
-        let (now, patience) = (self.inner.stopwatch.now(), self.inner.patience);
-        let rows = self.inner.shell.consensus.local(move |views: &Views<'_>, _| {
-            let health = Health::new(now, patience);
-            views.local(GROUP).map_or(Ok(pb::ClusterMapReply::default()), |view| health.map(view, now, false))
-        });
-        rows.await.map_err(|error| unanswered(GROUP, error.into()))?.map_err(|error| storage(&error))
     }
 }
 

@@ -1,0 +1,77 @@
+//! What snapshots and their locks keep from purges and from other requests.
+
+use std::sync::Arc;
+
+use eggs_consensus::Views;
+use eggs_machine::Table;
+use eggs_proto::access::Caller;
+use eggs_proto::pb::registry_reply::Result as Answer;
+use eggs_proto::pb::registry_request::Op;
+use eggs_proto::{Message, SessionId, Time, pb};
+use eggs_shuckle_core::locked;
+
+use super::{Inner, Registry, decode, encode, storage};
+use crate::service::GROUP;
+
+impl Registry {
+    /// Orders a purge of what died `until` then with the snapshots that are being made (GC-14).
+    pub(super) async fn fence_purge(&self, until: Time) -> Result<(), pb::Error> {
+        if until.is_unset() {
+            return Ok(());
+        }
+        let shell = &self.inner.shell;
+        shell.consensus.observe(until);
+        let prepare =
+            move |view: &dyn Table, now: Time| match eggs_shuckle_core::fence_purge(view, until, now) {
+                Ok(Some(command)) => Ok(command.encode_to_vec().into()),
+                Ok(None) => Err(encode(Answer::Registered(pb::Registered::default()))),
+                Err(error) => Err(encode(Answer::Error(storage(&error)))),
+            };
+        let written = shell.consensus.write(GROUP, SessionId(0), 0, prepare);
+        match decode(shell.agreed(GROUP, written).await?)? {
+            Answer::Error(error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// What a purge must spare. A `limited` caller asks for itself. Others may read everything, and ask for a user.
+    pub(super) async fn check_purge(
+        &self,
+        op: pb::CheckPurge,
+        limited: Option<Caller>,
+    ) -> Result<pb::PurgeCheck, pb::Error> {
+        let Inner { purges, directories, .. } = &*self.inner;
+        let Some(caller) = limited else { return purges.check(directories, &op, &[]).await };
+        let op = pb::CheckPurge { grants: caller.grants().to_vec(), ..op };
+        let visible = self.pins(Some(caller)).await?.pins;
+        Ok(pb::PurgeCheck { pinned: Vec::new(), ..purges.check(directories, &op, &visible).await? })
+    }
+
+    /// What locked snapshots keep from a purge (BK-7). Without any lock, no shard is asked.
+    pub(super) async fn check_locks(&self, op: &pb::CheckPurge) -> Result<pb::PurgeCheck, pb::Error> {
+        let until = op.entries.iter().map(|entry| entry.died_at).max().unwrap_or(0);
+        let mut all = self.pins(None).await?;
+        // The library has raised the fence itself, but other clients need not.
+        if all.purge_fence < until {
+            self.fence_purge(Time(until)).await?;
+            all = self.pins(None).await?;
+        }
+        let Some(lock) = locked::longest_of(&all).map(pb::Pin::lock_text) else {
+            return Ok(locked::without_locks(&op.entries, all.purge_fence));
+        };
+        let checked = self.inner.purges.check_locks(&self.inner.directories, op, all).await?;
+        Ok(pb::PurgeCheck { lock, ..checked })
+    }
+
+    /// Why a lock keeps a caller without the cluster secret from a request (BK-7).
+    pub(super) async fn refusal_for_lock(&self, op: &Op) -> Result<Option<pb::Error>, pb::Error> {
+        if locked::guarded(op).is_none() {
+            return Ok(None);
+        }
+        let (op, health, stopwatch) = (op.clone(), Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let read = move |views: &Views<'_>, time: Time| {
+            views.get(GROUP).map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), time))
+        };
+        self.as_leader(self.inner.shell.consensus.read(vec![GROUP], read)).await
+    }
+}
