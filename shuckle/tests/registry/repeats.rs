@@ -47,16 +47,39 @@ async fn rows(registry: &Registry) -> String {
     let grants = registry.call(Op::ListGrants(pb::ListGrants::default())).await.unwrap();
     let areas = registry.call(Op::ListAreas(pb::ListAreas {})).await.unwrap();
     let keys = registry.call(Op::ListAccessKeys(pb::ListAccessKeys::default())).await.unwrap();
+    let groups = registry.call(Op::ListUserGroups(pb::ListUserGroups {})).await.unwrap();
+    let links = registry.call(Op::ListShareLinks(pb::ListShareLinks::default())).await.unwrap();
     let audit = registry.call(Op::ListAudit(pb::ListAudit { before: 0, limit: 100 })).await.unwrap();
     let (wanted, jobs, paused) = (&map.groups[0].wanted, &map.jobs, map.collection_paused);
     format!(
-        "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {grants:?} {areas:?} {keys:?} {invitations} {audit:?}",
+        "{flags:?} {draining:?} {wanted:?} {jobs:?} {paused} {:?} {users:?} {grants:?} {areas:?} {keys:?} {groups:?} {links:?} \
+         {invitations} {audit:?}",
         pins.pins
     )
 }
 
 fn hash(secret: &[u8]) -> Bytes {
     Bytes::copy_from_slice(blake3::hash(secret).as_bytes())
+}
+
+fn expire(at: u64) -> Op {
+    Op::SetUser(pb::SetUser { name: "ann".to_owned(), expires_at: Some(at), ..Default::default() })
+}
+
+fn group(deletes: bool) -> Op {
+    Op::ChangeUserGroup(pb::ChangeUserGroup { name: "lab".to_owned(), deletes, ..Default::default() })
+}
+
+/// A link to the root for a day, and its revoke.
+fn link(now: u64) -> Vec<Op> {
+    let link = pb::ShareLink {
+        token_hash: vec![7; 32].into(),
+        directory: InodeId::ROOT.0,
+        expires_at: now + 24 * 3600 * 1_000_000_000,
+        ..Default::default()
+    };
+    let revoke = pb::RemoveShareLink { id: u64::from_be_bytes([7; 8]), ..Default::default() };
+    vec![Op::AddShareLink(link), Op::RemoveShareLink(revoke)]
 }
 
 /// Each write is followed by one that undoes it, or after which it would have another result.
@@ -136,6 +159,9 @@ fn writes(now: u64) -> Vec<Op> {
         vec![Op::Close(pb::Close {})],
         vec![grant(pb::UserRole::Admin), marked(2), grant(pb::UserRole::None), grant(pb::UserRole::Reader)],
         vec![add_key.clone(), Op::RemoveAccessKey(pb::RemoveAccessKey { id }), add_key],
+        vec![expire(u64::MAX), expire(0)],
+        vec![group(false), group(true)],
+        link(now),
     ]
     .concat()
 }

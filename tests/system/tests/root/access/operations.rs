@@ -16,7 +16,7 @@ use super::NOT_LET_IN;
 use super::plain::Plain;
 
 /// What each role may do that the one before it may not: numbers of operations in the messages of the shards, the coordinator and the
-/// registry, and of the writes of a shard. No other number is for users.
+/// registry, and of the writes of a shard. No other number is for users, but for what a pass with an id adds (`rights.rs`).
 const TABLE: [(Role, [&[u32]; 4]); 4] = [
     (Role::Stranger, [&[], &[], &[2], &[]]),
     (
@@ -47,7 +47,7 @@ const TABLE: [(Role, [&[u32]; 4]); 4] = [
             &[41],
             &[
                 5, 9, 10, 13, 14, 16, 18, 22, 23, 24, 25, 27, 171, 173, 176, 193, 194, 200, 201, 204, 205,
-                206, 281, 300, 301, 431, 433, 434,
+                206, 281, 300, 301, 431, 433, 434, 436, 437,
             ],
             &[13, 41, 80, 82, 83, 180],
         ],

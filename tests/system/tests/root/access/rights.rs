@@ -129,9 +129,9 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
     assert_eq!(rows(&ann.ok("snapshot ls --json").json(), &["name"]), ["all", "mine", "theirs"]);
 
     let stranger = runtime.block_on(Plain::connect(up.address()));
-    let answers = |grants: &[pb::Grant]| {
-        let pass =
-            Pass { name: "ann".to_owned(), grants: grants.to_vec(), ..stranger.pass(&up, Role::Stranger) };
+    let answers_with_id = |id, grants: &[pb::Grant]| {
+        let pass = stranger.pass(&up, Role::Stranger);
+        let pass = Pass { name: "ann".to_owned(), id, grants: grants.to_vec(), ..pass };
         let (caller, mut allowed) = (stranger.with_pass(&pass.sign(&key(&up))), Vec::new());
         for number in 1..=NUMBER_MAX {
             let Some(op) = with_operation::<pb::RegistryRequest>(number).op else { continue };
@@ -149,6 +149,7 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
         }
         allowed
     };
+    let answers = |grants: &[pb::Grant]| answers_with_id(0, grants);
     let grant = |area, role: pb::UserRole| [pb::Grant { area, role: role.into() }];
     assert_eq!(answers(&[]), [2, 3, 174, 175]);
     assert_eq!(answers(&grant(1, pb::UserRole::Admin)), [2, 3, 4, 17, 19, 170, 172, 174, 175, 220, 235]);
@@ -157,6 +158,12 @@ fn the_registry_shows_a_limited_user_nothing_of_others() {
         answers(&grant(0, pb::UserRole::Admin)),
         [2, 3, 4, 15, 16, 17, 19, 170, 172, 174, 175, 220, 235]
     );
+    // Only a whole login manages keys and links. This id is not that of ann, so the pass gets none of her keys.
+    let reader = grant(1, pb::UserRole::Reader);
+    let usual = answers(&reader);
+    let mut further = answers_with_id(1_000_000, &reader);
+    further.retain(|number| !usual.contains(number));
+    assert_eq!(further, [205, 435, 436, 437]);
     let map = stranger.in_role(&up, Role::Reader);
     let map = runtime.block_on(map.registry(registry_request::Op::Map(pb::ClusterMap::default())));
     assert!(format!("{map:?}").contains("/secret"), "a reader sees the job");
