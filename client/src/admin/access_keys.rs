@@ -103,7 +103,7 @@ impl fmt::Debug for OpenAccessKey {
 /// # Administration: access keys
 impl Client {
     /// Makes a key for a user, and returns it with its secret, which cannot be asked for again. Admins of the cluster may use
-    /// the calls here for every key, and other users for their own.
+    /// the calls here for every key, and other users for their own. A key that its user has made ends with that user's login.
     pub async fn add_access_key(&self, user: &str, new: &NewAccessKey) -> Result<(AccessKey, String)> {
         let path = new.root.as_deref().unwrap_or(b"/");
         let mut id = format!("{ACCESS_KEY_PREFIX}{}", data_encoding::BASE32.encode(&random()?));
@@ -118,6 +118,7 @@ impl Client {
             read_only: new.read_only,
             added_at: 0,
             umask: new.umask,
+            is_self_made: false,
         };
         let added = self.shared.ask_registry(pb::AddAccessKey { key: Some(key) }).await?;
         let key = added.key.unwrap_or_default();
@@ -186,7 +187,7 @@ impl Client {
 }
 
 fn from_wire(key: pb::AccessKey) -> AccessKey {
-    let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at, umask } = key;
+    let pb::AccessKey { id, user, root, root_path, uid, gid, read_only, added_at, umask, .. } = key;
     let umask = umask.unwrap_or(USUAL_UMASK) & 0o777;
     let (root, root_path, added_at) = (InodeId(root), root_path.to_vec(), Time(added_at));
     AccessKey { id, user, root, root_path, uid, gid, umask, read_only, added_at }

@@ -165,8 +165,8 @@ impl Client {
         Ok(Login { addresses, authority, name: name.to_owned(), secret })
     }
 
-    /// Gives a user a new login, and returns it. The old one ends, and programs that use it are refused within seconds. The role, the
-    /// grants and the access keys stay. Refused until all hosts run a later version than 0.3.0.
+    /// Gives a user a new login, and returns it. The old one ends within seconds, also for programs that run. So do the
+    /// links and access keys that the user has made. The role, the grants and other keys stay. Refused until all hosts run a later version than 0.3.0.
     pub async fn renew_user(&self, name: &str) -> Result<Login> {
         self.renew_user_with(name, None).await
     }

@@ -614,6 +614,7 @@ pub struct Spared {
     #[prost(string, tag = "3")]
     pub message: ::prost::alloc::string::String,
 }
+/// What counts towards a quota.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Amount {
     #[prost(uint64, tag = "1")]
@@ -4156,6 +4157,7 @@ pub struct MarkAreaReply {
     #[prost(message, repeated, tag = "470")]
     pub borrowers: ::prost::alloc::vec::Vec<Borrower>,
 }
+/// The areas that an inode lists.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InodeAreas {
     #[prost(fixed64, tag = "1")]
@@ -4163,6 +4165,7 @@ pub struct InodeAreas {
     #[prost(uint64, repeated, tag = "2")]
     pub areas: ::prost::alloc::vec::Vec<u64>,
 }
+/// A file with pieces that another file lends it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Borrower {
     #[prost(fixed64, tag = "1")]
@@ -6244,6 +6247,7 @@ pub mod registry_request {
         RenewUser(super::RenewUser),
         #[prost(message, tag = "301")]
         RaiseReplicas(super::RaiseReplicas),
+        /// Quotas, users, groups and share links, from level 4 on.
         #[prost(message, tag = "430")]
         TakeCredit(super::TakeCredit),
         #[prost(message, tag = "431")]
@@ -7808,6 +7812,9 @@ pub struct AccessKey {
     /// The permission bits that new files and directories do not get. Unset: 022. From level 4 on.
     #[prost(uint32, optional, tag = "240")]
     pub umask: ::core::option::Option<u32>,
+    /// Its user has made it, so it ends when that gets a new login. Set by the registry, from level 4 on.
+    #[prost(bool, tag = "440")]
+    pub is_self_made: bool,
 }
 /// Answers access_key, without a pass. The connection must be encrypted or local.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8035,6 +8042,7 @@ pub struct Owner {
     #[prost(uint32, tag = "2")]
     pub gid: u32,
 }
+/// What the janitor has found out about quotas and parity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitsReport {
     /// Quotas that are at least 90 % full.
@@ -8054,6 +8062,7 @@ pub struct SetUser {
     /// 0: never. A user that has expired is let in again.
     #[prost(fixed64, optional, tag = "3")]
     pub expires_at: ::core::option::Option<u64>,
+    /// Without `owner`: the user has no uid and gid any more.
     #[prost(bool, tag = "4")]
     pub clears_owner: bool,
 }
@@ -8062,6 +8071,7 @@ pub struct SetUser {
 pub struct PassOf {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// As in UserRow.
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }
@@ -8132,6 +8142,7 @@ pub struct Measure {
     #[prost(bytes = "bytes", tag = "2")]
     pub name: ::prost::bytes::Bytes,
 }
+/// What a sender would like to add below one quota.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WantedCredit {
     /// As the sender knows it.
@@ -8149,6 +8160,7 @@ pub struct WantedCredit {
     #[prost(fixed64, tag = "5")]
     pub lease: u64,
 }
+/// The quotas at and above one directory.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuotasAbove {
     #[prost(message, repeated, tag = "1")]
@@ -8192,6 +8204,7 @@ pub struct ShareLink {
     /// The maker, set by the registry. Empty: the local user, or the cluster secret.
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
+    /// As in UserRow, so the link ends when its maker gets a new login.
     #[prost(uint64, tag = "4")]
     pub user_id: u64,
     /// The link shows this directory, or if there is a name, the file of that name in it.
@@ -8202,8 +8215,10 @@ pub struct ShareLink {
     /// The instant that it shows. 0: always the present.
     #[prost(fixed64, tag = "7")]
     pub at: u64,
+    /// Set by the registry.
     #[prost(fixed64, tag = "8")]
     pub made_at: u64,
+    /// In the future, and within 366 days.
     #[prost(fixed64, tag = "9")]
     pub expires_at: u64,
     /// As it was when the link was made, for people.
@@ -8234,9 +8249,10 @@ pub struct OpenShareLink {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareLinks {
+    /// The oldest first.
     #[prost(message, repeated, tag = "1")]
     pub links: ::prost::alloc::vec::Vec<ShareLink>,
-    /// The maker's present pass, lowered to that of a reader.
+    /// In the answer to OpenShareLink: the maker's present pass, lowered to that of a reader.
     #[prost(message, optional, tag = "2")]
     pub pass: ::core::option::Option<Pass>,
 }
@@ -10877,6 +10893,7 @@ pub struct WantedReplicas {
     #[prost(bool, tag = "4")]
     pub leader_chosen: bool,
 }
+/// What was true when the leader charged quotas for an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Assumed {
     /// Not 0: this inode does not exist.

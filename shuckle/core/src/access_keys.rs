@@ -70,8 +70,11 @@ pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveAcces
     Ok(Reply::Registered(pb::Registered::default()))
 }
 
-pub(crate) fn remove_all_of<T: Table + ?Sized>(tx: &mut Tx<'_, T>, user: &str) -> Result<(), TableError> {
-    for key in schema::access_keys(tx)?.iter().filter(|key| key.user == user) {
+pub(crate) fn remove_if<T: Table + ?Sized>(
+    tx: &mut Tx<'_, T>,
+    has_ended: impl Fn(&pb::AccessKey) -> bool,
+) -> Result<(), TableError> {
+    for key in schema::access_keys(tx)?.into_iter().filter(has_ended) {
         tx.delete(schema::access_key_key(&key.id))?;
     }
     Ok(())

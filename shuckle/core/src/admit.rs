@@ -63,10 +63,13 @@ pub fn admit(
     }
     match &mut op {
         Op::ListCaches(op) => crate::caches::bind(op, caller),
-        Op::AddShareLink(link) => crate::share_links::bind(link, caller)?,
+        Op::AddAccessKey(pb::AddAccessKey { key: Some(key) }) => {
+            key.is_self_made = caller.is_whole_user() && caller.user() == Some(key.user.as_str());
+        }
+        Op::AddShareLink(link) => crate::share_links::bind(link, caller, has_secret)?,
         Op::RemoveShareLink(pb::RemoveShareLink { user, .. })
         | Op::ListShareLinks(pb::ListShareLinks { user }) => {
-            *user = crate::share_links::managed_by(caller)?;
+            *user = crate::share_links::managed_by(caller, has_secret)?;
         }
         Op::ChangeHandover(op) => crate::handovers::bind(op, caller, has_secret),
         Op::PutPin(pb::PutPin { pin: Some(pin), .. }) => {

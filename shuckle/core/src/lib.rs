@@ -95,7 +95,7 @@
 //!   is refused if a pass could not hold it. A user who loses a role through a group gets a new number (RG-25).
 //! - **RG-41** Within seconds after a user has expired, its passes end, and it gets none for its login, its keys or its links.
 //! - **RG-42** A user sees and changes only its own access keys, and beside its own grants only those in the directories whose admin it
-//!   is. It makes nothing public, and fills at most half of each table. A lowered pass allows none of this.
+//!   is. It makes nothing public, and fills at most half of each table. A lowered pass allows none of this. Its own keys end with its login.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 

@@ -40,6 +40,9 @@ impl SettingsIndex {
         }
         let mut links_until = BTreeMap::new();
         for link in share_links(view)? {
+            if crate::share_links::has_lost_maker(view, &link)? {
+                continue;
+            }
             let last = links_until.entry(link.directory).or_insert(Time::ZERO);
             *last = Time(link.expires_at).max(*last);
         }

@@ -25,13 +25,13 @@ const LINKS_OF_USER_MAX: usize = 256;
 const CLOCK_SLACK: Duration = Duration::from_secs(3600);
 
 /// Notes who makes a link. A link outlasts its maker's pass, so a lowered pass makes none.
-pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller) -> Result<(), pb::Error> {
-    let is_operator = caller.user().is_none() && caller.may(Needs::ADMIN, false);
+pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller, has_secret: bool) -> Result<(), pb::Error> {
+    let is_operator = caller.user().is_none() && caller.may(Needs::ADMIN, has_secret);
     if *caller == Caller::Anybody {
         return Err(conflict("this cluster is open, so everybody can read it without a link".to_owned()));
     }
     if !is_operator && !caller.is_whole_user() {
-        return Err(needs_login());
+        return Err(needs_login(caller));
     }
     link.id = id_of(&link.token_hash);
     link.user = caller.user().unwrap_or_default().to_owned();
@@ -40,17 +40,19 @@ pub(crate) fn bind(link: &mut pb::ShareLink, caller: &Caller) -> Result<(), pb::
 }
 
 /// The user whose links the caller may list and revoke. Empty: those of all.
-pub(crate) fn managed_by(caller: &Caller) -> Result<String, pb::Error> {
-    if caller.may(Needs::ADMIN, false) {
+pub(crate) fn managed_by(caller: &Caller, has_secret: bool) -> Result<String, pb::Error> {
+    if caller.may(Needs::ADMIN, has_secret) {
         return Ok(String::new());
     }
-    caller.user().filter(|_| caller.is_whole_user()).map(str::to_owned).ok_or_else(needs_login)
+    caller.user().filter(|_| caller.is_whole_user()).map(str::to_owned).ok_or_else(|| needs_login(caller))
 }
 
-fn needs_login() -> pb::Error {
-    let message =
-        "permission denied: links need a login with all of its rights, and hosts that are all upgraded";
-    pb::Error { message: message.to_owned(), ..RegistryError::Unauthorized.bare() }
+fn needs_login(caller: &Caller) -> pb::Error {
+    let message = format!(
+        "permission denied: for links, {} needs a login with all of its rights, and hosts that are all upgraded",
+        caller.name()
+    );
+    pb::Error { message, ..RegistryError::Unauthorized.bare() }
 }
 
 fn id_of(token_hash: &[u8]) -> u64 {
@@ -130,9 +132,10 @@ fn missing() -> pb::Error {
 
 /// Whether it can never work again: its time is over, or its maker was removed or has a new login.
 fn has_ended<T: Table + ?Sized>(view: &T, link: &pb::ShareLink, now: Time) -> Result<bool, TableError> {
-    if link.expires_at <= now.0 {
-        return Ok(true);
-    }
+    Ok(link.expires_at <= now.0 || has_lost_maker(view, link)?)
+}
+
+pub(crate) fn has_lost_maker<T: Table + ?Sized>(view: &T, link: &pb::ShareLink) -> Result<bool, TableError> {
     if link.user.is_empty() {
         return Ok(false);
     }
@@ -225,12 +228,8 @@ mod tests {
             expires_at: time + END,
             ..Default::default()
         };
-        bind(
-            &mut link,
-            &Pass { id: users::id_of(&schema::user(table, user).unwrap().unwrap()), ..pass_of(table, user) }
-                .caller(),
-        )
-        .unwrap();
+        let id = users::id_of(&schema::user(table, user).unwrap().unwrap());
+        bind(&mut link, &Pass { id, ..pass_of(table, user) }.caller(), false).unwrap();
         code(&apply(table, time, Command::AddShareLink(link)))
     }
 
@@ -283,11 +282,14 @@ mod tests {
     fn only_a_whole_login_has_links() {
         let ann = Pass { name: "ann".to_owned(), role: Role::Writer, number: 4, id: 3, ..Pass::default() };
         let mut link = pb::ShareLink { user: "bob".to_owned(), ..Default::default() };
-        bind(&mut link, &ann.caller()).unwrap();
+        bind(&mut link, &ann.caller(), false).unwrap();
         assert_eq!((&link.user[..], link.user_id), ("ann", 3));
         for caller in [ann.at_most(Role::Reader).caller(), Caller::known("root", Role::Writer)] {
-            assert!(bind(&mut link, &caller).is_err() && managed_by(&caller).is_err(), "{caller:?}");
+            assert!(
+                bind(&mut link, &caller, false).is_err() && managed_by(&caller, false).is_err(),
+                "{caller:?}"
+            );
         }
-        assert!(bind(&mut link, &Caller::Anybody).is_err());
+        assert!(bind(&mut link, &Caller::Anybody, false).is_err());
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn remove<T: Table + ?Sized>(tx: &mut Tx<'_, T>, op: &pb::RemoveUser)
     let user = find(tx, &op.name)?;
     end_passes(&mut meta, user.number, user.secret_hash);
     grants::release(tx, &mut meta, &user.grants)?;
-    access_keys::remove_all_of(tx, &op.name)?;
+    access_keys::remove_if(tx, |key| key.user == op.name)?;
     tx.delete(schema::user_key(&op.name))?;
     access::put(tx, &meta)
 }
@@ -106,7 +106,7 @@ pub(crate) fn request_renewal<T: Table + ?Sized>(view: &T, op: &pb::RenewUser) -
     Ok(log(pb::registry_command::Command::RenewUser(op.clone())))
 }
 
-/// Replaces the login of a user, and ends its passes (RG-25). Its role, grants and access keys stay.
+/// Replaces the login of a user, and ends its passes (RG-25). Its role and grants stay, and the access keys that others have made.
 pub(crate) fn renew<T: Table + ?Sized>(
     tx: &mut Tx<'_, T>,
     time: Time,
@@ -130,6 +130,7 @@ pub(crate) fn renew<T: Table + ?Sized>(
         renumber(&mut meta, &mut user);
         // What the old login has begun must not go on under the new one.
         user.id = 0;
+        access_keys::remove_if(tx, |key| key.is_self_made && key.user == *name)?;
         tx.put(schema::META, meta.encode_to_vec())?;
         tx.put(schema::user_key(name), user.encode_to_vec())?;
     }

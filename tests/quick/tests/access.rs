@@ -221,5 +221,11 @@ fn a_user_has_an_owner_own_keys_a_last_use_and_an_end() {
     ann.ok("ls /x");
     assert!(user("expires_at").is_null() && user("uid").is_null());
     assert!(ctl.ok("events --audit").text().contains("ann, uid 7 and gid 8, expires "));
+
+    // A thief may have made her own keys.
+    ann.ok("s3 key add --root /x --json");
+    ctl.ok("s3 key add ann --json");
+    ctl.ok("user renew ann");
+    assert_eq!(rows(&ctl.ok("s3 key list --json").json(), &["root"]), ["/"]);
     up.stop();
 }

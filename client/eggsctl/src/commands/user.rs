@@ -42,10 +42,10 @@ enum UserCommand {
         #[command(flatten)]
         secret: SecretArgs,
     },
-    /// Print a new login for a user, in place of one that was lost or has leaked. The role, grants and access keys stay
+    /// Print a new login for a user, in place of one that was lost or has leaked. The role and grants stay
     ///
-    /// The old login ends, and programs that use it are refused within seconds. `eggsctl user set` extends a login without replacing it.
-    /// Example: eggsctl user renew ann
+    /// The old login ends within seconds, with the links and access keys that the user has made. Keys that others have made for the user
+    /// stay. `eggsctl user set` extends a login without replacing it. Example: eggsctl user renew ann
     Renew {
         /// The name, as `eggsctl user ls` prints it
         #[arg(value_name = "NAME")]
