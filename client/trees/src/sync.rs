@@ -205,6 +205,8 @@ async fn copy_and_remove(syncer: &Arc<SyncTree>, root: Node) -> Result {
     if removals.is_empty() && !has_made_way {
         return Ok(());
     }
+    // After a revoke during the walk, the source may have listed only the way to another grant.
+    root.from.check_whole(syncer.copier.source_client()).await?;
     delete::remove(syncer, removals).await?;
     syncer.has_removed.store(true, Relaxed);
     // Copies what had to wait for the removal.

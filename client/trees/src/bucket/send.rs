@@ -50,10 +50,7 @@ pub(super) async fn run(
     export: Option<u64>,
     left_out: Arc<Tally>,
 ) -> Result {
-    if job.options.delete && !view.client().reads_all_of(directory).await.about(&path)? {
-        let why = "permission denied: your grants cover only a part of it, and the objects of the rest would be deleted";
-        return Err(Error::refused(&path, why));
-    }
+    check_whole(job, &view, directory, &path).await?;
     if earlier.is_none() {
         // Wrong keys and a missing bucket are refused before anything is counted.
         job.bucket.list("", None).await.map_err(|error| Error::of_bucket(job.bucket.address(), &error))?;
@@ -77,13 +74,24 @@ pub(super) async fn run(
         now: Some(directory),
         known: Some(directory),
         key: String::new(),
-        path,
+        path: path.clone(),
         below: TreePath::from(&ClusterPath::root()),
     };
     let copied = walk::visit(send.clone(), vec![root], &job.run).await;
     let removals = std::mem::take(&mut *send.removals.lock());
     job.may_remove(copied, !removals.is_empty(), send.has_entries.load(Relaxed))?;
+    // A grant may have been revoked during the walk.
+    check_whole(job, &send.view, directory, &path).await?;
     job.run.each(removals, |key| send.remove(key)).await.map(drop)
+}
+
+/// A directory above the user's grants lists only the way to them, so all else would seem to be deleted.
+async fn check_whole(job: &Job, view: &View, directory: InodeId, path: &TreePath) -> Result {
+    if !job.options.delete || view.client().reads_all_of(directory).await.about(path)? {
+        return Ok(());
+    }
+    let why = "permission denied: your grants cover only a part of it, and the objects of the rest would be deleted";
+    Err(Error::refused(path, why))
 }
 
 impl Visitor for Sender {

@@ -66,6 +66,10 @@ impl Copier {
         Copier { owner, keeps_owners: self.keeps_owners && owner.is_none(), ..self }
     }
 
+    pub(crate) fn source_client(&self) -> &eggs_client::Client {
+        self.get.view.client()
+    }
+
     /// The directory itself. With `make` it is made, with these attributes; otherwise it may not exist.
     pub(crate) async fn arrive(&self, to: &WriteEnd, make: Option<&State>) -> Result<WriteEnd> {
         Ok(match (to, make) {
