@@ -27,6 +27,12 @@ impl Client {
         Ok(self.shared.rights().is_none_or(|(_, grants)| granted(&grants, &areas) >= Role::Reader))
     }
 
+    /// A number that changes when this client learns that its user has other rights.
+    #[doc(hidden)]
+    pub fn rights_version(&self) -> u64 {
+        self.shared.rights_since()
+    }
+
     /// For programs that run long, before they list a directory. One above the grants shows only the ways of the present pass. That is
     /// no refusal, so nothing else would fetch the pass that has a new grant.
     #[doc(hidden)]

@@ -84,6 +84,11 @@ impl Shared {
         self.passes.as_ref()?.asked.lock().rights.clone()
     }
 
+    /// Changes with the role, the grants or the ways of the last pass.
+    pub fn rights_since(&self) -> u64 {
+        self.passes.as_ref().map_or(0, |passes| passes.asked.lock().rights_since)
+    }
+
     /// The directories that lead to the areas of the last pass.
     pub fn ways(&self) -> Vec<u64> {
         self.passes.as_ref().map(|passes| passes.asked.lock().ways.clone()).unwrap_or_default()

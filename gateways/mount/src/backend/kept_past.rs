@@ -2,9 +2,9 @@
 //!
 //! The kernel keeps names, missing names, attributes, links and contents of the past itself. It cannot keep these.
 //!
-//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has, and users see only the snapshots that they
-//! may read. So an answer is used again only while the registry lists a snapshot that has it. That takes one request every few seconds, and
-//! nothing waits for it.
+//! A purge or the end of a grant takes the past away. But no purge takes what a snapshot has. So an answer is used again only while the
+//! registry lists a snapshot that has it, and the user has the same rights. That takes one request every few seconds, and nothing waits
+//! for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,6 +70,8 @@ struct Snapshots {
     /// The same for the last request, which may have failed.
     asked_at: Option<Instant>,
     is_asking: bool,
+    /// [`Client::rights_version`] when `listed` came.
+    rights: u64,
 }
 
 impl Snapshots {
@@ -89,7 +91,12 @@ async fn list_snapshots(client: Client, snapshots: Arc<Mutex<Snapshots>>, asked_
     snapshots.is_asking = false;
     match answer {
         Ok(all) => {
-            let before = std::mem::take(&mut snapshots.listed);
+            let mut before = std::mem::take(&mut snapshots.listed);
+            // A snapshot above several grants stays listed when one of them ends.
+            let rights = client.rights_version();
+            if std::mem::replace(&mut snapshots.rights, rights) != rights {
+                before.values_mut().for_each(|since| *since = Instant::now());
+            }
             let keys = all.iter().map(|snapshot| (snapshot.instant, snapshot.directory));
             snapshots.listed = keys.map(|key| (key, before.get(&key).copied().unwrap_or(asked_at))).collect();
             snapshots.listed_at = Some(asked_at);
