@@ -205,10 +205,9 @@ def test_a_snapshot_is_listed_without_what_left_before_the_grant(bucket):
     key = add_key("eve --role none")
     eggsctl(f"grant eve {top} reader")
     old = Bucket(connect(*key), f"{bucket.name}--at--old")
-    assert old.keys() == ["directory/", "stays/f", "z"]
-    assert old.keys(Delimiter="/") == ["directory/", "stays/", "z"]
-    with refused("AccessDenied"):
-        old.keys(Prefix="directory/")
+    assert old.keys() == ["stays/f", "z"]
+    assert old.keys(Delimiter="/") == ["stays/", "z"]
+    assert old.keys(Prefix="directory/") == []
 
 
 def can_get(bucket, refusals=(403,)):
