@@ -120,6 +120,7 @@ pub(crate) fn take<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
     let first =
         pb::List { directory: directory.0, limit: FIRST_ENTRIES, token: context.token, ..Default::default() };
     let pb::ListReply { entries, more, .. } = list::list(context.shard, &*context.tx, &first)?;
+    context.bind_lease(op.lease, directory.0)?;
     row.held_by = op.lease;
     context.put(schema::directory_key(directory), &row)?;
     let attributes = Some(read::of_directory(directory, row, Time::ZERO));
