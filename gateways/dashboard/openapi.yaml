@@ -476,17 +476,13 @@ paths:
               properties:
                 name: {type: string}
                 role: {$ref: '#/components/schemas/Role'}
+                seconds: {type: integer, description: The user expires after this time.}
+                uid: {type: integer, description: 'With `gid`, the owner of the files that the user makes.'}
+                gid: {type: integer}
       responses:
         '200':
           description: OK
-          content:
-            application/json:
-              schema:
-                type: object
-                required: [name, login]
-                properties:
-                  name: {type: string}
-                  login: {type: string, description: For `eggsctl login`.}
+          content: {application/json: {schema: {$ref: '#/components/schemas/NewLogin'}}}
         default: {$ref: '#/components/responses/Error'}
     put:
       summary: Gives a user another role.
@@ -508,6 +504,87 @@ paths:
         default: {$ref: '#/components/responses/Error'}
     delete:
       summary: Removes a user.
+      x-role: admin
+      parameters:
+      - {name: name, in: query, required: true, schema: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /users/expiry:
+    put:
+      summary: Sets when a user expires, and keeps its login. A user that has expired is let in again.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string}
+                seconds: {type: integer, description: 'From now. Without it, the user never expires.'}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /users/login:
+    post:
+      summary: Gives a user a new login, which is shown only here. The old one ends.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/NewLogin'}}}
+        default: {$ref: '#/components/responses/Error'}
+  /user-groups:
+    get:
+      summary: All groups of users.
+      x-role: admin
+      responses:
+        '200':
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [groups]
+                properties:
+                  groups: {type: array, items: {$ref: '#/components/schemas/UserGroup'}}
+        default: {$ref: '#/components/responses/Error'}
+    post:
+      summary: Changes the members of a group. A group that is missing is made.
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string}
+                add: {type: array, items: {type: string}}
+                remove: {type: array, items: {type: string}}
+      responses:
+        '200':
+          description: OK
+          content: {application/json: {schema: {$ref: '#/components/schemas/Done'}}}
+        default: {$ref: '#/components/responses/Error'}
+    delete:
+      summary: Removes a group with its grants.
       x-role: admin
       parameters:
       - {name: name, in: query, required: true, schema: {type: string}}
@@ -1317,11 +1394,27 @@ components:
         current_to: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}], description: The totals include all changes up to this instant.}
     User:
       type: object
-      required: [name, role, added_at]
+      required: [name, role, added_at, used_at, expires_at, uid, gid]
       properties:
         name: {type: string}
         role: {type: string}
         added_at: {$ref: '#/components/schemas/Instant'}
+        used_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        expires_at: {oneOf: [{$ref: '#/components/schemas/Instant'}, {type: 'null'}]}
+        uid: {type: [integer, 'null']}
+        gid: {type: [integer, 'null']}
+    NewLogin:
+      type: object
+      required: [name, login]
+      properties:
+        name: {type: string}
+        login: {type: string, description: For the dashboard and `eggsctl login`.}
+    UserGroup:
+      type: object
+      required: [name, members]
+      properties:
+        name: {type: string}
+        members: {type: array, items: {type: string}}
     Grant:
       type: object
       required: [user, group, inode, path, role, ready, found]

@@ -1,19 +1,25 @@
-//! The users of the cluster.
+//! The users of the cluster, and their groups.
+
+use std::time::Duration;
 
 use axum::Json;
-use axum::routing::get;
-use eggs_client::{ClusterRole, UserRole};
+use axum::routing::{get, post, put};
+use eggs_client::{Client, ClusterRole, Expiry, UserRole, UserSettings};
 use eggs_proto::access::Role;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{DONE, Done, Input, Params, Routes};
 use crate::caller::Caller;
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::text::Instant;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().route("/users", get(list).post(add).put(set_role).delete(remove))
+    Routes::new()
+        .route("/users", get(list).post(add).put(set_role).delete(remove))
+        .route("/users/expiry", put(set_expiry))
+        .route("/users/login", post(renew))
+        .route("/user-groups", get(groups).post(change_group).delete(remove_group))
 }
 
 /// A role that a grant or a link can have.
@@ -29,6 +35,31 @@ pub(super) enum TypedRole {
 struct User {
     name: String,
     role: RoleInCluster,
+}
+
+#[derive(Deserialize)]
+struct NewUser {
+    name: String,
+    role: RoleInCluster,
+    seconds: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct NewExpiry {
+    name: String,
+    /// `None`: never.
+    seconds: Option<u32>,
+}
+
+#[derive(Deserialize)]
+struct GroupChange {
+    name: String,
+    #[serde(default)]
+    add: Vec<String>,
+    #[serde(default)]
+    remove: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -74,15 +105,50 @@ impl TypedRole {
 async fn list(caller: Caller) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "seeing who has a login")?;
     let users = caller.client.accounts().await?.into_iter();
-    let users = users.map(
-        |user| json!({ "name": user.name, "role": user.role.name(), "added_at": Instant(user.added_at) }),
-    );
+    let users = users.map(|user| {
+        json!({
+            "name": user.name,
+            "role": user.role.name(),
+            "added_at": Instant(user.added_at),
+            "used_at": user.used_at.map(Instant),
+            "expires_at": user.expires_at.map(Instant),
+            "uid": user.owner.map(|(uid, _)| uid),
+            "gid": user.owner.map(|(_, gid)| gid),
+        })
+    });
     Ok(Json(json!({ "users": Value::from_iter(users) })))
 }
 
-async fn add(caller: Caller, Input(user): Input<User>) -> Result<Json<Value>> {
+fn expiry(client: &Client, seconds: Option<u32>) -> Expiry {
+    let lifetime = seconds.map(|seconds| Duration::from_secs(seconds.into()));
+    lifetime.map_or(Expiry::Never, |lifetime| Expiry::At(client.now().saturating_add(lifetime)))
+}
+
+async fn add(caller: Caller, Input(user): Input<NewUser>) -> Result<Json<Value>> {
     caller.who.need(Role::Admin, "adding a user")?;
-    let login = caller.client.add_user_as(&user.name, user.role.into()).await?;
+    // Hosts of 0.3.0 take only the default settings.
+    let mut settings = match (user.uid, user.gid) {
+        (None, None) => UserSettings::default(),
+        (Some(uid), Some(gid)) => UserSettings::default().owner(Some((uid, gid))),
+        _ => return Err(Code::Invalid.with("a user has both a uid and a gid, or neither")),
+    };
+    if user.seconds.is_some() {
+        settings = settings.expiry(expiry(&caller.client, user.seconds));
+    }
+    let login = caller.client.add_user_with(&user.name, user.role.into(), &settings).await?;
+    Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
+}
+
+async fn set_expiry(caller: Caller, Input(new): Input<NewExpiry>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "changing when a user expires")?;
+    let settings = UserSettings::default().expiry(expiry(&caller.client, new.seconds));
+    caller.client.change_user(&new.name, &settings).await?;
+    Ok(DONE)
+}
+
+async fn renew(caller: Caller, Input(user): Input<Named>) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "renewing a login")?;
+    let login = caller.client.renew_user(&user.name).await?;
     Ok(Json(json!({ "name": user.name, "login": login.to_line() })))
 }
 
@@ -95,5 +161,30 @@ async fn set_role(caller: Caller, Input(user): Input<User>) -> Result<Json<Done>
 async fn remove(caller: Caller, Params(user): Params<Named>) -> Result<Json<Done>> {
     caller.who.need(Role::Admin, "removing a user")?;
     caller.client.remove_user(&user.name).await?;
+    Ok(DONE)
+}
+
+async fn groups(caller: Caller) -> Result<Json<Value>> {
+    caller.who.need(Role::Admin, "seeing groups")?;
+    let groups = caller.client.user_groups().await?.into_iter();
+    let groups = groups.map(|group| json!({ "name": group.name, "members": group.members }));
+    Ok(Json(json!({ "groups": Value::from_iter(groups) })))
+}
+
+async fn change_group(caller: Caller, Input(change): Input<GroupChange>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "changing a group")?;
+    // Members leave first, so that a failure leaves nobody with more than was meant.
+    let leaving = Vec::from_iter(change.remove.iter().map(String::as_str));
+    caller.client.remove_from_group(&change.name, &leaving).await?;
+    let joining = Vec::from_iter(change.add.iter().map(String::as_str));
+    if !joining.is_empty() || leaving.is_empty() {
+        caller.client.add_to_group(&change.name, &joining).await?;
+    }
+    Ok(DONE)
+}
+
+async fn remove_group(caller: Caller, Params(group): Params<Named>) -> Result<Json<Done>> {
+    caller.who.need(Role::Admin, "removing a group")?;
+    caller.client.remove_group(&group.name).await?;
     Ok(DONE)
 }

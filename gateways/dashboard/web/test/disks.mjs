@@ -146,6 +146,11 @@ await run(browser, faults, {
     await page.keyboard.press("Escape");
     await page.getByRole("row", { name: /carl.*reader/ }).waitFor();
     assert.match(owner(["user", "ls"]), /carl +reader/);
+    await page.getByRole("button", { name: "Add a group" }).click();
+    await dialog.getByLabel("Name").fill("lab");
+    await dialog.getByLabel("carl").check();
+    await dialog.getByRole("button", { name: "Save" }).click();
+    await page.getByRole("row", { name: /lab.*carl/ }).waitFor();
     await assertAccessible(page);
   },
 

@@ -163,3 +163,25 @@ fn entry_path(path: &[u8]) -> EntryPath<'_> {
         _ => EntryPath::verbatim(path),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use eggs_proto::{InodeId, Time};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_zip_has_more_entries_than_its_first_format_can_count() {
+        const ENTRIES: u64 = 66_000;
+        let outbox = Outbox { bytes: Arc::default(), browser: mpsc::channel(1).0 };
+        let mut writer = ZipArchiveWriter::new(outbox.clone());
+        for number in 0..ENTRIES {
+            let path = number.to_string().into_bytes();
+            let member = Member { path, inode: InodeId::ROOT, size: 0, mode: 0o755, mtime: Time::ZERO };
+            add(&mut writer, &outbox, &member, stream::empty().boxed()).await.unwrap();
+        }
+        writer.finish().unwrap();
+        let bytes = outbox.bytes.lock().clone();
+        assert_eq!(rawzip::ZipArchive::from_slice(&bytes[..]).unwrap().entries_hint(), ENTRIES);
+    }
+}

@@ -1,20 +1,26 @@
 // The tab in which users give access themselves: links, grants in the directories that they administer, and their own keys.
 
 import { useGet } from "../api/load";
+import type { Reply } from "../api/types";
 import { AccessKeys, Grants } from "../records/rights";
 import { useCan, useIsLimited } from "../shell/session";
+import { Await } from "../ui/states";
 import { ShareLinks } from "./links";
 
 function OwnRights() {
   const can = useCan();
   const isLimited = useIsLimited();
-  const own = useGet("/grants").data?.grants.filter((grant) => grant.found !== false) ?? [];
-  return (
-    <>
-      {can.grant && <Grants directories={own.filter((grant) => grant.role === "admin").map((grant) => grant.path)} />}
-      {can.keys && <AccessKeys directories={(isLimited ? [] : ["/"]).concat(own.map((grant) => grant.path))} />}
-    </>
-  );
+  // The dialogs begin with one of these directories, so their buttons wait for them.
+  const cards = ({ grants }: Reply<"/grants">) => {
+    const own = grants.filter((grant) => grant.found !== false);
+    return (
+      <>
+        {can.grant && <Grants directories={own.filter((grant) => grant.role === "admin").map((grant) => grant.path)} />}
+        {can.keys && <AccessKeys directories={(isLimited ? [] : ["/"]).concat(own.map((grant) => grant.path))} />}
+      </>
+    );
+  };
+  return <Await of={useGet("/grants")}>{cards}</Await>;
 }
 
 /** The cluster's admins have the grants and keys of all in the tab of users. */

@@ -25,6 +25,7 @@ export type Task = Schemas["Task"];
 export type Timeline = Schemas["Timeline"];
 export type Usage = Schemas["Usage"];
 export type User = Schemas["User"];
+export type UserGroup = Schemas["UserGroup"];
 export type Version = Schemas["Version"];
 
 /** Nanoseconds since 1970, as text, because they do not fit into a number. */

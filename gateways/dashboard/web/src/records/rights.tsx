@@ -8,7 +8,7 @@ import { DirectoryState } from "../files/granted";
 import { escaped, pathText } from "../files/paths";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
-import { Add, End, PathInput, Select } from "../ui/fields";
+import { Add, End, numberIn, Owner, PathInput, Select } from "../ui/fields";
 import { Card, Command, Facts, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
 import { type Column, Table } from "../ui/table";
@@ -25,15 +25,6 @@ const namesOf = (users: User[]) => ["", ...users.filter((user) => user.role !== 
 interface Props {
   users?: User[];
   directories?: string[];
-}
-
-function IdInput({ label, name }: { label: string; name: string }) {
-  return (
-    <label>
-      {label}
-      <input name={name} type="number" min="0" max={2 ** 32 - 1} placeholder="that of the user" />
-    </label>
-  );
 }
 
 const holderOf = (grant: Grant) => (grant.group ? `the group ${grant.group}` : grant.user);
@@ -121,8 +112,7 @@ export function AccessKeys({ users, directories = ["/"] }: Props) {
   const [added, setAdded] = useState<{ id: string; secret: string }>();
   const close = () => setStep(undefined);
   const add = async (field: (name: string) => string) => {
-    const id = (name: string) => (field(name) ? Number(field(name)) : undefined);
-    const owner = { user: field("user") || undefined, uid: id("uid"), gid: id("gid") };
+    const owner = { user: field("user") || undefined, uid: numberIn(field("uid")), gid: numberIn(field("gid")) };
     const body = { ...owner, root: escaped(field("path")), read_only: field("read_only") !== "" };
     setAdded(await send("post", "/access-keys", { body }));
     return "";
@@ -160,12 +150,7 @@ export function AccessKeys({ users, directories = ["/"] }: Props) {
         <Ask title="Make an access key" verb="Make key" act={add} onClose={close}>
           {users && <Select label="User" name="user" of={namesOf(users)} />}
           <PathInput label="The directory whose subdirectories are the buckets" of={directories.map(pathText)} />
-          {users && (
-            <div class="pairs">
-              <IdInput label="Owner of new files (uid)" name="uid" />
-              <IdInput label="Group of new files (gid)" name="gid" />
-            </div>
-          )}
+          {users && <Owner otherwise="that of the user" />}
           <label class="check">
             <input type="checkbox" name="read_only" />
             Read-only

@@ -3,14 +3,18 @@
 import { useState } from "preact/hooks";
 import { type Loaded, useGet } from "../api/load";
 import { send } from "../api/request";
+import { nowMs, toMs } from "../api/time";
 import type { Role, User } from "../api/types";
+import { useSession } from "../shell/session";
 import { Ask } from "../ui/ask";
 import { Dialog } from "../ui/dialog";
+import { Lifetime, numberIn, Owner } from "../ui/fields";
 import { Icon } from "../ui/icon";
 import { Card, Command, Tag } from "../ui/parts";
 import { Await, Since } from "../ui/states";
 import { Table } from "../ui/table";
-import { SECOND } from "../words";
+import { moment, SECOND } from "../words";
+import { Groups } from "./groups";
 import { AccessKeys, Grants } from "./rights";
 
 const REFRESH_MS = 10 * SECOND;
@@ -38,20 +42,48 @@ function Roles({ first }: { first: string }) {
   );
 }
 
-type Step = { to: "add" } | { to: "change" | "remove"; user: User };
+type Step = { to: "add" } | { to: "change" | "expire" | "renew" | "remove"; user: User };
 
-function UserDialog({
-  step,
-  onAdded,
-  onClose,
-}: {
-  step: Step;
+interface DialogProps {
   onAdded: (added: { name: string; login: string }) => void;
   onClose: () => void;
-}) {
+}
+
+function Expire({ name, onClose }: { name: string; onClose: () => void }) {
+  const act = async (field: (name: string) => string) => {
+    await send("put", "/users/expiry", { body: { name, seconds: numberIn(field("seconds")) } });
+    return `Changed when ${name} expires.`;
+  };
+  return (
+    <Ask title={`Expiry of ${name}`} verb="Save" act={act} onClose={onClose}>
+      <p>Then the login, the access keys and the links of {name} stop working. A later expiry makes them work again.</p>
+      <Lifetime label="Expires after" endless="never" />
+    </Ask>
+  );
+}
+
+function Renew({ name, onAdded, onClose }: DialogProps & { name: string }) {
+  const act = async () => {
+    onAdded(await send("post", "/users/login", { body: { name } }));
+    return "";
+  };
+  return (
+    <Ask title={`New login for ${name}`} verb="Make login" isRisky act={act} onClose={onClose}>
+      <p>The old login ends, also for mounts and programs that use it now. The role, the grants and the access keys stay.</p>
+    </Ask>
+  );
+}
+
+function expires({ expires_at }: User) {
+  if (!expires_at) return "never";
+  return toMs(expires_at) > nowMs() ? moment(toMs(expires_at)) : <Tag mark={["warn", "expired"]} />;
+}
+
+function UserDialog({ step, onAdded, onClose }: DialogProps & { step: Step }) {
   if (step.to === "add") {
     const add = async (field: (name: string) => string) => {
-      onAdded(await send("post", "/users", { body: { name: field("name"), role: field("role") as Role } }));
+      const [seconds, uid, gid] = ["seconds", "uid", "gid"].map((name) => numberIn(field(name)));
+      onAdded(await send("post", "/users", { body: { name: field("name"), role: field("role") as Role, seconds, uid, gid } }));
       return "";
     };
     return (
@@ -61,10 +93,14 @@ function UserDialog({
           <input name="name" required autocomplete="off" />
         </label>
         <Roles first="writer" />
+        <Lifetime label="Expires after" endless="never" />
+        <Owner otherwise="none" />
       </Ask>
     );
   }
   const { name, role } = step.user;
+  if (step.to === "expire") return <Expire name={name} onClose={onClose} />;
+  if (step.to === "renew") return <Renew name={name} onAdded={onAdded} onClose={onClose} />;
   const change = async (field: (name: string) => string) => {
     await send("put", "/users", { body: { name, role: field("role") as Role } });
     return `${name} has the role ${field("role")} now.`;
@@ -87,18 +123,23 @@ function UserDialog({
 function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
   const [step, setStep] = useState<Step>();
   const [added, setAdded] = useState<{ name: string; login: string }>();
-  const buttons = (user: User) => (
-    <span class="tools end">
-      {user.role !== "gateway" && (
-        <button type="button" class="small" aria-label={`Change role of ${user.name}`} onClick={() => setStep({ to: "change", user })}>
-          Change role
-        </button>
-      )}
-      <button type="button" class="small" aria-label={`Remove ${user.name}`} onClick={() => setStep({ to: "remove", user })}>
-        Remove
+  const self = useSession()?.user;
+  const buttons = (user: User) => {
+    const button = (words: string, label: string, to: Exclude<Step["to"], "add">) => (
+      <button type="button" class="small" aria-label={`${label} ${user.name}`} onClick={() => setStep({ to, user })}>
+        {words}
       </button>
-    </span>
-  );
+    );
+    return (
+      <span class="tools end">
+        {user.role !== "gateway" && button("Change role", "Change role of", "change")}
+        {button("Expiry", "Expiry of", "expire")}
+        {/* The admin's own session would end, and take the new login off the screen. */}
+        {user.name !== self && button("New login", "New login for", "renew")}
+        {button("Remove", "Remove", "remove")}
+      </span>
+    );
+  };
   const add = (
     <button type="button" class="primary" onClick={() => setStep({ to: "add" })}>
       <Icon name="plus" />
@@ -113,13 +154,15 @@ function Logins({ users }: { users: Loaded<{ users: User[] }> }) {
             label="Users"
             rows={users}
             first={50}
-            isPlain
             id={(user) => user.name}
             empty="There are no users yet."
             columns={[
               ["Name", (user) => <b>{user.name}</b>, "wide"],
               ["Role", (user) => <Tag mark={["plain", user.role]} />],
+              ["Owner", (user) => user.uid !== null && `${user.uid}:${user.gid}`],
               ["Added", (user) => <Since at={user.added_at} />],
+              ["Last used", (user) => user.used_at && <Since at={user.used_at} />],
+              ["Expires", expires],
               ["Actions", buttons, "number"],
             ]}
           />
@@ -144,6 +187,7 @@ export function Users() {
   return (
     <>
       <Logins users={users} />
+      <Groups users={users.data?.users ?? []} />
       <Grants users={users.data?.users ?? []} />
       <AccessKeys users={users.data?.users ?? []} />
     </>

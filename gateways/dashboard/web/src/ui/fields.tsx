@@ -34,7 +34,25 @@ export function PathInput({ label, of = [] }: { label: string; of?: string[] }) 
   );
 }
 
-const LIFETIMES = { "1 hour": HOUR, "1 day": DAY, "7 days": 7 * DAY, "30 days": 30 * DAY, "90 days": 90 * DAY };
+export const numberIn = (field: string) => (field ? Number(field) : undefined);
+
+/** The fields `uid` and `gid`. */
+export function Owner({ otherwise }: { otherwise: string }) {
+  const id = (label: string, name: string) => (
+    <label>
+      {label} of new files ({name})
+      <input name={name} type="number" min="0" max={2 ** 32 - 1} placeholder={otherwise} />
+    </label>
+  );
+  return (
+    <div class="pairs">
+      {id("Owner", "uid")}
+      {id("Group", "gid")}
+    </div>
+  );
+}
+
+const LIFETIMES = { "1 hour": HOUR, "1 day": DAY, "7 days": 7 * DAY, "30 days": 30 * DAY, "90 days": 90 * DAY, "1 year": 365 * DAY };
 const USUAL_LIFETIME = 7 * DAY;
 
 /** The field `seconds`. With `endless`, that is the first choice, and its value is empty. */

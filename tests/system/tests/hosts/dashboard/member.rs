@@ -187,3 +187,42 @@ fn a_session_follows_the_grants_of_its_user() {
     }
     up.stop();
 }
+
+/// DB-2.
+#[test]
+fn a_session_follows_the_groups_and_the_expiry_of_its_user() {
+    let folder = scratch();
+    let up = Up::start(&folder.path().join("data"));
+    up.ctl().ok("mkdir /x");
+    let admin = Browser::at(format!("https://{}", up.address()));
+    let log_in = |added: &Value| admin.post("/session", json!({ "login": added["login"] }));
+    let new = json!({ "name": "ann", "role": "reader", "seconds": 3600, "uid": 1007, "gid": 1008 });
+    let added = admin.post("/users", new).ok();
+    let ann = admin.with(&log_in(&added).cookie());
+    let listed = admin.get("/users").ok()["users"][0].clone();
+    assert!(listed["expires_at"].is_string() && listed["uid"] == 1007, "{listed}");
+
+    admin.post("/user-groups", json!({ "name": "lab", "add": ["ann"] })).ok();
+    assert_eq!(admin.get("/user-groups").ok()["groups"], json!([{ "name": "lab", "members": ["ann"] }]));
+    admin.send_json("PUT", "/grants", &json!({ "group": "lab", "path": "/x", "role": "writer" })).ok();
+    until("the grant is ready", TOO_LONG, || {
+        (ann.get("/grants").ok()["grants"][0]["ready"] == true).then_some(())
+    });
+    assert_eq!(column(&ann.get("/grants").ok()["grants"], "group"), ["lab"]);
+    assert_eq!(ann.get("/session").ok()["can"]["write"], true);
+    put(&ann, "/x/f", b"1");
+    admin.post("/user-groups", json!({ "name": "lab", "remove": ["ann"] })).ok();
+    // The role stays, also for the routes of the registry itself.
+    ann.get("/cluster").ok();
+    assert_eq!(ann.get("/session").ok()["can"]["write"], false);
+
+    admin.send_json("PUT", "/users/expiry", &json!({ "name": "ann", "seconds": 1 })).ok();
+    until("the session ends", TOO_LONG, || (ann.get("/session").status == 401).then_some(()));
+    log_in(&added).json(401);
+    admin.send_json("PUT", "/users/expiry", &json!({ "name": "ann" })).ok();
+    log_in(&added).ok();
+    let renewed = admin.post("/users/login", json!({ "name": "ann" })).ok();
+    log_in(&added).json(401);
+    log_in(&renewed).ok();
+    up.stop();
+}
