@@ -355,7 +355,8 @@ impl Service {
         let service = RegistryServiceServer::new(Rpc(self.registry.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        server::grpc(service).merge(web::router(self.registry.clone())).merge(self.dashboard.router())
+        let web = self.dashboard.with_sessions(web::router(self.registry.clone()));
+        server::grpc(service).merge(web).merge(self.dashboard.router())
     }
 
     /// The handler for the other replicas of the registry.

@@ -92,6 +92,21 @@ pub(crate) async fn guard(State(state): State<Arc<Shared>>, mut request: Request
     response
 }
 
+/// For routes that go by the port's caller. The port gives no rights to a session whose pass a revoke has ended.
+pub(crate) async fn renew(State(state): State<Arc<Shared>>, mut request: Request, next: Next) -> Response {
+    let at_port = caller_of(request.extensions());
+    let has_no_role = matches!(at_port, access::Caller::Known { role: Role::Stranger, .. });
+    // Without a pass, only a cookie makes a user of the sender.
+    if has_no_role && !at_port.is_stranger() && shown_pass(request.headers()).is_none() {
+        let refreshed = refresh(&state, request.headers(), request.uri().path()).await;
+        match refreshed.and_then(|()| Who::of(&state, &request)) {
+            Ok(who) => drop(request.extensions_mut().insert(who.caller())),
+            Err(error) => return error.into_response(),
+        }
+    }
+    next.run(request).await
+}
+
 async fn refresh(state: &Shared, headers: &HeaderMap, route: &str) -> Result<()> {
     let Some(token) = state.sessions.cookie_in(headers) else { return Ok(()) };
     // A page asks for its session when it is loaded, which is what people do after they were given a grant.

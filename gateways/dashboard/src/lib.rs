@@ -38,6 +38,7 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::HeaderMap;
+use axum::middleware::from_fn_with_state;
 use eggs_daemon::server::{Pages, SHARE_LINKS};
 use eggs_daemon::{BoxFuture, Secret};
 use eggs_proto::access::{self, Role};
@@ -115,6 +116,11 @@ impl Dashboard {
     /// dashboard as its [`Pages`].
     pub fn router(&self) -> Router {
         page::router().nest("/api/v1", api::router(&self.state)).merge(shared::router(&self.state))
+    }
+
+    /// Has other routes of the port see the present rights of a browser's user.
+    pub fn with_sessions(&self, routes: Router) -> Router {
+        routes.route_layer(from_fn_with_state(Arc::clone(&self.state), caller::renew))
     }
 }
 
