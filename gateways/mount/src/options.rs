@@ -71,7 +71,7 @@ impl MoreOptions {
     /// this host, so that grants decide, and not the modes that colleagues have given their files.
     pub(crate) fn personal_owner(self, options: &Options, client: &Client) -> Option<Owner> {
         // No mode stops root.
-        let needs_it = client.is_limited() && !geteuid().is_root();
+        let needs_it = client.works_by_grants() && !geteuid().is_root();
         let is_personal =
             !options.allow_other && !self.stored_owners && (needs_it || client.owner().is_some());
         let own = client.own_attributes(0);

@@ -64,7 +64,7 @@ pub struct Mount {
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
     /// Show the owners that are stored, and give new files those of the calling process. Without this and --allow-other, a user who has
-    /// only grants, or a uid in the cluster, is shown as the owner of everything
+    /// the role none, a grant to write, or a uid in the cluster is shown as the owner of everything
     #[arg(long)]
     stored_owners: bool,
     /// How long names and attributes are cached. With --offline, the default is 0

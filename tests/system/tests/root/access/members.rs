@@ -2,14 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use eggs_tests::{
-    Ctl, MountedDirectory, OtherUser, TOO_LONG, Up, checkout, run, scratch, until, write_private,
+    Ctl, MountedDirectory, OtherUser, TOO_LONG, Up, checkout, run, runtime, scratch, until, until_upgraded,
+    write_private,
 };
 use serde_json::json;
 
 use super::rights::limited;
+
+fn start(folder: &Path) -> Up {
+    let up = Up::start(&folder.join("data"));
+    runtime().block_on(async { until_upgraded(&up.client().await).await });
+    up
+}
 
 fn put(ctl: &Ctl, path: &str, text: &str) {
     ctl.run_with(["put", "-", path], text.as_bytes()).ok();
@@ -18,7 +26,7 @@ fn put(ctl: &Ctl, path: &str, text: &str) {
 #[test]
 fn colleagues_change_each_others_files_in_their_own_mounts() {
     let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
+    let up = start(folder.path());
     let ctl = up.ctl();
     let host = OtherUser::new();
     ctl.ok("snapshot create early /");
@@ -27,9 +35,11 @@ fn colleagues_change_each_others_files_in_their_own_mounts() {
     let added = ctl.run("user add ann --role none --uid 2001 --gid 3000".split(' ')).code(0);
     write_private(&host.home().join("ann"), &added.text());
     write_private(&host.home().join("bob"), &ctl.add_user("bob", "none"));
-    for command in ["grant ann /lab/x writer", "grant bob /lab/x writer", "snapshot create all /"] {
-        ctl.ok(command);
+    write_private(&host.home().join("cleo"), &ctl.add_user("cleo", "reader"));
+    for user in ["ann", "bob", "cleo"] {
+        ctl.ok(&format!("grant {user} /lab/x writer"));
     }
+    ctl.ok("snapshot create all /");
 
     // When the script ends, all that it has started is killed, so nobody waits for a mount for ever.
     let mut script = Command::new("unshare");
@@ -41,7 +51,8 @@ fn colleagues_change_each_others_files_in_their_own_mounts() {
     for (name, text, owner) in [
         ("old", "old\nann\n", "0:0"),
         ("by-mount", "ann\nbob\n", "2001:3000"),
-        ("by-cp", "ann\nbob\n", "2001:3000"),
+        ("by-cp", "ann\nbob\ncleo\n", "2001:3000"),
+        ("by-reader", "cleo\n", "54003:54003"),
         ("by-put", "ann\nbob\n", "2001:3000"),
         ("by-sync/f", "ann\nbob\n", "2001:3000"),
         ("by-rsync/f", "ann\nbob\n", "2001:3000"),
@@ -61,7 +72,7 @@ fn colleagues_change_each_others_files_in_their_own_mounts() {
 #[test]
 fn a_member_sees_and_restores_her_own_part() {
     let folder = scratch();
-    let up = Up::start(&folder.path().join("data"));
+    let up = start(folder.path());
     let ctl = up.ctl();
     let ann = limited(&ctl, folder.path(), "ann");
     assert_eq!(ann.ok("df --json").json(), json!({ "directories": [] }));

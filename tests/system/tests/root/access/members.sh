@@ -1,6 +1,7 @@
 #!/bin/sh
-# Two users who are not root work on the same files, each in a mount of their own. Runs as root in namespaces of its own for mounts and
-# processes. The argument is a folder with eggsctl, and with their logins in the files ann and bob. Both are writers of /lab/x.
+# Users who are not root work on the same files, each in a mount of their own. Runs as root in namespaces of its own for mounts and
+# processes. The argument is a folder with eggsctl, and with their logins in the files ann, bob and cleo. All are writers of /lab/x.
+# Cleo is also a reader of the cluster.
 set -eu
 top=$1
 cd "$top"
@@ -13,7 +14,7 @@ mknod private/fuse c 10 229
 chmod 666 private/fuse
 mount --bind private/fuse /dev/fuse
 cat /etc/passwd >private/passwd
-for user in ann:54001 bob:54002; do
+for user in ann:54001 bob:54002 cleo:54003; do
     name=${user%:*} id=${user#*:}
     echo "$name:x:$id:$id::$top/$id:/bin/sh" >>private/passwd
     mkdir -p "$id/m"
@@ -43,7 +44,9 @@ chmod 600 m/by-cp
 eggsctl put local/f /lab/x/by-put
 eggsctl mkdir /lab/x/by-mkdir
 eggsctl sync local eggs:/lab/x/by-sync
+# No process of git may stay behind in the mount.
 git init -q m/repo
+git -C m/repo config maintenance.auto false
 git -C m/repo -c user.name=ann -c user.email=ann@lab commit -q --allow-empty -m one
 ANN
 
@@ -63,11 +66,19 @@ cd
 eggsctl umount m
 BOB
 
+as_user 54003 <<'CLEO'
+eggsctl login <login
+eggsctl mount m /lab/x
+chmod u+w m/by-cp
+echo cleo >>m/by-cp
+echo cleo >m/by-reader
+eggsctl umount m
+CLEO
+
 # The snapshot "early" is older than /lab/x.
 as_user 54001 <<'ANN'
 [ "$(ls m/.eggs/snapshots)" = all ]
 [ "$(cat m/.eggs/snapshots/all/old)" = old ]
-chmod 600 m/by-cp
 echo ann >>m/closed/new
 eggsctl umount m
 eggsctl mount --stored-owners m /lab/x
