@@ -154,6 +154,9 @@ fn open<T: Table + ?Sized>(
     // Only a grant makes files public. A user with this name may be older than S3, and have a role.
     if is_signed {
         grant_role(&mut pass, user.role());
+    } else {
+        // People rely on public names that are hard to guess, so nothing lists the way to them.
+        pass.ways.clear();
     }
     let pass = Pass { role: Role::Stranger, is_lowered: true, ..pass };
     let pass = if key.read_only { pass.at_most(Role::Reader) } else { pass };
