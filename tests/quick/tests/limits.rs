@@ -76,6 +76,8 @@ fn full_quotas_and_directories_without_parity_are_named() {
         let words = ["1 quota is nearly full: /lab/a/sub (95 % of its bytes)", "asks for that in /scratch"];
         words.iter().all(|words| said.contains(words)).then_some(())
     });
+    let problems = ctl.run(["doctor", "--json"]).json()["problems"].to_string();
+    assert!(!problems.contains("quota_nearly_full") && !problems.contains("without_parity"), "{problems}");
     let gauge = || metric(up.address(), "eggs_shuckle_quotas_nearly_full", "");
     until("the metric has it", TOO_LONG, || (gauge() > 0.0).then_some(()));
 

@@ -1,6 +1,6 @@
 //! Findings about quotas that are nearly full, and about files without parity.
 //!
-//! They leave the cluster healthy, because any writer can cause them.
+//! Any writer can cause them. So they are notes, which leave the cluster healthy and the exit code of `doctor` 0.
 
 use eggs_proto::pb;
 use eggs_proto::text::count;
@@ -27,7 +27,7 @@ fn nearly_full(paths: &pb::CountedPaths) -> Finding {
     let advice = format!(
         "delete files, or raise the limit with `eggsctl quota set`. If it is the history, remove snapshots. `{command}` lists all quotas"
     );
-    Finding::new(Kind::QuotaNearlyFull, Severity::Warning, format!("{title}: {paths}"), advice)
+    Finding::new(Kind::QuotaNearlyFull, Severity::Note, format!("{title}: {paths}"), advice)
         .with_title(title)
         .with_command(command)
 }
