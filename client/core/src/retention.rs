@@ -288,6 +288,9 @@ impl Places {
         {
             up = InodeId(place.owner);
         }
+        if above_now.iter().any(|&top| top != here && self.spares_from_limit(was, top)) {
+            return true;
+        }
         let mut above_then = BTreeMap::new();
         let is_whole = self.climb(there, &mut |(inode, until), _| {
             above_then.insert(inode, until);
@@ -298,6 +301,17 @@ impl Places {
             !above_now.contains(&directory) && (!is_whole || was_in(directory) || was_in(InodeId::NULL))
         };
         pins.iter().any(is_held)
+    }
+
+    /// Whether `top` limits history, and a former parent shows that a directory came from outside it (GC-17). If that were forgotten, a
+    /// writer could end the history of a directory that has its own `keep`, by moving it there.
+    fn spares_from_limit(&self, was: &FormerParent, top: InodeId) -> bool {
+        let place = |inode: InodeId| self.known.get(&inode).and_then(Option::as_ref);
+        let former = InodeId(was.directory);
+        let retention = place(top).and_then(|place| place.retention.as_ref());
+        retention.is_some_and(|own| own.quotas.iter().any(|quota| quota.history_bytes.is_some()))
+            && place(former).is_some()
+            && self.entered_at(former, top) >= Time(was.until)
     }
 
     /// Whether a directory is or was below another one, or is that one.

@@ -2,7 +2,8 @@
 
 use eggs_client_core::needs::history_limit::Cut;
 use eggs_client_core::retention::{Places, Said};
-use eggs_proto::pb::{DirectoryPlaces, FormerParent, Kept, Pin, Retention};
+use eggs_client_core::snapshot_paths::Ways;
+use eggs_proto::pb::{DirectoryPlaces, FormerParent, Kept, Pin, Quota, Retention};
 use eggs_proto::{InodeId, InodeType, ShardId};
 use proptest::prelude::*;
 
@@ -152,6 +153,22 @@ proptest! {
             prop_assert_eq!(dead.verdict(&cut) == Verdict::Goes, goes, "{:?}", dead);
         }
     }
+}
+
+#[test]
+fn a_move_from_outside_is_remembered_while_there_is_a_limit() {
+    let is_forgotten = |site: Site, history_bytes: Option<u64>| {
+        let quotas = vec![Quota { history_bytes, ..Quota::default() }];
+        let retention = Some(Retention { quotas, ..Retention::default() });
+        let top = DirectoryPlaces { retention, ..Site::Top.place() };
+        let moved = DirectoryPlaces { retention: Some(keep(u64::MAX)), ..site.place() };
+        let mut places = places();
+        places.learn(&[Site::Top.inode(), site.inode()], vec![top, moved]);
+        !places.take_over(site.inode(), &[], &Ways::default(), NOW, GRACE).is_empty()
+    };
+    assert!(!is_forgotten(Site::MovedIn, Some(0)));
+    assert!(is_forgotten(Site::MovedIn, None));
+    assert!(is_forgotten(Site::MovedWithin, Some(0)));
 }
 
 #[test]

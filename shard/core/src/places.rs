@@ -90,6 +90,8 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
             .flat_map(|span| &span.rules)
             .any(|rule| rule.data > 0 && rule.parity == 0),
         keeps_all: retention::keeps_all(&own),
-        retention: own.retention.filter(|retention| retention.kept.is_some()),
+        retention: own.retention.filter(|retention| {
+            retention.kept.is_some() || retention.quotas.iter().any(|quota| quota.history_bytes.is_some())
+        }),
     }
 }
