@@ -117,6 +117,12 @@ fn golden_rows() {
 }
 
 #[test]
+fn golden_entry_of_a_purge_by_grant() {
+    let entry = pb::AuditEntry { is_by_grant: true, purged: 2, ..Default::default() };
+    assert_eq!(hex(&entry.encode_to_vec()), "801e01881e02");
+}
+
+#[test]
 fn golden_note_of_quotas() {
     let command = pb::RegistryCommand { command: Some(Command::NoteQuotas(true)), audit: None };
     assert_eq!(hex(&command.encode_to_vec()), "901c01");

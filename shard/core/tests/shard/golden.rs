@@ -121,6 +121,14 @@ fn a_row_of_copies() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&row)), golden);
 }
 
+#[test]
+fn limits_on_history_and_parity() {
+    let quota = pb::Quota { history_bytes: Some(1), parity_min: Some(2), ..Default::default() };
+    assert_eq!(hex(&prost::Message::encode_to_vec(&quota)), "f01a01f81a02");
+    let op = pb::SetQuota { quota: None, sets_all: true };
+    assert_eq!(hex(&prost::Message::encode_to_vec(&op)), "f01a01");
+}
+
 /// What the leader logs for quotas.
 #[test]
 fn choices_for_quotas() {
