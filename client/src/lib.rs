@@ -52,7 +52,6 @@ pub use admin::history::{
 pub use admin::invitation::{Invitation, Membership};
 pub use admin::mounts::{KnownMount, KnownMounts, MountReport, MountRoot, MountWarnings};
 #[doc(hidden)]
-#[doc(hidden)]
 pub use admin::share_links::in_url;
 pub use admin::share_links::{NewShareLink, ShareLink, ShareOptions};
 pub use admin::space::Space;
@@ -89,6 +88,7 @@ pub use contents::verify::{Finding, Verified};
 pub use contents::writer::FileWriter;
 #[doc(hidden)]
 pub use eggs_client_core::pieces::Limits as PieceLimits;
+#[doc(hidden)]
 pub use eggs_client_core::quota::{Amount, Headroom};
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
