@@ -322,11 +322,12 @@ impl Places {
     }
 
     /// The last time at which a directory was not at or below `top`. Unset if it always was, and `Time::MAX` if it is not now. A place that
-    /// is unknown counts as outside.
+    /// is unknown counts as outside, and so does `top` before a handover has brought its quota.
     pub fn entered_at(&self, directory: InodeId, top: InodeId) -> Time {
         let mut waiting = vec![(directory, Time::MAX)];
         let mut seen = BTreeMap::<InodeId, Time>::new();
-        let mut entered_at = Time::ZERO;
+        let own = self.known.get(&top).and_then(|place| place.as_ref()?.retention.as_ref()?.quotas.first());
+        let mut entered_at = own.map_or(Time::ZERO, |quota| Time(quota.handed_at));
         for _ in 0..STEPS_MAX {
             let Some((inode, until)) = waiting.pop() else { return entered_at };
             if inode == top || seen.get(&inode).is_some_and(|&known| known >= until) {

@@ -98,7 +98,8 @@ impl Policy {
                 let op = pb::SetTiers { directory: directory.0, set: Some(*tiers), unset: None };
                 client.change(directory, Op::SetTiers(op)).await
             }
-            Policy::Quota(limits) => client.set_limits(directory, *limits).await,
+            // Otherwise a writer could end the history of any tree, by publishing it over a directory with a limit.
+            Policy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
         }
     }
 

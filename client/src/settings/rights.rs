@@ -3,15 +3,15 @@
 use eggs_proto::access::{Caller, Role, granted};
 use eggs_proto::retention::{self, Word};
 use eggs_proto::settings::{Setting, check_may_end};
-use eggs_proto::{InodeId, ServiceError, ShardError, pb, totals};
+use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::future::BoxFuture;
 
 use super::find::Settings;
 use super::handover::{DroppedPolicy, Handover, Pair, leads_to};
 use super::policies::Policy;
+use crate::Client;
 use crate::error::{ClientError, Refusal, Result, if_found};
 use crate::types::Policies;
-use crate::{Census, Client};
 
 /// The most directories above a tree that are looked at.
 const LEVELS_MAX: usize = 4096;
@@ -71,7 +71,6 @@ impl Handover {
                 if pair.missing().iter().any(Policy::is_quota) {
                     let what = self.what(&pair.old.path);
                     self.client.check_successor(pair.new.directory, pair.old.directory, &what).await?;
-                    self.check_history_fits(pair).await?;
                 }
             }
             Ok(())
@@ -90,18 +89,6 @@ impl Handover {
                 self.what(&old.path),
             )
         })
-    }
-
-    /// Refuses to hand a limit to a tree that has more history, unless the user may purge that tree.
-    async fn check_history_fits(&self, Pair { old, new }: &Pair) -> Result<()> {
-        let limit = totals::quotas(&old.policies).first().and_then(|quota| quota.history_bytes);
-        let Some(limit) = limit.filter(|_| self.role_in(&new.areas) < Role::Admin) else { return Ok(()) };
-        let census = self.client.census_within(Census::PATIENCE).await?;
-        if census.usage(new.directory).await?.past_bytes <= limit {
-            return Ok(());
-        }
-        let reason = "permission denied: its limit on history would remove history of the new tree";
-        Err(ClientError::refused(Refusal::PermissionDenied, reason, self.what(&old.path)))
     }
 
     /// Refuses to bring what only admins end from where the user is no admin to where it is one.

@@ -2,7 +2,7 @@
 
 use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::{InodeId, pb};
+use eggs_proto::{InodeId, Time, pb};
 
 use crate::Client;
 use crate::error::{ClientError, Result};
@@ -23,14 +23,14 @@ pub struct Limits {
 impl Limits {
     #[doc(hidden)]
     pub fn from_wire(quota: pb::Quota) -> Limits {
-        let pb::Quota { directory: _, bytes, files, history_bytes, parity_min } = quota;
+        let pb::Quota { bytes, files, history_bytes, parity_min, .. } = quota;
         Limits { bytes, files, history_bytes, parity_min }
     }
 
     #[doc(hidden)]
     pub fn to_wire(self, directory: InodeId) -> pb::Quota {
         let Limits { bytes, files, history_bytes, parity_min } = self;
-        pb::Quota { directory: directory.0, bytes, files, history_bytes, parity_min }
+        pb::Quota { directory: directory.0, bytes, files, history_bytes, parity_min, handed_at: 0 }
     }
 }
 
@@ -38,13 +38,27 @@ impl Limits {
 impl Client {
     /// Replaces all limits of a directory. [`Usage::limits`](crate::Usage::limits) has the present ones.
     pub async fn set_limits(&self, directory: InodeId, limits: Limits) -> Result<()> {
+        self.set_limits_since(directory, limits, Time::ZERO).await
+    }
+
+    /// As [`Client::set_limits`], but the limit on history spares what was made before `handed_at`.
+    pub(crate) async fn set_limits_since(
+        &self,
+        directory: InodeId,
+        limits: Limits,
+        handed_at: Time,
+    ) -> Result<()> {
         // Hosts of earlier versions would ignore them.
         let are_new = limits.history_bytes.is_some() || limits.parity_min.is_some();
         if are_new && !self.shared.map().has_level_needs && self.cluster_map().await?.level < LEVEL_NEEDS {
             let why = "limits on history and redundancy are available once all hosts are upgraded";
             return Err(ClientError::Invalid(why.to_owned()));
         }
-        let op = pb::SetQuota { quota: Some(limits.to_wire(directory)), sets_all: true };
+        let handed_at = if limits.history_bytes.is_some() { handed_at.0 } else { 0 };
+        let op = pb::SetQuota {
+            quota: Some(pb::Quota { handed_at, ..limits.to_wire(directory) }),
+            sets_all: true,
+        };
         self.change(directory, Op::SetQuota(op)).await
     }
 }

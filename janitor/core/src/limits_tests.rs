@@ -171,6 +171,21 @@ fn a_move_from_outside_is_remembered_while_there_is_a_limit() {
     assert!(is_forgotten(Site::MovedWithin, Some(0)));
 }
 
+/// GC-17.
+#[test]
+fn a_limit_that_was_handed_over_begins_then() {
+    let quotas = vec![Quota { history_bytes: Some(0), handed_at: 7, ..Quota::default() }];
+    let retention = Some(Retention { quotas, ..Retention::default() });
+    let mut places = places();
+    let top = Site::Top.inode();
+    assert_eq!(places.entered_at(Site::MovedWithin.inode(), top), Time::ZERO);
+    places.learn(&[top], vec![DirectoryPlaces { retention, ..Site::Top.place() }]);
+    assert_eq!(
+        [top, Site::MovedWithin.inode()].map(|directory| places.entered_at(directory, top)),
+        [Time(7); 2]
+    );
+}
+
 #[test]
 fn a_large_history_is_counted_in_bounded_memory() {
     let always = vec![Said { value: u64::MAX, left: Time::MAX, ends: Time::MAX }];

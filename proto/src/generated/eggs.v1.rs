@@ -261,6 +261,9 @@ pub struct Quota {
     /// Level 4: the fewest parity blocks of a new span.
     #[prost(uint32, optional, tag = "431")]
     pub parity_min: ::core::option::Option<u32>,
+    /// Level 4: `history_bytes` spares what was made before this time, at which a handover has brought it to this tree.
+    #[prost(fixed64, tag = "510")]
+    pub handed_at: u64,
 }
 /// When spans move to a bucket (`eggs_proto::tiers`). A word that is unset is inherited. Ages count from publication; 2^64 - 1 is never.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -13,6 +13,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         let before = tally::quota(&row).unwrap_or_default();
         quota.history_bytes = before.history_bytes;
         quota.parity_min = before.parity_min;
+        quota.handed_at = before.handed_at;
     }
     let mut policies = row.policies.take().unwrap_or_default();
     totals::set_quota(&mut policies, quota);
