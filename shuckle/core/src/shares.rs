@@ -119,7 +119,6 @@ impl Janitors {
             limits: chosen.report.limits.clone(),
             backups: chosen.report.backups.as_ref().map(|report| reports::shown(report, silent)),
             members: self.all.values().filter(|janitor| janitor.is_alive(now)).map(member).collect(),
-            ..Default::default()
         })
     }
 
