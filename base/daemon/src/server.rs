@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::caller::Connection;
 pub use self::caller::{
-    MUST_ENCRYPT, address_of, caller_of, is_asked_here, is_of_other_site, is_private, shown_pass,
+    MUST_ENCRYPT, SHARE_LINKS, address_of, caller_of, is_asked_here, is_of_other_site, is_private, shown_pass,
 };
 pub use self::calls::{Replies, calls};
 pub use self::connections::Guest;

@@ -46,6 +46,7 @@ impl Settings {
             Setting::AccessKeyRoot => self.registered.has_access_key,
             Setting::Keys => self.has_keys,
             Setting::Mount => self.registered.has_mount,
+            Setting::ShareLinks => self.registered.has_share_link,
         }
     }
 

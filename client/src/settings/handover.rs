@@ -155,7 +155,11 @@ impl Handover {
             }
             for setting in old.kinds() {
                 match setting {
-                    Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => {
+                    Setting::Grants
+                    | Setting::Export
+                    | Setting::AccessKeyRoot
+                    | Setting::Keys
+                    | Setting::ShareLinks => {
                         add(old, setting.name(), reason);
                     }
                     // The first two were named above. Snapshots outlive their directory, and a mount waits for its path.

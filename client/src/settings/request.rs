@@ -76,7 +76,7 @@ impl Handover {
             Setting::Policies if is_admin_of_both => Janitor::Preferred,
             // Snapshots and mounts are found by their paths, too, but a move changes those.
             Setting::Snapshots | Setting::Mount if self.is_move() => Janitor::Needed,
-            Setting::Snapshots | Setting::Mount | Setting::Keys => Janitor::Preferred,
+            Setting::Snapshots | Setting::Mount | Setting::Keys | Setting::ShareLinks => Janitor::Preferred,
             Setting::Quota
             | Setting::Policies
             | Setting::Grants

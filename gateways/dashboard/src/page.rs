@@ -6,10 +6,11 @@ use axum::routing::get;
 
 const ICON: &str = include_str!("../web/dist/egg.svg");
 /// Path, content type and text. They are the same for every cluster, so strangers may have them.
-const FILES: [(&str, &str, &str); 5] = [
+const FILES: [(&str, &str, &str); 6] = [
     ("/", "text/html; charset=utf-8", include_str!("../web/dist/index.html")),
     ("/assets/app.js", "text/javascript; charset=utf-8", include_str!("../web/dist/app.js")),
     ("/assets/app.css", "text/css; charset=utf-8", include_str!("../web/dist/app.css")),
+    ("/assets/shared.css", "text/css; charset=utf-8", include_str!("shared/style.css")),
     ("/assets/egg.svg", "image/svg+xml", ICON),
     ("/favicon.ico", "image/svg+xml", ICON),
 ];

@@ -11,7 +11,7 @@ use eggs_wire::BrowserCertificate;
 pub trait Pages: fmt::Debug + Send + Sync + 'static {
     fn certificate(&self) -> Arc<BrowserCertificate>;
 
-    /// Whether strangers may ask for this path over TLS, in order to log in.
+    /// Whether strangers may ask for this path over TLS: to log in, or with a share link.
     fn is_public(&self, path: &str) -> bool;
 
     /// The user of a request's cookie, or a stranger if that is invalid. `None`: the request has no cookie.

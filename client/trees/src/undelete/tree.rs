@@ -173,6 +173,8 @@ impl UndeleteTree {
             Setting::Grants | Setting::Export | Setting::AccessKeyRoot | Setting::Keys => true,
             // These are found by their path, too.
             Setting::Snapshots | Setting::Mount => false,
+            // Every reader can make one, so it must not stop a writer.
+            Setting::ShareLinks => false,
         };
         let settings = client.settings_in_tree(there.inode).await.about(&node.path)?;
         let Some(ended) = settings.into_iter().find(would_end).map(Setting::name) else { return Ok(()) };

@@ -73,7 +73,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
     ann.ok("snapshot create before /lab/team");
     ann.ok("rm /lab/team/out/gone");
     put(&ann, "/lab/team/out/deep/f", "second");
-    ann.run(["share", "/lab/other"]).code(1);
+    ann.refused("share /lab/other", &["permission denied"]);
 
     let now = Link::new(&ann, "/lab/team/out --for 7d");
     let then = Link::new(&ann, "/lab/team/out --at before");
@@ -145,7 +145,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
     assert_eq!(before_purge.text(""), "brief");
     ann.ok("rm /lab/team/out/brief");
     until("the purge has taken it", TOO_LONG, || {
-        let _ = admin.run(["purge", "/lab/team/out/brief"]);
+        let _ = admin.run(["purge", "--yes", "/lab/team/out/brief"]);
         [404, 410].contains(&before_purge.get("").status).then_some(())
     });
 
