@@ -319,7 +319,6 @@ impl Context {
             stuck: self.headway.lock().is_stuck(self.now()),
             bytes_moved: self.bytes_moved.load(Ordering::Relaxed),
             upkeep: Some(self.upkeep_report()),
-            ..Default::default()
         })
     }
 }

@@ -11086,7 +11086,7 @@ pub struct DeadEdgeRow {
     /// As in Entry.
     #[prost(string, tag = "14")]
     pub ended_by: ::prost::alloc::string::String,
-    /// From level 4 on, if it does not own its target and that is on another shard: the areas of the target at the last check.
+    /// From level 4 on, if it does not own its target and that is on another shard: the areas of the target at its death, or at the last check.
     #[prost(uint64, repeated, tag = "470")]
     pub target_areas: ::prost::alloc::vec::Vec<u64>,
 }

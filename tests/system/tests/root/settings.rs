@@ -173,7 +173,7 @@ impl Cell<'_> {
         let directory = format!("{}/top/d", self.base);
         match self.setting {
             Setting::Quota => {
-                succeed(admin, &format!("quota set {directory} --bytes 50K --history 1G --min-parity 1"))
+                succeed(admin, &format!("quota set {directory} --bytes 50K --history 1G --min-parity 1"));
             }
             Setting::Policies => succeed(
                 admin,
