@@ -1207,7 +1207,7 @@ components:
         entries: {type: array, items: {$ref: '#/components/schemas/Entry'}, description: 'Unless `sorted`, by the bytes of their names.'}
         role: {$ref: '#/components/schemas/Role', description: The caller's in this directory.}
         sorted: {type: boolean, description: 'False without `sort`, and for more than 10,000 names.'}
-        total: {type: [integer, 'null'], description: The entries of all pages. Null unless `sorted`.}
+        total: {type: [integer, 'null'], description: 'The entries of all pages. Without `sorted`, only the first page of the present may have it.'}
         directories: {type: [integer, 'null'], description: How many of them are directories.}
         next: {type: [string, 'null'], description: Pass it as `after`. A page before the last may be short or empty.}
     Snapshot:

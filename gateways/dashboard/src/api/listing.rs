@@ -6,6 +6,7 @@
 mod sorted;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Json;
 use axum::routing::get;
@@ -32,6 +33,8 @@ const LIMIT_MAX: usize = 1000;
 const DEAD_PAGES_MAX: usize = 8;
 /// How far back the versions of a name are searched if its deaths fill a whole page.
 const VERSIONS_MAX: usize = 512;
+/// After this time, a directory that is too large to sort is listed without its total.
+const COUNT_MAX: Duration = Duration::from_secs(2);
 const STATS_AT_ONCE: usize = 16;
 
 pub(super) fn routes() -> Routes {
@@ -120,7 +123,9 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
     let limit = query.limit.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     let directory = view.directory(path).await?.inode();
     let source = Source { view, directory, query: &query };
-    let Chosen { entries, next, at, total, directories } = match source.sorted(limit).await? {
+    let sorted = source.sorted(limit).await?;
+    let is_sorted = sorted.is_some();
+    let Chosen { entries, next, at, total, directories } = match sorted {
         Some(sorted) => sorted,
         None => source.by_name(query.after.0.clone(), limit).await?,
     };
@@ -134,7 +139,7 @@ async fn list(caller: Caller, Params(query): Params<ListingQuery>) -> Result<Jso
         role,
         entries,
         next: next.map(Name),
-        sorted: total.is_some(),
+        sorted: is_sorted,
         total,
         directories,
     }))
@@ -153,7 +158,22 @@ impl Source<'_> {
     async fn by_name(&self, after: Bytes, limit: usize) -> Result<Chosen> {
         let mut chosen = self.read(after, limit).await?;
         self.add_attributes(&mut chosen.entries).await?;
+        let ListingQuery { sort, at, deleted, prefix, after, .. } = self.query;
+        if sort.is_some() && at.is_none() && !deleted && prefix.0.is_empty() && after.0.is_empty() {
+            let counted = tokio::time::timeout(COUNT_MAX, self.count()).await;
+            (chosen.total, chosen.directories) = counted.ok().and_then(Result::ok).unzip();
+        }
         Ok(chosen)
+    }
+
+    /// The living names of the directory, and the directories among them. Totals tell that without reading the entries of files.
+    async fn count(&self) -> Result<(usize, usize)> {
+        let census = self.view.client().census().await?;
+        let all = census.usage(self.directory).await?.entries();
+        let mut children = census.children(self.directory).await?;
+        children.retain(|child| !child.is_deleted);
+        let deeper: u64 = children.iter().map(|child| child.usage.entries()).sum();
+        Ok((all.saturating_sub(deeper) as usize, children.len()))
     }
 
     /// `None`: no order was asked for, or the directory has too many names.

@@ -130,7 +130,7 @@ function kinds(all: number, directories: number) {
   return joined([directories && counted(directories, "directory", "directories"), files && counted(files, "file")], " and ");
 }
 
-function counts({ total, directories, query }: Page, entries: Entry[], isWhole: boolean): string {
+function counts({ total, directories, sorted, query }: Page, entries: Entry[], isWhole: boolean): string {
   if (isWhole) {
     const living = entries.filter((entry) => !entry.deleted);
     const gone = entries.length - living.length;
@@ -139,8 +139,9 @@ function counts({ total, directories, query }: Page, entries: Entry[], isWhole: 
       gone && `${count(gone)} deleted or moved`,
     ]);
   }
-  if (total !== null) return joined([kinds(total, directories ?? 0), query.deleted && "deleted ones included"]);
-  return `${counted(entries.length, "name")} so far. This directory is too large to sort: scroll on, or type the beginning of a name.`;
+  const all = total === null ? `${counted(entries.length, "name")} so far` : kinds(total, directories ?? 0);
+  if (sorted) return joined([all, query.deleted && "deleted ones included"]);
+  return `${all}. This directory is too large to sort: scroll on, or type the beginning of a name.`;
 }
 
 function Rows({ first, children, ...props }: Props & { first: Page }) {
@@ -165,7 +166,7 @@ function Rows({ first, children, ...props }: Props & { first: Page }) {
     );
   }
   const start = Math.max(0, Math.min(top, entries.length) - ROWS_ABOVE);
-  const rowsMin = next !== null && top < ROWS_KEPT_MAX ? (first.total ?? top + ROWS_DRAWN) : 0;
+  const rowsMin = next !== null && top < ROWS_KEPT_MAX ? ((first.sorted ? first.total : null) ?? top + ROWS_DRAWN) : 0;
   const total = next === null ? entries.length : (first.total ?? -1);
   return (
     <>
