@@ -77,7 +77,8 @@ impl Client {
     /// Ends a grant, also for programs that are running, within seconds. It is the grant on the directory that has `path` now. If there is
     /// no such grant, or a shard does not answer, it is the only [`Grant`] with this path.
     pub async fn revoke(&self, user: &str, path: impl AsRef<[u8]>) -> Result<()> {
-        let (grants, path) = (self.direct_grants(user).await?, path.as_ref());
+        let grants = self.direct_grants(user).await?;
+        let path = path.as_ref();
         let (stored, what) = (stored_path(path), String::from_utf8_lossy(path));
         let now = match timeout(LOOKUP_TIMEOUT, self.directory(path)).await {
             Ok(found) => found.map(|found| found.inode()),

@@ -35,7 +35,8 @@ impl Registry {
 
     /// The cluster as this leader knows it, for its metrics. `None` if it does not lead.
     pub(crate) async fn known_here(&self) -> Option<Known> {
-        let (cluster, hello) = (self.cluster()?, self.hello().await.ok()?);
+        let cluster = self.cluster()?;
+        let hello = self.hello().await.ok()?;
         let op = pb::ClusterMap::default();
         let map = self.finished(&*self.map_here(op).await.ok()?, op);
         Some(Known { mounts: self.mounts().await, ..self.knows(cluster, &hello, map, None) })
@@ -110,7 +111,8 @@ impl Registry {
         if let Some(map) = self.inner.joined.get().map(|joined| joined.map.get()).filter(|map| map.now != 0) {
             return Ok((*map).clone());
         }
-        let (now, patience) = (self.inner.stopwatch.now(), self.inner.patience);
+        let now = self.inner.stopwatch.now();
+        let patience = self.inner.patience;
         let rows = self.inner.shell.consensus.local(move |views: &Views<'_>, _| {
             let health = Health::new(now, patience);
             views.local(GROUP).map_or(Ok(pb::ClusterMapReply::default()), |view| health.map(view, now, false))

@@ -68,7 +68,9 @@ impl Registry {
         if locked::guarded(op).is_none() {
             return Ok(None);
         }
-        let (op, health, stopwatch) = (op.clone(), Arc::clone(&self.inner.health), self.inner.stopwatch);
+        let op = op.clone();
+        let health = Arc::clone(&self.inner.health);
+        let stopwatch = self.inner.stopwatch;
         let read = move |views: &Views<'_>, time: Time| {
             views.get(GROUP).map(|view| health.lock().refusal_for_lock(view, &op, stopwatch.now(), time))
         };

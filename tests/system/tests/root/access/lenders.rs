@@ -69,7 +69,8 @@ async fn replace_and_move(client: &Client) {
 fn a_grant_opens_neither_lenders_nor_former_names_outside_its_area() {
     let folder = scratch();
     let up = Up::start(&folder.path().join("data"));
-    let (ctl, runtime) = (up.ctl(), runtime());
+    let ctl = up.ctl();
+    let runtime = runtime();
     ctl.ok("mkdir -p /team/x /team/y");
     let ann = limited(&ctl, folder.path(), "ann");
     let client = runtime.block_on(up.client());

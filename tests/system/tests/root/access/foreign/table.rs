@@ -53,9 +53,11 @@ pub(super) fn reads(tree: &Tree, lease: u64, at: u64) -> Vec<Read> {
 /// Changes of a tree. Where an operation has two places, `other` is the second one.
 pub(super) fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
     let Tree { top: directory, file, dead, died_at, .. } = *tree;
-    let (name, new) = (|| tree.name.clone(), || Bytes::from("new"));
+    let name = || tree.name.clone();
+    let new = || Bytes::from("new");
     let put = pb::PutSmall { directory, name: new(), ..Default::default() };
-    let (old_directory, new_directory) = (directory, other.top);
+    let old_directory = directory;
+    let new_directory = other.top;
     vec![
         Op::StartEden(pb::StartEden { directory, ..Default::default() }),
         Op::StartEden(pb::StartEden { directory: file, ..Default::default() }),
@@ -172,7 +174,9 @@ pub(super) fn transactions(tree: &Tree, other: &Tree) -> Vec<Across> {
     let Tree { top: directory, file, died_at, .. } = *tree;
     let new = || Bytes::from("new");
     let moved = |from: &Tree, to: &Tree| {
-        let (old_directory, old_name, target) = (from.top, from.name.clone(), from.file);
+        let old_directory = from.top;
+        let old_name = from.name.clone();
+        let target = from.file;
         Across::Move(pb::Move {
             old_directory,
             old_name,
@@ -183,7 +187,10 @@ pub(super) fn transactions(tree: &Tree, other: &Tree) -> Vec<Across> {
         })
     };
     let undeleted = |from: &Tree, to: &Tree| {
-        let (directory, name, died_at, target) = (from.top, from.dead_name.clone(), from.died_at, from.dead);
+        let directory = from.top;
+        let name = from.dead_name.clone();
+        let died_at = from.died_at;
+        let target = from.dead;
         Across::UndeleteInode(pb::UndeleteInode {
             directory,
             name,
