@@ -55,20 +55,13 @@ impl Trees {
                     return Err(Error::refused(path.parent(), "no such file or directory")
                         .with_hint(Hint::LookEarlier));
                 }
-                Err(error) if error.is_outside_grants() => {
-                    let why = format!(
-                        "permission denied: the versions of a name are kept in its directory, and no grant covers {}",
-                        path.parent()
-                    );
-                    return Err(Error::of(path, error).reworded(|_| why));
-                }
-                versions => versions.about(path)?,
+                versions => versions.map_err(|error| unread(path, error))?,
             };
             let is_at_newest = at.is_unset() || {
                 let now = client.directory(path.parent().as_bytes()).await;
                 now.is_ok_and(|now| now.inode() == versions.directory())
             };
-            let next = versions.next().await.about(path)?;
+            let next = versions.next().await.map_err(|error| unread(path, error))?;
             let is_free = is_at_newest && next.as_ref().is_some_and(|newest| newest.died_at.is_some());
             let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
             if history.next.is_none() {
@@ -78,6 +71,17 @@ impl Trees {
             Ok(history)
         })
     }
+}
+
+fn unread(path: &ClusterPath, error: eggs_client::ClientError) -> Error {
+    if !error.is_outside_grants() {
+        return Error::of(path, error);
+    }
+    let why = format!(
+        "permission denied: the versions of a name are kept in its directory, and no grant covers {}",
+        path.parent()
+    );
+    Error::of(path, error).reworded(|_| why)
 }
 
 impl History {

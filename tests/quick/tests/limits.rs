@@ -121,7 +121,7 @@ fn the_audit_log_has_what_the_admin_of_a_directory_does() {
             ["user", "operation", "object"].map(|field| entry[field].as_str().unwrap()).join(" ")
         };
         entries = Vec::from_iter(log["entries"].as_array().unwrap().iter().map(line));
-        entries.retain(|entry| !entry.contains("add_user") && !entry.contains("set_grant"));
+        entries.retain(|entry| !entry.contains("add_user") && !entry.starts_with("local user grant"));
         (entries.len() >= expected.len()).then_some(())
     });
     assert_eq!(entries, expected);

@@ -17,6 +17,7 @@ fn drive(script: &str) {
             None => node.env_remove(name),
         };
     }
+    node.envs(std::env::vars_os().filter(|(name, _)| name == "EGGS_TEST_SCREENSHOTS"));
     node.arg(checkout().join("gateways/dashboard/web/test").join(script))
         .arg(eggsctl.get_program())
         .arg(folder.path());

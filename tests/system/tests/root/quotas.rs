@@ -33,7 +33,7 @@ fn fill(door: Door<'_>, writer: usize) -> u64 {
 
 fn put_by_s3(gateway: &str, key: &str, name: &str, contents: &[u8]) -> Result<(), String> {
     let words = format!(
-        "--fail-with-body --silent --show-error --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 --user {key} --header expect: \
+        "--fail-with-body --silent --show-error --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 --user {key} \
          --header x-amz-content-sha256:UNSIGNED-PAYLOAD --request PUT --data-binary @- http://{gateway}/limited/{name}"
     );
     let outcome = run(Command::new("curl").args(words.split(' ')), contents, TOO_LONG);
