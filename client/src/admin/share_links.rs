@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
-use eggs_proto::{Time, pb};
+use eggs_proto::{InodeId, Time, pb};
 
 use crate::Client;
 use crate::admin::grants::stored_path;
@@ -22,6 +22,10 @@ const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 #[non_exhaustive]
 pub struct ShareLink {
     pub id: String,
+    /// What it shows, or the directory of its file.
+    pub directory: InodeId,
+    /// The name of the file. Empty in the link of a directory.
+    pub file: Vec<u8>,
     /// As it was when the link was made. Empty if it has more than 1,024 bytes.
     pub path: Vec<u8>,
     /// `None`: it was made by the local user, or with the cluster secret.
@@ -88,6 +92,15 @@ impl Client {
             true => (found.inode, &b""[..]),
             false => (found.directory, path.rsplit(|&byte| byte == b'/').next().unwrap_or_default()),
         };
+        // Otherwise the link would show whatever its maker is granted there later.
+        if !self.reads_all_of(directory).await? {
+            let reason = "permission denied: you may read only a part of it; share the directories that you were granted";
+            return Err(ClientError::refused(
+                Refusal::PermissionDenied,
+                reason,
+                String::from_utf8_lossy(&path),
+            ));
+        }
         let expires_at = self.now().saturating_add(lifetime);
         let kept_until = self.kept_until(&found, at).await?.filter(|until| *until < expires_at);
         let token = BASE64URL_NOPAD.encode(&random()?[..TOKEN_BYTES]);
@@ -157,6 +170,8 @@ pub fn in_url(name: &[u8]) -> String {
 fn from_wire(link: pb::ShareLink) -> ShareLink {
     ShareLink {
         id: format!("{:016x}", link.id),
+        directory: InodeId(link.directory),
+        file: link.name.to_vec(),
         path: link.path.to_vec(),
         user: Some(link.user).filter(|user| !user.is_empty()),
         at: Some(Time(link.at)).filter(|at| !at.is_unset()),

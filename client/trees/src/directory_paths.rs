@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use eggs_client::{AccessKey, Client, Grant, ListOptions, OtherName, Result};
+use eggs_client::{AccessKey, Client, Grant, ListOptions, OtherName, Result, ShareLink};
 use eggs_proto::InodeId;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -56,6 +56,20 @@ impl DirectoryPaths {
     /// As [`of_grants`](Self::of_grants), for the roots of access keys.
     pub async fn of_keys(&self, keys: Vec<AccessKey>) -> Result<Vec<(AccessKey, Option<bool>)>> {
         self.update(keys, |key| (key.root, &mut key.root_path)).await
+    }
+
+    /// As [`of_grants`](Self::of_grants), for the directories of share links. The path of a link to a file ends with its name.
+    pub async fn of_share_links(&self, mut links: Vec<ShareLink>) -> Result<Vec<(ShareLink, Option<bool>)>> {
+        for link in links.iter_mut().filter(|link| !link.file.is_empty()) {
+            let slash = link.path.iter().rposition(|&byte| byte == b'/');
+            link.path.truncate(slash.map_or(0, |slash| slash.max(1)));
+        }
+        let mut links = self.update(links, |link| (link.directory, &mut link.path)).await?;
+        for (link, _) in links.iter_mut().filter(|(link, _)| !link.file.is_empty()) {
+            let above = link.path.strip_suffix(b"/").unwrap_or(&link.path);
+            link.path = [above, b"/", &link.file].concat();
+        }
+        Ok(links)
     }
 
     /// `place` returns the directory of a row, and its stored path. Each directory is looked up once.

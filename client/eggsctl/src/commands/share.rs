@@ -7,7 +7,7 @@ use eggs_client::{Client, NewShareLink, ShareLink, ShareOptions};
 use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
 use eggs_proto::{Time, pb};
 use eggs_trees::path::escape;
-use eggs_trees::{About, ClusterPath, times};
+use eggs_trees::{About, ClusterPath, DirectoryPaths, times};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
@@ -15,6 +15,7 @@ use crate::args::{AtArg, JsonFlag};
 use crate::context::{Context, failure};
 use crate::failure::{Failure, Outcome};
 use crate::output::{extend, json_time, table, warn, with_path};
+use crate::roles::state;
 
 /// Print a link that shows a file or a directory without a login
 ///
@@ -59,7 +60,7 @@ enum ShareCommand {
 
 fn lifetime(text: &str) -> Result<Duration, String> {
     let lifetimes = Duration::from_secs(1)..=SHARE_LINK_LIFETIME_MAX;
-    let lifetime = Some(times::typed_duration(text)?).filter(|lifetime| lifetimes.contains(lifetime));
+    let lifetime = Some(crate::moment::typed_age(text)?).filter(|lifetime| lifetimes.contains(lifetime));
     lifetime.ok_or_else(|| "must be from 1s to 366d".to_owned())
 }
 
@@ -92,7 +93,7 @@ impl Share {
             ));
         }
         if self.json.json {
-            let mut document = document(&link);
+            let mut document = document(&link, Some(true));
             extend(&mut document, json!({ "url": url }));
             return context.out.json(&document);
         }
@@ -117,29 +118,31 @@ async fn dashboard_address(client: &Client) -> Outcome<String> {
 }
 
 async fn list(context: &Context, client: &Client, json: JsonFlag) -> Outcome {
-    let links = client.share_links().await?;
+    let links = DirectoryPaths::new(client).of_share_links(client.share_links().await?).await?;
     if json.json {
-        return context.out.json(&Value::from_iter(links.iter().map(document)));
+        let documents = links.iter().map(|(link, is_found)| document(link, *is_found));
+        return context.out.json(&Value::from_iter(documents));
     }
     if links.is_empty() {
         return context.out.line("no links");
     }
-    let rows = links.into_iter().map(|link| {
+    let rows = links.into_iter().map(|(link, is_found)| {
         let user = link.user.unwrap_or_else(|| "-".to_owned());
         let shows = link.at.map_or_else(|| "now".to_owned(), local);
-        [link.id, user, local(link.expires_at), shows, escape(&link.path)]
+        [link.id, user, local(link.expires_at), shows, state(is_found, true).to_owned(), escape(&link.path)]
     });
-    context.out.line(table(["ID", "BY", "UNTIL", "SHOWS", "PATH"], &[], rows))
+    context.out.line(table(["ID", "BY", "UNTIL", "SHOWS", "STATE", "PATH"], &[], rows))
 }
 
 fn local(time: Time) -> String {
     times::local(time, &TimeZone::system())
 }
 
-fn document(link: &ShareLink) -> Value {
+fn document(link: &ShareLink, is_found: Option<bool>) -> Value {
     let fields = json!({
         "id": link.id,
         "user": link.user,
+        "found": is_found,
         "at": link.at.and_then(json_time),
         "made_at": json_time(link.made_at),
         "expires_at": json_time(link.expires_at),

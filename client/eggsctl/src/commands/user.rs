@@ -128,7 +128,7 @@ enum Lifetime {
 }
 
 fn lifetime(text: &str) -> Result<Lifetime, String> {
-    if text == "never" { Ok(Lifetime::Endless) } else { times::typed_duration(text).map(Lifetime::Of) }
+    if text == "never" { Ok(Lifetime::Endless) } else { crate::moment::typed_age(text).map(Lifetime::Of) }
 }
 
 impl Lifetime {

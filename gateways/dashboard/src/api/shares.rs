@@ -6,6 +6,7 @@ use axum::Json;
 use axum::routing::get;
 use eggs_client::{ShareLink, ShareOptions};
 use eggs_proto::access::Role;
+use eggs_trees::DirectoryPaths;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -34,7 +35,9 @@ struct Named {
 
 async fn list(caller: Caller) -> Result<Json<Value>> {
     caller.who.need_anywhere(Role::Reader, PURPOSE)?;
-    let links = caller.client.share_links().await?.into_iter().map(document);
+    let links = caller.client.share_links().await?;
+    let links = DirectoryPaths::new(&caller.client).of_share_links(links).await?;
+    let links = links.into_iter().map(|(link, _)| document(link));
     Ok(Json(json!({ "links": Value::from_iter(links) })))
 }
 

@@ -69,6 +69,10 @@ impl Visit {
         if self.link.at == 0 && top.parent.is_some_and(InodeId::is_null) {
             return Err(missing());
         }
+        // After a revoke, the directory may still lead to another grant of the maker.
+        if !self.view.client().reads_all_of(found).await? {
+            return Err(Code::Forbidden.with("the maker of the link may no longer read this"));
+        }
         for name in names {
             found = self.child(found, name).await?;
         }

@@ -73,7 +73,9 @@ fn a_link_shows_its_tree_and_nothing_else() {
     ann.ok("snapshot create before /lab/team");
     ann.ok("rm /lab/team/out/gone");
     put(&ann, "/lab/team/out/deep/f", "second");
-    ann.refused("share /lab/other", &["permission denied"]);
+    for path in ["/lab/other", "/lab", "/"] {
+        ann.refused(&format!("share {path}"), &["permission denied"]);
+    }
 
     let now = Link::new(&ann, "/lab/team/out --for 7d");
     let then = Link::new(&ann, "/lab/team/out --at before");
@@ -158,7 +160,12 @@ fn a_link_shows_its_tree_and_nothing_else() {
     bob.run_with(["put", "-", "/lab/team/out/deep/f"], &large).ok();
     assert_eq!(file.get("").body, large);
 
-    admin.ok("revoke ann /lab/team");
+    bob.ok("mv /lab/team/out /lab/team/moved");
+    assert_eq!(bob.ok("share ls --json").json()[0]["path"], "/lab/team/moved/deep/f");
+    assert_eq!(now.get("deep/f").status, 200);
+
+    let _ = admin.run(["grant", "ann", "/lab/team/moved/deep", "reader"]).code(0);
+    let _ = admin.run(["revoke", "ann", "/lab/team"]).code(0);
     assert_eq!(now.get("").body, unknown.body);
     assert_eq!(file.get("").status, 200);
     admin.ok("user rm bob");
