@@ -169,7 +169,8 @@ impl Mount {
         let id = self.wait(responder, ("statfs", NodeId::ROOT), self.data_patience());
         let mount = Arc::clone(self);
         self.spawn(async move {
-            let space = mount.space.get(&mount.cluster.client).await;
+            let root = mount.names().directory_for_space(NodeId::ROOT);
+            let space = mount.space.get(&mount.cluster.client, root).await;
             let directory = mount.names().directory_for_space(node);
             let Headroom { bytes, entries } = match mount.writable.shared.with_quotas(directory).await {
                 Some(directory) => directory.headroom().await,

@@ -108,6 +108,9 @@ fn a_member_sees_and_restores_her_own_part() {
     let mount = MountedDirectory::start_by(&ann, &folder.path().join("root"), "/", &[]);
     let count = || fs::read_dir(mount.path()).unwrap().count();
     assert_eq!(count(), 2);
+    ctl.run_with(["put", "-", "/lab/y/large"], &[7; 3 << 20]).ok();
+    let space = rustix::fs::statvfs(mount.path()).unwrap();
+    assert!((space.f_blocks - space.f_bfree) * space.f_frsize < 1 << 20, "`df` counts another team's files");
     ctl.ok("grant ann /other reader");
     until("the new grant is listed", TOO_LONG, || (count() == 3).then_some(()));
     mount.stop();
