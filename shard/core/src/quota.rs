@@ -66,8 +66,9 @@ fn refuse(chosen: &mut pb::ChosenOp, error: pb::Error) {
 }
 
 fn too_little_parity(parity_min: u32) -> pb::Error {
-    let message =
-        format!("the quota of this directory needs a parity of at least {parity_min}: see `eggsctl policy`");
+    let message = format!(
+        "the quota of this directory needs a parity of at least {parity_min}: choose another policy `span`"
+    );
     pb::Error { message, ..ShardError::Malformed.bare() }
 }
 

@@ -20,11 +20,11 @@ use crate::{level, schema, validate};
 const ENTRIES: Ring = Ring { tag: schema::AUDIT, rows_max: 10_000 };
 /// Of users who are no admins of the cluster. However much they do, the other entries stay.
 const OF_GRANTS: Ring = Ring { tag: schema::AUDIT_OF_GRANTS, rows_max: 10_000 };
-/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges among this many newest entries, further ones
-/// are merged into the last of them, until there is a pause of [`PURGE_PAUSE`].
+/// The purge of a tree takes a request for each directory. If a user has [`PURGES_APART`] purges of the last [`PURGE_BURST`] among this many
+/// newest entries, further ones are merged into the last of them.
 pub(crate) const MERGED_WITHIN: u32 = 64;
 const PURGES_APART: usize = 8;
-const PURGE_PAUSE: Duration = Duration::from_secs(60);
+const PURGE_BURST: Duration = Duration::from_secs(60);
 const OPERATION_BYTES_MAX: usize = 32;
 /// Disks that an entry names; more are counted.
 const NAMED_MAX: usize = 4;
@@ -116,15 +116,19 @@ fn purge_to_extend<T: Table + ?Sized>(
     }
     let (rows, _) = ring.page::<_, pb::AuditEntry>(view, 0, MERGED_WITHIN)?;
     let numbered = (1..=ring.newest(view)?).rev().zip(rows);
-    let purges = Vec::from_iter(numbered.filter(|(_, row)| row.purged > 0 && row.user == entry.user));
+    let recent = numbered.filter(|(_, row)| time.since(Time(row.at)) < PURGE_BURST);
+    let purges = Vec::from_iter(recent.filter(|(_, row)| row.purged > 0 && row.user == entry.user));
     if purges.len() < PURGES_APART {
         return Ok(None);
     }
-    Ok(purges.into_iter().next().filter(|(_, last)| time.since(Time(last.at)) < PURGE_PAUSE))
+    Ok(purges.into_iter().next())
 }
 
-/// The longest path that both are at or below.
+/// The longest path that both are at or below. A directory without a path, such as the anchor of a file with hard links, changes nothing.
 fn common_path(one: &str, other: &str) -> String {
+    if !one.starts_with('/') || !other.starts_with('/') {
+        return if other.starts_with('/') { other } else { one }.to_owned();
+    }
     let same = one.split('/').zip(other.split('/')).take_while(|(one, other)| one == other);
     let path = Vec::from_iter(same.map(|(name, _)| name)).join("/");
     if path.is_empty() { "/".to_owned() } else { path }
@@ -213,9 +217,12 @@ mod tests {
         }
         purge("bob", "/b", Time(1));
         purge("ann", "/tree/beside", Time(1));
-        purge("ann", "/later", Time(1).saturating_add(PURGE_PAUSE));
+        purge("ann", "inode 0x1/version", Time(1));
+        for path in ["/later", "/last"] {
+            purge("ann", path, Time(1).saturating_add(PURGE_BURST));
+        }
         let objects = Vec::from_iter(listed(&tx, 3).into_iter().map(|entry| entry.object));
-        assert_eq!(objects[..4], ["/later", "/b", "/tree (94 names)", "/tree/below/6"]);
-        assert_eq!(objects.len(), PURGES_APART + 2);
+        assert_eq!(objects[..5], ["/last", "/later", "/b", "/tree (95 names)", "/tree/below/6"]);
+        assert_eq!(objects.len(), PURGES_APART + 3);
     }
 }
