@@ -68,10 +68,10 @@ struct KeyAdd {
     /// Only read, whatever the user may do
     #[arg(long)]
     read_only: bool,
-    /// The owner of new files [default: the user's uid, else yours]
+    /// The owner of new files. If the user has a uid, that replaces the default [default: you]
     #[arg(long, value_name = "NUMBER")]
     uid: Option<u32>,
-    /// Their group [default: the user's gid, else yours]
+    /// Their group, likewise [default: yours]
     #[arg(long, value_name = "NUMBER")]
     gid: Option<u32>,
     /// The permission bits that new files and directories do not get, octal. A file that is replaced keeps its own

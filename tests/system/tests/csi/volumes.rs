@@ -47,9 +47,10 @@ fn a_claim_is_a_directory_with_a_quota_and_a_login_of_its_own() {
     let user = driver.user_of(&a);
     user.ok("touch /volumes/a/own");
     driver.user_of(&b).ok("touch /volumes/b/own");
-    for command in ["ls /volumes/b", "cat /volumes/b/own", "touch /volumes/b/other", "ls /volumes"] {
+    for command in ["ls /volumes/b", "cat /volumes/b/own", "touch /volumes/b/other"] {
         user.refused(command, &["permission denied"]);
     }
+    assert_eq!(user.names("/volumes"), ["a"]);
 
     std::fs::write(driver.folder().join("large"), vec![1; 2 << 20]).unwrap();
     user.refused("put large /volumes/a/large", &["quota exceeded"]);
