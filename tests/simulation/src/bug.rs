@@ -285,7 +285,7 @@ bugs! {
     /// A copy that was dropped is not listed to be erased.
     DropForgetsCopy = "drop-forgets-copy", caught by Tiers, seed 1 of Tiers;
     /// What a span had on disks before it spilled is not listed to be erased.
-    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 7 of Tiers;
+    SpillForgetsBlocks = "spill-forgets-blocks", caught by Blocks, seed 2 of Tiers;
     /// Totals are dated when they are sent, so old ones overwrite newer ones.
     OldTotalsWin = "old-totals-win", caught by Totals, seed 2;
     /// An inode counts as propagated once its own directory has its report.
@@ -309,7 +309,7 @@ bugs! {
     /// A purge does not see the old name of a file whose move has not ended.
     OverlookMoves = "overlook-moves", caught by Needs, seed 1 of Needs;
     /// The collector takes former attributes that a snapshot has.
-    UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 1 of Needs;
+    UnpinnedAttributes = "unpinned-attributes", caught by Needs, seed 2 of Needs;
     /// The coordinator sends PurgeDeadEdge without a check for locked snapshots.
     UncheckedPurgeDeadEdge = "unchecked-purge-dead-edge", caught by LockedSnapshots, seed 1 of Needs;
     /// A restore replays every group up to its last entry in the backup.
@@ -345,9 +345,9 @@ bugs! {
     /// A janitor does not copy a purged file to the bucket, although others borrow from it.
     NamelessLenderLeftOut = "nameless-lender-left-out", caught by Offsite, seed 1 of Offsite;
     /// A restripe does not wait for the round of the bucket.
-    RestripeWithinRound = "restripe-within-round", caught by Offsite, seed 4 of Offsite;
+    RestripeWithinRound = "restripe-within-round", caught by Offsite, seed 2 of Offsite;
     /// A janitor whose copies have failed takes a file whose attributes have changed since the last backup for a new one.
-    ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 4 of Offsite;
+    ChangedFileIsNew = "changed-file-is-new", caught by Offsite, seed 1 of Offsite;
     /// A shard does not record when a file was restriped.
     RestripeWithoutTime = "restripe-without-time", caught by Offsite, seed 1 of Offsite;
 }
