@@ -443,7 +443,7 @@ mod tests {
         for _ in 0..2 {
             let answer = ask_with(&mut stream, "/caller", &shows(&good)).await;
             assert!(
-                answer.ends_with(r#"Known { name: "ann", role: Reader, number: 3, grants: [] }"#),
+                answer.ends_with(r#"Known { name: "ann", role: Reader, number: 3, grants: [], id: 0, ways: [], is_lowered: false }"#),
                 "{answer}"
             );
         }
@@ -456,7 +456,10 @@ mod tests {
         assert!(refused.contains("grpc-status: 16"), "{refused}");
         // The registry knows what strangers may ask.
         let answer = ask_with(&mut stream, "/eggs.v1.RegistryService/Call", grpc).await;
-        assert!(answer.ends_with("role: Stranger, number: 0, grants: [] }"), "{answer}");
+        assert!(
+            answer.ends_with("role: Stranger, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),
+            "{answer}"
+        );
 
         secret.gate().learn(&pb::Access { removed: vec![3], ..access });
         let refused = ask_with(&mut stream, "/page", &shows(&good)).await;
@@ -473,7 +476,7 @@ mod tests {
         secret.trust().close();
         let answer = ask_with(&mut stream, "/caller", "").await;
         assert!(
-            answer.ends_with(r#"Known { name: "local user", role: Admin, number: 0, grants: [] }"#),
+            answer.ends_with(r#"Known { name: "local user", role: Admin, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"#),
             "{answer}"
         );
     }
@@ -487,7 +490,9 @@ mod tests {
         let (mut stream, _served) = connection(&port, true).await;
         for own in ["host: 127.0.0.1:5000\r\norigin: http://127.0.0.1:5000\r\n", "host: localhost:8080\r\n"] {
             assert!(
-                ask_with(&mut stream, "/caller", own).await.ends_with("role: Admin, number: 0, grants: [] }"),
+                ask_with(&mut stream, "/caller", own)
+                    .await
+                    .ends_with("role: Admin, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),
                 "{own}"
             );
         }
@@ -505,7 +510,10 @@ mod tests {
         assert!(refused.contains("grpc-status: 16"), "{refused}");
         // A program with a login may name this host as it likes.
         let answer = ask_with(&mut stream, registry, &format!("{rebound}{grpc}")).await;
-        assert!(answer.ends_with("role: Stranger, number: 0, grants: [] }"), "{answer}");
+        assert!(
+            answer.ends_with("role: Stranger, number: 0, grants: [], id: 0, ways: [], is_lowered: false }"),
+            "{answer}"
+        );
         let daemon = shows(&Pass::of_daemon().sign(&pass::key(&secret.to_array())));
         assert!(ask_with(&mut stream, "/page", &format!("{rebound}{daemon}")).await.ends_with("page"));
     }

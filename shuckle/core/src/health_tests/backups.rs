@@ -218,7 +218,9 @@ fn a_backup_has_all_rows_in_pages_and_no_key() {
     assert_eq!((&tags[..], pages), (&b"BBBBBBBBBMU"[..], 1));
     assert!(schema::block_services(&backup).unwrap().iter().all(|(_, row)| row.key.is_empty()));
 
-    let large = |n: u64| (schema::user_key(&format!("u{n}")).into(), Some(Bytes::from(vec![0; 300_000])));
+    let row = pb::UserRow { secret_hash: vec![0; 300_000].into(), ..Default::default() };
+    let row = Bytes::from(row.encode_to_vec());
+    let large = |n: u64| (schema::user_key(&format!("u{n}")).into(), Some(row.clone()));
     registry.table.apply(Batch { changes: (0..9).map(large).collect() });
     let (backup, pages) = registry.backup();
     assert_eq!((backup.len(), pages), (tags.len() + 9, 3));
