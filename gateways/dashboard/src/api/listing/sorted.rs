@@ -82,7 +82,7 @@ impl Order {
     pub fn page(self, all: Vec<Found>, after: &[u8], limit: usize) -> Result<(Vec<Found>, Option<Bytes>)> {
         let mut all = Vec::from_iter(all.into_iter().map(|found| (self.key(&found.0), found)));
         if !after.is_empty() {
-            let last = Key::from_cursor(after).ok_or_else(|| Code::Invalid.with("`after` is no cursor"))?;
+            let last = Key::from_cursor(after).ok_or_else(|| Code::Invalid.with("`after` is not valid"))?;
             all.retain(|(key, _)| self.compare(key, &last).is_gt());
         }
         all.sort_unstable_by(|(one, _), (other, _)| self.compare(one, other));

@@ -118,7 +118,7 @@ fn a_link_shows_its_tree_and_nothing_else() {
         let mut answer = String::new();
         socket.read_to_string(&mut answer).unwrap();
         assert!(answer.starts_with("HTTP/1.1 40") && !answer.contains("classified"), "{answer}");
-        // The token is no login.
+        // The token does not log in.
         let holder = Browser::at(&link.origin).with(&format!("authorization: Bearer {}", link.token()));
         holder.get("/files?path=/").json(401);
         for method in ["PUT", "DELETE", "POST"] {
