@@ -6,6 +6,7 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use eggs_proto::limits::SHARE_LINK_LIFETIME_MAX;
 use eggs_proto::{InodeId, Time, pb};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::Client;
 use crate::admin::grants::stored_path;
@@ -15,6 +16,7 @@ use crate::types::Resolved;
 
 /// The random bytes of a token.
 const TOKEN_BYTES: usize = 24;
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 const USUAL_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A link as it is listed. Its address is not stored.
@@ -160,11 +162,7 @@ fn token_hash(token: &str) -> Bytes {
 /// A name as a part of the path of a URL.
 #[doc(hidden)]
 pub fn in_url(name: &[u8]) -> String {
-    let written = |&byte: &u8| match byte {
-        b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'-' | b'.' | b'_' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    };
-    name.iter().map(written).collect()
+    percent_encode(name, ESCAPED).to_string()
 }
 
 fn from_wire(link: pb::ShareLink) -> ShareLink {
