@@ -313,7 +313,8 @@ mod tests {
         let writer = |id, number, areas: &[u64]| {
             let grant = |&area: &u64| pb::Grant { area, role: pb::UserRole::Writer.into() };
             let grants = areas.iter().map(grant).collect();
-            let (name, role) = ("ann".to_owned(), Role::Stranger);
+            let name = "ann".to_owned();
+            let role = Role::Stranger;
             crate::pass::Pass { name, role, id, number, grants, ..Default::default() }.caller()
         };
         let issued = tickets(&writer(1, 1, &[3, 4]));

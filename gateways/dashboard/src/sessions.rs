@@ -120,8 +120,8 @@ impl Sessions {
         held.good_pass(gate, now).or_else(|| held.is_renewable(now).then(powerless))
     }
 
-    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The session ends if there is none,
-    /// or if that has another role. Fails if its pass has ended and the registry does not answer.
+    /// Gives a session the present pass of its user, if its own has ended or is older than `age_max`. The session ends if the user gets
+    /// no pass, or one with another role. Fails if its pass has ended and the registry does not answer.
     pub async fn refresh(&self, token: &str, gate: &Gate, passes: &Passes, age_max: Duration) -> Result<()> {
         let Some(earlier) = self.due(token, gate, age_max, Instant::now()) else { return Ok(()) };
         let is_good = gate.is_good(&earlier);

@@ -78,8 +78,7 @@ impl Registry {
         }
     }
 
-    /// The mounts that the leader has heard of, here or on another host. The list is empty if the leader does not answer or
-    /// runs an earlier version.
+    /// The mounts that the leader knows, on whichever host it runs. The list is empty if it does not answer, or runs an earlier version.
     async fn mounts(&self) -> Vec<pb::MountInfo> {
         match self.ask_leader(Op::ListMounts(pb::ListMounts {})).await {
             Some(Answer::ListMounts(list)) => list.mounts,

@@ -406,7 +406,7 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
         Ok(quotas)
     }
 
-    /// The quotas of the directory that an operation changes. There are none if the operation will fail.
+    /// The quotas of the directory that an operation changes. Empty if the operation will fail.
     fn written(&mut self, directory: u64, found: &mut Found) -> Result<Vec<pb::Quota>, TableError> {
         let directory = InodeId(directory);
         if !self.is_local(directory) {

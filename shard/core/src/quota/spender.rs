@@ -243,7 +243,7 @@ impl Spender {
         }
     }
 
-    /// The reserves that must be extended before a lease is renewed. Unless there are none, call [`Spender::extended`] then.
+    /// The reserves that must be extended before a lease is renewed. If it names any, call [`Spender::extended`] afterwards.
     pub fn renewing(&mut self, lease: u64, now: Time) -> Vec<pb::WantedCredit> {
         let Some(holder) = self.holders.get_mut(&lease) else { return Vec::new() };
         holder.seen_at = now;

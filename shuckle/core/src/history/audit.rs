@@ -154,7 +154,7 @@ pub(crate) fn list<T: Table + ?Sized>(view: &T, op: pb::ListAudit) -> Result<pb:
     Ok(pb::AuditEntries { entries, next })
 }
 
-/// The lowest number in a ring whose entry has this id or a higher one. If there is none, the number that comes next.
+/// The lowest number in a ring whose entry has this id or a higher one. If all ids are lower, the next free number.
 fn first_number_from<T: Table + ?Sized>(view: &T, ring: &Ring, id: u64) -> Result<u64, TableError> {
     let mut numbers = 1..ring.newest(view)? + 1;
     while !numbers.is_empty() {

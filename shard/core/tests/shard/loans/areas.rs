@@ -110,7 +110,8 @@ fn a_file_leaves_an_area_with_its_last_link_there() {
     let top = shard.mkdir(1, ROOT, "top");
     let first = shard.put(ROOT, "a", b"first");
     let hard_link = |new_name: &'static str| {
-        let (name, new_name) = ("a".into(), new_name.into());
+        let name = "a".into();
+        let new_name = new_name.into();
         pb::HardLink { file: first, directory: ROOT, name, new_directory: top, new_name, replace: 0 }
     };
     let Answer::HardLink(linked) = shard.ok(Op::HardLink(hard_link("b"))) else { panic!("no link") };
