@@ -19,6 +19,9 @@ const XML_BYTES_MAX: u64 = 4 << 20;
 /// XML takes at most this many times its length while it is rewritten and parsed.
 const XML_GROWTH: u64 = 16;
 
+/// With one of these parameters, the body of a PUT on a key is XML.
+const XML_OF_OBJECTS: [&str; 4] = ["acl", "legal-hold", "retention", "tagging"];
+
 /// An object keeps these as they are, also `Expires: 0` and a file name in UTF-8.
 const KEPT_AS_TEXT: [HeaderName; 3] = [header::CACHE_CONTROL, header::CONTENT_DISPOSITION, header::EXPIRES];
 /// RFC 9110 allows lists in these, and a read ignores a date or range that it cannot use.
@@ -90,7 +93,7 @@ pub fn has_xml(request: &Parts, query: &Query) -> bool {
     let mut key = percent_decode_str(request.uri.path()).skip(1).skip_while(|&byte| byte != b'/').skip(1);
     match request.method {
         Method::POST => true,
-        Method::PUT => key.next().is_none() || query.iter().any(|(name, _)| name == "tagging"),
+        Method::PUT => key.next().is_none() || query.iter().any(|(name, _)| XML_OF_OBJECTS.contains(&&**name)),
         _ => false,
     }
 }

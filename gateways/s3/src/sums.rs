@@ -54,7 +54,7 @@ impl Claims {
     pub fn unverified(request: &Parts, query: &Query, signing: Signing) -> S3Result<Vec<Claims>> {
         let has = |parameter| query.iter().any(|(name, _)| name == parameter);
         let mut all = Vec::new();
-        if has("delete") || has("tagging") {
+        if has_xml(request, query) && !has("uploadId") && !has("uploads") {
             all.push(Claims::of(&request.headers)?);
         } else if has_xml(request, query) {
             // The other checksums of such a request are those of an object.

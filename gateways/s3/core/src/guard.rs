@@ -49,25 +49,30 @@ const DEFAULTS: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control x-
     x-amz-bucket-object-lock-enabled=false x-amz-bucket-namespace=global x-amz-object-ownership=BucketOwnerEnforced";
 const WRITE_IF: &str = "if-match if-none-match";
 const SOURCE_IF: &str = "x-amz-copy-source-if-*";
-/// An object has one version.
-const VERSION: &str = "?versionId=null";
+const VERSION: &str = "?versionId";
+/// The lock of a new object.
+const LOCK: &str = "x-amz-object-lock-mode x-amz-object-lock-retain-until-date x-amz-object-lock-legal-hold";
 
 /// The operations, whether they change something, and which of the promises and `?selectors` they take.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObject", false, &[VERSION, "?partNumber"]),
-    ("PutObject", true, &[WRITE_IF, CHUNKS]),
+    ("PutObject", true, &[WRITE_IF, CHUNKS, LOCK]),
     ("HeadObject", false, &[VERSION, "?partNumber"]),
     ("DeleteObject", true, &[VERSION, "if-match x-amz-if-match-size x-amz-if-match-last-modified-time"]),
     ("DeleteObjects", true, &["?delete"]),
-    ("CopyObject", true, &[WRITE_IF, SOURCE_IF]),
+    ("CopyObject", true, &[WRITE_IF, SOURCE_IF, LOCK]),
     ("GetObjectAttributes", false, &[VERSION, "?attributes"]),
     ("GetObjectTagging", false, &[VERSION, "?tagging"]),
     ("PutObjectTagging", true, &[VERSION, "?tagging"]),
     ("DeleteObjectTagging", true, &[VERSION, "?tagging"]),
+    ("GetObjectRetention", false, &[VERSION, "?retention"]),
+    ("PutObjectRetention", true, &[VERSION, "?retention"]),
+    ("GetObjectLegalHold", false, &[VERSION, "?legal-hold"]),
+    ("PutObjectLegalHold", true, &[VERSION, "?legal-hold"]),
     ("ListObjects", false, &[]),
     ("ListObjectsV2", false, &[]),
     ("ListObjectVersions", false, &["?versions"]),
-    ("CreateMultipartUpload", true, &["?uploads"]),
+    ("CreateMultipartUpload", true, &[LOCK, "?uploads"]),
     ("UploadPart", true, &[CHUNKS, "?uploadId ?partNumber"]),
     ("UploadPartCopy", true, &[SOURCE_IF, "?uploadId ?partNumber x-amz-copy-source-range"]),
     ("CompleteMultipartUpload", true, &[WRITE_IF, "?uploadId"]),
@@ -75,11 +80,17 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("ListParts", false, &["?uploadId"]),
     ("ListMultipartUploads", false, &["?uploads"]),
     ("ListBuckets", false, &[]),
-    ("CreateBucket", true, &[]),
+    ("CreateBucket", true, &["x-amz-bucket-object-lock-enabled=true"]),
     ("HeadBucket", false, &[]),
     ("DeleteBucket", true, &[]),
     ("GetBucketLocation", false, &["?location"]),
     ("GetBucketVersioning", false, &["?versioning"]),
+    ("PutBucketVersioning", true, &["?versioning"]),
+    ("GetBucketLifecycleConfiguration", false, &["?lifecycle"]),
+    ("PutBucketLifecycleConfiguration", true, &["?lifecycle"]),
+    ("DeleteBucketLifecycle", true, &["?lifecycle"]),
+    ("GetObjectLockConfiguration", false, &["?object-lock"]),
+    ("PutObjectLockConfiguration", true, &["?object-lock x-amz-bucket-object-lock-token"]),
     ("GetBucketTagging", false, &["?tagging"]),
     ("PutBucketTagging", true, &["?tagging"]),
     ("DeleteBucketTagging", true, &["?tagging"]),
@@ -358,7 +369,8 @@ mod tests {
             ("PutObject", ("if-unmodified-since", "today"), "", false),
             ("PutObject", ("x-amz-meta-a", "1"), "renameObject=", false),
             ("GetObject", ("if-match", "a"), "versionId=null&response-content-type=a", true),
-            ("GetObject", ("range", "a"), "versionId=7", false),
+            ("GetObject", ("range", "a"), "versionId=7", true),
+            ("PutObject", ("host", "a"), "versionId=7", false),
             ("DeleteBucket", ("host", "a"), "metadataConfiguration=", false),
             ("DeleteBucket", ("host", "a"), "ofTomorrow=", false),
             ("DeleteObject", ("if-modified-since", "0"), "v=3", true),
