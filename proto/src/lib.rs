@@ -42,6 +42,7 @@ pub mod tiers;
 pub mod time;
 pub mod totals;
 pub mod traffic;
+pub mod versions;
 pub mod xattr_alias;
 pub mod xattrs;
 

@@ -6,6 +6,15 @@ use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 /// The end of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
 
+/// Ends the second name of an S3 key. The object `a` has that name while a directory has the name `a`.
+pub const BESIDE: &[u8] = b"\x01\xff";
+
+/// The second name of a key for its first, and the first for its second. `None`: that would not be a valid name.
+pub fn other_of_key(name: &[u8]) -> Option<Vec<u8>> {
+    let other = name.strip_suffix(BESIDE).map_or_else(|| [name, BESIDE].concat(), <[u8]>::to_vec);
+    validate(&other).is_ok().then_some(other)
+}
+
 /// The name of a file in its anchor.
 pub const ANCHORED: &[u8] = b"file";
 /// How the names of stubs begin.

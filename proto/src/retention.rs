@@ -95,6 +95,9 @@ fn over(near: &Kept, far: &Kept) -> Kept {
         daily: near.daily.or(far.daily),
         weekly: near.weekly.or(far.weekly),
         locked: near.locked.or(far.locked),
+        noncurrent_ns: near.noncurrent_ns.or(far.noncurrent_ns),
+        expire_ns: near.expire_ns.or(far.expire_ns),
+        object_lock_ns: near.object_lock_ns.or(far.object_lock_ns),
     }
 }
 
@@ -108,7 +111,8 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     // A walk that continues at a directory passes it twice.
     quotas.retain(|near| far.quotas.iter().all(|far| far.directory != near.directory));
     quotas.extend(&far.quotas);
-    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers, quotas })
+    let versioning = near.versioning.filter(|own| own.ends_at == 0).or_else(|| far.versioning.clone());
+    Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers, quotas, versioning })
 }
 
 /// What is wrong with it, for people.
@@ -137,7 +141,7 @@ pub fn changed(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
-    let Retention { kept, mut before, share, tiers, quotas } = retention.unwrap_or_default();
+    let Retention { kept, mut before, share, tiers, quotas, versioning } = retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
         let mut kept = over(set, &kept);
@@ -169,7 +173,8 @@ pub fn changed(
         before.push(FormerKept { kept: Some(former), until: now.saturating_add(POLICY_DELAY).0 });
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
-    let retention = Retention { kept: (!says_nothing).then_some(kept), before, share, tiers, quotas };
+    let kept = (!says_nothing).then_some(kept);
+    let retention = Retention { kept, before, share, tiers, quotas, versioning };
     Ok((retention != Retention::default()).then_some(retention))
 }
 
@@ -206,10 +211,7 @@ mod tests {
         let above = Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), ..Retention::default() };
         let own = Retention {
             kept: Some(Kept { versions: Some(9), ..Kept::default() }),
-            before: Vec::new(),
-            share: None,
-            tiers: None,
-            quotas: Vec::new(),
+            ..Retention::default()
         };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
         assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), ..Kept::default() });

@@ -244,6 +244,9 @@ pub struct Retention {
     /// Here for the same reason. A directory has at most one of its own, and inherits all of those above it.
     #[prost(message, repeated, tag = "180")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
+    /// Here for the same reason. The nearest directory that has it counts.
+    #[prost(message, optional, tag = "520")]
+    pub versioning: ::core::option::Option<Versioning>,
 }
 /// Limits what lives below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -295,6 +298,16 @@ pub struct Kept {
     /// The janitor locks these snapshots until they end. From level 4 on.
     #[prost(bool, optional, tag = "270")]
     pub locked: ::core::option::Option<bool>,
+    /// These three from level 4 on. For them and for `Retention.versioning`, see `eggs_proto::versions`.
+    /// Under versioning, a version stays this long after its death, whatever `keep_ns` and `versions` say. 2^64 - 1, or unset everywhere: forever.
+    #[prost(uint64, optional, tag = "520")]
+    pub noncurrent_ns: ::core::option::Option<u64>,
+    /// The janitor deletes files of this age. 2^64 - 1: never.
+    #[prost(uint64, optional, tag = "521")]
+    pub expire_ns: ::core::option::Option<u64>,
+    /// Set: versions may be locked. Not 0: the gateway locks each upload for this long.
+    #[prost(uint64, optional, tag = "522")]
+    pub object_lock_ns: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FormerKept {
@@ -318,6 +331,9 @@ pub struct Removal {
     /// How long everything stays after its death. The shard's leader says it, whoever asks.
     #[prost(uint64, tag = "4")]
     pub grace_ns: u64,
+    /// A purge takes locked versions, too. Needs the cluster secret.
+    #[prost(bool, tag = "520")]
+    pub breaks_locks: bool,
 }
 /// By span size, ascending: the first rule whose `max_size` is not less than the span's size is used;
 /// the last rule's `max_size` is also the size that longer files are cut into.
@@ -624,6 +640,35 @@ pub struct Amount {
     pub bytes: u64,
     #[prost(uint64, tag = "2")]
     pub entries: u64,
+}
+/// When the replaced and deleted files below a directory became versions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Versioning {
+    /// The instants at which it was turned on, suspended, turned on again, and so on.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<u64>,
+    /// Not 0: people have unset it. Its versions are kept until then, so that a mistake can be corrected.
+    #[prost(fixed64, tag = "2")]
+    pub ends_at: u64,
+}
+/// What an entry of a file has as a version of its name. Most entries have none of this.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionState {
+    /// Not 0: when it became a version, before DropVersion brought it back or it moved to the other name of its key. 0: its `created_at`.
+    #[prost(fixed64, tag = "1")]
+    pub since: u64,
+    /// Of a dead entry: it is a delete marker. It owns an empty file, and no instant shows it.
+    #[prost(bool, tag = "2")]
+    pub is_marker: bool,
+    /// Of a dead entry: it is history, but not a version any more.
+    #[prost(bool, tag = "3")]
+    pub is_dropped: bool,
+    /// Until then it is not dropped, moved, purged or collected. It only rises.
+    #[prost(fixed64, tag = "4")]
+    pub locked_until: u64,
+    /// The same holds while this is set. Any writer can clear it.
+    #[prost(bool, tag = "5")]
+    pub has_legal_hold: bool,
 }
 /// What a program must know of a refusal beyond its code. The code stays as released programs expect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -1388,6 +1433,9 @@ pub struct WalkReply {
     /// The latest created_at of the edges resolved, if that is later than `created_at`: a directory on the way was moved there.
     #[prost(fixed64, tag = "240")]
     pub moved_at: u64,
+    /// Of the last edge resolved, in a walk of now.
+    #[prost(message, optional, tag = "520")]
+    pub version: ::core::option::Option<VersionState>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Stat {
@@ -1474,6 +1522,12 @@ pub struct List {
     /// Only these names. Hosts of 0.3.0 ignore this.
     #[prost(message, optional, tag = "401")]
     pub only: ::core::option::Option<NamesWanted>,
+    /// Dead map: also delete markers, which others must not take for deleted files.
+    #[prost(bool, tag = "520")]
+    pub with_markers: bool,
+    /// Dead map: the deaths of each name come newest first, and `after_died_at` goes on with older ones. Refused below level 4.
+    #[prost(bool, tag = "521")]
+    pub newest_first: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangesWanted {
@@ -1552,6 +1606,8 @@ pub struct Entry {
     /// Dead map only: the size of the file that it owns, as the totals have it.
     #[prost(uint64, tag = "181")]
     pub size: u64,
+    #[prost(message, optional, tag = "520")]
+    pub version: ::core::option::Option<VersionState>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListReply {
@@ -2464,7 +2520,7 @@ pub struct WriteReply {
 pub struct WriteOp {
     #[prost(
         oneof = "write_op::Op",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235, 320, 321, 322"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80, 81, 82, 83, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 32, 33, 34, 35, 36, 50, 51, 52, 53, 54, 84, 55, 56, 57, 58, 290, 31, 40, 41, 42, 43, 44, 45, 46, 47, 48, 60, 61, 62, 63, 110, 111, 150, 151, 152, 153, 90, 91, 92, 93, 94, 95, 96, 70, 71, 170, 171, 180, 181, 182, 183, 184, 200, 235, 320, 321, 322, 520, 521, 522"
     )]
     pub op: ::core::option::Option<write_op::Op>,
 }
@@ -2659,6 +2715,13 @@ pub mod write_op {
         EndReaderLease(super::EndReaderLease),
         #[prost(message, tag = "322")]
         ExpireReaderLease(super::ExpireReaderLease),
+        /// Versions and object locks.
+        #[prost(message, tag = "520")]
+        AddMarker(super::AddMarker),
+        #[prost(message, tag = "521")]
+        DropVersion(super::DropVersion),
+        #[prost(message, tag = "522")]
+        LockVersion(super::LockVersion),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3227,6 +3290,9 @@ pub struct SetRetention {
     /// Of the named words, what held until now need not hold for another day.
     #[prost(bool, tag = "4")]
     pub now: bool,
+    /// From level 4 on. `now` applies to it, too.
+    #[prost(enumeration = "VersioningChange", tag = "520")]
+    pub versioning: i32,
 }
 /// A reader holds these files: they are not collected for the next hour, though they may have no name any more. At most
 /// `BATCH_OPS_MAX` in one request.
@@ -4191,6 +4257,62 @@ pub struct SetSuccessor {
     #[prost(fixed64, tag = "3")]
     pub former_retention_until: u64,
 }
+/// An entry that owns a regular file or a delete marker. An operation is refused with Changed if it is not such an entry any more.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VersionEntry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// 0: the living entry.
+    #[prost(fixed64, tag = "2")]
+    pub died_at: u64,
+    #[prost(fixed64, tag = "3")]
+    pub target: u64,
+}
+/// Adds a delete marker to the dead map. A writer sends it in one Write with the Unlinks of the key's names. It is refused with Exists if
+/// the name is taken, or if a file has the other name of its key (`eggs_proto::names::other_of_key`). Answers link.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddMarker {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    /// The owner of its file.
+    #[prost(message, optional, tag = "3")]
+    pub attributes: ::core::option::Option<NewAttributes>,
+}
+/// Ends a version, and leaves the past as it is. A living entry is unlinked. The directory may be removed, unless `revive_as` is set.
+/// The writer has listed the key's versions. Unless a file still has one of the key's names afterwards, the shard checks what it has seen:
+/// no entry of these names has died after `seen_until`, and `newest` is not dropped. Otherwise the answer is Changed. Answers done.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DropVersion {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// Unset: only `newest` comes back, because the implied delete marker above it is deleted.
+    #[prost(message, optional, tag = "2")]
+    pub dropped: ::core::option::Option<VersionEntry>,
+    /// The newest version that is left, which is dead. Unset if this directory has no other version of the key.
+    #[prost(message, optional, tag = "3")]
+    pub newest: ::core::option::Option<VersionEntry>,
+    /// The latest death that the writer has seen of the key's names, of whatever entry. 0: it has seen no death.
+    #[prost(fixed64, tag = "4")]
+    pub seen_until: u64,
+    /// Not empty: `newest` is undeleted under this name of its key, in the same step.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub revive_as: ::prost::bytes::Bytes,
+}
+/// Changes the object lock of a version, also in a removed directory. The leader first asks the registry (AllowLock). Answers done.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockVersion {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    #[prost(message, optional, tag = "2")]
+    pub entry: ::core::option::Option<VersionEntry>,
+    /// 0: it stays as it is. An earlier date than that of a lock that still holds is refused.
+    #[prost(fixed64, tag = "3")]
+    pub until: u64,
+    #[prost(bool, optional, tag = "4")]
+    pub legal_hold: ::core::option::Option<bool>,
+}
 /// Where new directories go that are made in a directory, as its shard says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4388,6 +4510,38 @@ impl PolicyKind {
             "POLICY_SPAN" => Some(Self::PolicySpan),
             "POLICY_BLOCK" => Some(Self::PolicyBlock),
             "POLICY_STRIPE" => Some(Self::PolicyStripe),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum VersioningChange {
+    Unspecified = 0,
+    On = 1,
+    Suspend = 2,
+    Unset = 3,
+}
+impl VersioningChange {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VERSIONING_CHANGE_UNSPECIFIED",
+            Self::On => "VERSIONING_CHANGE_ON",
+            Self::Suspend => "VERSIONING_CHANGE_SUSPEND",
+            Self::Unset => "VERSIONING_CHANGE_UNSET",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERSIONING_CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "VERSIONING_CHANGE_ON" => Some(Self::On),
+            "VERSIONING_CHANGE_SUSPEND" => Some(Self::Suspend),
+            "VERSIONING_CHANGE_UNSET" => Some(Self::Unset),
             _ => None,
         }
     }
@@ -6128,7 +6282,7 @@ pub struct RegistryRequest {
     pub header: ::core::option::Option<RequestHeader>,
     #[prost(
         oneof = "registry_request::Op",
-        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438"
+        tags = "2, 3, 4, 5, 6, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 220, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 170, 171, 172, 173, 174, 175, 176, 190, 191, 192, 193, 194, 200, 201, 202, 203, 204, 205, 206, 207, 235, 236, 237, 280, 281, 300, 301, 430, 431, 432, 433, 434, 435, 436, 437, 438, 520"
     )]
     pub op: ::core::option::Option<registry_request::Op>,
 }
@@ -6269,6 +6423,8 @@ pub mod registry_request {
         ListShareLinks(super::ListShareLinks),
         #[prost(message, tag = "438")]
         OpenShareLink(super::OpenShareLink),
+        #[prost(message, tag = "520")]
+        AllowLock(super::AllowLock),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7269,6 +7425,16 @@ pub struct CheckPurge {
     /// A daemon asks for an admin of the cluster, whom only locked snapshots stop.
     #[prost(bool, tag = "270")]
     pub only_locks: bool,
+}
+/// Of a shard's leader, from level 4 on: a login wants to lock a version. It is refused unless the directory has the policy `object-lock`.
+/// Otherwise the cluster counts as locked at least until then. Answers registered.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AllowLock {
+    #[prost(fixed64, tag = "1")]
+    pub directory: u64,
+    /// 0: it is a legal hold, which has no date.
+    #[prost(fixed64, tag = "2")]
+    pub until: u64,
 }
 /// Stops the collector, or lets it go on. Answers registered.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10700,7 +10866,7 @@ pub struct RegistryCommand {
     pub audit: ::core::option::Option<AuditEntry>,
     #[prost(
         oneof = "registry_command::Command",
-        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435"
+        tags = "1, 2, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 170, 171, 190, 191, 200, 201, 202, 203, 235, 240, 280, 300, 301, 302, 450, 430, 431, 432, 433, 434, 435, 520"
     )]
     pub command: ::core::option::Option<registry_command::Command>,
 }
@@ -10796,6 +10962,9 @@ pub mod registry_command {
         /// Only the numbers and the ways count.
         #[prost(message, tag = "435")]
         SetWays(super::AreaList),
+        /// Raises RegistryMetaRow.objects_locked_until to this instant.
+        #[prost(fixed64, tag = "520")]
+        RaiseObjectsLockedUntil(u64),
     }
 }
 /// Ends the passes of the oldest epoch.
@@ -11059,6 +11228,8 @@ pub struct EdgeRow {
     /// Set if the directory's totals include it: the size of its file, or 0 if a C row has that. A locked entry is not counted.
     #[prost(uint64, optional, tag = "15")]
     pub size: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "520")]
+    pub version: ::core::option::Option<VersionState>,
 }
 /// X
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11089,6 +11260,8 @@ pub struct DeadEdgeRow {
     /// From level 4 on, if it does not own its target and that is on another shard: the areas of the target at its death, or at the last check.
     #[prost(uint64, repeated, tag = "470")]
     pub target_areas: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, optional, tag = "520")]
+    pub version: ::core::option::Option<VersionState>,
 }
 /// G has no fields.
 /// K: instants of snapshots before the directory's `removed_until` at which nothing of it is missing, in order.
@@ -11580,6 +11753,9 @@ pub struct RegistryMetaRow {
     /// As in ClusterMapReply.
     #[prost(bool, tag = "450")]
     pub has_quotas: bool,
+    /// Level 4: no version is locked beyond this instant (AllowLock).
+    #[prost(fixed64, tag = "520")]
+    pub objects_locked_until: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemovedUser {
