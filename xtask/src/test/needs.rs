@@ -131,6 +131,11 @@ pub const ALL: &[Need] = &[
         tests: &["^root::sync::disks_without_owners"],
     },
     Need {
+        what: "Samba with its modules, and smbclient",
+        probe: r#"smbclient --version; test -e "$(smbd -b | sed -n 's/^ *MODULESDIR: //p')/vfs/shadow_copy2.so""#,
+        tests: &["^root::mount::samba::"],
+    },
+    Need {
         what: "fsx and pjdfstest",
         probe: "fsx --version; pjdfstest --version",
         tests: &["^root::(chaos|mount)::suites::", "^hosts::loans::fsx::"],

@@ -25,6 +25,7 @@ mod quotas;
 mod replaced;
 mod restarts;
 mod roles;
+mod samba;
 mod shared_holds;
 mod stopped;
 mod suites;
