@@ -71,6 +71,11 @@ impl Typed {
         self.text.parse().ok().filter(|&number| number != 0 && is_short)
     }
 
+    /// Whether it means the same instant whenever and wherever it is read.
+    pub fn is_exact(&self) -> bool {
+        matches!(self.form, Form::Exact(_))
+    }
+
     /// The instant of the past that the text means, if it is `now` in the cluster.
     pub fn past(&self, now: Time) -> Result<Time, String> {
         let at = self.limit(now)?;

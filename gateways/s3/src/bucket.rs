@@ -18,6 +18,7 @@ use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, Record, Sum, Xattrs};
 use eggs_trees::DirectoryPaths;
+use eggs_trees::times::Typed;
 use s3s::dto::ETag;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
@@ -97,7 +98,7 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
-/// That of a snapshot of a bucket. If the root of the key has moved, the snapshot may be of its present or
+/// That of a snapshot of a bucket, or else the time that is written there. If the root of the key has moved, the snapshot may be of its present or
 /// its first place.
 async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
     let stored = &caller.key.key;
@@ -108,7 +109,14 @@ async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time
             found => return Ok(found.s3()?.instant),
         }
     }
-    Err(s3_error!(NoSuchBucket, "{bucket} has no snapshot of this name, or several"))
+    // All requests for one name must read the same tree, so `10min` is refused.
+    let Some(time) = Typed::parse(snapshot).ok().filter(Typed::is_exact) else {
+        return Err(s3_error!(
+            NoSuchBucket,
+            "{bucket} has no snapshot of this name, or several; a time is written as in 20261201T180000Z"
+        ));
+    };
+    time.past(caller.client.now()).map_err(|why| s3_error!(NoSuchBucket, "{why}"))
 }
 
 /// The directory that was the root of the key at an instant, if it is another one now.

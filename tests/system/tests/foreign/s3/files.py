@@ -3,6 +3,7 @@
 import os
 import random
 import re
+import time
 from pathlib import Path
 
 import requests
@@ -118,6 +119,23 @@ def test_copies_and_completions_write_no_block(s3, bucket):
     assert other.get("whole") == DATA
     assert other.get("ranges") == DATA[1 : 7 * MIB + 1] + DATA[:MIB]
     assert blocks_written() == written
+
+
+def test_a_time_is_a_bucket_that_only_reads(s3, bucket):
+    bucket.put("key", b"old")
+    second = int(time.time()) + 1
+    until(lambda: time.time() > second)
+    bucket.put("key", b"new")
+    bucket.put("added")
+    written = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(second))
+    for at in written, written.lower(), second, second * 10**9:
+        past = Bucket(s3, f"{bucket.name}--at--{at}")
+        assert (past.keys(), past.get("key")) == (["key"], b"old")
+    with refused("AccessDenied", "MethodNotAllowed"):
+        past.delete_object(Key="key")
+    for at in "1s", "today", "2026-12-01", "20991201T180000Z", "20011201T180000Z":
+        with refused("NoSuchBucket"):
+            Bucket(s3, f"{bucket.name}--at--{at}").keys()
 
 
 def test_a_snapshot_is_a_bucket_that_only_reads(s3, bucket):
