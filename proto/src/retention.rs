@@ -4,7 +4,7 @@
 //! itself, so that `versions=100` on a directory leaves its parent's `keep` in force. What goes by them is decided in `janitor/core`.
 
 use crate::limits::{FORMER_KEPT_MAX, POLICY_DELAY, VERSIONS_MAX};
-use crate::pb::{FormerKept, Kept, Policies, Retention, SnapshotPolicy};
+use crate::pb::{DirectoryPlaces, FormerKept, Kept, Policies, Retention, SnapshotPolicy, Versioning};
 use crate::time::Time;
 
 /// The value of `keep` for all of time.
@@ -16,6 +16,9 @@ pub const LOCKED: u32 = 270;
 /// A year of days, ten years of weeks.
 const DAILY_MAX: u32 = 366;
 const WEEKLY_MAX: u32 = 520;
+/// A hundred years, as in S3. The date of such a lock still fits into a [`Time`].
+const OBJECT_LOCK_DAYS_MAX: u64 = 36_525;
+const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// A word of the policy, by the number of its field in [`Kept`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,10 +69,89 @@ impl Word {
     }
 }
 
+/// A word that says how long files and their versions last, by the number of its field in [`Kept`]. Its value is in nanoseconds. These are
+/// apart from [`Word`], because released programs match all of those.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u32)]
+#[non_exhaustive]
+pub enum Lifetime {
+    /// How long a version stays after it was replaced or deleted.
+    Noncurrent = 520,
+    /// The age at which the janitor deletes a file.
+    Expire = 521,
+    /// Versions may be locked. Unless it is 0, the gateway locks each upload for this long.
+    ObjectLock = 522,
+}
+
+impl Lifetime {
+    pub const ALL: [Lifetime; 3] = [Lifetime::Noncurrent, Lifetime::Expire, Lifetime::ObjectLock];
+
+    pub fn from_number(number: u32) -> Option<Lifetime> {
+        Lifetime::ALL.into_iter().find(|word| *word as u32 == number)
+    }
+
+    /// As it is typed.
+    pub fn name(self) -> &'static str {
+        match self {
+            Lifetime::Noncurrent => "noncurrent",
+            Lifetime::Expire => "expire",
+            Lifetime::ObjectLock => "object-lock",
+        }
+    }
+
+    /// The one value that is not typed as a time, and its text.
+    pub fn named_value(self) -> (u64, &'static str) {
+        match self {
+            Lifetime::Noncurrent => (ALL_TIME, "all"),
+            Lifetime::Expire => (ALL_TIME, "never"),
+            Lifetime::ObjectLock => (0, "on"),
+        }
+    }
+
+    /// What the policy says of this word.
+    pub fn of(self, kept: &Kept) -> Option<u64> {
+        match self {
+            Lifetime::Noncurrent => kept.noncurrent_ns,
+            Lifetime::Expire => kept.expire_ns,
+            Lifetime::ObjectLock => kept.object_lock_ns,
+        }
+    }
+
+    /// The value that was set last, even if it still waits for its day.
+    pub fn in_policies(self, policies: &Policies) -> Option<u64> {
+        self.of(&policies.retention.as_ref()?.kept?)
+    }
+
+    pub fn put(self, kept: &mut Kept, ns: Option<u64>) {
+        match self {
+            Lifetime::Noncurrent => kept.noncurrent_ns = ns,
+            Lifetime::Expire => kept.expire_ns = ns,
+            Lifetime::ObjectLock => kept.object_lock_ns = ns,
+        }
+    }
+}
+
 /// Whether a directory has a policy that 0.1.0 stored, and no other. It had no effect then, so everything is kept until the policy
 /// is set again.
 pub fn keeps_all(own: &Policies) -> bool {
     own.snapshot.is_some() && own.retention.is_none()
+}
+
+impl DirectoryPlaces {
+    /// See [`keeps_all`]. That field is also set beside `versioning`, so that janitors of 0.3.0 leave the versions alone.
+    pub fn has_policy_of_0_1_0(&self) -> bool {
+        self.keeps_all && self.retention.is_none()
+    }
+}
+
+/// The policy of a scratch directory, which any writer can make. Uploads through S3 are in such directories.
+pub fn of_scratch() -> Kept {
+    Kept { keep_ns: Some(0), ..Kept::default() }
+}
+
+/// Whether a directory was made as a scratch directory. Where an admin has set `keep`, `snapshot` says the same.
+pub fn is_scratch(own: &Policies) -> bool {
+    own.snapshot.is_none() && own.retention.as_ref().is_some_and(|own| own.kept == Some(of_scratch()))
 }
 
 /// What the policies say of locking daily and weekly snapshots.
@@ -111,7 +193,7 @@ pub fn inherit(near: Option<Retention>, far: Option<&Retention>) -> Option<Reten
     // A walk that continues at a directory passes it twice.
     quotas.retain(|near| far.quotas.iter().all(|far| far.directory != near.directory));
     quotas.extend(&far.quotas);
-    let versioning = near.versioning.filter(|own| own.ends_at == 0).or_else(|| far.versioning.clone());
+    let versioning = Versioning::inherit(near.versioning, far.versioning.as_ref());
     Some(Retention { kept, before: Vec::new(), share: near.share.or(far.share), tiers, quotas, versioning })
 }
 
@@ -125,6 +207,9 @@ pub fn validate(kept: &Kept) -> Result<(), String> {
     }
     if kept.weekly.is_some_and(|weeks| weeks > WEEKLY_MAX) {
         return Err(format!("weekly: at most {WEEKLY_MAX} snapshots"));
+    }
+    if kept.object_lock_ns.is_some_and(|ns| ns > OBJECT_LOCK_DAYS_MAX * DAY_NS) {
+        return Err(format!("object-lock: at most {OBJECT_LOCK_DAYS_MAX} days"));
     }
     Ok(())
 }
@@ -141,6 +226,20 @@ pub fn changed(
     now: Time,
     at_once: bool,
 ) -> Result<Option<Retention>, String> {
+    changed_with(retention, set, (unset, &[]), now, at_once)
+}
+
+/// As [`changed`], and also unsets lifetimes.
+///
+/// # Errors
+/// It was changed too often lately.
+pub fn changed_with(
+    retention: Option<Retention>,
+    set: &Kept,
+    (unset, unset_lifetimes): (&[Word], &[Lifetime]),
+    now: Time,
+    at_once: bool,
+) -> Result<Option<Retention>, String> {
     let Retention { kept, mut before, share, tiers, quotas, versioning } = retention.unwrap_or_default();
     let former = kept.unwrap_or_default();
     let change = |kept: Kept| {
@@ -153,6 +252,9 @@ pub fn changed(
                 Word::Weekly => kept.weekly = None,
             }
         }
+        for word in unset_lifetimes {
+            word.put(&mut kept, None);
+        }
         kept
     };
     let kept = change(former);
@@ -163,7 +265,8 @@ pub fn changed(
             other.kept = other.kept.map(change);
         }
         before.retain(|other| other.kept != Some(kept));
-    } else if kept != former {
+    } else if (Kept { object_lock_ns: former.object_lock_ns, ..kept }) != former {
+        // `object-lock` alone does not come here: locks that exist stay, so it ends nothing.
         before.retain(|other| other.kept != Some(former));
         if before.len() >= FORMER_KEPT_MAX {
             return Err(
@@ -209,10 +312,8 @@ mod tests {
     #[test]
     fn each_word_is_inherited_by_itself() {
         let above = Retention { kept: Some(Kept { daily: Some(7), ..keep(DAY) }), ..Retention::default() };
-        let own = Retention {
-            kept: Some(Kept { versions: Some(9), ..Kept::default() }),
-            ..Retention::default()
-        };
+        let own =
+            Retention { kept: Some(Kept { versions: Some(9), ..Kept::default() }), ..Retention::default() };
         let kept = inherit(Some(own), Some(&above)).unwrap().kept.unwrap();
         assert_eq!(kept, Kept { keep_ns: Some(DAY), versions: Some(9), daily: Some(7), ..Kept::default() });
         assert_eq!(inherit(None, Some(&above)), Some(above));
@@ -240,6 +341,27 @@ mod tests {
         // Inherited again, and then there is nothing of its own.
         let none = changed(first, &Kept::default(), &Word::ALL, now, true).unwrap();
         assert_eq!(none, None);
+    }
+
+    #[test]
+    fn lifetimes_wait_for_their_day_but_an_object_lock_does_not() {
+        let now = Time(100 * DAY);
+        let change = |retention, set: Kept, unset: &[Lifetime]| {
+            changed_with(retention, &set, (&[], unset), now, false).unwrap()
+        };
+        let lock = Kept { object_lock_ns: Some(0), ..Kept::default() };
+        let locked = change(None, lock, &[]);
+        assert_eq!(locked, Some(Retention { kept: Some(lock), ..Retention::default() }));
+        assert_eq!(change(locked, Kept::default(), &[Lifetime::ObjectLock]), None);
+
+        let expire = Kept { expire_ns: Some(DAY), ..Kept::default() };
+        let waits = |kept| FormerKept { kept: Some(kept), until: now.0 + DAY };
+        let expiring = change(None, expire, &[]);
+        assert_eq!(expiring.as_ref().unwrap().before, [waits(Kept::default())]);
+        let unset = change(expiring, Kept::default(), &[Lifetime::Expire]).unwrap();
+        assert_eq!(unset.kept, Some(Kept::default()));
+        assert_eq!(unset.before, [waits(Kept::default()), waits(expire)]);
+        assert!(validate(&Kept { object_lock_ns: Some(ALL_TIME), ..Kept::default() }).is_err());
     }
 
     #[test]

@@ -64,9 +64,10 @@ pub fn check_may_end(
     role_in: impl Fn(&[u64]) -> Role,
 ) -> Result<(), String> {
     let kept = retention::own(own).and_then(|own| own.kept).unwrap_or_default();
-    // Any writer can make a scratch directory, which keeps nothing. Uploads through S3 are such directories.
-    let of_scratch = pb::Kept { keep_ns: Some(0), ..Default::default() };
-    let is_of_admin = ![pb::Kept::default(), of_scratch].contains(&kept) || policy::share(own).is_some();
+    // Any writer can make a scratch directory, which keeps nothing.
+    let is_of_admin = ![pb::Kept::default(), retention::of_scratch()].contains(&kept)
+        || policy::share(own).is_some()
+        || pb::Versioning::of(own).is_some();
     let what = if !totals::quotas(own).is_empty() && role_in(&[]) < Role::Admin {
         "its quota, which needs the role admin in the whole cluster"
     } else if is_of_admin && role_in(areas) < Role::Admin {
@@ -77,6 +78,8 @@ pub fn check_may_end(
     Err(format!("permission denied: this would end {what}"))
 }
 
+/// The key in which `eggsctl sync --follow` records its source. While a directory has it, nothing expires there.
+pub const FOLLOWER_KEY: &str = ".follow";
 /// Begins the names of the snapshots that `eggsctl sync --follow` makes after each round.
 const FOLLOWER_SNAPSHOT: &str = "follow-";
 

@@ -3,11 +3,81 @@
 //! A version is not a copy: it is an entry of a directory, which the policy `versioning` keeps beyond `keep`. The collector, the gateway and
 //! `eggsctl` all ask here.
 
-use crate::pb::{Entry, Policies, VersionState, Versioning};
-use crate::retention::ALL_TIME;
+use crate::limits::POLICY_DELAY;
+use crate::pb::{Entry, Policies, VersionState, Versioning, VersioningChange};
+use crate::retention::{ALL_TIME, Lifetime};
 use crate::{InodeId, Time};
 
+/// Why versioning is not suspended or unset.
+pub const LOCK_NEEDS_VERSIONING: &str = "versioning must stay on under the policy object-lock";
+
+/// The most times that versioning is turned on or suspended in one directory. Every walk below it carries these instants. The number is odd,
+/// so that it can always be turned on.
+const CHANGES_MAX: usize = 255;
+
 impl Versioning {
+    /// The policy among a directory's own or effective ones. `None` if it was never set, or was unset.
+    pub fn of(policies: &Policies) -> Option<&Versioning> {
+        policies.retention.as_ref()?.versioning.as_ref().filter(|versioning| versioning.ends_at == 0)
+    }
+
+    /// As it is typed.
+    pub fn text(&self) -> &'static str {
+        if self.is_on() { "on" } else { "suspended" }
+    }
+
+    /// Until when it keeps its versions.
+    pub fn ends(&self) -> Time {
+        if self.ends_at == 0 { Time::MAX } else { Time(self.ends_at) }
+    }
+
+    /// What holds in a directory when `far` holds in the one above. Its own policy counts from its first change on, so the versions that
+    /// it had before stay, and keep their ids.
+    pub(crate) fn inherit(near: Option<Versioning>, far: Option<&Versioning>) -> Option<Versioning> {
+        let near = near.filter(|near| near.ends_at == 0);
+        let Some(far) = far.filter(|far| far.ends_at == 0) else { return near };
+        let own = near.unwrap_or_default().changes;
+        let is_earlier = |change: &&u64| own.first().is_none_or(|first| *change < first);
+        let changes = far.changes.iter().take_while(is_earlier).copied().collect();
+        let mut all = Versioning { changes, ends_at: 0 };
+        let is_on_already = all.is_on();
+        all.changes.extend(own.into_iter().skip(usize::from(is_on_already)));
+        Some(all)
+    }
+
+    /// A directory's own policy after a change. One that is unset keeps its versions for [`POLICY_DELAY`], unless `at_once`. They show again
+    /// if it is set within that time.
+    ///
+    /// # Errors
+    /// It was suspended too often.
+    pub fn changed(
+        own: Option<Versioning>,
+        change: VersioningChange,
+        now: Time,
+        at_once: bool,
+    ) -> Result<Option<Versioning>, String> {
+        let own = own.filter(|own| own.ends() > now);
+        match change {
+            VersioningChange::Unspecified => Ok(own),
+            VersioningChange::Unset if at_once => Ok(None),
+            VersioningChange::Unset => {
+                let ends_at = |own: &Versioning| own.ends().min(now.saturating_add(POLICY_DELAY)).0;
+                Ok(own.map(|own| Versioning { ends_at: ends_at(&own), ..own }))
+            }
+            VersioningChange::On | VersioningChange::Suspend => {
+                let changes = own.map_or_else(|| vec![now.0], |own| own.changes);
+                let mut own = Versioning { changes, ends_at: 0 };
+                if own.is_on() != (change == VersioningChange::On) {
+                    own.changes.push(now.0);
+                }
+                if own.changes.len() > CHANGES_MAX {
+                    return Err(format!("versioning can be suspended at most {} times", CHANGES_MAX / 2));
+                }
+                Ok(Some(own))
+            }
+        }
+    }
+
     /// Whether new files get version ids. If not, it is suspended.
     pub fn is_on(&self) -> bool {
         !self.changes.len().is_multiple_of(2)
@@ -67,9 +137,8 @@ pub struct Versioned {
 impl Versioned {
     /// Takes a directory's own and inherited policies. `None`: it has no versioning.
     pub fn of(policies: &Policies) -> Option<Versioned> {
-        let retention = policies.retention.as_ref()?;
-        let versioning = retention.versioning.clone().filter(|versioning| versioning.ends_at == 0)?;
-        let noncurrent_ns = retention.kept.and_then(|kept| kept.noncurrent_ns).unwrap_or(ALL_TIME);
+        let versioning = Versioning::of(policies)?.clone();
+        let noncurrent_ns = Lifetime::Noncurrent.in_policies(policies).unwrap_or(ALL_TIME);
         Some(Versioned { versioning, noncurrent_ns })
     }
 
@@ -77,5 +146,62 @@ impl Versioned {
     pub fn shows(&self, entry: &Entry, now: Time) -> bool {
         let is_due = entry.died_at.saturating_add(self.noncurrent_ns) <= now.0;
         self.versioning.has_kept(entry) && (!is_due || entry.state().is_locked(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::VersioningChange::{On, Suspend, Unset, Unspecified};
+    use super::*;
+
+    const DAY: u64 = 24 * 3600 * 1_000_000_000;
+
+    fn since(changes: &[u64]) -> Versioning {
+        Versioning { changes: changes.to_vec(), ends_at: 0 }
+    }
+
+    fn after(changes: &[(VersioningChange, u64)]) -> Option<Versioning> {
+        let apply = |own, &(change, at): &(VersioningChange, u64)| {
+            Versioning::changed(own, change, Time(at), false).unwrap()
+        };
+        changes.iter().fold(None, apply)
+    }
+
+    #[test]
+    fn only_a_change_of_state_is_recorded() {
+        assert_eq!(after(&[(On, 1), (On, 2), (Suspend, 3), (Suspend, 4), (On, 5)]), Some(since(&[1, 3, 5])));
+        assert_eq!(after(&[(Suspend, 1)]), Some(since(&[1, 1])));
+        assert_eq!(after(&[(Unset, 1), (Unspecified, 2)]), None);
+        let most = since(&[1; CHANGES_MAX]);
+        assert!(most.is_on());
+        assert!(Versioning::changed(Some(most), Suspend, Time(2), false).is_err());
+    }
+
+    #[test]
+    fn unsetting_can_be_taken_back_for_a_day() {
+        assert_eq!(after(&[(On, 1), (Unset, 5), (Unset, 9)]).unwrap().ends(), Time(5 + DAY));
+        assert_eq!(after(&[(On, 1), (Unset, 5), (On, 4 + DAY)]), Some(since(&[1])));
+        assert_eq!(after(&[(On, 1), (Unset, 5), (On, 5 + DAY)]), Some(since(&[5 + DAY])));
+        assert_eq!(Versioning::changed(Some(since(&[1])), Unset, Time(5), true), Ok(None));
+    }
+
+    #[test]
+    fn a_directory_has_the_inherited_versions_from_before_its_own_policy() {
+        let cases: [(&[u64], &[u64], &[u64]); 5] = [
+            (&[5], &[1, 7], &[1]),
+            (&[5], &[1, 3], &[1, 3, 5]),
+            (&[5, 5], &[1], &[1, 5]),
+            (&[5, 8], &[6], &[5, 8]),
+            (&[5], &[5], &[5]),
+        ];
+        for (near, far, all) in cases {
+            let inherited = Versioning::inherit(Some(since(near)), Some(&since(far)));
+            assert_eq!(inherited, Some(since(all)), "{near:?} below {far:?}");
+            // A walk that continues at a directory passes it twice.
+            assert_eq!(Versioning::inherit(inherited, Some(&since(far))), Some(since(all)));
+        }
+        let unset = Versioning { ends_at: 9, ..since(&[2]) };
+        assert_eq!(Versioning::inherit(Some(unset.clone()), Some(&since(&[1]))), Some(since(&[1])));
+        assert_eq!(Versioning::inherit(None, Some(&unset)), None);
     }
 }

@@ -13,6 +13,7 @@ use eggs_proto::limits::{
 };
 use eggs_proto::pb;
 use eggs_proto::pb::write_op::Op;
+use eggs_proto::retention::Lifetime;
 
 use crate::cluster::Cluster;
 use crate::context::read_meta;
@@ -67,7 +68,7 @@ type Take = fn(&mut Op) -> Addition;
 
 /// The steps for the levels that a group of `level` does not have yet.
 fn above(level: u32) -> impl Iterator<Item = Take> {
-    const STEPS: [(u32, Take); 17] = [
+    const STEPS: [(u32, Take); 19] = [
         (LEVEL_PAST, take_level_2),
         (LEVEL_LOANS, take_loans),
         (LEVEL_PLACEHOLDERS, take_level_3),
@@ -80,11 +81,13 @@ fn above(level: u32) -> impl Iterator<Item = Take> {
         (LEVEL_NEEDS, take_unpublished),
         (LEVEL_NEEDS, take_archive),
         (LEVEL_NEEDS, take_locked),
+        (LEVEL_NEEDS, take_lifetimes),
         (LEVEL_NEEDS, take_inheritance),
         (LEVEL_NEEDS, take_return_to_disks),
         (LEVEL_NEEDS, take_reserved_places),
         (LEVEL_NEEDS, take_further_limits),
         (LEVEL_NEEDS, take_checks),
+        (LEVEL_NEEDS, take_versions),
     ];
     STEPS.into_iter().filter(move |(since, _)| level < *since).map(|(_, take)| take)
 }
@@ -95,6 +98,15 @@ enum Addition {
     Parts(Option<&'static str>),
     /// The operation itself.
     All(&'static str),
+}
+
+/// The part of level 4 that is about the versions of S3.
+fn take_versions(op: &mut Op) -> Addition {
+    match op {
+        Op::AddMarker(_) | Op::DropVersion(_) => Addition::All("versioning"),
+        Op::LockVersion(_) => Addition::All("locking versions"),
+        _ => Addition::Parts(None),
+    }
 }
 
 /// The part of level 4 that is about what reaches out of an area.
@@ -125,6 +137,35 @@ fn take_further_limits(op: &mut Op) -> Addition {
     *sets_all = false;
     let has_them = quota.history_bytes.take().is_some() | quota.parity_min.take().is_some();
     Addition::Parts(has_them.then_some("limits on history and redundancy"))
+}
+
+/// The part of level 4 that is about the policies on versions and expiry.
+fn take_lifetimes(op: &mut Op) -> Addition {
+    const WHAT: &str = "a policy on versions or expiry";
+    let take_from = |kept: &mut pb::Kept| {
+        let before = *kept;
+        Lifetime::ALL.into_iter().for_each(|word| word.put(kept, None));
+        *kept != before
+    };
+    match op {
+        // Earlier releases refuse a number that they do not know.
+        Op::SetRetention(op) if op.unset.iter().any(|&number| Lifetime::from_number(number).is_some()) => {
+            Addition::All(WHAT)
+        }
+        Op::SetRetention(op) => {
+            let has_words = op.set.as_mut().is_some_and(take_from);
+            let has_versioning = take(&mut op.versioning) != 0;
+            Addition::Parts((has_words || has_versioning).then_some(WHAT))
+        }
+        // It stores none of them, but would refuse invalid values.
+        Op::SetPolicy(pb::SetPolicy { value: Some(value), .. }) => {
+            if let Some(kept) = value.retention.as_mut().and_then(|retention| retention.kept.as_mut()) {
+                take_from(kept);
+            }
+            Addition::Parts(None)
+        }
+        _ => Addition::Parts(None),
+    }
 }
 
 /// The part of level 4 that is about locked snapshots.
@@ -377,6 +418,9 @@ fn take_level_2(op: &mut Op) -> Addition {
         | Op::CountSpans(_)
         | Op::CollectAttributes(_)
         | Op::CertifyEarly(_)
+        | Op::AddMarker(_)
+        | Op::DropVersion(_)
+        | Op::LockVersion(_)
         | Op::Undelete(_)
         | Op::ReviveDirectory(_)
         | Op::UndeleteEdge(_)

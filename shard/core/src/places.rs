@@ -24,7 +24,10 @@ pub(crate) fn get<T: Table + ?Sized>(
     for &directory in &op.directories {
         let directory = local_directory(shard, directory)?;
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
-        reply.directories.extend(row.map(|row| of(directory, row)));
+        let Some(mut place) = row.map(|row| of(directory, row)) else { continue };
+        // A janitor of 0.3.0 does not know versions, and would collect them.
+        place.keeps_all |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
+        reply.directories.push(place);
     }
     Ok(reply)
 }
@@ -78,7 +81,11 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
         let retention = (row.links == 0).then(|| pb::Retention { kept, ..Default::default() });
         return pb::DirectoryPlaces { directory: directory.0, retention, ..Default::default() };
     }
-    let own = row.policies.unwrap_or_default();
+    let mut own = row.policies.unwrap_or_default();
+    if retention::is_scratch(&own) {
+        // The parts of an upload are not versions.
+        own.retention.get_or_insert_default().kept.get_or_insert_default().noncurrent_ns = Some(0);
+    }
     pb::DirectoryPlaces {
         directory: directory.0,
         owner: row.owner,
@@ -91,7 +98,8 @@ fn of(directory: InodeId, row: pb::DirectoryRow) -> pb::DirectoryPlaces {
             .any(|rule| rule.data > 0 && rule.parity == 0),
         keeps_all: retention::keeps_all(&own),
         retention: own.retention.filter(|retention| {
-            retention.kept.is_some() || retention.quotas.iter().any(|quota| quota.history_bytes.is_some())
+            let limits_history = retention.quotas.iter().any(|quota| quota.history_bytes.is_some());
+            retention.kept.is_some() || retention.versioning.is_some() || limits_history
         }),
     }
 }

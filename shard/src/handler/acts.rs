@@ -8,7 +8,7 @@ use eggs_proto::access::Caller;
 use eggs_proto::pb::shard_reply::Result as Answer;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::{shard_request, write_result};
-use eggs_proto::retention::{LOCKED, Word};
+use eggs_proto::retention::{LOCKED, Lifetime, Word};
 use eggs_proto::text::{count, duration, size};
 use eggs_proto::{ServiceError, ShardError, pb};
 
@@ -115,6 +115,22 @@ fn retention(op: &pb::SetRetention) -> String {
     }
     if set.locked.is_some() || op.unset.contains(&LOCKED) {
         words.push(format!("locked={}", switch(set.locked)));
+    }
+    words.extend(match op.versioning() {
+        pb::VersioningChange::Unspecified => None,
+        pb::VersioningChange::On => Some("versioning=on".to_owned()),
+        pb::VersioningChange::Suspend => Some("versioning=suspended".to_owned()),
+        pb::VersioningChange::Unset => Some("versioning=unset".to_owned()),
+    });
+    for word in Lifetime::ALL {
+        let (named, name) = word.named_value();
+        let value = match word.of(&set) {
+            Some(ns) if ns == named => name.to_owned(),
+            Some(ns) => duration(Duration::from_nanos(ns).as_secs()),
+            None if op.unset.contains(&(word as u32)) => "unset".to_owned(),
+            None => continue,
+        };
+        words.push(format!("{}={value}", word.name()));
     }
     words.extend(op.now.then(|| "at once".to_owned()));
     words.join(", ")

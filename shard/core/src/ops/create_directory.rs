@@ -51,7 +51,7 @@ pub(crate) fn make<T: Table + ?Sized>(
 }
 
 fn keeping_nothing() -> pb::Policies {
-    let kept = Some(pb::Kept { keep_ns: Some(0), ..Default::default() });
+    let kept = Some(eggs_proto::retention::of_scratch());
     pb::Policies { retention: Some(pb::Retention { kept, ..Default::default() }), ..Default::default() }
 }
 

@@ -36,13 +36,7 @@ fn keep<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, keep_ns: u64) -> Re
     if policies.snapshot.is_none() && policies.retention.is_none() {
         let kept = pb::Kept { keep_ns: Some(keep_ns), ..pb::Kept::default() };
         policies.snapshot = retention::to_snapshot(&kept);
-        policies.retention = Some(pb::Retention {
-            kept: Some(kept),
-            before: Vec::new(),
-            share: None,
-            tiers: None,
-            quotas: Vec::new(),
-        });
+        policies.retention = Some(pb::Retention { kept: Some(kept), ..Default::default() });
         // A cluster that 0.2.0 founded has come here with level 2, and may have readers that do not know pieces.
         if context.meta().level >= LEVEL_LOANS {
             policy::set_share(&mut policies, Some(true));

@@ -1,8 +1,10 @@
-//! SetRetention: how long the past of a directory is kept. Words that are not named stay as they are.
+//! SetRetention: how long the past, the versions and the files of a directory are kept. Words that are not named stay as they are.
 
 use eggs_machine::Table;
-use eggs_proto::retention::{self, LOCKED, Word};
-use eggs_proto::{ServiceError, ShardError, pb};
+use eggs_proto::pb::VersioningChange;
+use eggs_proto::retention::{self, LOCKED, Lifetime, Word};
+use eggs_proto::versions::LOCK_NEEDS_VERSIONING;
+use eggs_proto::{ServiceError, ShardError, Time, pb};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
@@ -12,7 +14,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let malformed = |what: String| ShardError::Malformed.with(what);
     let set = op.set.unwrap_or_default();
     retention::validate(&set).map_err(malformed)?;
-    let words = op.unset.iter().filter(|&&number| number != LOCKED);
+    let lifetimes = Vec::from_iter(op.unset.iter().filter_map(|&number| Lifetime::from_number(number)));
+    let words =
+        op.unset.iter().filter(|&&number| number != LOCKED && Lifetime::from_number(number).is_none());
     let unset = words.map(|&number| Word::from_number(number)).collect::<Option<Vec<Word>>>();
     let unset = unset.ok_or_else(|| malformed("a word of the policy".to_owned()))?;
     let mut policies = row.policies.take().unwrap_or_default();
@@ -21,7 +25,9 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if let Some(kept) = own.as_mut().and_then(|own| own.kept.as_mut()) {
         kept.locked.take_if(|_| op.unset.contains(&LOCKED));
     }
-    policies.retention = retention::changed(own, &set, &unset, context.time, op.now).map_err(malformed)?;
+    let own =
+        retention::changed_with(own, &set, (&unset, &lifetimes), context.time, op.now).map_err(malformed)?;
+    policies.retention = with_versioning(own.unwrap_or_default(), op, context.time).map_err(malformed)?;
     let kept = policies.retention.as_ref().and_then(|retention| retention.kept).unwrap_or_default();
     policies.snapshot = retention::to_snapshot(&kept);
     row.policies = (policies != pb::Policies::default()).then_some(policies);
@@ -31,4 +37,21 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     context.note_policies(directory, &row)?;
     context.put(schema::directory_key(directory), &row)?;
     done()
+}
+
+/// Changes `versioning` in a policy whose other words are changed already. A directory with `object-lock` has it on itself, so no change
+/// above ends it.
+fn with_versioning(
+    mut own: pb::Retention,
+    op: &pb::SetRetention,
+    now: Time,
+) -> Result<Option<pb::Retention>, String> {
+    let asked = VersioningChange::try_from(op.versioning).map_err(|_| "a change of versioning".to_owned())?;
+    let change = match (own.kept.and_then(|kept| kept.object_lock_ns), asked) {
+        (None, _) => asked,
+        (Some(_), VersioningChange::Unspecified | VersioningChange::On) => VersioningChange::On,
+        (Some(_), _) => return Err(LOCK_NEEDS_VERSIONING.to_owned()),
+    };
+    own.versioning = pb::Versioning::changed(own.versioning.take(), change, now, op.now)?;
+    Ok((own != pb::Retention::default()).then_some(own))
 }

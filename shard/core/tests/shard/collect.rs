@@ -465,6 +465,43 @@ fn keep(keep_ns: u64) -> pb::Kept {
 }
 
 #[test]
+fn versioning_needs_its_level_and_stays_on_under_an_object_lock() {
+    let change = |versioning: pb::VersioningChange| pb::SetRetention {
+        directory: ROOT,
+        versioning: versioning.into(),
+        ..Default::default()
+    };
+    let set = Some(pb::Kept { object_lock_ns: Some(0), ..Default::default() });
+    let lock = pb::SetRetention { set, ..change(pb::VersioningChange::Unspecified) };
+    let mut early = Shard::at_level(LEVEL_PLACEHOLDERS);
+    for op in [lock.clone(), change(pb::VersioningChange::On)] {
+        let prepared = early.prepare(vec![Op::SetRetention(op)], true);
+        assert!(prepared.ok().is_none_or(|command| answer(&early.apply(&command)[0]).is_err()));
+    }
+
+    let mut shard = Shard::raised();
+    let place = |shard: &Shard| {
+        let Reply::GetPlaces(mut reply) =
+            shard.read(Read::GetPlaces(pb::GetPlaces { directories: vec![ROOT] }))
+        else {
+            panic!()
+        };
+        reply.directories.remove(0)
+    };
+    let is_on = |shard: &Shard| place(shard).retention.unwrap().versioning.unwrap().is_on();
+    shard.ok(Op::SetRetention(lock));
+    assert!(is_on(&shard));
+    assert!(place(&shard).keeps_all, "for janitors of 0.3.0");
+    assert!(!place(&shard).has_policy_of_0_1_0());
+    for ending in [pb::VersioningChange::Suspend, pb::VersioningChange::Unset] {
+        assert_eq!(shard.refused(Op::SetRetention(change(ending))), ShardError::Malformed);
+    }
+    let unset = vec![eggs_proto::retention::Lifetime::ObjectLock as u32];
+    shard.ok(Op::SetRetention(pb::SetRetention { unset, ..change(pb::VersioningChange::Suspend) }));
+    assert!(!is_on(&shard));
+}
+
+#[test]
 fn a_policy_of_before_keeps_everything_until_it_is_set_again() {
     let mut shard = Shard::default();
     let old = pb::SnapshotPolicy { keep_ns: Some(HOUR), keep_versions: None };
@@ -482,7 +519,7 @@ fn a_policy_of_before_keeps_everything_until_it_is_set_again() {
     answer(&shard.apply(&raise)[0]).unwrap();
     assert_eq!((places(&shard).keeps_all, places(&shard).retention), (true, None));
     let set = |kept, now| {
-        Op::SetRetention(pb::SetRetention { directory: ROOT, set: Some(kept), unset: vec![], now })
+        Op::SetRetention(pb::SetRetention { directory: ROOT, set: Some(kept), now, ..Default::default() })
     };
     shard.ok(set(keep(2 * HOUR), false));
     let retention = places(&shard).retention.unwrap();
