@@ -8,7 +8,7 @@ use eggs_client::upkeep::Upkeep;
 use eggs_client::{Client, ClientError};
 use eggs_daemon::registry::{MapWatch, Registry, RegistryCallError};
 use eggs_janitor_core::backlog::Backlog;
-use eggs_janitor_core::collect::{LastLooks, Pinned};
+use eggs_janitor_core::collect::{LastLooks, Pinned, Rests};
 use eggs_janitor_core::effort::{Lateness, Momentum};
 use eggs_janitor_core::garbage::Referred;
 use eggs_janitor_core::parts::Parts;
@@ -84,6 +84,8 @@ pub(crate) struct Context {
     pub settled: Mutex<Settled>,
     /// What looks at directories with an index go on from (GC-16).
     pub last_looks: Mutex<LastLooks>,
+    /// Large directories with versions that were read a short time ago (GC-18).
+    pub rests: Mutex<Rests>,
     /// What this janitor has finished of collection jobs that it shares.
     pub parts: Mutex<Parts>,
     /// The progress of jobs, until the registry has it.
@@ -126,6 +128,7 @@ impl Context {
             momentum: Mutex::default(),
             settled: Mutex::default(),
             last_looks: Mutex::default(),
+            rests: Mutex::default(),
             parts: Mutex::default(),
             jobs: Mutex::default(),
             propagated: Mutex::default(),

@@ -2,8 +2,9 @@
 //!
 //! An entry is removed when policies and snapshots keep it no longer. Policies stop keeping it when its time is over
 //! (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if it was visible at
-//! their instants. The collector, its dry run, `stat` and the simulation call the same function.
+//! their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its dry run, `stat` and the simulation call the same function.
 
+mod rest;
 mod resume;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,6 +16,7 @@ use eggs_proto::retention::ALL_VERSIONS;
 use eggs_proto::{InodeId, Time};
 
 pub use eggs_client_core::retention::Verdict;
+pub use rest::Rests;
 pub use resume::{LastLook, LastLooks, Window};
 
 /// A directory is looked at again after 1/32 of the time for which it keeps entries, at the earliest. So an entry is
@@ -134,6 +136,10 @@ pub struct Visit {
     postponed: BTreeSet<(u64, u64)>,
     /// There may be others.
     has_postponed_more: bool,
+    /// The entries that stay.
+    staying: u64,
+    /// Some stay only as versions, or because they are locked or lead to versions.
+    has_versions: bool,
     /// Set if this look reads only the names that may have another verdict since that one.
     follows: Option<LastLook>,
 }
@@ -154,6 +160,8 @@ impl Visit {
             pinned: Sum::default(),
             postponed: BTreeSet::new(),
             has_postponed_more: false,
+            staying: 0,
+            has_versions: false,
             follows: None,
         }
     }
@@ -169,7 +177,7 @@ impl Visit {
     /// What a look that has ended can hand to later ones. `None` if it may have skipped entries, or must be repeated at once.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let outcome = Outcome {
-            rule: Rule { pins: Vec::new(), ..self.rule.clone() },
+            rule: self.rule.without_pins(),
             holders: self.holders.clone(),
             next: self.next,
             changes_at: self.changes_at,
@@ -185,7 +193,7 @@ impl Visit {
     /// Takes the outcome of an earlier look at the same entries, unless policies, snapshots or time have overtaken it.
     pub(crate) fn resume(&mut self, before: &Outcome, pins: &[Pin]) -> bool {
         let resumes = before.holds_at(self.now)
-            && before.rule == Rule { pins: Vec::new(), ..self.rule.clone() }
+            && before.rule == self.rule.without_pins()
             && before.holders.iter().all(|holder| pins.contains(holder));
         if resumes {
             (self.next, self.last_death, self.pinned) = (before.next, before.last_death, before.pinned);
@@ -199,6 +207,11 @@ impl Visit {
         let is_next_name = self.waiting.back().is_some_and(|last| last.name != entry.name);
         let mut judged = if is_next_name { self.end() } else { Vec::new() };
         self.last_death = self.last_death.max(Time(entry.died_at));
+        // No instant shows a delete marker, so `versions` does not count it.
+        if entry.state().is_marker {
+            judged.push(self.judge(slim(entry), 0));
+            return judged;
+        }
         self.waiting.push_back(slim(entry));
         if self.waiting.len() > self.versions_max
             && let Some(oldest) = self.waiting.pop_front()
@@ -221,10 +234,14 @@ impl Visit {
         if self.was_pinned(&entry) {
             self.pinned.subtract(size(&entry));
         }
-        let verdict = self.rule.judge(Time(entry.created_at), Time(entry.died_at), newer, self.now);
+        let verdict = self.rule.judge(&entry, newer, self.now);
+        self.staying += u64::from(verdict != Verdict::Goes);
         match &verdict {
             Verdict::Goes => {}
-            Verdict::Stays(until) => self.next = self.next.min(*until),
+            Verdict::Stays(until) => {
+                self.next = self.next.min(*until);
+                self.has_versions = self.has_versions || self.rule.history_ends(&entry, newer) <= self.now;
+            }
             Verdict::Pinned(pin) => self.pin(&entry, pin),
         }
         (entry, verdict)
@@ -252,6 +269,16 @@ impl Visit {
         }
         self.next = self.now;
         self.postponed.insert((entry.died_at, entry.target));
+    }
+
+    /// Notes that a removed directory was due, and still has dead entries (GC-7). Versions there may stay forever, so under versioning that
+    /// is no reason to look again soon.
+    pub fn filled(&mut self, entry: &Entry) {
+        if self.rule.noncurrent.times().all(|said| said.ends <= self.now) {
+            return self.postpone_entry(entry);
+        }
+        self.staying += 1;
+        self.has_versions = true;
     }
 
     /// Only entries that died before this time can be removed. The verdicts on those do not depend on the others.

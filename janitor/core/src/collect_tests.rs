@@ -1,6 +1,6 @@
 //! Tests which dead entries go, and when a directory is looked at again.
 
-use eggs_client_core::retention::Said;
+use eggs_client_core::retention::{Noncurrent, Said};
 
 use super::*;
 
@@ -12,22 +12,32 @@ fn always(value: u64) -> Vec<Said> {
 
 fn rule(keep_hours: u64, versions: u32) -> Rule {
     let versions = always(versions.into());
-    Rule { keep: always(keep_hours * HOUR), versions, pins: Vec::new(), grace_ns: HOUR }
+    Rule {
+        keep: always(keep_hours * HOUR),
+        versions,
+        noncurrent: Noncurrent::default(),
+        pins: Vec::new(),
+        grace_ns: HOUR,
+    }
 }
 
 fn ago(hours: u64) -> Time {
     Time(NOW.0 - hours * HOUR)
 }
 
+fn lived(created_at: Time, died_at: Time) -> Entry {
+    Entry { created_at: created_at.0, died_at: died_at.0, ..Entry::default() }
+}
+
 #[test]
 fn an_entry_goes_when_no_instant_of_it_is_kept() {
     let rule = rule(10, ALL_VERSIONS);
-    assert_eq!(rule.judge(ago(90), ago(10), 0, NOW), Verdict::Goes);
-    assert_eq!(rule.judge(ago(90), ago(9), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
+    assert_eq!(rule.judge(&lived(ago(90), ago(10)), 0, NOW), Verdict::Goes);
+    assert_eq!(rule.judge(&lived(ago(90), ago(9)), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
     assert_eq!(rule.kept_since(NOW), ago(10));
     // Nothing goes within the grace, however short a policy is.
     let short = Rule { keep: always(0), ..rule };
-    assert_eq!(short.judge(ago(90), NOW, 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
+    assert_eq!(short.judge(&lived(ago(90), NOW), 0, NOW), Verdict::Stays(Time(NOW.0 + HOUR)));
     assert!(!short.keeps_all(NOW));
 }
 
@@ -46,10 +56,10 @@ fn a_move_that_does_not_end_is_waited_for() {
 fn a_policy_that_has_ended_keeps_nothing() {
     let mut rule = rule(1, ALL_VERSIONS);
     rule.keep.push(Said { value: 100 * HOUR, left: Time::MAX, ends: Time(NOW.0 + 3 * HOUR) });
-    assert_eq!(rule.judge(ago(90), ago(5), 0, NOW), Verdict::Stays(Time(NOW.0 + 3 * HOUR)));
+    assert_eq!(rule.judge(&lived(ago(90), ago(5)), 0, NOW), Verdict::Stays(Time(NOW.0 + 3 * HOUR)));
     assert_eq!(rule.kept_since(NOW), ago(100));
     let later = Time(NOW.0 + 3 * HOUR);
-    assert_eq!(rule.judge(ago(90), ago(5), 0, later), Verdict::Goes);
+    assert_eq!(rule.judge(&lived(ago(90), ago(5)), 0, later), Verdict::Goes);
     assert_eq!(rule.kept_since(later), Time(later.0 - HOUR));
 }
 
@@ -59,10 +69,18 @@ fn a_snapshot_keeps_what_was_visible_then() {
         |name: &str, hours, until| Pin { name: name.into(), instant: ago(hours).0, until, ..Pin::default() };
     let pins = vec![pin("short", 60, NOW.0 + 1), pin("long", 70, NOW.0 + 9), pin("before", 95, 0)];
     let rule = Rule { pins: pins.clone(), ..rule(10, ALL_VERSIONS) };
-    assert_eq!(rule.judge(ago(90), ago(50), 0, NOW), Verdict::Pinned(pins[1].clone()));
-    assert_eq!(rule.judge(ago(90), ago(80), 0, NOW), Verdict::Goes);
-    assert_eq!(rule.judge(ago(60), ago(50), 0, NOW), Verdict::Pinned(pins[0].clone()), "its first instant");
-    assert_eq!(rule.judge(ago(90), ago(60), 0, NOW), Verdict::Pinned(pins[1].clone()), "and not its last");
+    assert_eq!(rule.judge(&lived(ago(90), ago(50)), 0, NOW), Verdict::Pinned(pins[1].clone()));
+    assert_eq!(rule.judge(&lived(ago(90), ago(80)), 0, NOW), Verdict::Goes);
+    assert_eq!(
+        rule.judge(&lived(ago(60), ago(50)), 0, NOW),
+        Verdict::Pinned(pins[0].clone()),
+        "its first instant"
+    );
+    assert_eq!(
+        rule.judge(&lived(ago(90), ago(60)), 0, NOW),
+        Verdict::Pinned(pins[1].clone()),
+        "and not its last"
+    );
 }
 
 fn dead(name: &'static str, hours: u64) -> Entry {

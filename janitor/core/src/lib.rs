@@ -7,7 +7,8 @@
 //! which janitor), [`lost`] (when a disk is given up), [`risk`] (which files can lose no other), [`throttle`], [`scrub`], [`rebalance`],
 //! [`spread`] with its [`passes`] and [`rounds`]; [`places`], [`ways`] and [`collect`] (what of the past goes), [`descent`] (in which
 //! order), [`effort`] (how fast), [`backlog`] (how much that is), [`snapshots`] (which the janitor makes); [`garbage`] (which loans
-//! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root); [`areas`] (how a tree is marked).
+//! end), [`marked`] (which versions get plain spans); [`totals`] (how they reach the root); [`areas`] (how a tree is marked);
+//! [`expiry`] (which files are too old).
 //!
 //! Invariants, cited in asserts and tests:
 //!
@@ -43,6 +44,8 @@
 //! - **JA-15** Each shard is collected and has its garbage erased by one janitor, and each file is tiered by one. While shares change,
 //!   work may wait or be done twice, and nothing else. A collection job ends only when janitors have been through all shards
 //!   since it began.
+//! - **JA-16** Expiry unlinks a name only if it still leads to the inode that was due. The janitor reads the entry, the policy and the way
+//!   from the root in the seconds before. It deletes nothing while collection is paused, or in the copy of a follower.
 //!
 //! Spans move to buckets, and trees are exported there:
 //!
@@ -90,6 +93,8 @@
 //!   It judges each with all its deaths.
 //! - **GC-17** A limit on history ends only retention, only below its directory, and only of entries that were made there. It takes the oldest
 //!   deaths first, and no more of them than it must.
+//! - **GC-18** The collector keeps a version for `noncurrent`, under any `versioning` above its present or former places. A regular look
+//!   reads a large directory with such versions again only after a rest that grows with their number.
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
@@ -99,6 +104,7 @@ pub mod collect;
 pub mod descent;
 pub mod disks;
 pub mod effort;
+pub mod expiry;
 pub mod exports;
 pub mod garbage;
 pub mod glance;

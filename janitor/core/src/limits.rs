@@ -31,6 +31,8 @@ struct Deaths {
 /// A count of the history below a directory.
 #[derive(Debug, Default)]
 pub struct History {
+    /// When the count began.
+    now: Time,
     bytes: u64,
     /// What the limit cannot take.
     fixed_bytes: u64,
@@ -40,6 +42,10 @@ pub struct History {
 }
 
 impl History {
+    pub fn at(now: Time) -> History {
+        History { now, ..History::default() }
+    }
+
     /// Counts an entry with the verdict of its directory's `rule`. `entered_at` is that of the directory. Returns whether the limit may take it.
     ///
     /// What only the grace keeps does not count: it goes anyway, and the parts of an upload must not push real history out.
@@ -52,7 +58,7 @@ impl History {
         }
         let bytes = size(entry);
         self.bytes = self.bytes.saturating_add(bytes);
-        if is_pinned || entry.created_at < entered_at.0 {
+        if is_pinned || entry.state().is_locked(self.now) || entry.created_at < entered_at.0 {
             self.fixed_bytes = self.fixed_bytes.saturating_add(bytes);
             return false;
         }
@@ -70,7 +76,7 @@ impl History {
         step.bytes = step.bytes.saturating_add(deaths.bytes);
     }
 
-    /// What snapshots keep, or what was made before its directory came here.
+    /// What snapshots or object locks keep, or what was made before its directory came here.
     pub fn fixed_bytes(&self) -> u64 {
         self.fixed_bytes
     }

@@ -1,7 +1,7 @@
 //! Tests the limit on history against a model that knows where each entry was made.
 
 use eggs_client_core::needs::history_limit::Cut;
-use eggs_client_core::retention::{Places, Said};
+use eggs_client_core::retention::{Noncurrent, Places, Said};
 use eggs_client_core::snapshot_paths::Ways;
 use eggs_proto::pb::{DirectoryPlaces, FormerParent, Kept, Pin, Quota, Retention};
 use eggs_proto::{InodeId, InodeType, ShardId};
@@ -91,7 +91,7 @@ impl Dead {
     }
 
     fn verdict(self, rule: &Rule) -> Verdict {
-        rule.judge(Time(self.created_at), Time(self.died_at), 0, NOW)
+        rule.judge(&self.entry(), 0, NOW)
     }
 
     fn is_pinned(self, instants: &[u64]) -> bool {
@@ -187,9 +187,27 @@ fn a_limit_that_was_handed_over_begins_then() {
 }
 
 #[test]
+fn a_locked_version_counts_and_cannot_be_taken() {
+    let rule = places().rule(Site::Top.inode(), &[], GRACE);
+    let mut history = History::at(NOW);
+    for (locked_until, may_go) in [(NOW.0, true), (NOW.0 + 1, false)] {
+        let version = Some(eggs_proto::pb::VersionState { locked_until, ..Default::default() });
+        let entry = Entry { died_at: 900, size: 7, version, ..Entry::default() };
+        assert_eq!(history.add(&entry, &Verdict::Stays(Time::MAX), &rule, Time::ZERO), may_go);
+    }
+    assert_eq!(history.fixed_bytes(), 7);
+}
+
+#[test]
 fn a_large_history_is_counted_in_bounded_memory() {
     let always = vec![Said { value: u64::MAX, left: Time::MAX, ends: Time::MAX }];
-    let rule = Rule { keep: always.clone(), versions: always, pins: Vec::new(), grace_ns: 0 };
+    let rule = Rule {
+        keep: always.clone(),
+        versions: always,
+        noncurrent: Noncurrent::default(),
+        pins: Vec::new(),
+        grace_ns: 0,
+    };
     let mut history = History::default();
     let entries = 3 * DEATHS_MAX as u64;
     for died_at in 1..=entries {

@@ -71,7 +71,7 @@ impl Settled {
 
 #[cfg(test)]
 mod tests {
-    use eggs_client_core::retention::{Rule, Said};
+    use eggs_client_core::retention::{Noncurrent, Rule, Said};
     use eggs_proto::retention::ALL_VERSIONS;
 
     use super::*;
@@ -90,7 +90,10 @@ mod tests {
     fn visit(hour: u64, keep_hours: u64, pins: &[pb::Pin]) -> Visit {
         let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
         let (keep, versions) = (always(keep_hours * HOUR), always(ALL_VERSIONS.into()));
-        Visit::new(Rule { keep, versions, pins: pins.to_vec(), grace_ns: HOUR }, Time(hour * HOUR))
+        Visit::new(
+            Rule { keep, versions, noncurrent: Noncurrent::default(), pins: pins.to_vec(), grace_ns: HOUR },
+            Time(hour * HOUR),
+        )
     }
 
     /// A look in hour 100, under `keep=20h`. A snapshot keeps one entry, and the other is due in hour 110.

@@ -40,7 +40,6 @@ pub(crate) async fn enforce(context: &Context, top: InodeId, bytes: u64) -> Resu
     Ok(history.fixed_bytes())
 }
 
-#[derive(Default)]
 struct Count {
     history: History,
     /// Each directory that was reached, with the oldest death in it that the limit may take. A move cannot make one count twice.
@@ -53,7 +52,7 @@ impl Count {
         let round = Round::read(context, context.upkeep_share()).await?;
         let census = context.client.census_within(Census::PATIENCE).await?;
         let mut known = Known::new();
-        let mut count = Count::default();
+        let mut count = Count { history: History::at(round.now), oldest: BTreeMap::new() };
         let mut waiting = vec![top];
         while let Some(directory) = waiting.pop() {
             let upcoming = &waiting[waiting.len().saturating_sub(PLACES_TOGETHER - 1)..];

@@ -58,6 +58,7 @@ impl<'a> Look<'a> {
             pins_read_at: round.now.0,
             kept_since: rule.kept_since(round.now).0,
             grace_ns: round.grace_ns,
+            breaks_locks: false,
         };
         let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }
@@ -92,9 +93,12 @@ impl<'a> Look<'a> {
         Ok(())
     }
 
-    /// Whether the outcome of the last look still holds (GC-15). A job reads everything, since people have asked for that.
+    /// Whether the outcome of the last look still holds (GC-15), or the directory rests (GC-18). A job reads everything, since people have asked for that.
     async fn resumes(&mut self) -> bool {
         let Round { context, keepers, job, .. } = self.round;
+        if job.is_none() && context.rests.lock().put_off(self.directory, &mut self.visit) {
+            return true;
+        }
         if !context.settled.lock().knows(self.directory) {
             return false;
         }
@@ -104,10 +108,12 @@ impl<'a> Look<'a> {
 
     /// The look at an anchor depends on names elsewhere, so it is always repeated.
     async fn remember(&self) {
-        if self.seen.saturating_sub(self.gone.entries + self.absent) >= LARGE_ENTRIES
-            && !self.directory.is_anchor()
-            && let Some(stamp) = self.stamp().await
-        {
+        let is_large = self.seen.saturating_sub(self.gone.entries + self.absent) >= LARGE_ENTRIES;
+        if !is_large || self.directory.is_anchor() {
+            return;
+        }
+        self.round.context.rests.lock().remember(self.directory, &self.visit);
+        if let Some(stamp) = self.stamp().await {
             self.round.context.settled.lock().remember(self.directory, stamp, &self.visit);
         }
     }
@@ -327,7 +333,7 @@ impl<'a> Look<'a> {
                 Fate::Pinned(pin) => self.visit.pin(&entry, &pin),
                 Fate::Filled => {
                     self.left.filled(InodeId(entry.target));
-                    self.visit.postpone_entry(&entry);
+                    self.visit.filled(&entry);
                 }
                 Fate::Local | Fate::Postponed => self.visit.postpone_entry(&entry),
             }

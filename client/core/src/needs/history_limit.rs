@@ -1,6 +1,6 @@
 //! What a limit on history may take from retention (GC-17, ADR 0078).
 //!
-//! A [`Cut`] only shortens `keep` in the rule of a directory. So the collector decides as ever about the grace, snapshots and all other needs.
+//! A [`Cut`] only shortens `keep` and `noncurrent` in the rule of a directory. So the collector decides as ever about the grace, snapshots and all other needs.
 
 use eggs_proto::{InodeId, Time};
 
@@ -25,6 +25,6 @@ impl Cut {
         if !entered_at.is_unset() {
             keep.extend(rule.keep.iter().map(|said| Said { left: said.left.min(entered_at), ..*said }));
         }
-        Rule { keep, ..rule }
+        Rule { keep, noncurrent: rule.noncurrent.shortened(longest, entered_at), ..rule }
     }
 }

@@ -3,7 +3,7 @@
 //! After a complete look, every entry that policies had released is gone, is postponed, or a snapshot keeps it. Under the same policies,
 //! a verdict changes only if the entry's time ends, if its name gets a newer version, or if that snapshot goes. Each of these is a window
 //! of times of death. A name is still judged with all its deaths, by today's policies and snapshots.
-//! So a mistake here could only put a removal off.
+//! So a mistake here could only put a removal off. No look goes on from one that has left versions: see `rest`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ impl LastLook {
         let rule = &self.rule;
         let now = visit.now;
         let holds = (self.at..self.ends_at.min(rule.changes_at(self.at))).contains(&now);
-        if !holds || *rule != without_pins(&visit.rule) {
+        if !holds || *rule != visit.rule.without_pins() {
             return None;
         }
         let before = |time: Time, ns: u64| Time(time.0.saturating_sub(ns));
@@ -96,21 +96,13 @@ impl Visit {
     /// The newer deaths of its name are waiting.
     pub(super) fn was_pinned(&self, entry: &Entry) -> bool {
         let Some(last) = &self.follows else { return false };
-        if last.postponed.contains(&(entry.died_at, entry.target)) {
+        // No snapshot has a delete marker.
+        if entry.state().is_marker || last.postponed.contains(&(entry.died_at, entry.target)) {
             return false;
         }
         let newer = self.waiting.partition_point(|newer| newer.died_at <= last.at.0);
         let newer = u32::try_from(newer).unwrap_or(u32::MAX);
-        last.rule.judge(Time(entry.created_at), Time(entry.died_at), newer, last.at) == Verdict::Goes
-    }
-}
-
-fn without_pins(rule: &Rule) -> Rule {
-    Rule {
-        keep: rule.keep.clone(),
-        versions: rule.versions.clone(),
-        pins: Vec::new(),
-        grace_ns: rule.grace_ns,
+        last.rule.judge(entry, newer, last.at) == Verdict::Goes
     }
 }
 
@@ -130,6 +122,10 @@ impl LastLooks {
 
     /// Remembers a look that has ended. After one that has postponed too many entries, the look before still counts, so they are read again.
     pub fn remember(&mut self, directory: InodeId, visit: &Visit) {
+        if visit.has_versions {
+            self.0.remove(&directory);
+            return;
+        }
         if visit.has_postponed_more {
             return;
         }
@@ -139,7 +135,7 @@ impl LastLooks {
         }
         let ends_at = visit.follows.as_ref().map(|last| last.ends_at);
         let last = LastLook {
-            rule: without_pins(&visit.rule),
+            rule: visit.rule.without_pins(),
             at: visit.now,
             holders: visit.holders.clone(),
             postponed: visit.postponed.clone(),
@@ -153,7 +149,7 @@ impl LastLooks {
 
 #[cfg(test)]
 mod tests {
-    use eggs_client_core::retention::Said;
+    use eggs_client_core::retention::{Noncurrent, Said};
     use eggs_proto::retention::ALL_VERSIONS;
     use proptest::prelude::*;
 
@@ -198,7 +194,13 @@ mod tests {
 
     fn rule(keep: u64, versions: u32) -> Rule {
         let always = |value| vec![Said { value, left: Time::MAX, ends: Time::MAX }];
-        Rule { keep: always(keep), versions: always(versions.into()), pins: Vec::new(), grace_ns: HOUR }
+        Rule {
+            keep: always(keep),
+            versions: always(versions.into()),
+            noncurrent: Noncurrent::default(),
+            pins: Vec::new(),
+            grace_ns: HOUR,
+        }
     }
 
     fn entry(name: u8, created_at: u64, died_at: u64) -> Entry {

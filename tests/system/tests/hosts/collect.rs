@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use eggs_client::{Replace, SmallFile, Snapshot};
 use eggs_proto::Time;
-use eggs_tests::{Ctl, Up, blocks, bytes, now, runtime, scratch, until, until_upgraded};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_tests::{Ctl, Up, blocks, bytes, now, runtime, scratch, until, until_level, until_upgraded};
 use serde_json::Value;
 
 /// Of the collector and the eraser, on a busy machine.
@@ -54,6 +55,41 @@ fn what_no_policy_keeps_goes_and_its_blocks_leave_the_disks() {
     });
     ctl.ok("undelete /other/f");
     ctl.assert_clean();
+    up.stop();
+}
+
+#[test]
+fn versions_outlast_keep_until_noncurrent_ends_them() {
+    let folder = scratch();
+    let up = Up::start_to_collect(&folder.path().join("data"));
+    runtime().block_on(async { until_level(&up.client().await, LEVEL_NEEDS).await });
+    let ctl = up.ctl();
+    ctl.ok("mkdir -p /b/sub /b/removed");
+    let set = ctl.ok("policy set /b noncurrent=all").text();
+    assert!(set.contains("versioning=on\nnoncurrent=all\n"), "{set}");
+    for path in ["/b/sub/f", "/b/sub/f", "/b/sub/old-name", "/b/removed/g"] {
+        put(&ctl, path, b"1");
+    }
+    ctl.ok("rm -r /b/removed");
+    // The name that a file leaves is history, but not a version.
+    ctl.ok("mv /b/sub/old-name /b/sub/new-name");
+    ctl.ok("policy set / keep=0s --now");
+    until("only versions are left", LIMIT, || (dead(&ctl, "/b/sub") == ["/b/sub/f"]).then_some(()));
+
+    let set = ctl.ok("policy set --json /b noncurrent=0s expire=30d").json();
+    let holds = |name: &str, text: &str| {
+        let mut all = set["still_holds"].as_array().unwrap().iter();
+        all.any(|former| former["policy"] == name && former["text"] == text)
+    };
+    assert!(holds("noncurrent", "all") && holds("expire", "never"), "{set}");
+    assert_eq!(ctl.ok("gc run --dry-run --json /b").json(), serde_json::json!([]));
+    assert_eq!(dead(&ctl, "/b"), ["/b/removed"]);
+
+    ctl.ok("policy set /b noncurrent=0s --now");
+    let is_empty = |directory| dead(&ctl, directory).is_empty();
+    until("the versions are gone", LIMIT, || (is_empty("/b") && is_empty("/b/sub")).then_some(()));
+    let unset = ctl.ok("policy unset --json --now /b all").json();
+    assert!(unset["own"]["versioning"].is_null(), "{unset}");
     up.stop();
 }
 

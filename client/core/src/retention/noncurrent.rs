@@ -1,0 +1,159 @@
+//! How long the policies `versioning` and `noncurrent` keep the versions in a directory (ADR 0080).
+//!
+//! Every `versioning` on a way up counts, in present and former places, with the nearest `noncurrent` of that way. So the collector keeps
+//! at least what the gateway shows, and a move ends no version early.
+
+use std::collections::BTreeSet;
+
+use eggs_proto::pb::{DirectoryPlaces, Entry, FormerKept, FormerParent, Versioning};
+use eggs_proto::retention::ALL_TIME;
+use eggs_proto::{InodeId, Time};
+
+use super::{Ancestor, Inherited, Places, STEPS_MAX, Said, above, kept_after};
+
+/// A policy `versioning`, and a value of `noncurrent` that goes with it.
+#[derive(Debug, Clone, PartialEq)]
+struct Keeper {
+    versioning: Versioning,
+    time: Said,
+}
+
+/// What keeps dead entries of one directory as versions. By default nothing does.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Noncurrent(Vec<Keeper>);
+
+impl Noncurrent {
+    /// For a directory that has always been in its place.
+    pub fn new(versioning: &Versioning, noncurrent_ns: u64) -> Noncurrent {
+        let mut noncurrent = Noncurrent::default();
+        noncurrent.add(versioning, Said { value: noncurrent_ns, left: Time::MAX, ends: Time::MAX });
+        noncurrent
+    }
+
+    fn add(&mut self, versioning: &Versioning, time: Said) {
+        let time = Said { ends: time.ends.min(versioning.ends()), ..time };
+        let was_set_there = versioning.changes.first().is_some_and(|&first| first < time.left.0);
+        let keeper = Keeper { versioning: versioning.clone(), time };
+        if was_set_there && time.value > 0 && !self.0.contains(&keeper) {
+            self.0.push(keeper);
+        }
+    }
+
+    /// The values of `noncurrent`.
+    pub fn times(&self) -> impl Iterator<Item = &Said> {
+        self.0.iter().map(|keeper| &keeper.time)
+    }
+
+    /// Until when a dead entry is kept as a version. Unset if it is not one.
+    pub fn keeps_until(&self, entry: &Entry) -> Time {
+        let keeps =
+            |keeper: &&Keeper| entry.created_at < keeper.time.left.0 && keeper.versioning.has_kept(entry);
+        let until =
+            |keeper: &Keeper| keeper.time.ends.min(kept_after(keeper.time.value, Time(entry.died_at)));
+        self.0.iter().filter(keeps).map(until).max().unwrap_or_default()
+    }
+
+    /// Keeps versions for at most `longest_ns`, except for those that were made before `entered_at`.
+    pub(crate) fn shortened(&self, longest_ns: u64, entered_at: Time) -> Noncurrent {
+        let mut shortened = Noncurrent::default();
+        for Keeper { versioning, time } in &self.0 {
+            shortened.add(versioning, Said { value: time.value.min(longest_ns), ..*time });
+            shortened.add(versioning, Said { left: time.left.min(entered_at), ..*time });
+        }
+        shortened
+    }
+}
+
+/// A step on a way up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Step {
+    directory: InodeId,
+    /// As in [`Said`].
+    left: Time,
+    ends: Time,
+    /// The nearest value of `noncurrent` so far.
+    value: Option<u64>,
+}
+
+impl Step {
+    /// The same step with what a directory says of `noncurrent`, now and before its last changes.
+    fn with_values_of(self, place: &DirectoryPlaces) -> Vec<Step> {
+        let Some(retention) = place.retention.as_ref().filter(|_| self.value.is_none()) else {
+            return vec![self];
+        };
+        let present = FormerKept { kept: retention.kept, until: u64::MAX };
+        let step = |said: &FormerKept| Step {
+            ends: self.ends.min(Time(said.until)),
+            value: said.kept.and_then(|kept| Inherited::Noncurrent.of(&kept)),
+            ..self
+        };
+        retention.before.iter().chain([&present]).map(step).collect()
+    }
+}
+
+impl Places {
+    /// What keeps versions in a directory that was in `from` until a time.
+    pub(super) fn noncurrent(&self, from: Ancestor) -> Noncurrent {
+        let mut found = Noncurrent::default();
+        let mut has_versioning = false;
+        let is_whole =
+            self.climb(from, &mut |_, place| has_versioning |= place.and_then(versioning).is_some());
+        if is_whole && !has_versioning {
+            return found;
+        }
+        let mut waiting = vec![Step { directory: from.0, left: from.1, ends: Time::MAX, value: None }];
+        let mut seen = BTreeSet::new();
+        while let Some(step) = waiting.pop() {
+            if !is_whole || seen.len() >= STEPS_MAX {
+                return Noncurrent::new(&Versioning { changes: vec![0], ends_at: 0 }, ALL_TIME);
+            }
+            let Some(Some(place)) = self.known.get(&step.directory) else { continue };
+            if !seen.insert(step) {
+                continue;
+            }
+            for step in step.with_values_of(place) {
+                if let Some(versioning) = versioning(place) {
+                    self.times_at(step).into_iter().for_each(|time| found.add(versioning, time));
+                }
+                waiting.extend(above(place, step.left).map(|(directory, left)| Step {
+                    directory,
+                    left,
+                    ..step
+                }));
+            }
+        }
+        found
+    }
+
+    /// The values of `noncurrent` on a way that has reached a directory with `versioning`.
+    fn times_at(&self, Step { directory, left, ends, value }: Step) -> Vec<Said> {
+        let times = match value {
+            Some(value) => vec![Said { value, left, ends: kept_after(value, left) }],
+            None => self.said_from((directory, left), Inherited::Noncurrent, &kept_after),
+        };
+        times.into_iter().map(|time| Said { ends: time.ends.min(ends), ..time }).collect()
+    }
+
+    /// Whether a former parent of a directory keeps versions that its present place would not keep.
+    pub(super) fn keeps_versions(&self, directory: InodeId, was: &FormerParent, now: Time) -> bool {
+        let here = self.noncurrent((directory, Time::MAX)).0;
+        // Directories below may have another `noncurrent` than this one, so the former place also counts by itself.
+        let there = self.noncurrent((InodeId(was.directory), Time(was.until))).0;
+        let is_kept_here = |former: &Keeper| {
+            here.iter().any(|Keeper { versioning, time }| {
+                let is_as_long = time.value >= former.time.value && time.ends >= former.time.ends;
+                time.left == Time::MAX && is_as_long && *versioning == former.versioning
+            })
+        };
+        let mut former = here.iter().filter(|keeper| keeper.time.left.0 == was.until).chain(&there);
+        former.any(|former| former.time.ends > now && !is_kept_here(former))
+    }
+}
+
+fn versioning(place: &DirectoryPlaces) -> Option<&Versioning> {
+    place.retention.as_ref()?.versioning.as_ref()
+}
+
+#[cfg(test)]
+#[path = "noncurrent_tests.rs"]
+mod tests;
