@@ -258,7 +258,8 @@ impl Client {
             return self.set_retention_as_before(directory, &set, unset).await;
         }
         let unset = unset.iter().map(|&word| word as u32).collect();
-        let op = pb::SetRetention { directory: directory.0, set: Some(set), unset, now };
+        let op =
+            pb::SetRetention { directory: directory.0, set: Some(set), unset, now, ..Default::default() };
         self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
@@ -279,7 +280,7 @@ impl Client {
         let set = Some(pb::Kept { locked, ..Default::default() });
         let unset = Vec::from_iter(locked.is_none().then_some(retention::LOCKED));
         // It ends nothing, so it need not wait for a day.
-        let op = pb::SetRetention { directory: directory.0, set, unset, now: true };
+        let op = pb::SetRetention { directory: directory.0, set, unset, now: true, ..Default::default() };
         self.change(directory, write_op::Op::SetRetention(op)).await
     }
 
@@ -297,13 +298,7 @@ impl Client {
             .unwrap_or_default()
             .snapshot
             .map(retention::of_snapshot);
-        let own = own.map(|kept| pb::Retention {
-            kept: Some(kept),
-            before: Vec::new(),
-            share: None,
-            tiers: None,
-            quotas: Vec::new(),
-        });
+        let own = own.map(|kept| pb::Retention { kept: Some(kept), ..Default::default() });
         let changed = retention::changed(own, set, unset, self.now(), true).map_err(ClientError::Invalid)?;
         let kept = changed.and_then(|retention| retention.kept).unwrap_or_default();
         let value = retention::to_snapshot(&kept)

@@ -7,6 +7,7 @@
 pub(crate) mod find;
 pub(crate) mod handover;
 mod keys;
+pub(crate) mod lifetimes;
 mod policies;
 pub(crate) mod request;
 mod rights;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use eggs_proto::pb::VersioningChange;
 use eggs_proto::pb::write_op::Op;
-use eggs_proto::retention::{self, Word};
+use eggs_proto::retention::{self, Lifetime, Word};
 use eggs_proto::{InodeId, pb, policy, totals};
 
+use super::lifetimes::LifetimeChange;
 use crate::Client;
 use crate::error::Result;
 use crate::totals::limits::Limits;
@@ -20,6 +22,8 @@ pub(super) enum Policy {
     Share(bool),
     Tiers(pb::Tiers),
     Quota(Limits),
+    Lifetime(Lifetime, u64),
+    Versioning(VersioningChange),
 }
 
 impl Policy {
@@ -35,10 +39,12 @@ impl Policy {
     }
 
     /// No pattern here has a wildcard, so a new policy cannot be forgotten. It goes last, because the positions are stored.
-    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 13] {
+    fn table(own: &Policies) -> [(&'static str, Option<Policy>); 17] {
         let Policies { span, block, stripe, snapshot: _, retention: _ } = own.clone();
-        let pb::Retention { kept, share, tiers, quotas, before: _ } = retention::own(own).unwrap_or_default();
-        let pb::Kept { keep_ns, versions, daily, weekly, locked } = kept.unwrap_or_default();
+        let pb::Retention { kept, share, tiers, quotas, versioning: _, before: _ } =
+            retention::own(own).unwrap_or_default();
+        let pb::Kept { keep_ns, versions, daily, weekly, locked, noncurrent_ns, expire_ns, object_lock_ns } =
+            kept.unwrap_or_default();
         let pb::Tiers { cloud_ns, local_ns, spill } = tiers.unwrap_or_default();
         let time = keep_ns.map(Duration::from_nanos);
 
@@ -47,6 +53,10 @@ impl Policy {
         let kept = |word, value| (value != KeptPast::default()).then_some(Policy::Kept(word, value));
         let tiers = |value: pb::Tiers| value.if_set().map(Policy::Tiers);
         let quota = |quota: &pb::Quota| Policy::Quota(Limits::from_wire(*quota));
+        let lifetime =
+            |word: Lifetime, ns: Option<u64>| (word.name(), ns.map(|ns| Policy::Lifetime(word, ns)));
+        let versioning = pb::Versioning::of(own)
+            .map(|own| if own.is_on() { VersioningChange::On } else { VersioningChange::Suspend });
         [
             ("span", layout(PolicyKind::PolicySpan, Policies { span, ..Default::default() })),
             ("block", layout(PolicyKind::PolicyBlock, Policies { block, ..Default::default() })),
@@ -61,6 +71,11 @@ impl Policy {
             ("spill", tiers(pb::Tiers { spill, ..Default::default() })),
             ("quota", quotas.first().map(quota)),
             ("locked", locked.map(Policy::Locked)),
+            lifetime(Lifetime::Noncurrent, noncurrent_ns),
+            lifetime(Lifetime::Expire, expire_ns),
+            // It must be unset before `versioning`.
+            lifetime(Lifetime::ObjectLock, object_lock_ns),
+            ("versioning", versioning.map(Policy::Versioning)),
         ]
     }
 
@@ -70,7 +85,7 @@ impl Policy {
 
     /// Whether the admin of its directory may set it, and a writer may not.
     pub fn is_of_admin(&self) -> bool {
-        matches!(self, Policy::Kept(..) | Policy::Locked(_) | Policy::Share(_))
+        !matches!(self, Policy::Layout(..) | Policy::Tiers(_) | Policy::Quota(_))
     }
 
     /// Adds to `policies` what decides who may end this one.
@@ -82,6 +97,12 @@ impl Policy {
             }
             Policy::Share(share) => policy::set_share(policies, Some(share)),
             Policy::Quota(limits) => totals::set_quota(policies, limits.to_wire(InodeId::NULL)),
+            Policy::Lifetime(word, ns) => {
+                word.put(policies.retention.get_or_insert_default().kept.get_or_insert_default(), Some(ns));
+            }
+            Policy::Versioning(_) => {
+                policies.retention.get_or_insert_default().versioning = Some(pb::Versioning::default());
+            }
             Policy::Layout(..) | Policy::Tiers(_) => {}
         }
     }
@@ -100,6 +121,13 @@ impl Policy {
             }
             // Otherwise a writer could end the history of any tree, by publishing it over a directory with a limit.
             Policy::Quota(limits) => client.set_limits_since(directory, *limits, client.now()).await,
+            Policy::Lifetime(word, ns) => {
+                let change = LifetimeChange::new().set(*word, Duration::from_nanos(*ns));
+                client.set_lifetimes_inode(directory, &change).await
+            }
+            Policy::Versioning(change) => {
+                client.set_lifetimes_inode(directory, &LifetimeChange::new().versioning(*change)).await
+            }
         }
     }
 
@@ -116,6 +144,13 @@ impl Policy {
                 client.change(directory, Op::SetTiers(op)).await
             }
             Policy::Quota(_) => client.set_limits(directory, Limits::default()).await,
+            Policy::Lifetime(word, _) => {
+                client.set_lifetimes_inode(directory, &LifetimeChange::new().unset(*word).at_once(true)).await
+            }
+            Policy::Versioning(_) => {
+                let change = LifetimeChange::new().versioning(VersioningChange::Unset).at_once(true);
+                client.set_lifetimes_inode(directory, &change).await
+            }
         }
     }
 }

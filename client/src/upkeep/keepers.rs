@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-use eggs_client_core::retention::{Places, Rule};
+use eggs_client_core::retention::{Places, Rule, Said};
 use eggs_client_core::snapshot_paths::Ways;
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
@@ -21,6 +21,7 @@ pub struct Keepers {
     read_at: Time,
     is_partial: bool,
     purge_fence: Time,
+    has_object_locks: bool,
     places: Mutex<Places>,
     /// Why a way is unknown. The shards are not asked again for this reading, since each try may take the whole timeout.
     failed: OnceLock<ClientError>,
@@ -53,7 +54,7 @@ impl Keepers {
     /// For a later reading. If it has the same snapshots, their ways are not asked for again.
     pub(crate) fn renewed(
         &self,
-        pb::ListPinsReply { pins, read_at, is_partial, purge_fence }: pb::ListPinsReply,
+        pb::ListPinsReply { pins, read_at, is_partial, purge_fence, objects_locked_until }: pb::ListPinsReply,
     ) -> Keepers {
         let snapshots = match self.pins() == pins {
             true => self.snapshots.clone(),
@@ -64,6 +65,7 @@ impl Keepers {
             read_at: Time(read_at),
             is_partial,
             purge_fence: Time(purge_fence),
+            has_object_locks: objects_locked_until != 0,
             ..Keepers::default()
         }
     }
@@ -83,6 +85,11 @@ impl Keepers {
         self.purge_fence
     }
 
+    /// Whether any file of the cluster may be locked until a date.
+    pub(crate) fn has_object_locks(&self) -> bool {
+        self.has_object_locks
+    }
+
     /// Whether there may be snapshots that this user cannot see.
     pub(crate) fn is_partial(&self) -> bool {
         self.is_partial
@@ -99,6 +106,11 @@ impl Keepers {
     /// The rule for the dead entries of a directory. `grace_ns` is how long everything is kept after its death.
     pub async fn rule(&self, upkeep: &Upkeep, directory: InodeId, grace_ns: u64) -> Result<Rule> {
         self.with_places(upkeep, directory, |places| places.rule(directory, self.pins(), grace_ns)).await
+    }
+
+    /// See [`Places::expire_values`].
+    pub async fn expire_values(&self, upkeep: &Upkeep, directory: InodeId) -> Result<Vec<Said>> {
+        self.with_places(upkeep, directory, |places| places.expire_values(directory)).await
     }
 
     /// Calls `look` when all places of a directory are known.

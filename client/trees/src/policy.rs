@@ -9,26 +9,29 @@
 //! # Ok(()) }
 //! ```
 
-use std::collections::BTreeMap;
+mod lifetimes;
+mod shortage;
+
 use std::str::FromStr;
 use std::time::Duration;
 
 use eggs_client::{DirectoryPolicies, KeptPast, Policies, PolicyKind};
 use eggs_proto::flags;
-use eggs_proto::limits::CLASS_CLOUD;
-use eggs_proto::pb::{BlockServiceInfo, Kept, Shape, SnapshotPolicy, Tiers};
-use eggs_proto::policy::{class_name, layout_name, share};
-use eggs_proto::retention::{self, Word};
+use eggs_proto::pb::{Kept, SnapshotPolicy, Tiers, Versioning};
+use eggs_proto::policy::share;
+use eggs_proto::retention::{self, Lifetime, Word};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
+use self::lifetimes::Lifetimes;
+pub use self::shortage::{Shortage, shortages};
 use crate::policy_text::{self as text, KINDS, Parsed};
 use crate::retention::collect_and_estimate;
 use crate::run::Run;
 use crate::{About, ClusterPath, Collectable, Error, Result, Trees};
 
 /// One policy with its value, parsed from text: `span=4K:inline,64M:4+2`, `block=1M:FLASH,HDD`, `stripe=1M`, `share=on`, `cloud=1h`, `local=30d`, `spill=CLOUD`, `keep=30d`,
-/// `versions=100`, `daily=7`, `weekly=5`, `locked=on`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
+/// `versions=100`, `daily=7`, `weekly=5`, `locked=on`, `versioning=on`, `noncurrent=30d`, `expire=90d`, `object-lock=on`, or `snapshot=30d,100v` for `keep` and `versions`. Sizes are powers of 1024.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting(Parsed);
 
@@ -48,6 +51,8 @@ pub struct Kinds {
     locked: bool,
     share: bool,
     tiers: Tiers,
+    versioning: bool,
+    lifetimes: Vec<Lifetime>,
 }
 
 impl FromStr for Kinds {
@@ -60,6 +65,12 @@ impl FromStr for Kinds {
         if name == "locked" {
             return Ok(Kinds { locked: true, ..Kinds::default() });
         }
+        if let Some(word) = text::lifetime(name) {
+            return Ok(Kinds { lifetimes: vec![word], ..Kinds::default() });
+        }
+        if name == "versioning" {
+            return Ok(Kinds { versioning: true, ..Kinds::default() });
+        }
         if name == "share" {
             return Ok(Kinds { share: true, ..Kinds::default() });
         }
@@ -70,7 +81,15 @@ impl FromStr for Kinds {
             let kinds = KINDS.iter().map(|(_, kind)| *kind);
             let stored = kinds.filter(|kind| *kind != PolicyKind::PolicySnapshot).collect();
             let tiers = Tiers { cloud_ns: Some(0), local_ns: Some(0), spill: Some(false) };
-            return Ok(Kinds { stored, words: Word::ALL.to_vec(), locked: true, share: false, tiers });
+            return Ok(Kinds {
+                stored,
+                words: Word::ALL.to_vec(),
+                locked: true,
+                share: false,
+                tiers,
+                versioning: true,
+                lifetimes: Lifetime::ALL.to_vec(),
+            });
         }
         Ok(match text::kind(name).map_err(Error::invalid)? {
             PolicyKind::PolicySnapshot => Kinds { words: Word::OF_SNAPSHOT.to_vec(), ..Kinds::default() },
@@ -93,6 +112,7 @@ pub struct PolicyChange {
     unset_share: bool,
     tiers: Tiers,
     unset_tiers: Tiers,
+    lifetimes: Lifetimes,
     at_once: bool,
 }
 
@@ -120,6 +140,8 @@ impl PolicyChange {
                 return Err(Error::invalid("each policy can be given only once"));
             }
             Parsed::Tiers(word) => self.tiers = self.tiers.over(word),
+            Parsed::Versioning(change) => self.lifetimes.set_versioning(change)?,
+            Parsed::Lifetime(word, ns) => self.lifetimes.set(word, ns)?,
             Parsed::Kept(more) => {
                 let kept = self.kept;
                 // `lines` has both `snapshot=30d` and `keep=30d`, and scripts pass them on.
@@ -134,7 +156,7 @@ impl PolicyChange {
                     versions: more.versions.or(kept.versions),
                     daily: more.daily.or(kept.daily),
                     weekly: more.weekly.or(kept.weekly),
-                    locked: None,
+                    ..Kept::default()
                 };
             }
         }
@@ -146,6 +168,8 @@ impl PolicyChange {
         self.unset_words.extend(kinds.words);
         self.unset_locked |= kinds.locked;
         self.unset_share |= kinds.share;
+        self.lifetimes.unset_versioning |= kinds.versioning;
+        self.lifetimes.unset.extend(kinds.lifetimes);
         self.unset_tiers = self.unset_tiers.over(kinds.tiers);
         self.stored.extend(kinds.stored.into_iter().map(|kind| (kind, None)));
         self
@@ -205,6 +229,7 @@ impl Trees {
             let is_about_past = *kept != Kept::default() || !unset_words.is_empty();
             // What needs an admin comes first: if the caller is not one, nothing has been changed.
             let changes_locking = self.change_locking(path, change).await?;
+            let changes_lifetimes = self.change_lifetimes(path, change).await?;
             if share.is_some() || *unset_share {
                 client.set_sharing(path, *share).await.about(path)?;
             }
@@ -236,11 +261,22 @@ impl Trees {
                 changed.shortages = Some(shortages(&changed.policies.effective, &map.block_services));
             }
             // The janitor looks at the policies again when it gets a job to collect.
-            if is_about_past || changes_locking {
+            if is_about_past || changes_locking || changes_lifetimes {
                 changed.collectable = collect_and_estimate(&Run::new(self), path, *at_once).await?;
             }
             Ok(changed)
         })
+    }
+
+    /// Changes `versioning`, `noncurrent`, `expire` and `object-lock`. Returns whether the change is about them.
+    async fn change_lifetimes(&self, path: &ClusterPath, change: &PolicyChange) -> Result<bool> {
+        if change.lifetimes == Lifetimes::default() {
+            return Ok(false);
+        }
+        let policies = self.client.policies(path).await.about(path)?;
+        let Some(lifetimes) = change.lifetimes.change_of(&policies) else { return Ok(false) };
+        self.client.set_lifetimes(path, &lifetimes.at_once(change.at_once)).await.about(path)?;
+        Ok(true)
     }
 
     /// Sets or unsets `locked`. Returns whether the change is about that.
@@ -268,7 +304,7 @@ pub struct Line {
     pub is_own: bool,
 }
 
-/// The policies that hold in a directory. `keep`, `versions`, `daily`, `weekly`, `locked`, `share` and the words on buckets are listed only if they are set there or above.
+/// The policies that hold in a directory. All but `snapshot`, `span`, `block` and `stripe` are listed only if they are set there or above.
 pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let DirectoryPolicies { own, effective } = policies;
     let is_own = [own.snapshot.is_some(), own.span.is_some(), own.block.is_some(), own.stripe.is_some()];
@@ -295,7 +331,7 @@ pub fn lines(policies: &DirectoryPolicies) -> Vec<Line> {
     let tiers = text::tier_texts(Tiers::of(effective)).into_iter().zip(text::tier_texts(Tiers::of(own)));
     let tiers =
         tiers.filter_map(|((name, text), (_, own))| Some(Line { name, text: text?, is_own: own.is_some() }));
-    stored.chain(words).chain(locked).chain(share).chain(tiers).collect()
+    stored.chain(words).chain(locked).chain(share).chain(tiers).chain(lifetimes::lines(policies)).collect()
 }
 
 /// The names and texts of `snapshot`, `span`, `block` and `stripe`.
@@ -322,7 +358,11 @@ pub fn json(policies: &Policies) -> Value {
             "daily": kept.daily,
             "weekly": kept.weekly,
             "locked": kept.locked,
+            "noncurrent_ns": kept.noncurrent_ns,
+            "expire_ns": kept.expire_ns,
+            "object_lock_ns": kept.object_lock_ns,
         })),
+        "versioning": Versioning::of(policies).map(Versioning::text),
         "span": policies.span.as_ref().map(|policy| policy.rules.iter().map(|rule| json!({
             "max_size": rule.max_size,
             "data": rule.data,
@@ -342,78 +382,9 @@ pub fn json(policies: &Policies) -> Value {
     })
 }
 
-/// A layout for which there are too few disks or failure domains. It displays as a sentence.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage {
-    /// Whether such files cannot be written. Otherwise they are only less safe.
-    pub prevents_writes: bool,
-    text: String,
-}
-
-impl std::fmt::Display for Shortage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-/// What the layouts in `policies` need, and these disks do not have.
-pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortage> {
-    let (Some(span), Some(block)) = (&policies.span, &policies.block) else { return Vec::new() };
-    let mut warnings = Vec::new();
-    for rule in span.rules.iter().filter(|rule| rule.data > 0) {
-        let size = rule.max_size.div_ceil(rule.data);
-        let class =
-            block.rules.iter().find(|rule| rule.max_size >= size).map_or(0, |rule| rule.storage_class);
-        let usable = |disk: &&BlockServiceInfo| {
-            disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only
-        };
-        let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
-        if class == u32::from(CLASS_CLOUD) && usable.iter().all(|disk| flags::is_bucket(disk.flags)) {
-            let text = "no bucket takes blocks: such files cannot be written".to_owned();
-            warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
-            continue;
-        }
-        let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
-        usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
-        let needed = (rule.data + rule.parity) as usize;
-        let (layout, class) = (layout_name(rule.data, rule.parity), class_name(class));
-        if usable.len() < needed {
-            let text = format!(
-                "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
-                usable.len()
-            );
-            warnings.push(Shortage { prevents_writes: true, text });
-        } else if domains.len() < needed {
-            let shape = Shape { data: rule.data, parity: rule.parity, ..Default::default() };
-            let what =
-                match rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
-                    true => "crowded, which does no harm",
-                    false => "exposed, and be lost with one domain",
-                };
-            let text = format!(
-                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
-                domains.len()
-            );
-            warnings.push(Shortage { prevents_writes: false, text });
-        }
-    }
-    warnings.dedup();
-    warnings
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn disks(count: u64, domains: u64) -> Vec<BlockServiceInfo> {
-        let disk = |n| BlockServiceInfo {
-            id: n,
-            storage_class: 3,
-            failure_domain: format!("d{}", n % domains),
-            ..BlockServiceInfo::default()
-        };
-        (0..count).map(disk).collect()
-    }
 
     #[test]
     fn what_policy_get_prints_can_be_set() {
@@ -440,20 +411,6 @@ mod tests {
             _ => panic!(),
         };
         assert!(keep_ns.is_some() && versions.is_some() && daily.or(weekly).is_none());
-    }
-
-    #[test]
-    fn too_few_disks_or_domains_are_warned_of() {
-        let policies = eggs_proto::policy::defaults();
-        assert_eq!(shortages(&policies, &disks(6, 6)), []);
-        let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
-        assert!(few.prevents_writes && few.text.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
-        let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
-        assert!(near.text.contains("will be crowded"), "{near}");
-        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.text.contains("will be exposed")));
-        let mut broken = disks(6, 6);
-        broken[0].flags = flags::NO_WRITE;
-        assert_eq!(shortages(&policies, &broken).len(), 1);
     }
 
     #[test]

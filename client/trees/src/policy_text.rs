@@ -9,10 +9,10 @@ use std::time::Duration;
 use eggs_client::{Policies, PolicyKind};
 use eggs_proto::limits::{BLOCK_BYTES_MAX, CLASS_CLOUD};
 use eggs_proto::pb::{
-    BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy, Tiers,
+    BlockPolicy, BlockRule, Kept, SnapshotPolicy, SpanPolicy, SpanRule, StripePolicy, Tiers, VersioningChange,
 };
 use eggs_proto::policy::{self, class_name, layout_name};
-use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Word};
+use eggs_proto::retention::{self, ALL_TIME, ALL_VERSIONS, Lifetime, Word};
 use eggs_proto::tiers::NEVER;
 
 /// All kinds, with their names.
@@ -36,6 +36,9 @@ pub(crate) enum Parsed {
     Share(bool),
     /// One word on when spans move to a bucket.
     Tiers(Tiers),
+    Versioning(VersioningChange),
+    /// In nanoseconds.
+    Lifetime(Lifetime, u64),
 }
 
 /// Parses `span=…`, `block=…`, `stripe=…`, `share=…`, `snapshot=…`, or a word on how long the past is kept.
@@ -46,6 +49,12 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
         let kept = kept(word, rest)?;
         retention::validate(&kept)?;
         return Ok(Parsed::Kept(kept));
+    }
+    if let Some(word) = lifetime(name) {
+        return lifetime_ns(word, rest).map(|ns| Parsed::Lifetime(word, ns));
+    }
+    if name == "versioning" {
+        return versioning(rest).map(Parsed::Versioning);
     }
     if name == "share" {
         return switch(name, rest).map(Parsed::Share);
@@ -66,6 +75,42 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
     }
     policy::validate(&value)?;
     Ok(Parsed::Stored { kind, value })
+}
+
+fn versioning(text: &str) -> Result<VersioningChange, String> {
+    match text {
+        "on" => Ok(VersioningChange::On),
+        "suspended" => Ok(VersioningChange::Suspend),
+        _ => Err(format!("versioning: '{text}': on or suspended is expected; `policy unset` ends it")),
+    }
+}
+
+/// Finds a word on how long files and their versions last.
+pub(crate) fn lifetime(name: &str) -> Option<Lifetime> {
+    Lifetime::ALL.into_iter().find(|word| word.name() == name)
+}
+
+fn lifetime_ns(word: Lifetime, text: &str) -> Result<u64, String> {
+    let (named_ns, named) = word.named_value();
+    if text == named {
+        return Ok(named_ns);
+    }
+    let wrong = || format!("{}: '{text}': {named} or a time is expected, as in 30d or 12h", word.name());
+    let time = humantime::parse_duration(text).map_err(|_| wrong())?;
+    if word == Lifetime::Expire && time.is_zero() {
+        // People may take it for "off".
+        return Err("expire: 0 would delete every file at once; use never, or a time".to_owned());
+    }
+    let ns = u64::try_from(time.as_nanos()).unwrap_or(ALL_TIME);
+    let mut kept = Kept::default();
+    word.put(&mut kept, Some(ns));
+    retention::validate(&kept).map(|()| ns)
+}
+
+/// The text of a value of such a word.
+pub(crate) fn lifetime_text(word: Lifetime, ns: u64) -> String {
+    let (named_ns, named) = word.named_value();
+    if ns == named_ns { named.to_owned() } else { time_text(Duration::from_nanos(ns)) }
 }
 
 /// The word of this name, with any value.
@@ -150,7 +195,7 @@ pub(crate) fn value_text(word: Word, value: u64) -> String {
 pub(crate) fn kind(name: &str) -> Result<PolicyKind, String> {
     let found = KINDS.iter().find(|(known, _)| *known == name);
     found.map(|(_, kind)| *kind).ok_or_else(|| {
-        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked or snapshot")
+        format!("unknown policy '{name}'; use span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, snapshot, versioning, noncurrent, expire or object-lock")
     })
 }
 
@@ -332,13 +377,7 @@ mod tests {
     fn how_long_the_past_is_kept_is_said_in_words() {
         let set = |typed: &str| {
             let Parsed::Kept(kept) = parse(typed).unwrap() else { panic!("{typed}") };
-            let retention = Some(eggs_proto::pb::Retention {
-                kept: Some(kept),
-                before: Vec::new(),
-                share: None,
-                tiers: None,
-                quotas: Vec::new(),
-            });
+            let retention = Some(eggs_proto::pb::Retention { kept: Some(kept), ..Default::default() });
             Policies { retention, ..Policies::default() }
         };
         for typed in [
@@ -360,6 +399,21 @@ mod tests {
         }
         assert_eq!(word_text(&set("keep=all"), Word::Versions), None);
         assert_eq!(word_text(&set("snapshot=30d"), Word::Versions).as_deref(), Some("all"));
+    }
+
+    #[test]
+    fn lifetimes_are_printed_as_they_are_typed() {
+        for typed in [
+            "noncurrent=all",
+            "noncurrent=30d",
+            "expire=never",
+            "expire=90m",
+            "object-lock=on",
+            "object-lock=7d",
+        ] {
+            let Parsed::Lifetime(word, ns) = parse(typed).unwrap() else { panic!("{typed}") };
+            assert_eq!(format!("{}={}", word.name(), lifetime_text(word, ns)), typed);
+        }
     }
 
     #[test]
@@ -393,6 +447,10 @@ mod tests {
             ("snapshot=some", "'some'"),
             ("keep=some", "'some'"),
             ("locked=30d", "on or off"),
+            ("versioning=off", "on or suspended"),
+            ("expire=all", "never or a time"),
+            ("expire=0s", "would delete every file"),
+            ("object-lock=101y", "at most"),
             ("versions=-1", "'-1' is not a valid number"),
             ("versions=20000", "at most"),
         ] {

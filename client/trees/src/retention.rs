@@ -10,14 +10,14 @@ use eggs_janitor_core::collect::Verdict;
 use eggs_janitor_core::needs::{DeadName, Destroyer, Reason};
 use eggs_janitor_core::places::{Rule, Said};
 use eggs_proto::limits::{GRACE, LEVEL_PAST};
-use eggs_proto::retention::Word;
+use eggs_proto::retention::{Lifetime, Word};
 use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
 pub use self::preview::Collectable;
 pub(crate) use self::preview::collect_and_estimate;
 use crate::error::unless_refused;
-use crate::policy_text::value_text;
+use crate::policy_text::{lifetime_text, value_text};
 use crate::{About, ClusterPath, Result, Trees};
 
 /// How long the cluster keeps something that was deleted, as policies and snapshots are now.
@@ -35,7 +35,7 @@ pub enum KeptUntil {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FormerPolicy {
-    /// `keep` or `versions`.
+    /// `keep`, `versions`, `noncurrent` or `expire`.
     pub name: &'static str,
     /// Its value, as people type it.
     pub text: String,
@@ -60,7 +60,10 @@ impl Trees {
                 return Ok(Vec::new());
             };
             let directory = self.client.directory(path).await.about(path)?.inode();
-            Ok(former(&retention.rule(directory).await.about(path)?, retention.now))
+            let mut all = former(&retention.rule(directory).await.about(path)?, retention.now);
+            let expire = retention.keepers.expire_values(&retention.upkeep, directory).await.about(path)?;
+            all.extend(former_lifetime(Lifetime::Expire, &expire, retention.now));
+            Ok(all)
         })
     }
 }
@@ -121,15 +124,13 @@ impl Retention {
 
     /// What becomes of a death. `newer` is the number of old versions of the name that died later.
     async fn judge(&self, death: &Death, newer: u32) -> Result<Verdict, ClientError> {
-        let verdict =
-            self.rule(death.directory).await?.judge(death.created_at, death.died_at, newer, self.now);
-        if verdict != Verdict::Goes {
-            return Ok(verdict);
-        }
         let Death { directory, name, died_at, target, .. } = death;
-        match self.upkeep.dead_entry(*directory, name, *died_at, *target).await? {
-            Some(mut entry) => self.released(*directory, &mut entry).await,
-            None => Ok(Verdict::Goes),
+        let Some(mut entry) = self.upkeep.dead_entry(*directory, name, *died_at, *target).await? else {
+            return Ok(Verdict::Goes);
+        };
+        match self.rule(*directory).await?.judge(&entry, newer, self.now) {
+            Verdict::Goes => self.released(*directory, &mut entry).await,
+            kept => Ok(kept),
         }
     }
 
@@ -147,7 +148,10 @@ impl Retention {
             Some(Reason::Retention(until) | Reason::OldName(_, until) | Reason::InUse(until)) => {
                 Verdict::Stays(until)
             }
-            Some(Reason::HardLink) => Verdict::Stays(Time::MAX),
+            Some(Reason::ObjectLock(state)) if !state.has_legal_hold => {
+                Verdict::Stays(Time(state.locked_until))
+            }
+            Some(Reason::HardLink | Reason::ObjectLock(_)) => Verdict::Stays(Time::MAX),
         })
     }
 }
@@ -169,23 +173,37 @@ fn still_hold(said: &[Said], now: Time) -> Vec<&Said> {
     before
 }
 
-/// Of several values of a word that still hold, this takes the one that keeps most.
+/// Of several values of a word that still hold, the one that keeps most.
+fn longest(said: &[Said], now: Time) -> Option<&Said> {
+    still_hold(said, now).into_iter().max_by_key(|said| (said.value, said.ends))
+}
+
 fn former(rule: &Rule, now: Time) -> Vec<FormerPolicy> {
-    let longest = |(word, said): (Word, &Vec<Said>)| {
-        let said = still_hold(said, now).into_iter().max_by_key(|said| (said.value, said.ends))?;
+    let of_word = |(word, said): (Word, &Vec<Said>)| {
+        let said = longest(said, now)?;
         Some(FormerPolicy { name: word.name(), text: value_text(word, said.value), until: said.ends })
     };
-    [(Word::Keep, &rule.keep), (Word::Versions, &rule.versions)].into_iter().filter_map(longest).collect()
+    let words = [(Word::Keep, &rule.keep), (Word::Versions, &rule.versions)].into_iter().filter_map(of_word);
+    let noncurrent = Vec::from_iter(rule.noncurrent.times().copied());
+    words.chain(former_lifetime(Lifetime::Noncurrent, &noncurrent, now)).collect()
+}
+
+fn former_lifetime(word: Lifetime, said: &[Said], now: Time) -> Option<FormerPolicy> {
+    let said = longest(said, now)?;
+    Some(FormerPolicy { name: word.name(), text: lifetime_text(word, said.value), until: said.ends })
 }
 
 /// When the last of the policies that were set before ends, so that only the present ones hold. `now` if none of them still holds.
 fn in_force_from(rule: &Rule, now: Time) -> Time {
-    let before = [&rule.keep, &rule.versions].into_iter().flat_map(|said| still_hold(said, now));
+    let noncurrent = Vec::from_iter(rule.noncurrent.times().copied());
+    let before = [&rule.keep, &rule.versions, &noncurrent].into_iter().flat_map(|said| still_hold(said, now));
     before.map(|said| said.ends).max().unwrap_or(now)
 }
 
 #[cfg(test)]
 mod tests {
+    use eggs_janitor_core::places::Noncurrent;
+
     use super::*;
 
     #[test]
@@ -205,7 +223,7 @@ mod tests {
         ];
         let all = Said { value: Word::Versions.unsaid(), left: Time::MAX, ends: Time(9) };
         let versions = vec![all, Said { value: 10, ends: Time::MAX, ..all }];
-        let rule = Rule { keep, versions, pins: Vec::new(), grace_ns: 0 };
+        let rule = Rule { keep, versions, noncurrent: Noncurrent::default(), pins: Vec::new(), grace_ns: 0 };
         let told = former(&rule, Time(5));
         let told: Vec<_> =
             told.iter().map(|former| (former.name, former.text.as_str(), former.until.0)).collect();
@@ -218,7 +236,10 @@ mod tests {
         let before = |value, ends| Said { ends: Time(ends), ..present(value) };
         let from = |keep: &[Said], versions: &[Said]| {
             let (keep, versions) = (keep.to_vec(), versions.to_vec());
-            in_force_from(&Rule { keep, versions, pins: Vec::new(), grace_ns: 0 }, Time(5))
+            in_force_from(
+                &Rule { keep, versions, noncurrent: Noncurrent::default(), pins: Vec::new(), grace_ns: 0 },
+                Time(5),
+            )
         };
         assert_eq!(from(&[before(10, 99), present(20)], &[present(9)]), Time(5));
         assert_eq!(

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use eggs_client::DirectoryPolicies;
 use eggs_proto::Time;
+use eggs_proto::retention::{ALL_TIME, Lifetime};
 use eggs_trees::policy::{self, Kinds, Line, PoliciesChanged, PolicyChange, Setting};
 use eggs_trees::{About, ClusterPath, Collectable, FormerPolicy, Trees, glob, times};
 use jiff::tz::TimeZone;
@@ -18,6 +19,7 @@ use crate::output::{Out, count, json_time, size, with_path};
 /// A directory takes the policies that are not set on it from its parent. Four say how files are stored: span (how
 /// pieces of files are stored, by their length), block (on which kind of disk), stripe (the size of cells), share
 /// (whether files share contents). Three say when they move to a bucket: cloud, local, spill. Five say how long deleted files and old versions are kept: keep, versions, daily, weekly, locked.
+/// Four say how long files and their S3 versions last: versioning, noncurrent, expire, object-lock.
 #[derive(Debug, Args)]
 pub struct Policy {
     #[command(subcommand)]
@@ -67,6 +69,10 @@ Policies, as `policy get` prints them (sizes are powers of 1024):
   daily=N weekly=N       one snapshot is made each day or week, and kept for N days or weeks.
   locked=on|off          these snapshots are locked until they end: no login can remove them or purge what they have.
   snapshot=30d,10v       the same as keep=30d versions=10.
+  versioning=on          replaced and deleted files stay as S3 versions, beyond keep and versions; or suspended.
+  noncurrent=TIME        those versions go TIME after they were replaced or deleted; or all. Turns versioning on.
+  expire=TIME            files of this age are deleted; or never. Their space returns after keep and noncurrent.
+  object-lock=on|TIME    versions can be locked until a date; uploads through S3 are locked for TIME. Turns versioning on.
   Policies that are not named stay as they are. Everything is kept for an hour after it was deleted.
 
 Examples:
@@ -74,6 +80,7 @@ Examples:
   eggsctl policy set /backup span=64K:mirror3,8M:4+2,64M:10+4
   eggsctl policy set /photos block=1M:FLASH,HDD stripe=1M
   eggsctl policy set /archive cloud=1h local=30d spill=CLOUD
+  eggsctl policy set /logs expire=90d
   eggsctl policy set /scratch span=64M:mirror1 snapshot=1d")]
 struct PolicySet {
     /// If less is kept than before, begin at once instead of a day later
@@ -100,7 +107,7 @@ struct PolicyUnset {
     /// The directory
     #[arg(value_name = "PATH", value_parser = crate::args::path())]
     path: ClusterPath,
-    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, snapshot (keep and versions), or all (but share)
+    /// span, block, stripe, share, cloud, local, spill, keep, versions, daily, weekly, locked, versioning, noncurrent, expire, object-lock, snapshot (keep and versions), or all (but share)
     #[arg(required = true, value_name = "KIND")]
     kinds: Vec<Kinds>,
 }
@@ -226,6 +233,11 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
             out.line(format_args!("note: the cluster keeps deleted files for at least {minimum}; `eggsctl purge` removes them sooner"))?;
         }
         out.line(format_args!("note: {}", will_go(estimate)))?;
+    }
+    if Lifetime::Expire.in_policies(&changed.policies.own).is_some_and(|age| age != ALL_TIME) {
+        out.line(format_args!(
+            "note: expired files become history, so their space returns only after `keep` and `noncurrent`"
+        ))?;
     }
     if changed.shortages.is_some() {
         out.line(format_args!(

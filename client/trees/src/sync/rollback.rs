@@ -178,7 +178,8 @@ impl Absent<'_> {
         let own = self.found.policies.clone().unwrap_or_default();
         let kept = retention::own(&own).and_then(|own| own.kept).unwrap_or_default();
         let quota = (!totals::quotas(&own).is_empty()).then_some(Setting::Quota);
-        let policies = (kept != pb::Kept::default()).then_some(Setting::Policies);
+        let has_policies = kept != pb::Kept::default() || pb::Versioning::of(&own).is_some();
+        let policies = has_policies.then_some(Setting::Policies);
         Ok(quota.into_iter().chain(policies).collect())
     }
 

@@ -177,7 +177,9 @@ impl Cell<'_> {
             }
             Setting::Policies => succeed(
                 admin,
-                &format!("policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on"),
+                &format!(
+                    "policy set {directory} keep=90d span=64M:mirror2 share=off cloud=7d locked=on noncurrent=40d expire=400d object-lock=on"
+                ),
             ),
             Setting::Grants => succeed(admin, &format!("grant ann {directory} writer")),
             Setting::Snapshots => {
@@ -294,7 +296,8 @@ impl Cell<'_> {
                 let stored = admin.ok(&format!("stat {probe}")).text();
                 assert!(stored.contains("layout=mirror2"), "{stored}");
                 let inherited = admin.run(["policy", "get", &format!("{directory}/sub")]).code(0).text();
-                for policy in ["keep=90d", "share=off", "cloud=7d", "locked=on"] {
+                let policies = "keep=90d share=off cloud=7d locked=on versioning=on noncurrent=40d expire=400d object-lock=on";
+                for policy in policies.split(' ') {
                     assert!(inherited.contains(policy), "{inherited}");
                 }
                 writer.refused(&format!("rm -r {directory}"), &["its retention"]);

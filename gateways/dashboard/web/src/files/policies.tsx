@@ -22,6 +22,12 @@ const HISTORY: Field[] = [
   ["daily", "Daily snapshots", "How many are kept"],
   ["weekly", "Weekly snapshots", "How many are kept"],
 ];
+const LIFETIMES: Field[] = [
+  ["expire", "Delete files at the age of", "As in 90d, or never"],
+  ["versioning", "S3 versioning", "on, or suspended"],
+  ["noncurrent", "Keep S3 versions for", "As in 30d, or all"],
+  ["object-lock", "Object lock", "on, or a time for all uploads"],
+];
 const STORAGE: Field[] = [
   ["span", "Redundancy by size", "As in 64K:mirror3,64M:4+2"],
   ["block", "Kind of disks", "As in 1M:FLASH,HDD"],
@@ -68,7 +74,7 @@ export function Policies({ path, onClose }: { path: string; onClose: () => void 
   const save = async (field: (name: string) => string) => {
     const text = (name: string) => field(name).trim();
     const isChanged = (name: string) => text(name) !== ownText(loaded.data?.policies.find((policy) => policy.name === name));
-    const names = [...HISTORY, ...STORAGE].map(([name]) => name).filter(isChanged);
+    const names = [...HISTORY, ...LIFETIMES, ...STORAGE].map(([name]) => name).filter(isChanged);
     if (names.length === 0) {
       onClose();
       return "";
@@ -99,6 +105,12 @@ export function Policies({ path, onClose }: { path: string; onClose: () => void 
             <div class="pairs">
               <Fields of={HISTORY} policies={policies} isOpen={isAdmin} />
             </div>
+            <details open={policies.some((policy) => LIFETIMES.some(([name]) => name === policy.name))}>
+              <summary>Expiry and S3 versions</summary>
+              <div class="pairs">
+                <Fields of={LIFETIMES} policies={policies} isOpen={isAdmin} />
+              </div>
+            </details>
             <details>
               <summary>How new files are stored</summary>
               <div class="stack">

@@ -1,0 +1,97 @@
+//! Which layouts a cluster has too few disks or failure domains for.
+
+use std::collections::BTreeMap;
+
+use eggs_client::Policies;
+use eggs_proto::flags;
+use eggs_proto::limits::CLASS_CLOUD;
+use eggs_proto::pb::{BlockServiceInfo, Shape};
+use eggs_proto::policy::{class_name, layout_name};
+
+/// A layout for which there are too few disks or failure domains. It displays as a sentence.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Shortage {
+    /// Whether such files cannot be written. Otherwise they are only less safe.
+    pub prevents_writes: bool,
+    text: String,
+}
+
+impl std::fmt::Display for Shortage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// What the layouts in `policies` need, and these disks do not have.
+pub fn shortages(policies: &Policies, disks: &[BlockServiceInfo]) -> Vec<Shortage> {
+    let (Some(span), Some(block)) = (&policies.span, &policies.block) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for rule in span.rules.iter().filter(|rule| rule.data > 0) {
+        let size = rule.max_size.div_ceil(rule.data);
+        let class =
+            block.rules.iter().find(|rule| rule.max_size >= size).map_or(0, |rule| rule.storage_class);
+        let usable = |disk: &&BlockServiceInfo| {
+            disk.storage_class == class && flags::writable(disk.flags) && !disk.read_only
+        };
+        let usable: Vec<&BlockServiceInfo> = disks.iter().filter(usable).collect();
+        if class == u32::from(CLASS_CLOUD) && usable.iter().all(|disk| flags::is_bucket(disk.flags)) {
+            let text = "no bucket takes blocks: such files cannot be written".to_owned();
+            warnings.extend(usable.is_empty().then_some(Shortage { prevents_writes: true, text }));
+            continue;
+        }
+        let mut domains: BTreeMap<&str, u32> = BTreeMap::new();
+        usable.iter().for_each(|disk| *domains.entry(&disk.failure_domain).or_default() += 1);
+        let needed = (rule.data + rule.parity) as usize;
+        let (layout, class) = (layout_name(rule.data, rule.parity), class_name(class));
+        if usable.len() < needed {
+            let text = format!(
+                "{layout} needs {needed} {class} disks, there are {}: such files can neither be written nor moved to other disks",
+                usable.len()
+            );
+            warnings.push(Shortage { prevents_writes: true, text });
+        } else if domains.len() < needed {
+            let shape = Shape { data: rule.data, parity: rule.parity, ..Default::default() };
+            let what =
+                match rule.parity == 0 || shape.can_be_safe(&domains.values().copied().collect::<Vec<_>>()) {
+                    true => "crowded, which does no harm",
+                    false => "exposed, and be lost with one domain",
+                };
+            let text = format!(
+                "{layout} needs {needed} failure domains with {class} disks, there are {}: spans will be {what}",
+                domains.len()
+            );
+            warnings.push(Shortage { prevents_writes: false, text });
+        }
+    }
+    warnings.dedup();
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disks(count: u64, domains: u64) -> Vec<BlockServiceInfo> {
+        let disk = |n| BlockServiceInfo {
+            id: n,
+            storage_class: 3,
+            failure_domain: format!("d{}", n % domains),
+            ..BlockServiceInfo::default()
+        };
+        (0..count).map(disk).collect()
+    }
+
+    #[test]
+    fn too_few_disks_or_domains_are_warned_of() {
+        let policies = eggs_proto::policy::defaults();
+        assert_eq!(shortages(&policies, &disks(6, 6)), []);
+        let [few] = &shortages(&policies, &disks(5, 5))[..] else { panic!() };
+        assert!(few.prevents_writes && few.text.contains("4+2 needs 6 FLASH disks, there are 5"), "{few}");
+        let [near] = &shortages(&policies, &disks(8, 4))[..] else { panic!() };
+        assert!(near.text.contains("will be crowded"), "{near}");
+        assert!(shortages(&policies, &disks(8, 2)).iter().any(|near| near.text.contains("will be exposed")));
+        let mut broken = disks(6, 6);
+        broken[0].flags = flags::NO_WRITE;
+        assert_eq!(shortages(&policies, &broken).len(), 1);
+    }
+}
