@@ -17,7 +17,9 @@ pub const DEFAULT_LISTEN: &str = "127.0.0.1:9000";
 #[command(mut_arg("advertise", |arg| arg.hide(true)))]
 #[command(mut_arg("tls_certificate", |arg| arg.long("tls-certificate")), mut_arg("tls_key", |arg| arg.long("tls-key")))]
 #[command(mut_arg("plain", |arg| arg.long("plain")), mut_arg("memory", |arg| arg.long("memory")))]
-#[command(mut_arg("region", |arg| arg.long("region")))]
+#[command(mut_arg("region", |arg| arg.long("region")), mut_arg("domains", |arg| arg.long("domain")))]
+#[command(mut_arg("cors_origins", |arg| arg.long("cors-origin")))]
+#[command(mut_arg("anonymous_no_list", |arg| arg.long("anonymous-no-list")))]
 pub struct GatewayArgs {
     #[command(flatten)]
     pub common: CommonArgs,
@@ -66,6 +68,19 @@ pub struct Settings {
     /// The region that buckets report. Signatures for any region are accepted
     #[arg(long = "s3-region", value_name = "NAME", default_value = "us-east-1", value_parser = region)]
     pub(crate) region: String,
+
+    /// Let web pages of these origins use S3, such as `https://app.example.com`, `https://*.example.com` or `*`.
+    /// They still need a signature or a public directory
+    #[arg(long = "s3-cors-origin", value_name = "ORIGIN,…", value_delimiter = ',', value_parser = eggs_s3_core::cors::origin)]
+    pub(crate) cors_origins: Vec<String>,
+
+    /// Also serve each bucket at the host BUCKET.NAME. With other hosts, the path names the bucket
+    #[arg(long = "s3-domain", value_name = "NAME,…", value_delimiter = ',', value_parser = eggs_s3_core::host::domain)]
+    pub(crate) domains: Vec<String>,
+
+    /// Refuse lists to unsigned requests, so that they need the key of a public object to read it
+    #[arg(long = "s3-anonymous-no-list")]
+    pub(crate) anonymous_no_list: bool,
 }
 
 impl Settings {
@@ -76,6 +91,9 @@ impl Settings {
             format!("--s3-region={}", self.region).into(),
         ];
         flags.extend(self.plain.then(|| "--s3-plain".into()));
+        flags.extend(self.anonymous_no_list.then(|| "--s3-anonymous-no-list".into()));
+        flags.extend(self.cors_origins.iter().map(|origin| format!("--s3-cors-origin={origin}").into()));
+        flags.extend(self.domains.iter().map(|domain| format!("--s3-domain={domain}").into()));
         for (flag, file) in [("--s3-tls-certificate", &self.tls_certificate), ("--s3-tls-key", &self.tls_key)]
         {
             if let Some(file) = file {

@@ -21,18 +21,29 @@ use crate::sums::{Claims, Hasher};
 pub type Outcome = Arc<Mutex<Option<S3Result<()>>>>;
 
 pub struct Guarded {
-    pub incoming: RequestBody<Incoming>,
+    incoming: RequestBody<Incoming>,
     pub chunks: Option<Chunks>,
     /// Those of [`Claims::unverified`].
     pub sums: Vec<(Hasher, Claims)>,
-    pub outcome: Outcome,
+    outcome: Outcome,
     /// Received, and not yet cut into chunks.
-    pub unread: Bytes,
+    unread: Bytes,
     /// For `s3s`.
-    pub ready: VecDeque<Bytes>,
+    ready: VecDeque<Bytes>,
 }
 
 impl Guarded {
+    pub fn new(incoming: Incoming, outcome: Outcome) -> Guarded {
+        Guarded {
+            incoming: RequestBody::of_http1(incoming),
+            chunks: None,
+            sums: Vec::new(),
+            outcome,
+            unread: Bytes::new(),
+            ready: VecDeque::new(),
+        }
+    }
+
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, S3Error>> {
         while self.ready.is_empty() {
             if let Some(chunks) = self.chunks.as_mut().filter(|_| !self.unread.is_empty()) {

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use eggs_client::{AccessKey, Client, Directory, InodeId, OpenAccessKey, PUBLISH_PAUSE, Program, Time};
+use eggs_client::{
+    AccessKey, Client, Directory, Grant, InodeId, OpenAccessKey, PUBLISH_PAUSE, Program, Time,
+};
 use eggs_daemon::args::HostArgs;
 use eggs_proto::names::ANONYMOUS_HISTORY;
 use parking_lot::Mutex;
 use s3s::auth::{S3Auth, SecretKey};
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -45,6 +47,18 @@ pub struct Caller {
     pub root: Directory,
     /// Since when the key's path leads there. Unset for `/`, and if it leads elsewhere.
     pub rooted_at: Time,
+}
+
+impl Caller {
+    /// A directory and those above it, without `/`.
+    pub async fn with_those_above(&self, mut directory: InodeId) -> eggs_client::Result<Vec<u64>> {
+        let mut found = Vec::new();
+        while directory != InodeId::ROOT && !directory.is_null() && !found.contains(&directory.0) {
+            found.push(directory.0);
+            directory = self.client.stat_inode(directory).await?.parent.unwrap_or(InodeId::ROOT);
+        }
+        Ok(found)
+    }
 }
 
 #[derive(Debug)]
@@ -141,6 +155,16 @@ impl Callers {
         }
         let public = self.caller(ANONYMOUS_HISTORY, FRESH).await?;
         if public.key.may_read() { Ok(public) } else { Err(unknown(ANONYMOUS_HISTORY)) }
+    }
+
+    /// The grants of unsigned requests.
+    pub async fn public_grants(&self) -> S3Result<Vec<Grant>> {
+        match self.key(ANONYMOUS, VERY_FRESH).await {
+            Ok(known) => Ok(known.key.grants.clone()),
+            // The user exists from its first grant on.
+            Err(error) if *error.code() == S3ErrorCode::AccessDenied => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
     }
 
     async fn key(&self, id: &str, age_max: Duration) -> S3Result<Locked> {

@@ -1,34 +1,37 @@
 //! What every request passes: the guard's look at its signature, `signature`, `rewrite`, and in the parser of
-//! `s3s` the guard's look at its operation.
+//! `s3s` the check of `access`. A preflight is answered at once, and `form` takes the place of the first two
+//! steps for an upload by form.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use bytes::Bytes;
 use eggs_client::Client;
 use eggs_s3_core::chunks::Chunks;
-use eggs_s3_core::guard::{Head, Operation, Signing};
+use eggs_s3_core::guard::{self, Head, Operation, Signing};
 use eggs_s3_core::key;
-use eggs_transfer::{Budget, RequestBody};
-use http::header::{CONNECTION, CONTENT_RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use eggs_transfer::Budget;
+use http::header::{CONNECTION, CONTENT_RANGE, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
-use s3s::access::{S3Access, S3AccessContext};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, S3Error, S3Result, s3_error};
 
+use crate::access::{Access, permitted};
+use crate::address::{Address, Domains};
 use crate::args::Settings;
-use crate::body::{Guarded, Outcome};
-use crate::callers::{Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
-use crate::error::{InS3 as _, with_code};
+use crate::body::Guarded;
+use crate::callers::Callers;
+use crate::cors::{self, Origins};
+use crate::error::InS3 as _;
+use crate::exchange::Exchange;
 use crate::operations::{FIRST_REGION, Operations, Query, WAIT_MAX};
-use crate::rewrite;
 use crate::signature::{Signer, Verdict, Verifier};
-use crate::sums::{Claims, Hasher, text};
+use crate::sums::{Claims, Hasher, as_text, text};
+use crate::{form, rewrite};
 
 /// Stands for an operation with XML, whose name is not known before that is read.
 const ANY_CHANGE: Operation = Operation { name: "change anything", changes: true };
@@ -38,33 +41,67 @@ pub struct Handler {
     service: S3Service,
     budget: Budget,
     pub callers: Callers,
+    domains: Domains,
+    origins: Origins,
+    has_tls: bool,
     /// Gives requests their ids, from a random start.
     next_id: AtomicU64,
-}
-
-/// What is found out about a request while `s3s` has it.
-#[derive(Debug, Default)]
-struct Exchange {
-    operation: OnceLock<&'static str>,
-    /// The region for which the client should sign again.
-    region: OnceLock<&'static str>,
-    body: Outcome,
 }
 
 impl Handler {
     pub fn new(gateway: Client, settings: &Settings) -> Handler {
         let callers = Callers::new(gateway);
         let budget = Budget::new(settings.memory, WAIT_MAX).with_gauge("eggs_s3_memory_bytes");
-        let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), settings));
+        let domains = Domains(settings.domains.as_slice().into());
+        let origins = Origins(settings.cors_origins.as_slice().into());
+        let mut builder = S3ServiceBuilder::new(Operations::new(budget.clone(), origins.clone(), settings));
         // This service sees no signatures, but `s3s` checks access only if it has keys.
         builder.set_auth(callers.clone());
-        builder.set_access(Access { callers: callers.clone() });
+        builder.set_access(Access { callers: callers.clone(), anonymous_lists: !settings.anonymous_no_list });
         builder.set_validation(Directories);
-        let verifier = Verifier::new(callers.clone(), Directories);
-        Handler { verifier, service: builder.build(), budget, callers, next_id: eggs_wire::entropy().into() }
+        Handler {
+            verifier: Verifier::new(callers.clone(), domains.clone(), Directories),
+            service: builder.build(),
+            budget,
+            callers,
+            domains,
+            origins,
+            has_tls: settings.tls_certificate.is_some(),
+            next_id: eggs_wire::entropy().into(),
+        }
     }
 
-    async fn call(&self, request: Request<Body>) -> S3Result<Response<Body>> {
+    async fn route(&self, request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Response<Body>> {
+        let (mut parts, incoming) = request.into_parts();
+        if parts.method == Method::OPTIONS {
+            let _ = exchange.operation.set("Preflight");
+            return cors::preflight(exchange.page.as_ref(), &parts.headers);
+        }
+        let address = Address::of(&parts, &self.domains, self.has_tls)?;
+        parts.extensions.insert(address.clone());
+        parts.extensions.insert(Arc::clone(exchange));
+        let body = Guarded::new(incoming, Arc::clone(&exchange.body));
+        if is_form(&parts) {
+            let _ = exchange.operation.set("PostObject");
+            return Box::pin(self.upload_form(parts, body, &address, exchange)).await;
+        }
+        self.verify_and_run(guard(parts, body, exchange)?, &address).await
+    }
+
+    async fn upload_form(
+        &self,
+        mut parts: Parts,
+        body: Guarded,
+        address: &Address,
+        exchange: &Exchange,
+    ) -> S3Result<Response<Body>> {
+        let body = Body::http_body_unsync(body);
+        let outcome = Arc::clone(&exchange.body);
+        let (file, receipt) = form::begin(&mut parts, body, address, &self.callers, outcome).await?;
+        Ok(receipt.answer(self.run(parts, file).await?))
+    }
+
+    async fn verify_and_run(&self, request: Request<Body>, address: &Address) -> S3Result<Response<Body>> {
         let (mut parts, mut body) = match self.verifier.verify(request).await? {
             Verdict::Verified(request) => request.into_parts(),
             Verdict::Refused(response) => return Ok(response),
@@ -77,18 +114,21 @@ impl Handler {
             parts.extensions.insert(Arc::new(reserved));
             body = xml;
         }
+        address.move_into_path(&mut parts.uri)?;
+        self.run(parts, body).await
+    }
+
+    /// Runs a request whose signer is known, and whose path has its bucket.
+    async fn run(&self, mut parts: Parts, body: Body) -> S3Result<Response<Body>> {
         rewrite::head(&mut parts)?;
         self.service.call(Request::from_parts(parts, body)).await.map_err(|_| s3_error!(InternalError))
     }
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
         let began = Instant::now();
-        let exchange = Arc::<Exchange>::default();
+        let exchange = Arc::new(Exchange { page: self.origins.page(&request), ..Exchange::default() });
         let has_body = !request.body().is_end_stream();
-        let answered = match guard(request, &exchange) {
-            Ok(request) => self.call(request).await,
-            Err(error) => Err(error),
-        };
+        let answered = self.route(request, &exchange).await;
         let body = exchange.body.lock().take();
         let is_read = !has_body || matches!(body, Some(Ok(())));
         let mut response = body.unwrap_or(Ok(())).and(answered).unwrap_or_else(response_of);
@@ -98,6 +138,7 @@ impl Handler {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let operation = *exchange.operation.get().unwrap_or(&"other");
         mend(&mut response, &exchange, id);
+        self.origins.share(exchange.page.as_ref(), response.headers_mut());
         let status = response.status().as_u16();
         tracing::debug!(id, operation, status, took = ?began.elapsed(), "answered");
         metrics::counter!("eggs_s3_requests_total", "operation" => operation, "status" => status.to_string())
@@ -133,20 +174,18 @@ fn response_of(error: S3Error) -> Response<Body> {
     })
 }
 
-/// `s3s` leaves a header that is not text out of the signature.
-fn as_text(headers: &HeaderMap) -> S3Result<Vec<(&str, &str)>> {
-    let all = headers.iter().map(|(name, value)| Ok((name.as_str(), std::str::from_utf8(value.as_bytes())?)));
-    all.collect::<Result<_, std::str::Utf8Error>>()
-        .map_err(|_| s3_error!(InvalidArgument, "headers must be UTF-8"))
+/// `s3s` must never take a request for a form, so any line of the header counts.
+fn is_form(request: &Parts) -> bool {
+    let mut types = request.headers.get_all(CONTENT_TYPE).iter();
+    request.method == Method::POST && types.any(|kind| guard::is_form(kind.as_bytes()))
 }
 
-/// Refuses what `s3s` must not see (S3-1), and wraps the body (S3-5).
-fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Request<Body>> {
-    let (mut parts, incoming) = request.into_parts();
+/// Refuses what `s3s` must not see (S3-1), and tells the body what to check (S3-5).
+fn guard(mut parts: Parts, mut body: Guarded, exchange: &Exchange) -> S3Result<Request<Body>> {
     let query: Query =
         form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
     let head = Head { headers: &as_text(&parts.headers)?, query: &query };
-    let signing = head.signing(parts.method == Method::POST).s3()?;
+    let signing = head.signing().s3()?;
     if let Err(refusal) = head.check_region() {
         let _ = exchange.region.set(FIRST_REGION);
         return Err(refusal).s3();
@@ -158,65 +197,14 @@ fn guard(request: Request<Incoming>, exchange: &Arc<Exchange>) -> S3Result<Reque
         parts.headers.entry(name).or_insert(value);
     }
     let length = text(&parts.headers, "x-amz-decoded-content-length").and_then(|length| length.parse().ok());
-    let chunks = match signing {
+    body.chunks = match signing {
         Signing::Chunks { are_signed } => Some(Chunks::new(are_signed, length.unwrap_or(0))),
         _ => None,
     };
     let claims = Claims::unverified(&parts, &query, signing)?;
-    let sums = claims.into_iter().map(|claims| (Hasher::new(claims.algorithm), claims)).collect();
+    body.sums = claims.into_iter().map(|claims| (Hasher::new(claims.algorithm), claims)).collect();
     parts.extensions.insert(query);
-    parts.extensions.insert(Arc::clone(exchange));
-    let body = Guarded {
-        incoming: RequestBody::of_http1(incoming),
-        chunks,
-        sums,
-        outcome: Arc::clone(&exchange.body),
-        unread: Bytes::new(),
-        ready: VecDeque::new(),
-    };
     Ok(Request::from_parts(parts, Body::http_body_unsync(body)))
-}
-
-/// The caller, if its key allows such an operation. An open cluster ignores passes, so the gateway checks the
-/// role of a key itself.
-async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
-    let may =
-        |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };
-    let mut caller = callers.caller(id, FRESH).await?;
-    if !may(&caller) || operation.name == "ListBuckets" {
-        caller = callers.caller(id, VERY_FRESH).await?;
-    }
-    if !may(&caller) {
-        return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
-    }
-    Ok(caller)
-}
-
-/// `s3s` asks this when it knows the operation, and before it parses its input.
-struct Access {
-    callers: Callers,
-}
-
-#[async_trait::async_trait]
-impl S3Access for Access {
-    async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
-        let query = cx.extensions_mut().get::<Query>().cloned().unwrap_or_default();
-        let operation =
-            Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;
-        if let Some(exchange) = cx.extensions_mut().get::<Arc<Exchange>>() {
-            let _ = exchange.operation.set(operation.name);
-        }
-        if operation.changes
-            && cx.s3_path().get_bucket_name().is_some_and(|name| key::bucket(name).1.is_some())
-        {
-            return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
-        }
-        let Signer(id) = cx.extensions_mut().remove().ok_or_else(|| s3_error!(AccessDenied))?;
-        let caller = permitted(&self.callers, &id, operation).await?;
-        let key = KeyInUse { callers: self.callers.clone(), id };
-        cx.extensions_mut().insert((caller, key));
-        Ok(())
-    }
 }
 
 /// Mounts make directories whose names S3 would not give to a new bucket.

@@ -1,16 +1,21 @@
 //! The operations of S3. The guard has refused all others, and every promise that these do not keep.
 
+mod acl;
 mod buckets;
 mod complete;
 mod copy;
+mod cors;
 mod delete;
 mod get;
+mod lifecycle;
 mod list;
+mod lock;
 mod md5_note;
 mod put;
 mod room;
 mod tags;
 mod uploads;
+mod versioning;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +27,13 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+pub use self::put::BODY_BYTES_MAX;
+use crate::address::Address;
 use crate::args::Settings;
 use crate::bucket::{Bucket, seconds};
 use crate::callers::{Caller, KeyInUse};
+use crate::cors::Origins;
+use crate::form::FromForm;
 use crate::rewrite::Hidden;
 use crate::sums::text;
 
@@ -44,16 +53,16 @@ pub struct Operations {
     budget: Budget,
     lists: Arc<Semaphore>,
     region: Arc<str>,
-    has_tls: bool,
+    origins: Origins,
 }
 
 impl Operations {
-    pub fn new(budget: Budget, settings: &Settings) -> Operations {
+    pub fn new(budget: Budget, origins: Origins, settings: &Settings) -> Operations {
         Operations {
             budget,
             lists: Arc::new(Semaphore::new(LISTS_MAX)),
             region: settings.region.as_str().into(),
-            has_tls: settings.tls_certificate.is_some(),
+            origins,
         }
     }
 
@@ -72,7 +81,9 @@ impl Operations {
             lists: Arc::clone(&self.lists),
             for_xml: extensions.remove(),
             region: Arc::clone(&self.region),
-            has_tls: self.has_tls,
+            origins: self.origins.clone(),
+            address: extensions.remove().ok_or_else(|| s3_error!(InternalError))?,
+            form: extensions.remove(),
             headers,
             query,
             source_bucket: hidden.source_bucket,
@@ -93,7 +104,9 @@ struct Call {
     /// The memory of the input.
     for_xml: Option<Arc<Reserved>>,
     region: Arc<str>,
-    has_tls: bool,
+    origins: Origins,
+    address: Address,
+    form: Option<FromForm>,
     headers: HeaderMap,
     query: Query,
     source_bucket: Option<Box<str>>,
@@ -171,7 +184,13 @@ operations! {
     head_bucket(HeadBucketInput) -> HeadBucketOutput = buckets::head;
     delete_bucket(DeleteBucketInput) -> DeleteBucketOutput = buckets::delete;
     get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput = buckets::location;
-    get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput = buckets::versioning;
+    get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput = versioning::get;
+    put_bucket_versioning(PutBucketVersioningInput) -> PutBucketVersioningOutput = versioning::put;
+    get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput = acl::get;
+    put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput = acl::put;
+    get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput = cors::get;
+    put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput = cors::put;
+    delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput = cors::delete;
     get_object(GetObjectInput) -> GetObjectOutput = get::get;
     head_object(HeadObjectInput) -> HeadObjectOutput = get::head;
     get_object_attributes(GetObjectAttributesInput) -> GetObjectAttributesOutput = get::attributes;
@@ -189,9 +208,18 @@ operations! {
     abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput = uploads::abort;
     list_parts(ListPartsInput) -> ListPartsOutput = uploads::list_parts;
     list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput = uploads::list;
+    get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput = lock::get_configuration;
+    put_object_lock_configuration(PutObjectLockConfigurationInput) -> PutObjectLockConfigurationOutput = lock::put_configuration;
+    get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput = lock::get_retention;
+    put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput = lock::put_retention;
+    get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput = lock::get_legal_hold;
+    put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput = lock::put_legal_hold;
     get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput = tags::of_object;
     put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput = tags::put_on_object;
     delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput = tags::delete_of_object;
+    get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput = lifecycle::get;
+    put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput = lifecycle::put;
+    delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput = lifecycle::delete;
     get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput = tags::of_bucket;
     put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput = tags::put_on_bucket;
     delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput = tags::delete_of_bucket;

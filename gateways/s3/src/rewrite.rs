@@ -6,9 +6,9 @@ use futures_util::TryStreamExt as _;
 use http::header::{self, HeaderName};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri};
-use percent_encoding::percent_decode_str;
 use s3s::{Body, S3Result, s3_error};
 
+use crate::address::Address;
 use crate::error::{InS3 as _, damaged};
 use crate::operations::Query;
 use crate::sums::text;
@@ -90,10 +90,10 @@ fn hide_parameters(uri: &mut Uri) -> S3Result<()> {
 
 /// Whether the body of a request is XML, if it has one. All such operations change something.
 pub fn has_xml(request: &Parts, query: &Query) -> bool {
-    let mut key = percent_decode_str(request.uri.path()).skip(1).skip_while(|&byte| byte != b'/').skip(1);
+    let has_key = request.extensions.get::<Address>().is_some_and(|address| address.has_key);
     match request.method {
         Method::POST => true,
-        Method::PUT => key.next().is_none() || query.iter().any(|(name, _)| XML_OF_OBJECTS.contains(&&**name)),
+        Method::PUT => !has_key || query.iter().any(|(name, _)| XML_OF_OBJECTS.contains(&&**name)),
         _ => false,
     }
 }

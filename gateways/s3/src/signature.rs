@@ -9,6 +9,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::validation::NameValidation;
 use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
 
+use crate::address::Domains;
 use crate::callers::{ANONYMOUS, Callers};
 
 /// The id of the access key that has signed a request, or [`ANONYMOUS`].
@@ -25,9 +26,10 @@ pub enum Verdict {
 pub struct Verifier(S3Service);
 
 impl Verifier {
-    pub fn new(callers: Callers, names: impl NameValidation) -> Verifier {
+    pub fn new(callers: Callers, domains: Domains, names: impl NameValidation) -> Verifier {
         let mut builder = S3ServiceBuilder::new(Echo);
         builder.set_auth(callers);
+        builder.set_host(domains);
         builder.set_validation(names);
         builder.set_route(Echo);
         Verifier(builder.build())

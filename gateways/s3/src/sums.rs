@@ -18,6 +18,13 @@ pub fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     std::str::from_utf8(headers.get(name)?.as_bytes()).ok()
 }
 
+/// `s3s` leaves a header that is not text out of the signature.
+pub fn as_text(headers: &HeaderMap) -> S3Result<Vec<(&str, &str)>> {
+    let all = headers.iter().map(|(name, value)| Ok((name.as_str(), std::str::from_utf8(value.as_bytes())?)));
+    all.collect::<Result<_, std::str::Utf8Error>>()
+        .map_err(|_| s3_error!(InvalidArgument, "headers must be UTF-8"))
+}
+
 #[derive(Debug, Default)]
 pub struct Claims {
     md5: Option<Vec<u8>>,

@@ -38,6 +38,9 @@ const SELECTORS: &str = "abac accelerate acl analytics annotation attributes buc
     renameObject replication requestPayment restore retention select session tagging torrent uploadId uploads \
     versionId versioning versions website";
 
+/// The selectors of supported operations that a signature of SigV2 does not cover.
+const UNSIGNED_BY_V2: &str = "attributes legal-hold retention";
+
 /// Every operation takes these.
 const CHECKSUMS: &str = "x-amz-checksum-algorithm x-amz-checksum-type x-amz-checksum-mode x-amz-checksum-crc32 \
     x-amz-checksum-crc32c x-amz-checksum-crc64nvme x-amz-checksum-sha1 x-amz-checksum-sha256";
@@ -50,17 +53,19 @@ const DEFAULTS: &str = "x-amz-acl=private x-amz-acl=bucket-owner-full-control x-
 const WRITE_IF: &str = "if-match if-none-match";
 const SOURCE_IF: &str = "x-amz-copy-source-if-*";
 const VERSION: &str = "?versionId";
+/// The gateway takes this where a grant makes it true already.
+const PUBLIC: &str = "x-amz-acl=public-read";
 /// The lock of a new object.
 const LOCK: &str = "x-amz-object-lock-mode x-amz-object-lock-retain-until-date x-amz-object-lock-legal-hold";
 
 /// The operations, whether they change something, and which of the promises and `?selectors` they take.
 const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("GetObject", false, &[VERSION, "?partNumber"]),
-    ("PutObject", true, &[WRITE_IF, CHUNKS, LOCK]),
+    ("PutObject", true, &[WRITE_IF, CHUNKS, LOCK, PUBLIC]),
     ("HeadObject", false, &[VERSION, "?partNumber"]),
     ("DeleteObject", true, &[VERSION, "if-match x-amz-if-match-size x-amz-if-match-last-modified-time"]),
     ("DeleteObjects", true, &["?delete"]),
-    ("CopyObject", true, &[WRITE_IF, SOURCE_IF, LOCK]),
+    ("CopyObject", true, &[WRITE_IF, SOURCE_IF, LOCK, PUBLIC]),
     ("GetObjectAttributes", false, &[VERSION, "?attributes"]),
     ("GetObjectTagging", false, &[VERSION, "?tagging"]),
     ("PutObjectTagging", true, &[VERSION, "?tagging"]),
@@ -72,7 +77,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("ListObjects", false, &[]),
     ("ListObjectsV2", false, &[]),
     ("ListObjectVersions", false, &["?versions"]),
-    ("CreateMultipartUpload", true, &[LOCK, "?uploads"]),
+    ("CreateMultipartUpload", true, &[LOCK, PUBLIC, "?uploads"]),
     ("UploadPart", true, &[CHUNKS, "?uploadId ?partNumber"]),
     ("UploadPartCopy", true, &[SOURCE_IF, "?uploadId ?partNumber x-amz-copy-source-range"]),
     ("CompleteMultipartUpload", true, &[WRITE_IF, "?uploadId"]),
@@ -80,7 +85,7 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("ListParts", false, &["?uploadId"]),
     ("ListMultipartUploads", false, &["?uploads"]),
     ("ListBuckets", false, &[]),
-    ("CreateBucket", true, &["x-amz-bucket-object-lock-enabled=true"]),
+    ("CreateBucket", true, &[PUBLIC, "x-amz-bucket-object-lock-enabled=true"]),
     ("HeadBucket", false, &[]),
     ("DeleteBucket", true, &[]),
     ("GetBucketLocation", false, &["?location"]),
@@ -91,9 +96,29 @@ const OPERATIONS: &[(&str, bool, &[&str])] = &[
     ("DeleteBucketLifecycle", true, &["?lifecycle"]),
     ("GetObjectLockConfiguration", false, &["?object-lock"]),
     ("PutObjectLockConfiguration", true, &["?object-lock x-amz-bucket-object-lock-token"]),
+    ("GetBucketAcl", false, &["?acl"]),
+    ("PutBucketAcl", true, &["?acl x-amz-acl"]),
+    ("GetBucketCors", false, &["?cors"]),
+    ("PutBucketCors", true, &["?cors"]),
+    ("DeleteBucketCors", true, &["?cors"]),
     ("GetBucketTagging", false, &["?tagging"]),
     ("PutBucketTagging", true, &["?tagging"]),
     ("DeleteBucketTagging", true, &["?tagging"]),
+];
+
+/// Words in the names of refused operations and headers, and how EggsFS reaches the same end.
+const OUR_WAYS: [(&str, &str); 5] = [
+    (
+        "acl grant policy publicaccess ownership",
+        "rights belong to directories; use `eggsctl grant USER DIR ROLE`, with the user anonymous for public access",
+    ),
+    ("encryption", "put the cluster's disks on LUKS, or encrypt in the client"),
+    ("replication", "`eggsctl export add` copies a directory to another bucket"),
+    ("notification", "`eggsctl watch` reports the changes in a directory"),
+    (
+        "storage-class tiering",
+        "the policies of a directory say how its files are stored; see `eggsctl policy`",
+    ),
 ];
 
 /// The head of a request. Names of headers are in lower case, and the query is decoded.
@@ -122,6 +147,24 @@ pub struct Operation {
     pub changes: bool,
 }
 
+impl Operation {
+    pub fn lists(self) -> bool {
+        self.name.starts_with("List")
+    }
+}
+
+/// Whether a POST with this `Content-Type` is an upload by form, or `s3s` could take it for one.
+pub fn is_form(content_type: &[u8]) -> bool {
+    memchr::memmem::find(&content_type.to_ascii_lowercase(), b"multipart/form-data").is_some()
+}
+
+/// The end of a message that refuses this operation or header.
+fn our_way(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    let found = OUR_WAYS.iter().find(|(words, _)| words.split(' ').any(|word| name.contains(word)));
+    found.map(|(_, way)| format!(": {way}")).unwrap_or_default()
+}
+
 impl<'a> Head<'a> {
     /// `s3s` takes a header that is there twice for a missing one.
     fn header(&self, name: &str) -> Result<Option<&'a str>> {
@@ -137,13 +180,7 @@ impl<'a> Head<'a> {
     }
 
     /// Checks what must hold before `s3s` verifies the signature.
-    pub fn signing(&self, is_post: bool) -> Result<Signing> {
-        let is_form = |(name, value): &(&str, &str)| {
-            *name == "content-type" && value.to_ascii_lowercase().contains("multipart/form-data")
-        };
-        if is_post && self.headers.iter().any(is_form) {
-            refuse!(NotImplemented, "uploads by HTML form are not supported; use a presigned URL");
-        }
+    pub fn signing(&self) -> Result<Signing> {
         let authorization = self.header("authorization")?;
         // `s3s` does not check the date of SigV2 in a header, so such a request could be repeated for ever.
         if authorization.is_some_and(|value| !value.starts_with("AWS4-HMAC-SHA256 ")) {
@@ -242,10 +279,12 @@ impl<'a> Head<'a> {
     /// Checks that the gateway supports an operation, and keeps every promise that the request asks for.
     pub fn operation(&self, name: &str) -> Result<Operation> {
         let Some(&(name, changes, takes)) = OPERATIONS.iter().find(|(known, ..)| *known == name) else {
-            refuse!(NotImplemented, "{name} is not supported");
+            refuse!(NotImplemented, "{name} is not supported{}", our_way(name));
         };
-        // A URL for one prefix would list the whole bucket.
-        if self.is_v2_url() && (name.starts_with("List") || name == "GetObjectAttributes") {
+        let operation = Operation { name, changes };
+        // A URL for one prefix would list the whole bucket, and one for an upload would lock the object.
+        let is_unsigned = |(parameter, value): &(String, String)| lists(UNSIGNED_BY_V2, parameter, value);
+        if self.is_v2_url() && (operation.lists() || self.query.iter().any(is_unsigned)) {
             refuse!(
                 InvalidRequest,
                 "SigV2 does not sign the parameters of {name}; set signature_version = s3v4"
@@ -267,7 +306,8 @@ impl<'a> Head<'a> {
             if is_promise && !value.is_empty() && !is_taken(header, value) {
                 refuse!(
                     NotImplemented,
-                    "{name} does not support the header {header}, or not this value of it"
+                    "{name} does not support the header {header}, or not this value of it{}",
+                    our_way(header)
                 );
             }
         }
@@ -282,7 +322,7 @@ impl<'a> Head<'a> {
                 );
             }
         }
-        Ok(Operation { name, changes })
+        Ok(operation)
     }
 }
 
@@ -354,9 +394,22 @@ mod tests {
             (&[chunked], "Signature=s", Err("NotImplemented")),
             (&[SIGNED], "Signature=s", Err("InvalidArgument")),
             (&[], &format!("{URL}&Signature=s"), Err("InvalidArgument")),
-            (&[("content-type", "Multipart/Form-Data; boundary=x")], "", Err("NotImplemented")),
         ] {
-            assert_eq!(with(headers, query, |head| head.signing(true)), expected, "{headers:?} {query}");
+            assert_eq!(with(headers, query, |head| head.signing()), expected, "{headers:?} {query}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_our_way() {
+        for (operation, header, way) in [
+            ("PutBucketPolicy", "host", "eggsctl grant"),
+            ("GetObjectAcl", "host", "eggsctl grant"),
+            ("PutObject", "x-amz-grant-read", "eggsctl grant"),
+            ("PutBucketEncryption", "host", "LUKS"),
+            ("PutObject", "x-amz-server-side-encryption", "LUKS"),
+        ] {
+            let refusal = Head { headers: &[(header, "a")], query: &[] }.operation(operation).unwrap_err();
+            assert!(refusal.message.contains(way), "{refusal}");
         }
     }
 
@@ -364,7 +417,10 @@ mod tests {
     fn promises_are_refused_and_the_rest_is_ignored() {
         for (operation, header, query, is_taken) in [
             ("PutObject", ("x-amz-acl", "private"), "x-id=PutObject", true),
-            ("PutObject", ("x-amz-acl", "public-read"), "", false),
+            ("PutObject", ("x-amz-acl", "public-read-write"), "", false),
+            ("PutObjectAcl", ("x-amz-acl", "private"), "acl=", false),
+            ("PutObjectRetention", ("host", "a"), "retention=", true),
+            ("PutObjectRetention", ("host", "a"), "retention=&Signature=s", false),
             ("PutObject", ("x-amz-server-side-encryption", "AES256"), "", false),
             ("PutObject", ("if-unmodified-since", "today"), "", false),
             ("PutObject", ("x-amz-meta-a", "1"), "renameObject=", false),

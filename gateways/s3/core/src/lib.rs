@@ -8,9 +8,14 @@
 
 pub mod chunks;
 pub mod conditions;
+pub mod cors;
+pub mod form;
 pub mod guard;
+pub mod host;
 pub mod key;
+pub mod lifecycle;
 pub mod list;
+pub mod lock;
 pub mod media_type;
 pub mod parts;
 pub mod permissions;

@@ -1,0 +1,212 @@
+//! Uploads by HTML form: what the fields of a form mean.
+//!
+//! `s3s` 0.14.1 never sees a form. It would hold the file in memory, end a form of SigV4 after 15 minutes whatever
+//! its policy says, take a policy without a bucket for all buckets, and ignore `acl`, `tagging` and `${filename}`.
+
+mod multipart;
+mod policy;
+
+use std::collections::BTreeMap;
+
+pub use self::multipart::{FIELDS_BYTES_MAX, FieldReader, FileReader};
+pub use self::policy::Policy;
+use crate::record::HEADERS;
+use crate::refusal::{Result, refuse};
+
+/// Stands for the name of the file in any field.
+const FILENAME: &str = "${filename}";
+/// Begins the names of fields that mean nothing here.
+const IGNORED: &str = "x-ignore-";
+const OF_SIGV4: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
+/// Beside those that an object keeps and `x-amz-*`, these fields are headers of the upload.
+const CHECKS: [&str; 3] = ["content-md5", "if-match", "if-none-match"];
+/// As headers, these would make the upload a copy, or change how its body is read.
+const REFUSED: [&str; 4] =
+    ["x-amz-copy-source", "x-amz-content-sha256", "x-amz-decoded-content-length", "x-amz-trailer"];
+
+/// The fields that come before the file.
+#[derive(Debug, Default)]
+pub struct Form {
+    /// Their names are in lower case.
+    fields: BTreeMap<String, String>,
+}
+
+/// How a form says who allows it. What is signed is the text of the policy, in base64.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Signature<'a> {
+    pub key_id: &'a str,
+    pub policy: &'a str,
+    pub value: &'a str,
+    pub version: Version<'a>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Version<'a> {
+    V2,
+    /// The scope is `DATE/REGION/s3/aws4_request`.
+    V4 {
+        scope: &'a str,
+    },
+}
+
+/// What the browser gets after the upload.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Success<'a> {
+    Redirect(&'a str),
+    /// Status 201, with XML that describes the object.
+    Created,
+    /// This status, without a body.
+    Empty(u16),
+}
+
+impl Form {
+    fn add(&mut self, name: String, value: &str) -> Result<()> {
+        if self.fields.contains_key(&name) && !name.starts_with(IGNORED) {
+            refuse!(InvalidArgument, "the field {name:?} is repeated");
+        }
+        self.fields.insert(name, value.to_owned());
+        Ok(())
+    }
+
+    /// Replaces `${filename}`, before the policy sees the fields. Some browsers send a whole path.
+    fn with_filename(mut self, path: &str) -> Result<Form> {
+        let filename = path.rsplit(['/', '\\']).next().unwrap_or_default();
+        let count: usize = self.fields.values().map(|value| value.matches(FILENAME).count()).sum();
+        if count * filename.len() > FIELDS_BYTES_MAX {
+            refuse!(MaxPostPreDataLengthExceededError, "the fields repeat the name of the file too often");
+        }
+        self.fields.values_mut().for_each(|value| *value = value.replace(FILENAME, filename));
+        Ok(self)
+    }
+
+    /// Notes the bucket that the form was sent to, so that its policy must have a condition for it.
+    pub fn set_bucket(&mut self, bucket: &str) -> Result<()> {
+        if self.fields.insert("bucket".to_owned(), bucket.to_owned()).is_some_and(|named| named != bucket) {
+            refuse!(AccessDenied, "the form names another bucket than its URL");
+        }
+        Ok(())
+    }
+
+    pub fn field(&self, name: &str) -> Option<&str> {
+        self.fields.get(name).map(String::as_str)
+    }
+
+    fn needed(&self, name: &str) -> Result<&str> {
+        match self.field(name) {
+            Some(value) if !value.is_empty() => Ok(value),
+            _ => refuse!(InvalidArgument, "the form needs the field {name:?}, before its file"),
+        }
+    }
+
+    pub fn key(&self) -> Result<&str> {
+        self.needed("key")
+    }
+
+    /// `None`: the form is anonymous.
+    pub fn signature(&self) -> Result<Option<Signature<'_>>> {
+        let has_any = |names: &[&str]| names.iter().any(|name| self.fields.contains_key(*name));
+        if has_any(&OF_SIGV4) {
+            return self.signature_v4().map(Some);
+        }
+        if !has_any(&["awsaccesskeyid", "policy", "signature"]) {
+            return Ok(None);
+        }
+        Ok(Some(Signature {
+            key_id: self.needed("awsaccesskeyid")?,
+            policy: self.needed("policy")?,
+            value: self.needed("signature")?,
+            version: Version::V2,
+        }))
+    }
+
+    fn signature_v4(&self) -> Result<Signature<'_>> {
+        if self.needed("x-amz-algorithm")? != "AWS4-HMAC-SHA256" {
+            refuse!(InvalidArgument, "x-amz-algorithm must be AWS4-HMAC-SHA256");
+        }
+        let time = self.needed("x-amz-date")?;
+        let (key_id, scope) = self.needed("x-amz-credential")?.split_once('/').unwrap_or_default();
+        let words = Vec::from_iter(scope.split('/'));
+        if !matches!(words[..], [date, _, "s3", "aws4_request"] if time.get(..8) == Some(date)) {
+            refuse!(
+                InvalidArgument,
+                "x-amz-credential must be KEY/DATE/REGION/s3/aws4_request, with the day of x-amz-date"
+            );
+        }
+        Ok(Signature {
+            key_id,
+            policy: self.needed("policy")?,
+            value: self.needed("x-amz-signature")?,
+            version: Version::V4 { scope },
+        })
+    }
+
+    /// The headers of the `PutObject` that this form stands for, without its tags. The guard judges them.
+    pub fn headers(&self) -> Result<Vec<(&str, &str)>> {
+        let mut headers = Vec::new();
+        for (name, value) in &self.fields {
+            let name = if name == "acl" { "x-amz-acl" } else { name.as_str() };
+            if REFUSED.contains(&name) {
+                refuse!(InvalidArgument, "a form cannot have the field {name}");
+            }
+            let is_header = name.starts_with("x-amz-") || HEADERS.contains(&name) || CHECKS.contains(&name);
+            // A browser also sends the inputs that were left empty.
+            let is_given = !value.is_empty() || name.starts_with("x-amz-meta-");
+            if is_header && is_given && !OF_SIGV4.contains(&name) {
+                headers.push((name, value.as_str()));
+            }
+        }
+        Ok(headers)
+    }
+
+    /// A URL or a status that is not valid is ignored, as in S3.
+    pub fn success(&self) -> Success<'_> {
+        let is_url = |url: &&str| {
+            (url.starts_with("https://") || url.starts_with("http://")) && !url.contains(char::is_control)
+        };
+        let redirect = self.field("success_action_redirect").or(self.field("redirect")).filter(is_url);
+        match (redirect, self.field("success_action_status")) {
+            (Some(url), _) => Success::Redirect(url),
+            (None, Some("200")) => Success::Empty(200),
+            (None, Some("201")) => Success::Created,
+            (None, _) => Success::Empty(204),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const V4: &str = "policy=p&x-amz-algorithm=AWS4-HMAC-SHA256&x-amz-credential=k/20300101/r/s3/aws4_request\
+                      &x-amz-date=20300101T000000Z&x-amz-signature=s";
+
+    pub(super) fn form(fields: &str) -> Form {
+        let pairs = fields.split('&').filter_map(|pair| pair.split_once('='));
+        Form { fields: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect() }
+    }
+
+    #[test]
+    fn half_a_signature_is_not_anonymous() {
+        assert_eq!(form("key=a").signature(), Ok(None));
+        assert_eq!(form(V4).signature().unwrap().unwrap().key_id, "k");
+        for wrong in [
+            "policy=p",
+            "awsaccesskeyid=k&policy=p",
+            "awsaccesskeyid=k&signature=s",
+            &V4.replace("policy", "other"),
+            &V4.replace("/s3/", "/sts/"),
+            &V4.replace("01T", "02T"),
+        ] {
+            assert_eq!(form(wrong).signature().unwrap_err().code, "InvalidArgument", "{wrong}");
+        }
+    }
+
+    #[test]
+    fn fields_become_headers_but_never_another_operation() {
+        let given = form(&format!("{V4}&acl=private&content-length=1&expires=&host=h&x-amz-meta-a="));
+        assert_eq!(given.headers().unwrap(), [("x-amz-acl", "private"), ("x-amz-meta-a", "")]);
+        assert!(form("x-amz-copy-source=b/secret").headers().is_err());
+        assert!(form("bucket=a").set_bucket("b").is_err());
+        assert_eq!(form("redirect=javascript:1&success_action_status=404").success(), Success::Empty(204));
+    }
+}

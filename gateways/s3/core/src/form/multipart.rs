@@ -1,0 +1,245 @@
+//! Splits a body of `multipart/form-data` (RFC 7578) as it arrives. Only the fields before the file are held.
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use memchr::memmem;
+
+use super::Form;
+use crate::refusal::{Result, refuse};
+
+/// Of all that comes before the file, and again of all that follows it. S3 allows 20 KiB.
+pub const FIELDS_BYTES_MAX: usize = 64 << 10;
+/// By RFC 2046.
+const BOUNDARY_BYTES_MAX: usize = 70;
+const END_OF_HEADERS: &[u8] = b"\r\n\r\n";
+const FILE: &str = "file";
+
+/// Reads the fields that come before the file.
+#[derive(Debug)]
+pub struct FieldReader {
+    /// What stands between two parts: a line break, two dashes and the boundary.
+    delimiter: Vec<u8>,
+    /// It begins with the value of `field`.
+    unread: BytesMut,
+    /// `None` before the first part.
+    field: Option<String>,
+    form: Form,
+    read_bytes: usize,
+}
+
+/// Reads the contents of the file, and what follows it.
+#[derive(Debug)]
+pub struct FileReader {
+    delimiter: Vec<u8>,
+    unread: BytesMut,
+    has_ended: bool,
+}
+
+/// The parameters of a part's `Content-Disposition`.
+struct Disposition {
+    /// In lower case.
+    name: String,
+    filename: Option<String>,
+}
+
+impl FieldReader {
+    pub fn new(content_type: &str) -> Result<FieldReader> {
+        let boundary = parameter(content_type, "boundary").unwrap_or_default();
+        if !(1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()) {
+            refuse!(MalformedPOSTRequest, "the header Content-Type has no valid boundary");
+        }
+        Ok(FieldReader {
+            delimiter: format!("\r\n--{boundary}").into_bytes(),
+            // The first delimiter may lack its line break.
+            unread: BytesMut::from(&b"\r\n"[..]),
+            field: None,
+            form: Form::default(),
+            read_bytes: 0,
+        })
+    }
+
+    /// Takes the next bytes of the body. Returns the form once its file begins.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Option<(Form, FileReader)>> {
+        self.unread.extend_from_slice(bytes);
+        while let Some(next) = self.next_part()? {
+            if next.name != FILE {
+                self.field = Some(next.name);
+                continue;
+            }
+            let form = std::mem::take(&mut self.form).with_filename(&next.filename.unwrap_or_default())?;
+            let file = FileReader {
+                delimiter: self.delimiter.clone(),
+                unread: self.unread.split(),
+                has_ended: false,
+            };
+            return Ok(Some((form, file)));
+        }
+        check_room(self.read_bytes + self.unread.len()).map(|()| None)
+    }
+
+    /// Ends the present field, and reads the headers of the next part. `None`: they have not arrived yet.
+    fn next_part(&mut self) -> Result<Option<Disposition>> {
+        let Some(value_bytes) = memmem::find(&self.unread, &self.delimiter) else { return Ok(None) };
+        let rest = &self.unread[value_bytes + self.delimiter.len()..];
+        if rest.starts_with(b"--") {
+            refuse!(IncorrectNumberOfFilesInPostRequest, "the form has no field {FILE:?}");
+        }
+        let Some(header_bytes) = memmem::find(rest, END_OF_HEADERS) else { return Ok(None) };
+        let step = value_bytes + self.delimiter.len() + header_bytes + END_OF_HEADERS.len();
+        self.read_bytes += step;
+        check_room(self.read_bytes)?;
+        let next = Disposition::of(&rest[..header_bytes])?;
+        if let Some(name) = self.field.take() {
+            self.form.add(name, text(&self.unread[..value_bytes])?)?;
+        }
+        self.unread.advance(step);
+        Ok(Some(next))
+    }
+}
+
+impl FileReader {
+    /// How many bytes it has taken and not returned.
+    pub fn held_bytes(&self) -> usize {
+        self.unread.len()
+    }
+
+    /// Takes the next bytes of the body, and returns those that are now known to belong to the file.
+    pub fn take(&mut self, bytes: &[u8]) -> Result<Bytes> {
+        self.unread.extend_from_slice(bytes);
+        if self.has_ended {
+            return check_room(self.unread.len()).map(|()| Bytes::new());
+        }
+        let end = memmem::find(&self.unread, &self.delimiter);
+        self.has_ended = end.is_some();
+        // The last bytes may be the beginning of the delimiter.
+        let known = end.unwrap_or(self.unread.len().saturating_sub(self.delimiter.len() - 1));
+        Ok(self.unread.split_to(known).freeze())
+    }
+
+    /// Checks that the body has ended with the end of the form. Fields after the file are ignored, as in S3.
+    pub fn end(&self) -> Result<()> {
+        for start in memmem::find_iter(&self.unread, &self.delimiter) {
+            let rest = &self.unread[start + self.delimiter.len()..];
+            if rest.starts_with(b"--") {
+                return Ok(());
+            }
+            let Some(header_bytes) = memmem::find(rest, END_OF_HEADERS) else { break };
+            if Disposition::of(&rest[..header_bytes])?.name == FILE {
+                refuse!(IncorrectNumberOfFilesInPostRequest, "a form has only one file");
+            }
+        }
+        refuse!(MalformedPOSTRequest, "the form does not end with its boundary")
+    }
+}
+
+impl Disposition {
+    fn of(headers: &[u8]) -> Result<Disposition> {
+        let mut lines = text(headers)?.split("\r\n").filter_map(|line| line.split_once(':'));
+        let found = lines.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"));
+        let value = found.map_or("", |(_, value)| value);
+        let Some(name) = parameter(value, "name") else {
+            refuse!(MalformedPOSTRequest, "a part of the form has no name");
+        };
+        Ok(Disposition {
+            name: name.to_ascii_lowercase(),
+            filename: parameter(value, "filename").map(str::to_owned),
+        })
+    }
+}
+
+fn check_room(bytes: usize) -> Result<()> {
+    if bytes > FIELDS_BYTES_MAX {
+        refuse!(
+            MaxPostPreDataLengthExceededError,
+            "a form has one file, and at most {FIELDS_BYTES_MAX} bytes before it and after it"
+        );
+    }
+    Ok(())
+}
+
+fn text(bytes: &[u8]) -> Result<&str> {
+    let Ok(text) = std::str::from_utf8(bytes) else {
+        refuse!(MalformedPOSTRequest, "the fields of a form must be UTF-8");
+    };
+    Ok(text)
+}
+
+/// A parameter of a header such as `form-data; name="a"`. Browsers send a quote as `%22`, and a backslash as it is.
+fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut rest = header;
+    loop {
+        let (name, after) = rest.split_once(';')?.1.split_once('=')?;
+        let (value, after) = match after.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"')?,
+            None => after.split_at(after.find([';', ' ']).unwrap_or(after.len())),
+        };
+        if name.trim().eq_ignore_ascii_case(wanted) {
+            return Some(value);
+        }
+        rest = after;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const KEY: &str = "--b\r\nContent-Disposition: form-data; name=\"Key\"\r\n\r\nin/${filename}\r\n";
+    const BEGIN_FILE: &str = "--b\r\ncontent-disposition: form-data; filename=\"C:\\a\\x; name=y\"; name=file\r\n\
+                              Content-Type: text/plain\r\n\r\n";
+    const SUBMIT: &str = "--b\r\nContent-Disposition: form-data; name=\"submit\"\r\n\r\nGo\r\n";
+
+    /// The form and the file of a body that arrives in steps of this size.
+    fn read(body: &[u8], step: usize) -> Result<(Form, Vec<u8>)> {
+        let mut reader = FieldReader::new("multipart/form-data; charset=utf-8; boundary=b")?;
+        let mut steps = body.chunks(step);
+        let (form, mut file) = loop {
+            let Some(bytes) = steps.next() else { refuse!(IncompleteBody, "no file has begun") };
+            if let Some(begun) = reader.take(bytes)? {
+                break begun;
+            }
+        };
+        let mut contents = file.take(&[])?.to_vec();
+        for bytes in steps {
+            contents.extend(file.take(bytes)?);
+        }
+        file.end().map(|()| (form, contents))
+    }
+
+    proptest! {
+        #[test]
+        fn a_file_is_found_however_the_body_arrives(contents in "(\r|\n|\r\n-|-|--c|xb){0,40}", step in 1..300_usize) {
+            let body = format!("{KEY}{BEGIN_FILE}{contents}\r\n{SUBMIT}--b--\r\n");
+            let (form, found) = read(body.as_bytes(), step).unwrap();
+            prop_assert_eq!(found, contents.as_bytes());
+            prop_assert_eq!(form.key(), Ok("in/x; name=y"));
+            prop_assert_eq!(form.field("submit"), None);
+        }
+    }
+
+    /// S3-4.
+    #[test]
+    fn a_form_that_is_cut_fails() {
+        let body = format!("{KEY}{BEGIN_FILE}contents\r\n{SUBMIT}--b--");
+        assert!(read(body.as_bytes(), 7).is_ok());
+        for cut in 0..body.len() {
+            assert!(read(&body.as_bytes()[..cut], 7).is_err(), "{cut}");
+        }
+    }
+
+    #[test]
+    fn odd_forms_are_refused() {
+        let long = "x".repeat(FIELDS_BYTES_MAX);
+        for (body, code) in [
+            (format!("{KEY}--b--"), "IncorrectNumberOfFilesInPostRequest"),
+            (format!("{KEY}{BEGIN_FILE}a\r\n{BEGIN_FILE}b\r\n--b--"), "IncorrectNumberOfFilesInPostRequest"),
+            (format!("{KEY}{KEY}{BEGIN_FILE}a\r\n--b--"), "InvalidArgument"),
+            (format!("--b\r\n\r\na\r\n{BEGIN_FILE}a\r\n--b--"), "MalformedPOSTRequest"),
+            (format!("{KEY}{long}"), "MaxPostPreDataLengthExceededError"),
+            (format!("{KEY}{BEGIN_FILE}a\r\n{SUBMIT}{long}"), "MaxPostPreDataLengthExceededError"),
+        ] {
+            assert_eq!(read(body.as_bytes(), 1000).unwrap_err().code, code, "{body:.300}");
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The policy of a form: what its signer allows, and until when.
+
+use std::ops::RangeInclusive;
+use std::time::SystemTime;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{Form, IGNORED};
+use crate::refusal::{Result, refuse};
+
+/// The fields that need no condition. A checksum can only restrict an upload, and its signer has not seen the file.
+const FREE: [&str; 4] = ["awsaccesskeyid", "policy", "signature", "x-amz-signature"];
+const FREE_PREFIXES: [&str; 2] = [IGNORED, "x-amz-checksum-"];
+
+#[derive(Debug)]
+pub struct Policy {
+    expires_at: SystemTime,
+    /// Each with the name of its field, in lower case.
+    conditions: Vec<(String, Condition)>,
+    /// Of the file.
+    pub sizes: RangeInclusive<u64>,
+}
+
+#[derive(Debug)]
+enum Condition {
+    Equals(String),
+    StartsWith(String),
+}
+
+#[derive(Deserialize)]
+struct Document {
+    expiration: String,
+    conditions: Vec<Value>,
+}
+
+impl Policy {
+    pub fn parse(json: &[u8]) -> Result<Policy> {
+        let document: Document = match serde_json::from_slice(json) {
+            Ok(document) => document,
+            Err(error) => refuse!(InvalidPolicyDocument, "the policy is not valid: {error}"),
+        };
+        let Ok(expires_at) = humantime::parse_rfc3339(&document.expiration) else {
+            refuse!(InvalidPolicyDocument, "the expiration is not a time such as 2030-01-31T12:00:00Z");
+        };
+        let mut policy = Policy { expires_at, conditions: Vec::new(), sizes: 0..=u64::MAX };
+        for condition in &document.conditions {
+            if policy.add(condition).is_none() {
+                refuse!(InvalidPolicyDocument, "the condition {condition} is not valid");
+            }
+        }
+        Ok(policy)
+    }
+
+    /// `None`: the condition is not valid.
+    fn add(&mut self, condition: &Value) -> Option<()> {
+        if let Some(values) = condition.as_object().filter(|values| !values.is_empty()) {
+            for (field, value) in values {
+                self.conditions.push((field.to_ascii_lowercase(), Condition::Equals(text(value)?)));
+            }
+            return Some(());
+        }
+        let [operator, first, second] = condition.as_array()?.as_slice() else { return None };
+        let condition = match operator.as_str()?.to_ascii_lowercase().as_str() {
+            "eq" => Condition::Equals(text(second)?),
+            "starts-with" => Condition::StartsWith(text(second)?),
+            "content-length-range" => {
+                let least: u64 = text(first)?.parse().ok()?;
+                let most: u64 = text(second)?.parse().ok()?;
+                self.sizes = least.max(*self.sizes.start())..=most.min(*self.sizes.end());
+                return (!self.sizes.is_empty()).then_some(());
+            }
+            _ => return None,
+        };
+        self.conditions.push((first.as_str()?.strip_prefix('$')?.to_ascii_lowercase(), condition));
+        Some(())
+    }
+
+    /// Checks that the form meets every condition, and that every field has one (S3-1). A missing field is empty.
+    pub fn check(&self, form: &Form, now: SystemTime) -> Result<()> {
+        if now >= self.expires_at {
+            refuse!(AccessDenied, "the policy of the form has expired");
+        }
+        for (field, condition) in &self.conditions {
+            if !condition.holds(field, form.field(field).unwrap_or_default()) {
+                refuse!(AccessDenied, "the field {field:?} does not meet a condition of the policy");
+            }
+        }
+        let is_covered = |field: &str| {
+            FREE.contains(&field)
+                || FREE_PREFIXES.iter().any(|prefix| field.starts_with(prefix))
+                || self.conditions.iter().any(|(known, _)| known == field)
+        };
+        if let Some(field) = form.fields.keys().find(|field| !is_covered(field)) {
+            refuse!(AccessDenied, "the policy has no condition for the field {field:?}");
+        }
+        Ok(())
+    }
+}
+
+impl Condition {
+    fn holds(&self, field: &str, value: &str) -> bool {
+        match self {
+            Condition::Equals(expected) => value == expected,
+            // Browsers take `image/png, text/html` for HTML.
+            Condition::StartsWith(prefix) if field == "content-type" => {
+                value.split(',').all(|kind| kind.trim_start().starts_with(prefix))
+            }
+            Condition::StartsWith(prefix) => value.starts_with(prefix),
+        }
+    }
+}
+
+/// Signers write numbers with quotes or without.
+fn text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::form::tests::form;
+
+    fn policy(conditions: &str) -> Result<Policy> {
+        Policy::parse(
+            format!(r#"{{"expiration": "1970-01-01T00:01:00.000Z", "conditions": [{conditions}]}}"#)
+                .as_bytes(),
+        )
+    }
+
+    /// S3-1.
+    #[test]
+    fn a_form_has_only_what_its_policy_allows() {
+        let policy = policy(
+            r#"{"Bucket": "b"}, ["STARTS-WITH", "$key", "ann/"], ["starts-with", "$Content-Type", "image/"],
+               ["starts-with", "$x-amz-meta-a", ""], ["content-length-range", 1, "9"], ["content-length-range", 0, 5]"#,
+        );
+        let policy = policy.unwrap();
+        assert_eq!(policy.sizes, 1..=5);
+        let right = "bucket=b&key=ann/a&content-type=image/png";
+        for (fields, is_allowed) in [
+            (right.to_owned(), true),
+            (format!("{right}&x-amz-meta-a=1&x-ignore-b=2&x-amz-checksum-crc32=3&signature=4"), true),
+            (format!("{right}&x-amz-meta-b=1"), false),
+            (format!("{right}&x-amz-server-side-encryption=AES256"), false),
+            (format!("{right}&success_action_redirect=https://other.test"), false),
+            (format!("{right}, text/html"), false),
+            (right.replace("ann/", "bob/"), false),
+            (right.replace("bucket=b", "bucket=bb"), false),
+            ("bucket=b&key=ann/a".to_owned(), false),
+        ] {
+            assert_eq!(policy.check(&form(&fields), SystemTime::UNIX_EPOCH).is_ok(), is_allowed, "{fields}");
+        }
+        assert!(policy.check(&form(right), SystemTime::UNIX_EPOCH + Duration::from_secs(60)).is_err());
+    }
+
+    #[test]
+    fn a_condition_that_is_not_understood_is_refused() {
+        for wrong in [
+            "{}",
+            "7",
+            r#"{"key": null}"#,
+            r#"["eq", "key", "a"]"#,
+            r#"["ends-with", "$key", "a"]"#,
+            r#"["content-length-range", 0]"#,
+            r#"["content-length-range", -1, 0]"#,
+            r#"["content-length-range", 2, 1]"#,
+        ] {
+            assert_eq!(policy(wrong).unwrap_err().code, "InvalidPolicyDocument", "{wrong}");
+        }
+        assert!(Policy::parse(br#"{"expiration": "2030-01-01 00:00:00", "conditions": []}"#).is_err());
+        assert!(Policy::parse(br#"{"conditions": []}"#).is_err());
+    }
+}

@@ -1,0 +1,69 @@
+//! Decides whether a request may run, once `s3s` knows its operation and before that parses its input.
+
+use std::sync::Arc;
+
+use eggs_s3_core::guard::{Head, Operation};
+use eggs_s3_core::key;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::{S3Result, s3_error};
+
+use crate::callers::{ANONYMOUS, Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
+use crate::error::{InS3 as _, with_code};
+use crate::exchange::Exchange;
+use crate::operations::Query;
+use crate::public;
+use crate::signature::Signer;
+use crate::sums::{as_text, text};
+
+pub struct Access {
+    pub callers: Callers,
+    /// Whether unsigned requests may list what they may read.
+    pub anonymous_lists: bool,
+}
+
+/// The caller, if its key allows such an operation. An open cluster ignores passes, so the gateway checks the
+/// role of a key itself.
+pub async fn permitted(callers: &Callers, id: &str, operation: Operation) -> S3Result<Arc<Caller>> {
+    let may =
+        |caller: &Caller| if operation.changes { caller.key.may_write() } else { caller.key.may_read() };
+    let mut caller = callers.caller(id, FRESH).await?;
+    if !may(&caller) || operation.name == "ListBuckets" {
+        caller = callers.caller(id, VERY_FRESH).await?;
+    }
+    if !may(&caller) {
+        return Err(with_code("AccessDenied", format!("this key has no right to {}", operation.name)));
+    }
+    Ok(caller)
+}
+
+#[async_trait::async_trait]
+impl S3Access for Access {
+    async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let query = cx.extensions_mut().get::<Query>().cloned().unwrap_or_default();
+        let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().unwrap_or_default();
+        let operation =
+            Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;
+        let _ = exchange.operation.set(operation.name);
+        let Signer(id) = cx.extensions_mut().remove().ok_or_else(|| s3_error!(AccessDenied))?;
+        let bucket = cx.s3_path().get_bucket_name();
+        if operation.changes && bucket.is_some_and(|name| key::bucket(name).1.is_some()) {
+            return Err(s3_error!(AccessDenied, "a snapshot cannot be changed"));
+        }
+        if id == ANONYMOUS && operation.lists() && !self.anonymous_lists {
+            return Err(s3_error!(AccessDenied, "this gateway lists only for signed requests"));
+        }
+        let caller = permitted(&self.callers, &id, operation).await?;
+        if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
+            page.obey_rules(&caller, bucket).await?;
+        }
+        let asks_public =
+            text(cx.headers(), "x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));
+        if let Some(bucket) = bucket.filter(|_| asks_public && operation.changes) {
+            let object = cx.s3_path().get_object_key().unwrap_or_default();
+            public::check_readable(&self.callers, &caller, bucket, object).await?;
+        }
+        let key = KeyInUse { callers: self.callers.clone(), id };
+        cx.extensions_mut().insert((caller, key));
+        Ok(())
+    }
+}

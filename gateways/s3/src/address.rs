@@ -1,0 +1,78 @@
+//! Where a request goes. Its host or its path names the bucket; the operations only ever see a path.
+
+use std::sync::Arc;
+
+use eggs_s3_core::host;
+use http::request::Parts;
+use http::{HeaderMap, Uri};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use s3s::host::{S3Host, VirtualHost};
+use s3s::{S3Result, s3_error};
+
+use crate::error::InS3 as _;
+use crate::sums::text;
+
+/// What a key escapes in a URL.
+pub const ESCAPED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The names below which a host is a bucket. The types of `s3s` would take any other host for a bucket, too.
+#[derive(Debug, Clone)]
+pub struct Domains(pub Arc<[String]>);
+
+impl S3Host for Domains {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        Ok(match host::bucket(&self.0, host).s3()? {
+            Some(bucket) => VirtualHost::new(host).with_bucket(bucket),
+            None => VirtualHost::new(host),
+        })
+    }
+}
+
+/// An extension of every request.
+#[derive(Debug, Clone)]
+pub struct Address {
+    /// Empty if the request names no bucket.
+    pub bucket: String,
+    pub has_key: bool,
+    is_in_host: bool,
+    has_tls: bool,
+}
+
+impl Address {
+    pub fn of(request: &Parts, domains: &Domains, has_tls: bool) -> S3Result<Address> {
+        let host = text(&request.headers, "host").unwrap_or_default();
+        let path = percent_decode_str(request.uri.path()).decode_utf8_lossy();
+        let path = path.strip_prefix('/').ok_or_else(|| s3_error!(InvalidURI))?;
+        if let Some(bucket) = host::bucket(&domains.0, host).s3()? {
+            return Ok(Address { bucket, has_key: !path.is_empty(), is_in_host: true, has_tls });
+        }
+        let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+        Ok(Address { bucket: bucket.to_owned(), has_key: !key.is_empty(), is_in_host: false, has_tls })
+    }
+
+    /// Puts a bucket that the host names into the path. The signature must be verified already.
+    pub fn move_into_path(&self, uri: &mut Uri) -> S3Result<()> {
+        if self.is_in_host {
+            let rest = uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
+            *uri = Uri::try_from(format!("/{}{rest}", self.bucket)).map_err(|_| s3_error!(InvalidURI))?;
+        }
+        Ok(())
+    }
+
+    /// The path of an object of this bucket, with the bucket.
+    pub fn path_of(&self, key: &str) -> String {
+        format!("/{}/{}", utf8_percent_encode(&self.bucket, ESCAPED), utf8_percent_encode(key, ESCAPED))
+    }
+
+    /// The URL of an object of this bucket, as a request with these headers has reached the gateway.
+    pub fn url_of(&self, key: &str, headers: &HeaderMap) -> String {
+        let is_encrypted = self.has_tls || text(headers, "x-forwarded-proto") == Some("https");
+        let scheme = if is_encrypted { "https" } else { "http" };
+        let origin = text(headers, "host").map(|host| format!("{scheme}://{host}")).unwrap_or_default();
+        match self.is_in_host {
+            true => format!("{origin}/{}", utf8_percent_encode(key, ESCAPED)),
+            false => origin + &self.path_of(key),
+        }
+    }
+}
