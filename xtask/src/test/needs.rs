@@ -195,7 +195,7 @@ pub const ALL: &[Need] = &[
         what: "faketime, and a Python with boto3 in EGGS_TEST_PYTHON",
         probe: r#"faketime -f +0 true; "${EGGS_TEST_PYTHON?}" -c 'import boto3, pytest'"#,
         tests: &[
-            "^foreign::s3::(beside_minio::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
+            "^foreign::s3::(beside_minio::|browsers::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
         ],
     },
     Need {
@@ -203,6 +203,7 @@ pub const ALL: &[Need] = &[
         probe: r#"node --version; chromium --version; ls "$0/gateways/dashboard/web/node_modules/playwright-core""#,
         tests: &["^foreign::chromium::"],
     },
+    Need { what: "Chromium", probe: "chromium --version", tests: &["^foreign::s3::browsers::"] },
     Need {
         what: "bash, zsh and fish",
         probe: "bash --version; zsh --version; fish --version",

@@ -173,7 +173,14 @@ def test_damaged_xml_changes_nothing(bucket):
 def test_nothing_large_is_held_before_it_is_checked(bucket):
     """Each answer comes although the body has only begun."""
     target, huge = f"/{bucket.name}/new", {"Content-Length": 4 << 30}
-    assert answer(begin("POST", f"/{bucket.name}", {"Content-Type": "multipart/form-data; boundary=x", **huge})) == "NotImplemented"
+    field = b'--x\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
+    for start, code in [
+        (field % b"key" + b"a" * 70_000, "MaxPostPreDataLengthExceededError"),
+        (field % b"key" + b"a\r\n" + field % b"file", "AccessDenied"),
+    ]:
+        form = begin("POST", f"/{bucket.name}", {"Content-Type": "multipart/form-data; boundary=x", **huge})
+        form.sendall(start)
+        assert answer(form) == code
     assert answer(begin("POST", f"/{bucket.name}?delete", huge)) == "AccessDenied"
     stream = begin("PUT", target, {**signed_chunks(target, [BODY])[0], **huge})
     stream.sendall(b"%x;chunk-signature=%s\r\n" % (16 * MIB + 1, b"0" * 64))
@@ -299,6 +306,7 @@ def test_what_s3_ignores_is_ignored(bucket):
 def test_every_header_of_a_change_in_s3_is_obeyed_or_refused(s3, bucket):
     """A newer botocore shows here which promises S3 has gained."""
     obeyed = r"meta-|tagging|.*-directive|copy-source(-if-.*)?|(sdk-)?checksum-(algorithm|type|crc.*|sha1|sha256)|if-match-(size|last.*)"
+    obeyed += "|object-lock-(mode|retain-until-date|legal-hold)"
     without_effect = "request-payer|bypass-governance-retention"
     for operation, method, target, more in [
         ("PutObject", "PUT", f"/{bucket.name}/new", {}),
@@ -317,10 +325,11 @@ def test_every_header_of_a_change_in_s3_is_obeyed_or_refused(s3, bucket):
 
 def test_no_operation_of_s3_is_taken_for_another(s3, bucket):
     supported = {"", "attributes", "delete", "list-type=2", "location", "tagging", "uploads", "versioning", "versions"}
+    supported |= {"cors", "legal-hold", "lifecycle", "object-lock", "retention"}
     model = s3.meta.service_model
     for route in (model.operation_model(name).http for name in model.operation_names):
         path, _, selector = route["requestUri"].partition("?")
-        if selector not in supported:
+        if selector not in supported and (path, selector) != ("/{Bucket}", "acl"):
             target = path.replace("{Bucket}", bucket.name).replace("{Key+}", "key") + f"?{selector}"
             assert send(route["method"], target, sign(route["method"], target).headers) == "NotImplemented", route
 
@@ -360,6 +369,7 @@ def test_a_url_of_sigv2_allows_only_what_it_signs(bucket):
         (put.replace("/new", "/secret"), {}, "SignatureDoesNotMatch"),
         (f"{put}&tagging", {}, "SignatureDoesNotMatch"),
         (f"{put}&tagging&tagging", {}, "InvalidRequest"),
+        (f"{put}&legal-hold", {}, "InvalidRequest"),
         (url("put_object", -10, Key="new"), {}, "AccessDenied"),
     ]:
         assert send("PUT", target, headers) == code, (target, headers)

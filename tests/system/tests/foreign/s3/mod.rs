@@ -4,6 +4,7 @@
 //! and `EGGS_TEST_NODE_MODULES` a directory with those of `javascript/package.json`.
 
 mod beside_minio;
+mod browsers;
 mod clients;
 mod compat;
 mod crowd;

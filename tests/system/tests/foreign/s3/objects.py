@@ -217,15 +217,12 @@ UNSUPPORTED = [
     ("put_object", {"Key": "key", "GrantRead": "id=ann"}),
     ("put_object", {"Key": "key", "ServerSideEncryption": "AES256"}),
     ("put_object", {"Key": "key", "SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}),
-    ("put_object", {"Key": "key", "ObjectLockLegalHoldStatus": "ON"}),
     ("put_object", {"Key": "key", "WebsiteRedirectLocation": "/other"}),
     ("put_object", {"Key": "key", "WriteOffsetBytes": 1}),
     ("create_multipart_upload", {"Key": "key", "ServerSideEncryption": "aws:kms"}),
     ("put_bucket_acl", {"ACL": "public-read"}),
     ("put_bucket_policy", {"Policy": "{}"}),
-    ("put_bucket_versioning", {"VersioningConfiguration": {"Status": "Enabled"}}),
     ("put_bucket_cors", {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}}),
-    ("put_bucket_lifecycle_configuration", {"LifecycleConfiguration": {"Rules": [{"Status": "Enabled", "Expiration": {"Days": 1}}]}}),
 ]
 
 

@@ -1,0 +1,15 @@
+//! What web applications need: CORS, forms, buckets as hosts and public objects. The tests themselves are in `browsers.py`.
+
+use super::{Cluster, beside, passes};
+
+#[test]
+fn pages_of_other_origins_upload_and_read() {
+    let options = [
+        "--s3-cors-origin=http://app.test:*,https://*.example.test",
+        "--s3-domain=s3.test",
+        "--s3-anonymous-no-list",
+    ];
+    let cluster = Cluster::start_with(&options, &[]);
+    passes(cluster.pytest().arg(beside("browsers.py")));
+    cluster.ctl.assert_clean();
+}
