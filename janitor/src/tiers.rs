@@ -1,8 +1,6 @@
 //! Copies spans to buckets and drops them from the disks, as the policies `cloud` and `local` say.
 //!
-//! The first round walks the trees that have such policies, with their deleted files and the nameless files that they borrow from. Later
-//! ones list only the directories that have changed, and those in which a file has come of age. Nothing of that is stored: every step can
-//! be repeated, and a walk that begins again only looks at what is done.
+//! A round walks the trees that have such policies (see `aging`), with their deleted files and the nameless files that they borrow from.
 //!
 //! A few janitors list the same directories, and each examines and moves the files of its share (JA-15). So they divide one large directory, too.
 
@@ -12,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::{Need, kept_on_disks_for};
-use eggs_client::{Census, ClientError, Directory, Entry, Refusal, Span};
+use eggs_client::{Census, ClientError, Directory, Entry, Span};
 use eggs_janitor_core::Share;
-use eggs_janitor_core::glance::{Agenda, Glance};
+use eggs_janitor_core::glance::Agenda;
 use eggs_janitor_core::tiers::{Pace, Step, full_classes, leaves_disks, next_step};
 use eggs_proto::text::count;
 use eggs_proto::{InodeId, ShardId, Time, flags, pb};
@@ -22,6 +20,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use pb::JanitorTaskKind::JanitorTaskTier as Tier;
 
+use crate::aging::{self, Extent, Walk, Walked, is_gone};
 use crate::claims::RecentClaims;
 use crate::context::Context;
 use crate::repair::scan::present;
@@ -29,25 +28,15 @@ use crate::repair::scan::present;
 /// Files of a directory, and spans of a file, that are worked on at a time. The memory of repairs bounds their bytes.
 const FILES_IN_FLIGHT: usize = 32;
 const SPANS_IN_FLIGHT: usize = 4;
-/// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
-const WHOLE_INTERVALS: u32 = 1440;
 /// A file with pieces is looked at again after this many intervals, because its lenders may lose their names. So is a file that a
 /// need keeps on the disks.
 const PIECES_INTERVALS: u32 = 10;
-/// With more directories that have something to do later (JA-5), each round walks the whole tree.
-const DUE_MAX: usize = 1 << 16;
-/// The most large directories of a tree that get glances (JA-5).
-const GLANCES_MAX: usize = 1 << 12;
 
 /// What the last round has left of a tree.
-struct Walked {
-    /// Changes after this instant may not have been seen.
-    at: Time,
-    whole_at: Instant,
-    /// The settings under which `due` was computed.
+struct Tree {
+    walked: Walked,
+    /// The settings under which it was walked.
     grounds: Grounds,
-    due: BTreeMap<InodeId, Time>,
-    glances: BTreeMap<InodeId, Glance>,
 }
 
 #[derive(PartialEq)]
@@ -60,21 +49,9 @@ struct Grounds {
     buckets: Vec<(u64, u32)>,
 }
 
-/// How much of a directory a round looks at.
-#[derive(Clone, Copy, PartialEq)]
-enum Extent {
-    Whole,
-    ChangedSince(Time),
-    OwnFiles,
-    /// The same, unless it has been moved to other policies since.
-    Due,
-}
-
 struct Round<'a> {
     context: &'a Context,
-    /// When the directory that is being listed has something to do next.
-    next: Mutex<Option<Time>>,
-    /// Which of its names have.
+    /// Which names of the directory that is being listed have something to do later.
     agenda: Mutex<Agenda>,
     /// Its files that need another look for a reason other than their age.
     unfinished: Mutex<BTreeSet<InodeId>>,
@@ -112,7 +89,6 @@ pub(crate) async fn run(context: &Context) {
         context.until(|map| has_share(map) && has_bucket(map)).await;
         let round = Round {
             context,
-            next: Mutex::default(),
             agenda: Mutex::default(),
             unfinished: Mutex::default(),
             share: context.upkeep_share().among_few(),
@@ -145,25 +121,11 @@ fn has_damage(map: &pb::ClusterMapReply) -> bool {
     map.block_services.iter().any(|info| flags::is_bucket(info.flags) && info.reported_blocks > 0)
 }
 
-fn is_gone(error: &ClientError) -> bool {
-    matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Changed))
-}
-
 impl Round<'_> {
-    async fn all(&self, walked: &mut BTreeMap<InodeId, Walked>) -> Result<(), ClientError> {
+    async fn all(&self, walked: &mut BTreeMap<InodeId, Tree>) -> Result<(), ClientError> {
         let mut tops = BTreeSet::new();
         for shard in ShardId::all() {
-            let mut after = Some(InodeId::NULL);
-            while let Some(from) = after {
-                let page = self.context.upkeep.directories_of_shard(shard, from, false).await?;
-                tops.extend(
-                    page.directories
-                        .iter()
-                        .filter(|place| place.has_tiers)
-                        .map(|place| InodeId(place.directory)),
-                );
-                after = Some(InodeId(page.looked_at)).filter(|next| !next.is_null());
-            }
+            tops.extend(aging::tops_of(self.context, shard, |place| place.has_tiers).await?);
         }
         walked.retain(|top, _| tops.contains(top));
         if tops.is_empty() {
@@ -199,56 +161,28 @@ impl Round<'_> {
         &self,
         top: InodeId,
         tops: &BTreeSet<InodeId>,
-        (census, at): (&Census, Time),
-        before: Option<Walked>,
-    ) -> Result<Option<Walked>, ClientError> {
+        census: (&Census, Time),
+        before: Option<Tree>,
+    ) -> Result<Option<Tree>, ClientError> {
         let policies = self.context.client.directory_inode(top).await?;
         let tiers = pb::Tiers::of(policies.policies());
         if tiers.copies_at().or(tiers.drops_at()).is_none() {
             return Ok(None);
         }
-        let (grounds, lasts) =
-            (self.grounds(tiers, tops), self.context.settings.tier_interval * WHOLE_INTERVALS);
-        let before = before.filter(|before| before.grounds == grounds && before.whole_at.elapsed() < lasts);
-        let mut waiting =
-            vec![(top, before.as_ref().map_or(Extent::Whole, |before| Extent::ChangedSince(before.at)))];
-        let (whole_at, mut due, mut glances) = match before {
-            Some(before) => (before.whole_at, before.due, before.glances),
-            None => (Instant::now(), BTreeMap::new(), BTreeMap::new()),
-        };
-        waiting
-            .extend(due.extract_if(.., |_, due| *due <= at).map(|(directory, _)| (directory, Extent::Due)));
-        let mut is_complete = true;
-        while let Some((directory, mut extent)) = waiting.pop() {
-            if let Extent::ChangedSince(since) = extent {
-                let Some(changes) = census.changes(directory, since).await? else {
-                    waiting.push((directory, Extent::Whole));
-                    continue;
-                };
-                let below = changes.directories.iter().filter(|child| child.is_new || child.has_changes);
-                let below =
-                    below.map(|child| (child.inode, if child.is_new { Extent::Whole } else { extent }));
-                waiting.extend(below.filter(|(below, _)| !tops.contains(below)));
-                if !changes.is_changed {
-                    continue;
-                }
-                extent = Extent::OwnFiles;
-            }
-            if extent == Extent::Due && !self.has_tiers(directory, tiers).await? {
+        let grounds = self.grounds(tiers, tops);
+        let before = before.filter(|before| before.grounds == grounds).map(|before| before.walked);
+        let mut walk = Walk::new(self.context, top, tops, census, before);
+        while let Some((stop, glance)) = walk.next().await? {
+            if stop.extent == Extent::Due && !self.has_tiers(stop.directory, tiers).await? {
                 continue;
             }
-            let glance = glances.remove(&directory).filter(|_| extent != Extent::Whole);
-            let (below, glance) = self.directory(directory, &policies, glance).await?;
-            let has_room = glances.len() < GLANCES_MAX;
-            glances.extend(glance.filter(|_| has_room).map(|glance| (directory, glance)));
-            let below = below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor());
-            waiting.extend(below.filter(|below| !tops.contains(below)).map(|below| (below, Extent::Whole)));
-            let next = self.next.lock().take();
-            is_complete &= self.goes_on() && due.len() < DUE_MAX;
-            due.remove(&directory);
-            due.extend(next.filter(|_| is_complete).map(|next| (directory, next)));
+            let found = self.directory(stop.directory, &policies, glance).await?;
+            if !self.goes_on() {
+                return Ok(None);
+            }
+            walk.note(stop, found);
         }
-        Ok(is_complete.then_some(Walked { at, whole_at, grounds, due, glances }))
+        Ok(Some(Tree { walked: walk.end(), grounds }))
     }
 
     /// A deleted directory has no policies, and stays where it was.

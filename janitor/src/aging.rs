@@ -1,0 +1,217 @@
+//! The walk through a tree whose files come of age, for tiering and for expiry.
+//!
+//! The first walk lists the whole tree. Later ones list only the directories that have changed, and those in which a file has come of age.
+//! Nothing of that is stored: every step can be repeated, and a walk that begins again only looks at what is done.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client::{Census, ClientError, Refusal, SomeNames};
+use eggs_janitor_core::glance::{Agenda, Glance};
+use eggs_proto::{InodeId, ShardId, Time, pb};
+
+use crate::context::Context;
+
+/// A tree is walked whole after this many intervals, a day by default, in case a change was missed.
+pub(crate) const WHOLE_INTERVALS: u32 = 1440;
+/// The most directories of a tree that are remembered for having something to do later (JA-5).
+const DUE_MAX: usize = 1 << 16;
+/// The most large directories of a tree that get glances (JA-5).
+const GLANCES_MAX: usize = 1 << 12;
+
+/// Whether another client has removed or replaced what a request was about.
+pub(crate) fn is_gone(error: &ClientError) -> bool {
+    matches!(error.refusal(), Some(Refusal::NotFound | Refusal::Changed))
+}
+
+/// The directories of a shard that have policies of their own, and that `is_top` accepts.
+pub(crate) async fn tops_of(
+    context: &Context,
+    shard: ShardId,
+    is_top: fn(&pb::DirectoryPlaces) -> bool,
+) -> Result<Vec<InodeId>, ClientError> {
+    let mut tops = Vec::new();
+    let mut after = Some(InodeId::NULL);
+    while let Some(from) = after {
+        let page = context.upkeep.directories_of_shard(shard, from, false).await?;
+        tops.extend(page.directories.into_iter().filter(is_top).map(|place| InodeId(place.directory)));
+        after = Some(InodeId(page.looked_at)).filter(|next| !next.is_null());
+    }
+    Ok(tops)
+}
+
+/// What the last walk has left of a tree.
+pub(crate) struct Walked {
+    /// Changes after this instant may not have been seen.
+    at: Time,
+    /// From then on, the whole tree must be walked.
+    whole_at: Time,
+    due: BTreeMap<InodeId, Time>,
+    glances: BTreeMap<InodeId, Glance>,
+}
+
+impl Walked {
+    /// When the tree needs a walk, even if nothing changes in it.
+    pub fn next_at(&self) -> Time {
+        self.due.values().copied().fold(self.whole_at, Time::min)
+    }
+
+    /// Forgets the later half of `due`, which a whole walk finds again in time.
+    fn make_room(&mut self) {
+        let mut times = Vec::from_iter(self.due.values().copied());
+        let middle = times.len() / 2;
+        let median = *times.select_nth_unstable(middle).1;
+        self.due.retain(|_, due| *due < median);
+        self.whole_at = self.whole_at.min(median);
+    }
+}
+
+/// How much of a directory a walk looks at.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Extent {
+    Whole,
+    ChangedSince(Time),
+    OwnFiles,
+    /// The same, because a file has come of age. The directory may have been moved to other policies since.
+    Due,
+}
+
+/// A directory that the caller of [`Walk::next`] must list.
+#[derive(Clone, Copy)]
+pub(crate) struct Stop {
+    pub directory: InodeId,
+    pub extent: Extent,
+}
+
+/// What the caller has found there.
+#[derive(Default)]
+pub(crate) struct Found {
+    /// The directories in it, and the anchors of its hard links.
+    below: Vec<InodeId>,
+    /// When it has something to do next.
+    next_at: Option<Time>,
+    /// What the next look can leave out.
+    glance: Option<Glance>,
+}
+
+/// One walk through a tree. It leaves out the other `tops`, which have policies of their own.
+pub(crate) struct Walk<'a> {
+    census: &'a Census,
+    tops: &'a BTreeSet<InodeId>,
+    waiting: Vec<(InodeId, Extent)>,
+    walked: Walked,
+}
+
+impl<'a> Walk<'a> {
+    /// The census has all changes until `at`. `before` must have been made under the same settings.
+    pub fn new(
+        context: &Context,
+        top: InodeId,
+        tops: &'a BTreeSet<InodeId>,
+        (census, at): (&'a Census, Time),
+        before: Option<Walked>,
+    ) -> Walk<'a> {
+        let Some(mut before) = before.filter(|before| at < before.whole_at) else {
+            let whole_at = at.saturating_add(context.settings.tier_interval.saturating_mul(WHOLE_INTERVALS));
+            let walked = Walked { at, whole_at, due: BTreeMap::new(), glances: BTreeMap::new() };
+            return Walk { census, tops, waiting: vec![(top, Extent::Whole)], walked };
+        };
+        let mut waiting = vec![(top, Extent::ChangedSince(before.at))];
+        let due = before.due.extract_if(.., |_, due| *due <= at);
+        waiting.extend(due.map(|(directory, _)| (directory, Extent::Due)));
+        Walk { census, tops, waiting, walked: Walked { at, ..before } }
+    }
+
+    /// The next directory, and what the last look at it has left.
+    pub async fn next(&mut self) -> Result<Option<(Stop, Option<Glance>)>, ClientError> {
+        while let Some((directory, mut extent)) = self.waiting.pop() {
+            if let Extent::ChangedSince(since) = extent {
+                let Some(changes) = self.census.changes(directory, since).await? else {
+                    self.waiting.push((directory, Extent::Whole));
+                    continue;
+                };
+                for child in changes.directories.iter().filter(|child| child.is_new || child.has_changes) {
+                    self.enter(child.inode, if child.is_new { Extent::Whole } else { extent });
+                }
+                if !changes.is_changed {
+                    continue;
+                }
+                extent = Extent::OwnFiles;
+            }
+            let glance = self.walked.glances.remove(&directory).filter(|_| extent != Extent::Whole);
+            return Ok(Some((Stop { directory, extent }, glance)));
+        }
+        Ok(None)
+    }
+
+    fn enter(&mut self, directory: InodeId, extent: Extent) {
+        if !self.tops.contains(&directory) {
+            self.waiting.push((directory, extent));
+        }
+    }
+
+    pub fn note(&mut self, Stop { directory, extent }: Stop, found: Found) {
+        for below in found.below.into_iter().filter(|below| extent == Extent::Whole || below.is_anchor()) {
+            self.enter(below, Extent::Whole);
+        }
+        let walked = &mut self.walked;
+        let has_room = walked.glances.len() < GLANCES_MAX;
+        walked.glances.extend(found.glance.filter(|_| has_room).map(|glance| (directory, glance)));
+        walked.due.remove(&directory);
+        walked.due.extend(found.next_at.filter(|&next| next < walked.whole_at).map(|next| (directory, next)));
+        if walked.due.len() > DUE_MAX {
+            walked.make_room();
+        }
+    }
+
+    pub fn end(self) -> Walked {
+        self.walked
+    }
+}
+
+/// One look at a directory. A large one gets only a glance, which may list only some names (TI-6).
+pub(crate) struct Look {
+    began: Time,
+    pub glance: Option<Glance>,
+    /// The only names to list. `None`: all.
+    pub only: Option<SomeNames>,
+    pub listed: u64,
+    /// As in [`Found`].
+    pub below: Vec<InodeId>,
+}
+
+impl Look {
+    /// Also returns the agenda of the names that are not listed.
+    pub async fn begin(
+        context: &Context,
+        directory: InodeId,
+        glance: Option<Glance>,
+    ) -> Result<(Look, Agenda), ClientError> {
+        let began = context.now();
+        let glance = glance.filter(|glance| began < glance.thorough_at);
+        let mut look = Look { began, glance, only: None, listed: 0, below: Vec::new() };
+        if let Some(glance) = &mut look.glance
+            && let Some(since) = glance.skims_since(began)
+            && let Some(changed) = context.upkeep.changed_names(directory, since).await?
+        {
+            let (names, agenda) = glance.skim(changed.into_iter().map(Vec::from).collect(), began);
+            look.only = Some(SomeNames::new(names.into_iter().map(Bytes::from).collect()));
+            return Ok((look, agenda));
+        }
+        Ok((look, Agenda::default()))
+    }
+
+    /// `unfinished` are the files that need another look for a reason other than their age. `interval` sets the rate of thorough looks.
+    pub fn end(self, agenda: Agenda, unfinished: BTreeSet<InodeId>, interval: Duration) -> Found {
+        let Look { began, glance, only, listed, below } = self;
+        let thorough_at = glance.as_ref().map(|glance| glance.thorough_at);
+        let next_at = agenda.first_at().into_iter().chain(thorough_at).min();
+        let glance = glance.or_else(|| Glance::after_thorough(began, listed, interval));
+        let glance = glance.and_then(|glance| match only {
+            Some(_) => glance.skimmed(began, unfinished),
+            None => glance.looked(began, unfinished),
+        });
+        Found { below, next_at, glance: glance.map(|glance| glance.with_agenda(agenda)) }
+    }
+}
