@@ -83,7 +83,7 @@ pub struct Settings {
     #[arg(long)]
     pub no_rebalance: bool,
 
-    /// The pause between looks at what has changed in the trees with the policies cloud and local. It is longer after a long look that has found nothing to do
+    /// The pause between looks at what has changed in the trees with the policies cloud, local and expire. It is longer after a long look that has found nothing to do
     #[arg(long, value_name = "TIME", default_value = "1min", value_parser = duration)]
     pub tier_interval: Duration,
 

@@ -5,7 +5,8 @@
 //! file for each kind of work: `repair` (rounds), `repair/scan` (what needs repair), `repair/span` (one span), `lost` (disks that are
 //! away), `risk` (files without redundancy), `scrub`, `garbage`, `rebalance`, `spread`, `restripe`, `restripe/marked` (versions that keep
 //! too much alive), `collect` (deleted files and old versions that nothing keeps any more), `snapshots` (those that policies ask for),
-//! `backups` (of the metadata), `recovered` (loans that `recover` may have lost). `jobs` has the jobs that people gave the janitor.
+//! `backups` (of the metadata), `recovered` (loans that `recover` may have lost), `tiers` and `expiry` (files that come of age, found by
+//! the walk of `aging`). `jobs` has the jobs that people gave the janitor.
 //!
 //! It stores nothing on disk. The metadata has the places of blocks and the times of checks, and the registry has the
 //! progress of jobs. So a killed janitor continues where it was, or another one takes its place. If two of them work at
@@ -13,6 +14,7 @@
 //!
 //! What this crate adds after 0.3.0 is internal, unless `client/api.txt` lists it.
 
+mod aging;
 mod areas;
 pub mod args;
 mod backups;
@@ -20,6 +22,7 @@ mod budget;
 mod claims;
 mod collect;
 mod context;
+mod expiry;
 mod exports;
 mod garbage;
 mod handovers;

@@ -13,7 +13,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use crate::args::Settings;
 use crate::context::Context;
 use crate::{
-    areas, backups, collect, exports, garbage, handovers, limits, lost, lost_directories, rebalance,
+    areas, backups, collect, expiry, exports, garbage, handovers, limits, lost, lost_directories, rebalance,
     recovered, repair, restripe, risk, scrub, snapshots, spread, tiers, totals,
 };
 
@@ -127,6 +127,7 @@ impl Service {
                 Box::pin(collect::count::run(&context)),
                 Box::pin(snapshots::run(&context)),
                 Box::pin(tiers::run(&context)),
+                Box::pin(expiry::run(&context)),
                 Box::pin(totals::run(&context)),
                 Box::pin(areas::run(&context)),
                 Box::pin(handovers::run(&context)),

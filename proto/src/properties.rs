@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::InodeType;
 use crate::acl::{self, Creation, Parent};
+use crate::{InodeType, Time};
 
 /// The extended attribute with the ETag, checksums and headers of an object.
 pub const RECORD: &str = "eggs.s3";
@@ -31,6 +31,8 @@ const USUAL_NOTES: [&str; 8] =
 const FINGERPRINT_DIGITS: usize = 16;
 /// The setuid and setgid bits.
 const SETID: u32 = 0o6000;
+/// The clock of the host that sets a modification time may be this much ahead.
+const CLOCK_AHEAD_NS: u64 = 1_000_000_000;
 
 /// Names and values of extended attributes.
 pub type Xattrs = Vec<(Bytes, Bytes)>;
@@ -180,6 +182,14 @@ impl Creation {
             gid,
         }
     }
+}
+
+/// What a modification time adds to the age of a file, for `Last-Modified` and for expiry. `touch` counts, and so does a copy onto itself.
+/// A time in the future does not: later contents could not pass it.
+pub fn touched_at(mtime: Time, changed_at: Time) -> Time {
+    let mtime = Time(mtime.0.cast_signed().max(0).cast_unsigned());
+    let is_future = mtime.0 > changed_at.0.saturating_add(CLOCK_AHEAD_NS);
+    if is_future { Time::ZERO } else { mtime.min(changed_at) }
 }
 
 fn belongs_to_name(xattr: &[u8]) -> bool {

@@ -4,6 +4,7 @@
 mod areas;
 mod claims;
 mod collecting;
+mod expiry;
 mod keepers;
 mod loans;
 mod logs;
@@ -28,6 +29,8 @@ pub use claims::Claims;
 pub use collecting::DeadEntries;
 pub use eggs_client_core::needs::Need;
 pub use eggs_client_core::needs::redundancy::{Claim, Redundancy, Restripe, kept_on_disks_for, strongest};
+#[doc(hidden)]
+pub use expiry::DirectoryEntry;
 pub use keepers::Keepers;
 pub use places::ServedPlace;
 pub(crate) use purge_check::PurgeCheck;

@@ -10,6 +10,7 @@ mod dashboard;
 mod dead;
 mod everyday;
 mod exchange;
+mod expiry;
 mod failures;
 mod fsck;
 mod handovers;

@@ -261,6 +261,12 @@ sections! {
             "Bytes of spans that have left the disks, and are only in a bucket now";
         Counter "eggs_janitor_bucket_failures_total" [] "tries":
             "Tries to move a span to a bucket that have failed, or that the daily budget has refused";
+        Counter "eggs_janitor_expired_files_total" [] "files":
+            "Files and symbolic links that the policy expire has deleted";
+        Counter "eggs_janitor_expired_uploads_total" [] "uploads":
+            "Multipart uploads that the policy expire has ended";
+        Counter "eggs_janitor_expiry_failures_total" [] "tries":
+            "Tries to find or delete expired files that have failed";
         Counter "eggs_janitor_totals_inodes_total" [] "inodes":
             "Changed inodes whose totals this janitor has sent towards the root";
         Counter "eggs_janitor_exported_bytes_total" [] "bytes":

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use eggs_client::{Client, Directory, Key};
+use eggs_proto::settings::FOLLOWER_KEY;
 use eggs_proto::{ClusterId, InodeId, Time};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,6 @@ use super::source::Settled;
 use crate::path::escape_exactly;
 use crate::{About, ClusterPath, Result};
 
-const KEY: &str = ".follow";
 /// A round renews its claim this often.
 pub(super) const CLAIMED_EVERY: Duration = Duration::from_secs(10);
 /// Longer than the requests of an interrupted round can be under way.
@@ -98,8 +98,8 @@ impl Record {
         cluster: ClusterId,
         from: &ClusterPath,
     ) -> Result<Record> {
-        let key = directory.key(KEY).about(KEY)?;
-        let found = key.get().await.about(KEY)?;
+        let key = directory.key(FOLLOWER_KEY).about(FOLLOWER_KEY)?;
+        let found = key.get().await.about(FOLLOWER_KEY)?;
         let mut path = escape_exactly(from.as_bytes());
         path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
         Ok(Record {
@@ -131,8 +131,8 @@ impl Record {
 
     async fn put(&mut self, own_until: Time, complete: Option<Complete>) -> Result {
         let stored = Stored { source: self.source.clone(), own_until_ns: own_until.0, complete };
-        let value = serde_json::to_vec(&stored).map_err(std::io::Error::from).about(KEY)?;
-        self.number = self.key.clone().if_number(self.number).put(value).await.about(KEY)?;
+        let value = serde_json::to_vec(&stored).map_err(std::io::Error::from).about(FOLLOWER_KEY)?;
+        self.number = self.key.clone().if_number(self.number).put(value).await.about(FOLLOWER_KEY)?;
         self.stored = Some(stored);
         Ok(())
     }

@@ -1,0 +1,96 @@
+//! The requests of expiry: where a directory is and since when, and removals that take only what was seen.
+
+use bytes::Bytes;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, Time, pb};
+use futures_util::future::BoxFuture;
+
+use crate::error::{Result, if_found};
+use crate::names::by_path::{done, done_at};
+use crate::upkeep::Upkeep;
+
+/// The living entry of a directory.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirectoryEntry {
+    pub parent: InodeId,
+    pub name: Bytes,
+    pub directory: InodeId,
+    /// When it was made, moved or undeleted there.
+    pub since: Time,
+}
+
+impl Upkeep {
+    /// The living directories of one page of those in `parent`, by id, and the id after which the next page begins. This reads no
+    /// entries of files. A directory that is being moved is left out.
+    #[doc(hidden)]
+    pub async fn directories_in(
+        &self,
+        parent: InodeId,
+        after: InodeId,
+    ) -> Result<(Vec<DirectoryEntry>, Option<InodeId>)> {
+        let op = pb::ListChildren { directory: parent.0, after_inode: after.0, directories_only: true };
+        let page = if_found(self.client.shared.ask_about(parent, op).await)?.unwrap_or_default();
+        let last = page.children.last().map(|child| InodeId(child.inode));
+        let next = last.filter(|&last| page.more && last > after);
+        let living = page.children.into_iter().filter(|child| !child.dead).map(|child| DirectoryEntry {
+            parent,
+            name: child.name,
+            directory: InodeId(child.inode),
+            since: Time(child.since),
+        });
+        Ok((living.collect(), next))
+    }
+
+    /// `None`: the directory is the root, was removed, or is being moved.
+    #[doc(hidden)]
+    pub fn entry_of_directory(&self, directory: InodeId) -> BoxFuture<'_, Result<Option<DirectoryEntry>>> {
+        Box::pin(async move {
+            let parent = self.places(&[directory]).await?.pop().map(|place| InodeId(place.owner));
+            let Some(parent) = parent.filter(|&parent| !parent.is_null() && parent != directory) else {
+                return Ok(None);
+            };
+            let (entries, _) = self.directories_in(parent, InodeId(directory.0.saturating_sub(1))).await?;
+            Ok(entries.into_iter().find(|entry| entry.directory == directory))
+        })
+    }
+
+    /// Unlinks names, each only if it leads to this inode. For a hard link that is the link. The results are in the same order.
+    #[doc(hidden)]
+    pub fn unlink_expected<'a>(
+        &'a self,
+        directory: InodeId,
+        names: &'a [(Bytes, InodeId)],
+    ) -> BoxFuture<'a, Vec<Result<()>>> {
+        Box::pin(async move {
+            let op = |(name, expected): &(Bytes, InodeId)| {
+                Op::Unlink(pb::Unlink {
+                    directory: directory.0,
+                    name: name.clone(),
+                    expected: expected.0,
+                    spares_placeholder: false,
+                })
+            };
+            let answer = |(name, _): &(Bytes, InodeId), result| done(result, &String::from_utf8_lossy(name));
+            self.client.shared.write_each(directory.shard(), names, op, answer).await
+        })
+    }
+
+    /// Removes an empty directory if it still has this name. Returns when it was deleted.
+    #[doc(hidden)]
+    pub fn remove_directory<'a>(&'a self, entry: &'a DirectoryEntry) -> BoxFuture<'a, Result<Time>> {
+        Box::pin(async move {
+            let what = format!("inode {}", entry.directory);
+            let local = pb::LocalRmdir {
+                parent: entry.parent.0,
+                name: entry.name.clone(),
+                target: entry.directory.0,
+            };
+            let across = pb::Rmdir { parent: local.parent, name: local.name.clone(), target: local.target };
+            match self.client.alone((entry.parent, entry.directory), Op::LocalRmdir(local)).await? {
+                Some(result) => done_at(result, &what),
+                None => self.client.shared.transact(across, &what).await.map(|reply| Time(reply.died_at)),
+            }
+        })
+    }
+}

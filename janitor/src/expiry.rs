@@ -1,0 +1,215 @@
+//! Deletes the files that are older than the policy `expire` allows (ADR 0082). They stay in history, as any deleted file does.
+//!
+//! The walk of `aging` only finds candidates. `directory` checks them again just before it unlinks them (JA-16), `prune` removes the
+//! directories that S3 made for them, and `uploads` ends multipart uploads.
+//!
+//! Only the chosen janitor does this, and only when a file is due or a shard has logged something. So an idle cluster stays asleep.
+
+mod directory;
+mod prune;
+mod uploads;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use eggs_client::{Census, ClientError};
+use eggs_janitor_core::expiry::Expiry;
+use eggs_janitor_core::places::Places;
+use eggs_janitor_core::tiers::Pace;
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::retention::ALL_TIME;
+use eggs_proto::{InodeId, ShardId, Time, pb};
+use eggs_s3_core::key::UPLOADS;
+
+use crate::aging::{self, Found, Walk, Walked, is_gone};
+use crate::context::Context;
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+pub(crate) async fn run(context: &Context) {
+    let mut known = Known::default();
+    let mut pace = Pace::default();
+    let mut pause = context.settings.tier_interval;
+    loop {
+        tokio::time::sleep(pause.max(PAUSE_MIN)).await;
+        context.until(|map| may_delete(context, map)).await;
+        let began = Instant::now();
+        let mut round = Round { context, places: Places::default(), next_at: Time::MAX, deleted: 0 };
+        if let Err(error) = known.update(&mut round).await {
+            round.failed(&error);
+        }
+        known.next_at = round.next_at;
+        if round.deleted > 0 {
+            tracing::info!(names = round.deleted, "deleted what has expired");
+        }
+        let idle_for = if round.deleted == 0 { began.elapsed() } else { Duration::ZERO };
+        pause = pace.pause_after(idle_for, context.settings.tier_interval);
+    }
+}
+
+/// `gc pause` stops expiry, too. A restored cluster begins with such a pause, so its owner can look at it first.
+fn may_delete(context: &Context, map: &pb::ClusterMapReply) -> bool {
+    context.is_chosen(map) && map.level >= LEVEL_NEEDS && !map.collection_paused
+}
+
+/// Whether a directory has `expire` of its own, or had it recently.
+fn is_top(place: &pb::DirectoryPlaces) -> bool {
+    let Some(own) = place.retention.as_ref().filter(|_| place.owner != 0) else { return false };
+    let former = own.before.iter().filter_map(|former| former.kept);
+    former.chain(own.kept).any(|kept| kept.expire_ns.is_some())
+}
+
+/// The age in force in a directory. Asks for the directories above it that `places` lacks.
+async fn expiry_of(
+    context: &Context,
+    places: &mut Places,
+    directory: InodeId,
+) -> Result<Expiry, ClientError> {
+    loop {
+        let missing = places.missing(directory);
+        if missing.is_empty() {
+            return Ok(Expiry::of(places, directory, context.now()));
+        }
+        places.learn(&missing, context.upkeep.places(&missing).await?);
+    }
+}
+
+/// What the last round has left.
+#[derive(Default)]
+struct Known {
+    /// The tops of each shard, and its log index before it was asked for them.
+    shards: BTreeMap<ShardId, (u64, Vec<InodeId>)>,
+    trees: BTreeMap<InodeId, Tree>,
+    /// When a round is needed, even if no shard logs anything.
+    next_at: Time,
+}
+
+struct Tree {
+    age_ns: u64,
+    /// `None`: the next round must walk all of it.
+    walked: Option<Walked>,
+}
+
+impl Known {
+    async fn update(&mut self, round: &mut Round<'_>) -> Result<(), ClientError> {
+        let context = round.context;
+        // The janitor's own map is not renewed when only the log indexes change.
+        let map = context.client.cluster_map().await?;
+        if !may_delete(context, &map) {
+            round.again_at(Time::ZERO);
+            return Ok(());
+        }
+        if !self.find_tops(context, &map).await? && context.now() < self.next_at {
+            round.again_at(self.next_at);
+            return Ok(());
+        }
+        let with_policy = BTreeSet::from_iter(self.shards.values().flat_map(|(_, tops)| tops).copied());
+        // A tree that has lost its own policy stays a tree while it inherits one, because the walk of the tree above has left it out.
+        let tops = BTreeSet::from_iter(with_policy.iter().chain(self.trees.keys()).copied());
+        if tops.is_empty() {
+            return Ok(());
+        }
+        let at = context.now();
+        let census = context.client.census_after(at).await?;
+        for &top in &tops {
+            match self.top(round, top, &tops, (&census, at)).await {
+                Err(error) if !is_gone(&error) => round.failed(&error),
+                _ => {}
+            }
+        }
+        self.trees.retain(|top, tree| tree.age_ns != ALL_TIME || with_policy.contains(top));
+        Ok(())
+    }
+
+    /// Asks the shards that have logged something since they were last asked. Returns whether there were any.
+    async fn find_tops(&mut self, context: &Context, map: &pb::ClusterMapReply) -> Result<bool, ClientError> {
+        let mut has_logged = false;
+        for group in &map.groups {
+            let Ok(shard) = ShardId::try_from(group.group) else { continue };
+            if self.shards.get(&shard).is_none_or(|(index, _)| *index != group.applied_index) {
+                let tops = aging::tops_of(context, shard, is_top).await?;
+                self.shards.insert(shard, (group.applied_index, tops));
+                has_logged = true;
+            }
+        }
+        Ok(has_logged)
+    }
+
+    async fn top(
+        &mut self,
+        round: &mut Round<'_>,
+        top: InodeId,
+        tops: &BTreeSet<InodeId>,
+        census: (&Census, Time),
+    ) -> Result<(), ClientError> {
+        let context = round.context;
+        let Expiry { age_ns, changes_at } = expiry_of(context, &mut round.places, top).await?;
+        round.again_at(changes_at);
+        let before = self.trees.insert(top, Tree { age_ns, walked: None });
+        if age_ns == ALL_TIME {
+            return Ok(());
+        }
+        let entry = context.upkeep.entry_of_directory(top).await?;
+        // It was removed, or is being moved. The end of a move is logged, and so begins another round.
+        if entry.is_none() && top != InodeId::ROOT {
+            self.trees.insert(top, Tree { age_ns: ALL_TIME, walked: None });
+            return Ok(());
+        }
+        if let Some(uploads) = entry.filter(|entry| entry.name == UPLOADS) {
+            return round.uploads(&uploads, age_ns).await;
+        }
+        let before = before.filter(|tree| tree.age_ns == age_ns).and_then(|tree| tree.walked);
+        let walked = round.tree(Walk::new(context, top, tops, census, before), age_ns).await?;
+        round.again_at(walked.as_ref().map_or(Time::ZERO, Walked::next_at));
+        self.trees.insert(top, Tree { age_ns, walked });
+        Ok(())
+    }
+}
+
+struct Round<'a> {
+    context: &'a Context,
+    /// The places of the tops. They may be as old as the round, so no file is deleted by them alone.
+    places: Places,
+    next_at: Time,
+    /// Files and uploads.
+    deleted: u64,
+}
+
+impl Round<'_> {
+    /// Returns `None` if the walk has left something out.
+    async fn tree(&mut self, mut walk: Walk<'_>, age_ns: u64) -> Result<Option<Walked>, ClientError> {
+        let mut is_complete = true;
+        while let Some((stop, glance)) = walk.next().await? {
+            match self.directory(stop.directory, age_ns, glance).await {
+                Ok(found) => walk.note(stop, found),
+                Err(error) if is_gone(&error) => walk.note(stop, Found::default()),
+                Err(error) if error.is_unreachable() => return Err(error),
+                Err(error) => {
+                    self.failed(&error);
+                    is_complete = false;
+                }
+            }
+            if !self.goes_on() {
+                return Ok(None);
+            }
+        }
+        Ok(is_complete.then(|| walk.end()))
+    }
+
+    fn goes_on(&self) -> bool {
+        may_delete(self.context, &self.context.map.get())
+    }
+
+    fn again_at(&mut self, time: Time) {
+        self.next_at = self.next_at.min(time);
+    }
+
+    /// The next round tries again. Only the first failure of a round is logged.
+    fn failed(&mut self, error: &ClientError) {
+        metrics::counter!("eggs_janitor_expiry_failures_total").increment(1);
+        if !self.next_at.is_unset() {
+            tracing::warn!(%error, "some files that have expired are not deleted yet");
+        }
+        self.again_at(Time::ZERO);
+    }
+}

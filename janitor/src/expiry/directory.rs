@@ -1,0 +1,177 @@
+//! One look of expiry at a directory: which of its files are due, the check of their place, and their deletion (JA-16).
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use eggs_client::upkeep::DirectoryEntry;
+use eggs_client::{ClientError, Entry, ListOptions, Listing, Metadata};
+use eggs_janitor_core::expiry::{Verdict, judge};
+use eggs_janitor_core::glance::{Agenda, Glance};
+use eggs_janitor_core::places::Places;
+use eggs_proto::retention::ALL_TIME;
+use eggs_proto::settings::FOLLOWER_KEY;
+use eggs_proto::{InodeId, Time, pb};
+use eggs_s3_core::key::UPLOADS;
+
+use super::{Round, expiry_of};
+use crate::aging::{Found, Look, WHOLE_INTERVALS, is_gone};
+use crate::context::PAGE;
+
+/// An older listing deletes nothing. An unlink does not notice that its file was touched, or that its directory was moved.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// Whether the files of a directory may expire now.
+enum Standing {
+    Expires {
+        age_ns: u64,
+        /// Since when it has its path.
+        placed_at: Time,
+    },
+    /// Nothing expires in it, nor in the directories that inherit from it.
+    Spared,
+    /// It or a directory above it is being moved, or was removed.
+    Unknown,
+}
+
+impl Round<'_> {
+    /// `age_ns` is that of the tree in which the walk has found the directory.
+    pub(super) async fn directory(
+        &mut self,
+        directory: InodeId,
+        age_ns: u64,
+        glance: Option<Glance>,
+    ) -> Result<Found, ClientError> {
+        let context = self.context;
+        let (mut look, mut agenda) = Look::begin(context, directory, glance).await?;
+        let options = ListOptions { page: PAGE, attributes: true, ..ListOptions::default() };
+        let mut listing = context.client.list_inode(directory, options).with_links().only(look.only.clone());
+        let deleted_before = self.deleted;
+        while self.goes_on() {
+            let asked = Instant::now();
+            let Some(page) = listing.next_page().await? else { break };
+            look.listed += page.len() as u64;
+            let below = page.iter().filter(|entry| entry.target.is_directory() && entry.name != UPLOADS);
+            look.below.extend(below.map(|entry| entry.target));
+            let page = page.into_iter().map(|entry| to_wire(entry, &listing)).collect();
+            let candidates = self.due_among(page, Time::ZERO, age_ns, &mut agenda);
+            if candidates.is_empty() {
+                continue;
+            }
+            match self.standing(directory).await? {
+                Standing::Spared => return Ok(Found::default()),
+                Standing::Expires { age_ns, placed_at } if asked.elapsed() < LISTING_AGE_MAX => {
+                    let candidates = candidates.into_iter().map(|(entry, _)| entry).collect();
+                    let due = self.due_among(candidates, placed_at, age_ns, &mut agenda);
+                    self.unlink(directory, due, &mut agenda).await;
+                }
+                _ => candidates.iter().for_each(|(entry, _)| agenda.note(context.now(), &entry.name)),
+            }
+        }
+        if self.deleted > deleted_before {
+            self.prune(directory).await;
+        }
+        // A listing shows all that decides, so a large directory needs no thorough looks between the whole walks.
+        let interval = context.settings.tier_interval.saturating_mul(WHOLE_INTERVALS);
+        Ok(look.end(agenda, BTreeSet::new(), interval))
+    }
+
+    /// The entries that are due, each with the inode that its unlink must expect. Notes the others in the agenda.
+    fn due_among(
+        &self,
+        entries: Vec<pb::Entry>,
+        placed_at: Time,
+        age_ns: u64,
+        agenda: &mut Agenda,
+    ) -> Vec<(pb::Entry, InodeId)> {
+        let now = self.context.now();
+        let mut due = Vec::new();
+        for entry in entries {
+            match judge(&entry, placed_at, age_ns, now) {
+                Verdict::Stays => {}
+                Verdict::Later(at) => agenda.note(at, &entry.name),
+                Verdict::Due { expected } => due.push((entry, expected)),
+            }
+        }
+        due
+    }
+
+    /// Reads the policy before the way. So a directory that moves in between counts as just placed.
+    async fn standing(&self, directory: InodeId) -> Result<Standing, ClientError> {
+        // A pause must be seen during a long round.
+        self.context.map.refresh();
+        let age_ns = expiry_of(self.context, &mut Places::default(), directory).await?.age_ns;
+        if age_ns == ALL_TIME {
+            return Ok(Standing::Spared);
+        }
+        let mut placed_at = Time::ZERO;
+        let mut here = directory;
+        let mut passed = BTreeSet::new();
+        while passed.insert(here) {
+            if self.is_followers_copy(here).await? {
+                return Ok(Standing::Spared);
+            }
+            if here == InodeId::ROOT {
+                return Ok(Standing::Expires { age_ns, placed_at });
+            }
+            let entry = self.context.upkeep.entry_of_directory(here).await?;
+            let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
+            // An upload ends as a whole, or its object would lack parts.
+            if name == UPLOADS {
+                return Ok(Standing::Spared);
+            }
+            placed_at = placed_at.max(since);
+            here = parent;
+        }
+        Ok(Standing::Unknown)
+    }
+
+    /// The source decides what such a copy has. A deletion there would stop the follower, and might take the last copy of a file.
+    async fn is_followers_copy(&self, directory: InodeId) -> Result<bool, ClientError> {
+        let key = self.context.client.names_in(directory, format!("inode {directory}"))?.key(FOLLOWER_KEY)?;
+        Ok(key.get().await?.is_some())
+    }
+
+    async fn unlink(&mut self, directory: InodeId, due: Vec<(pb::Entry, InodeId)>, agenda: &mut Agenda) {
+        let context = self.context;
+        if !self.goes_on() {
+            return;
+        }
+        let names: Vec<(Bytes, InodeId)> =
+            due.into_iter().map(|(entry, expected)| (entry.name, expected)).collect();
+        let results = context.upkeep.unlink_expected(directory, &names).await;
+        for ((name, _), result) in names.iter().zip(results) {
+            match result {
+                Ok(()) => {
+                    metrics::counter!("eggs_janitor_expired_files_total").increment(1);
+                    self.deleted += 1;
+                }
+                // The next walk sees that change.
+                Err(error) if is_gone(&error) => {}
+                Err(error) => {
+                    self.failed(&error);
+                    agenda.note(context.now(), name);
+                }
+            }
+        }
+    }
+}
+
+/// What [`judge`] reads of an entry of the listing's last page.
+fn to_wire(entry: Entry, listing: &Listing) -> pb::Entry {
+    let attributes = |file: Metadata| pb::Attributes {
+        inode: file.inode.0,
+        created_at: file.created_at.0,
+        mtime: file.mtime.0,
+        changed_at: file.changed_at.0,
+        ..Default::default()
+    };
+    pb::Entry {
+        name: entry.name,
+        target: entry.target.0,
+        created_at: entry.created_at.0,
+        placeholder: listing.is_placeholder(entry.target),
+        attributes: entry.metadata.map(attributes),
+        ..Default::default()
+    }
+}

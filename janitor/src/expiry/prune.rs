@@ -1,0 +1,77 @@
+//! A directory that the S3 gateway made for its keys goes with its last file, as after a deletion through S3. It stays if settings or
+//! permissions would end with it.
+
+use eggs_client::upkeep::DirectoryEntry;
+use eggs_client::{ClientError, Death, ListOptions, Metadata, Refusal, Replace};
+use eggs_proto::acl::Creation;
+use eggs_proto::properties::USUAL_UMASK;
+use eggs_proto::{InodeId, InodeType};
+use eggs_s3_core::record::{self, IMPLIED, RECORD};
+use eggs_s3_core::{key, permissions};
+
+use super::Round;
+use crate::aging::is_gone;
+
+fn is_object(directory: &Metadata) -> bool {
+    record::find(&directory.xattrs, RECORD).is_some()
+}
+
+fn is_implied(directory: &Metadata) -> bool {
+    record::find(&directory.xattrs, IMPLIED).is_some() && !is_object(directory)
+}
+
+/// Compares them with those that its owner would get for a new directory.
+fn has_own_permissions(directory: &Metadata, parent: &Metadata) -> bool {
+    let parent = parent.permissions();
+    let new = Creation::asked(InodeType::Directory, None, USUAL_UMASK, directory.gid);
+    permissions::would_be_lost(&directory.permissions(), &parent, &parent.of_new(directory.uid, new))
+}
+
+impl Round<'_> {
+    /// Removes this directory and those above it while they are empty. A failure only leaves them there.
+    pub(super) async fn prune(&self, mut directory: InodeId) {
+        loop {
+            match self.prune_one(directory).await {
+                Ok(Some(parent)) => directory = parent,
+                Ok(None) => return,
+                Err(error) if is_gone(&error) || error.refusal() == Some(Refusal::NotEmpty) => return,
+                Err(error) => return tracing::debug!(%error, %directory, "an emptied directory stays"),
+            }
+        }
+    }
+
+    /// Returns the parent if the directory is gone.
+    async fn prune_one(&self, directory: InodeId) -> Result<Option<InodeId>, ClientError> {
+        let client = &self.context.client;
+        let own = client.stat_inode(directory).await?;
+        let mut listing = client.list_inode(directory, ListOptions { page: 1, ..ListOptions::default() });
+        if !is_implied(&own) || listing.next_page().await?.is_some() {
+            return Ok(None);
+        }
+        let Some(entry) = self.context.upkeep.entry_of_directory(directory).await? else { return Ok(None) };
+        let parent = client.stat_inode(entry.parent).await?;
+        if has_own_permissions(&own, &parent) || !client.settings_of(directory).await?.is_empty() {
+            return Ok(None);
+        }
+        let died_at = self.context.upkeep.remove_directory(&entry).await?;
+        // A removal has no conditions on attributes, so the directory may have become an object after the look at it.
+        if is_object(&client.stat_inode(directory).await?) {
+            let DirectoryEntry { parent, name, since, .. } = entry;
+            let death =
+                Death { directory: parent, name, target: directory, created_at: since, died_at, owned: true };
+            return client.undelete(&death, parent, &death.name).await.map(|_| None);
+        }
+        self.give_name_back(&entry).await?;
+        Ok(Some(entry.parent))
+    }
+
+    /// An object that has stepped aside for a directory gets the name back, unless that is taken again.
+    async fn give_name_back(&self, removed: &DirectoryEntry) -> Result<(), ClientError> {
+        let Some(beside) = key::beside(&removed.name) else { return Ok(()) };
+        let parent = self.context.client.names_in(removed.parent, format!("inode {}", removed.parent))?;
+        match parent.rename_to(&beside, &parent, &removed.name, Replace::Refuse).await {
+            Err(error) if is_gone(&error) || error.is_exists() => Ok(()),
+            renamed => renamed.map(drop),
+        }
+    }
+}
