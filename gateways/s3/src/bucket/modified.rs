@@ -5,6 +5,8 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use eggs_client::{Entry, ListOptions, Metadata, Time};
 use eggs_proto::names::ANCHORED;
+use eggs_proto::properties::touched_at;
+use eggs_s3_core::key::Key;
 use s3s::S3Result;
 
 use super::{Bucket, Found, Object, seconds};
@@ -36,11 +38,7 @@ impl Object {
         if self.metadata.anchor().is_some() {
             return created_at.max(changed_at);
         }
-        // `touch` counts, and so does a copy onto itself. A time in the future does not: later contents could not pass it.
-        let touched_at = Time(mtime.0.cast_signed().max(0).cast_unsigned());
-        // The clock of the host that has set it may be a little ahead.
-        let is_future = touched_at.0 > changed_at.0.saturating_add(SECOND_NS);
-        if is_future { created_at } else { created_at.max(touched_at.min(changed_at)) }
+        created_at.max(touched_at(mtime, changed_at))
     }
 }
 
@@ -74,7 +72,8 @@ impl Bucket {
         }
         // The key may have led through another directory.
         let before = Bucket { at: Time(file.created_at.0.saturating_sub(1)), ..self.clone() };
-        let old = Box::pin(before.get(key, false)).await.map(|old| old.object);
-        Ok(old.is_ok_and(|old| old.metadata.inode != file.inode && old.modified_at() >= since))
+        let Ok(key) = Key::parse(key) else { return Ok(false) };
+        let old = Box::pin(before.find(&key, false)).await.ok().flatten().map(|old| old.object);
+        Ok(old.is_some_and(|old| old.metadata.inode != file.inode && old.modified_at() >= since))
     }
 }

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use eggs_client::{InodeId, ListOptions};
+use eggs_proto::settings::Setting;
 use eggs_s3_core::key;
+use eggs_s3_core::lifecycle::has_only_rules;
 use eggs_s3_core::list::Shown;
 use futures_util::{StreamExt as _, stream};
 use s3s::S3Result;
@@ -17,7 +19,7 @@ use crate::error::InS3 as _;
 
 /// A list must not fail for a shard that has none of its names. This long after its start, it shows the directories that are in doubt.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-const SEARCHES_IN_FLIGHT: usize = 32;
+pub(super) const SEARCHES_IN_FLIGHT: usize = 32;
 /// A directory is listed if this many entries below it do not decide.
 const ENTRIES_MAX: usize = 4096;
 const PAGE_ENTRIES: u32 = 64;
@@ -62,14 +64,18 @@ impl Bucket {
                 }
                 waiting.extend((has_key && entry.target.is_directory()).then_some(entry.target));
             }
-            match shown(client.stat_inode(directory).await.s3()?) {
+            let metadata = client.stat_inode(directory).await.s3()?;
+            // A lifecycle rule makes the directory of its prefix, and S3 shows no prefix for a rule.
+            let of_rules =
+                metadata.policies.as_ref().is_some_and(has_only_rules).then_some(Setting::Policies);
+            match shown(metadata) {
                 Shown::Always(_) => return Ok(true),
                 Shown::WhileEmpty(_) if entries == entries_before => return Ok(true),
-                _ => searched.push(directory),
+                _ => searched.push((directory, of_rules)),
             }
         }
-        for directory in searched {
-            if self.may_have_settings(directory).await? {
+        for (directory, of_rules) in searched {
+            if self.may_have_settings_but(directory, of_rules).await? {
                 return Ok(true);
             }
         }

@@ -1,0 +1,306 @@
+//! Lifecycle rules are another spelling of the policies `expire` and `noncurrent` (ADR 0082).
+//!
+//! Only the policies act. A note on the bucket has the rules as they were put, for what policies lack: ids, disabled rules and spelling.
+//! [`Configuration::policies`] goes from rules to policies, and [`Configuration::showing`] goes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use eggs_proto::pb;
+use eggs_proto::retention::{ALL_TIME, Lifetime};
+use serde::{Deserialize, Serialize};
+
+use crate::key::{self, KEY_BYTES_MAX};
+use crate::parts::LIFETIME_S;
+use crate::record::{self, Xattrs};
+use crate::refusal::{Result, refuse};
+
+/// The attribute of a bucket that has its [`Configuration`] as JSON.
+pub const NOTE: &str = "eggs.s3.lifecycle";
+/// The policies that rules set on the directories of their prefixes.
+pub const WORDS: [Lifetime; 2] = [Lifetime::Expire, Lifetime::Noncurrent];
+/// The attributes of a bucket have 64 KiB, also for its tags and CORS rules.
+const NOTE_BYTES_MAX: usize = 32 << 10;
+/// As in S3.
+const ID_CHARS_MAX: usize = 255;
+const DAY_NS: u64 = 24 * 3600 * 1_000_000_000;
+/// More days do not fit into a policy, and count as this many.
+const DAYS_MAX: u32 = 200_000;
+
+/// How a rule has given its prefix. Programs that manage buckets compare that.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Spelling {
+    #[default]
+    Filter,
+    EmptyFilter,
+    And,
+    /// The older form, outside a filter.
+    Prefix,
+    Nothing,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rule {
+    pub id: String,
+    pub prefix: String,
+    pub spelling: Spelling,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disabled: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expire_days: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub noncurrent_days: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub abort_days: Option<u32>,
+    /// `ExpiredObjectDeleteMarker`. It sets no policy, because `noncurrent` ends a marker together with the version before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ends_markers: Option<bool>,
+}
+
+/// The lifecycle of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Configuration {
+    pub rules: Vec<Rule>,
+    /// `x-amz-transition-default-minimum-object-size`. It has no effect, but Terraform waits until it reads what it has put.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub minimum_size: Option<String>,
+}
+
+/// The policies of a bucket's directories, in nanoseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Policies {
+    /// By the prefix of the directory, which is empty or ends with a slash.
+    pub words: BTreeMap<(String, Lifetime), u64>,
+    /// `expire` of the bucket's `.eggs-uploads`.
+    pub uploads_ns: Option<u64>,
+}
+
+fn nanoseconds(days: u32) -> u64 {
+    u64::from(days.min(DAYS_MAX)) * DAY_NS
+}
+
+/// Rounds up. `None`: it is forever, which no rule can say.
+fn days(ns: u64) -> Option<u32> {
+    u32::try_from(ns.div_ceil(DAY_NS).max(1)).ok().filter(|_| ns != ALL_TIME)
+}
+
+/// Whether a directory has no other policies than rules set. Then it may exist only for a rule.
+pub fn has_only_rules(own: &pb::Policies) -> bool {
+    let mut retention = own.retention.clone().unwrap_or_default();
+    let mut kept = retention.kept.take().unwrap_or_default();
+    WORDS.into_iter().for_each(|word| word.put(&mut kept, None));
+    retention.before.clear();
+    let has_layout = own.span.is_some() || own.block.is_some() || own.stripe.is_some();
+    !has_layout && kept == pb::Kept::default() && retention == pb::Retention::default()
+}
+
+impl Rule {
+    fn days(&self, word: Lifetime) -> Option<u32> {
+        if word == Lifetime::Expire { self.expire_days } else { self.noncurrent_days }
+    }
+
+    fn set_days(&mut self, word: Lifetime, days: Option<u32>) {
+        *(if word == Lifetime::Expire { &mut self.expire_days } else { &mut self.noncurrent_days }) = days;
+    }
+
+    fn all_days(&self) -> [Option<u32>; 3] {
+        [self.expire_days, self.noncurrent_days, self.abort_days]
+    }
+
+    fn has_action(&self) -> bool {
+        self.all_days().iter().any(Option::is_some) || self.ends_markers.is_some()
+    }
+
+    fn covers(&self, key: &str) -> bool {
+        !self.is_disabled && key.starts_with(&self.prefix)
+    }
+
+    /// Whether it gives the directory of its prefix this policy.
+    fn sets(&self, word: Lifetime) -> bool {
+        !self.is_disabled && self.days(word).is_some()
+    }
+
+    fn check(&self) -> Result<()> {
+        if self.id.chars().count() > ID_CHARS_MAX {
+            refuse!(InvalidArgument, "the ID of a rule has at most {ID_CHARS_MAX} characters");
+        }
+        if self.prefix.len() > KEY_BYTES_MAX {
+            refuse!(InvalidArgument, "a prefix has at most {KEY_BYTES_MAX} bytes");
+        }
+        if self.all_days().contains(&Some(0)) {
+            refuse!(InvalidArgument, "a number of days is at least 1");
+        }
+        if !self.has_action() {
+            refuse!(InvalidRequest, "a rule needs at least one action");
+        }
+        if self.expire_days.is_some() && self.ends_markers == Some(true) {
+            refuse!(MalformedXML, "an Expiration has either Days or ExpiredObjectDeleteMarker");
+        }
+        if WORDS.into_iter().any(|word| self.sets(word)) && !key::split(&self.prefix)?.1.is_empty() {
+            refuse!(
+                NotImplemented,
+                "objects expire by directory: end the prefix {:?} with a slash",
+                self.prefix
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Configuration {
+    /// Checks the rules of a request, and gives ids to those that have none.
+    pub fn new(rules: Vec<Rule>, minimum_size: Option<String>) -> Result<Configuration> {
+        if rules.is_empty() {
+            refuse!(MalformedXML, "a lifecycle needs at least one rule");
+        }
+        let mut ids = BTreeSet::new();
+        for rule in &rules {
+            if !rule.id.is_empty() && !ids.insert(&rule.id) {
+                refuse!(InvalidArgument, "two rules have the ID {:?}", rule.id);
+            }
+            rule.check()?;
+        }
+        let mut configuration = Configuration { rules, minimum_size };
+        configuration.name_rules();
+        if configuration.to_xattr().1.len() > NOTE_BYTES_MAX {
+            refuse!(InvalidArgument, "the rules of a bucket have at most {NOTE_BYTES_MAX} bytes: use fewer");
+        }
+        Ok(configuration)
+    }
+
+    /// What was put last, from the attributes of a bucket. The policies may have changed since.
+    pub fn noted(xattrs: &Xattrs) -> Configuration {
+        record::find(xattrs, NOTE).and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+    }
+
+    pub fn to_xattr(&self) -> (Bytes, Bytes) {
+        (NOTE.into(), serde_json::to_vec(self).unwrap_or_default().into())
+    }
+
+    fn name_rules(&mut self) {
+        let taken = BTreeSet::from_iter(self.rules.iter().map(|rule| rule.id.clone()));
+        let free = (1u64..).map(|number| format!("rule-{number}")).filter(|id| !taken.contains(id));
+        for (rule, id) in self.rules.iter_mut().filter(|rule| rule.id.is_empty()).zip(free) {
+            rule.id = id;
+        }
+    }
+
+    /// Of the rules that cover a key, S3 follows the one with the shortest time.
+    fn shortest(&self, key: &str, word: Lifetime) -> Option<(u64, &Rule)> {
+        let covering = self.rules.iter().filter(|rule| rule.covers(key));
+        covering.filter_map(|rule| Some((nanoseconds(rule.days(word)?), rule))).min_by_key(|&(ns, _)| ns)
+    }
+
+    fn shortest_abort_days(&self) -> Option<u32> {
+        self.rules.iter().filter(|rule| !rule.is_disabled).filter_map(|rule| rule.abort_days).min()
+    }
+
+    /// The policies that do what the rules say.
+    pub fn policies(&self) -> Policies {
+        let mut words = BTreeMap::new();
+        for word in WORDS {
+            for rule in self.rules.iter().filter(|rule| rule.sets(word)) {
+                let shortest = self.shortest(&rule.prefix, word);
+                words.extend(shortest.map(|(ns, _)| ((rule.prefix.clone(), word), ns)));
+            }
+        }
+        Policies { words, uploads_ns: self.shortest_abort_days().map(nanoseconds) }
+    }
+
+    /// The rules that say what these policies do. Where they agree with the note, its rules stay exactly as they were put.
+    #[must_use]
+    pub fn showing(mut self, actual: &Policies) -> Configuration {
+        // What a rule gives its directory depends on the rules above it.
+        let mut order = Vec::from_iter(0..self.rules.len());
+        order.sort_by_key(|&index| self.rules[index].prefix.len());
+        let mut unshown = actual.words.clone();
+        for word in WORDS {
+            for &index in &order {
+                let rule = &self.rules[index];
+                if !rule.sets(word) {
+                    continue;
+                }
+                let place = (rule.prefix.clone(), word);
+                let own = actual.words.get(&place).copied();
+                if own != self.shortest(&rule.prefix, word).map(|(ns, _)| ns) {
+                    self.rules[index].set_days(word, own.and_then(days));
+                }
+                unshown.remove(&place);
+            }
+        }
+        self.show_uploads(actual.uploads_ns);
+        let mut more = BTreeMap::<String, Rule>::new();
+        for ((prefix, word), ns) in unshown {
+            let rule = more.entry(prefix.clone()).or_insert_with(|| Rule { prefix, ..Rule::default() });
+            rule.set_days(word, days(ns));
+        }
+        self.rules.extend(more.into_values());
+        self.rules.retain(Rule::has_action);
+        self.name_rules();
+        self
+    }
+
+    /// Shows what [`Configuration::upload_age_ns`] does under this policy.
+    fn show_uploads(&mut self, own_ns: Option<u64>) {
+        let shortest = self.shortest_abort_days();
+        if own_ns == shortest.map(nanoseconds) {
+            return;
+        }
+        let own = own_ns.and_then(days);
+        if shortest.is_none() {
+            self.rules.push(Rule { abort_days: own, ..Rule::default() });
+            return;
+        }
+        for rule in self.rules.iter_mut().filter(|rule| !rule.is_disabled) {
+            let both = rule.abort_days.zip(own);
+            rule.abort_days =
+                both.map(|(noted, own)| if Some(noted) == shortest { own } else { noted.max(own) });
+        }
+    }
+
+    /// The age at which the janitor ends the upload of a key. All uploads share one directory, whose policy has the shortest time of all rules.
+    /// So the note can only make an upload last longer.
+    pub fn upload_age_ns(&self, key: &str, policy_ns: u64) -> u64 {
+        let covering = self.rules.iter().filter(|rule| rule.covers(key));
+        match covering.filter_map(|rule| rule.abort_days).min() {
+            days if days == self.shortest_abort_days() => policy_ns,
+            Some(days) => policy_ns.max(nanoseconds(days)),
+            None => policy_ns.max(LIFETIME_S * 1_000_000_000),
+        }
+    }
+
+    /// The id of the rule by which a key has this `expire`. `None`: the policy was not set by a rule.
+    pub fn expiring_rule(&self, key: &str, expire_ns: u64) -> Option<&str> {
+        self.shortest(key, Lifetime::Expire).filter(|&(ns, _)| ns == expire_ns).map(|(_, rule)| &rule.id[..])
+    }
+}
+
+impl Policies {
+    /// Takes in the own policies of the directory with this prefix.
+    pub fn add(&mut self, prefix: &str, own: &pb::Kept) {
+        for word in WORDS {
+            self.words.extend(word.of(own).map(|ns| ((prefix.to_owned(), word), ns)));
+        }
+    }
+
+    /// What each directory must get so that these become the `wanted` ones, parents first. `None` unsets a word.
+    ///
+    /// `never` and `all` stay unless a rule has that very prefix. No rule shows them, so a client cannot have meant to remove them.
+    pub fn changes_to(&self, wanted: &Policies) -> BTreeMap<String, Vec<(Lifetime, Option<u64>)>> {
+        let mut changes = BTreeMap::<String, Vec<_>>::new();
+        for place in BTreeSet::from_iter(self.words.keys().chain(wanted.words.keys())) {
+            let own = self.words.get(place).copied();
+            let new = wanted.words.get(place).copied();
+            if own != new && (own != Some(ALL_TIME) || new.is_some()) {
+                changes.entry(place.0.clone()).or_default().push((place.1, new));
+            }
+        }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests;

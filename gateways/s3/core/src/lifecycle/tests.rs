@@ -1,0 +1,107 @@
+//! Rules become policies, and come back as they were put.
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn expire(id: &str, prefix: &str, days: u32) -> Rule {
+    Rule { id: id.to_owned(), prefix: prefix.to_owned(), expire_days: Some(days), ..Rule::default() }
+}
+
+fn abort(prefix: &str, days: u32) -> Rule {
+    Rule { prefix: prefix.to_owned(), abort_days: Some(days), ..Rule::default() }
+}
+
+fn expiring(directories: &[(&str, u64)]) -> Policies {
+    let words = directories.iter().map(|&(prefix, ns)| ((prefix.to_owned(), Lifetime::Expire), ns));
+    Policies { words: words.collect(), uploads_ns: None }
+}
+
+fn put(rules: &[Rule]) -> Configuration {
+    Configuration::new(rules.to_vec(), None).unwrap()
+}
+
+#[test]
+fn a_directory_gets_the_shortest_time_of_the_rules_above_it() {
+    let disabled = Rule { is_disabled: true, ..expire("off", "a", 1) };
+    let rules = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("b", "a/b/", 2), disabled]);
+    assert_eq!(rules.policies(), expiring(&[("", 30 * DAY_NS), ("a/", 30 * DAY_NS), ("a/b/", 2 * DAY_NS)]));
+    assert_eq!(rules.expiring_rule("a/f", 30 * DAY_NS), Some("all"));
+    assert_eq!(rules.expiring_rule("a/f", 31 * DAY_NS), None);
+}
+
+#[test]
+fn rules_show_what_was_done_to_the_policies() {
+    let noted = put(&[expire("a", "a/", 60), expire("all", "", 30), expire("gone", "b/", 5)]);
+    let actual = expiring(&[("", 90 * DAY_NS), ("a/", 30 * DAY_NS), ("c/", DAY_NS / 2), ("d/", ALL_TIME)]);
+    let shown = [expire("a", "a/", 30), expire("all", "", 90), expire("rule-1", "c/", 1)];
+    assert_eq!(noted.showing(&actual).rules, shown);
+}
+
+#[test]
+fn a_put_leaves_what_no_rule_can_show() {
+    let actual = expiring(&[("", DAY_NS), ("a/", ALL_TIME), ("b/", ALL_TIME), ("c/", DAY_NS)]);
+    let changes = actual.changes_to(&expiring(&[("", DAY_NS), ("b/", DAY_NS)]));
+    let change = |prefix: &str, ns| (prefix.to_owned(), vec![(Lifetime::Expire, ns)]);
+    assert_eq!(Vec::from_iter(changes), [change("b/", Some(DAY_NS)), change("c/", None)]);
+}
+
+#[test]
+fn an_upload_ends_by_the_rule_for_its_key() {
+    let rules = put(&[abort("tmp", 1), abort("big/", 3)]);
+    assert_eq!(rules.policies(), Policies { uploads_ns: Some(DAY_NS), ..Policies::default() });
+    let days = ["tmp1", "big/f", "other"].map(|key| rules.upload_age_ns(key, DAY_NS) / DAY_NS);
+    assert_eq!(days, [1, 3, 7]);
+    assert_eq!(Configuration::default().upload_age_ns("other", 5), 5);
+
+    let shown = |uploads_ns| {
+        let shown = rules.clone().showing(&Policies { uploads_ns, ..Policies::default() });
+        Vec::from_iter(shown.rules.iter().map(|rule| rule.abort_days))
+    };
+    assert_eq!(shown(Some(2 * DAY_NS)), [Some(2), Some(3)]);
+    assert!(shown(None).is_empty());
+}
+
+#[test]
+fn wrong_rules_are_refused() {
+    let many = (0..1000).map(|number| expire("", &format!("{number}/"), 1));
+    for (rules, code) in [
+        (vec![], "MalformedXML"),
+        (vec![expire(&"x".repeat(256), "", 1)], "InvalidArgument"),
+        (vec![expire("x", "a/", 1), expire("x", "b/", 1)], "InvalidArgument"),
+        (vec![expire("x", "", 0)], "InvalidArgument"),
+        (vec![expire("x", "../", 1)], "InvalidArgument"),
+        (vec![expire("x", ".eggs-uploads/", 1)], "InvalidArgument"),
+        (vec![expire("x", "a/half", 1)], "NotImplemented"),
+        (vec![Rule { ends_markers: Some(true), ..expire("x", "", 1) }], "MalformedXML"),
+        (vec![Rule::default()], "InvalidRequest"),
+        (many.collect(), "InvalidArgument"),
+    ] {
+        assert_eq!(Configuration::new(rules, None).map_err(|refusal| refusal.code), Err(code));
+    }
+}
+
+fn any_rule() -> impl Strategy<Value = Rule> {
+    let prefix = prop::sample::select(vec!["", "a/", "a/b/", "c/"]);
+    let days = || prop::option::of(prop_oneof![1..4u32, Just(u32::MAX)]);
+    (prefix, any::<bool>(), days(), days(), days()).prop_map(
+        |(prefix, is_disabled, expire_days, noncurrent_days, abort_days)| Rule {
+            prefix: prefix.to_owned(),
+            is_disabled,
+            expire_days,
+            noncurrent_days,
+            abort_days,
+            ends_markers: Some(false),
+            ..Rule::default()
+        },
+    )
+}
+
+proptest! {
+    #[test]
+    fn a_get_returns_exactly_what_was_put(rules in prop::collection::vec(any_rule(), 1..8)) {
+        let rules = put(&rules);
+        let noted = Configuration::noted(&vec![rules.to_xattr()]);
+        prop_assert_eq!(noted.showing(&rules.policies()), rules);
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads and sets the policies that lifecycle rules stand for, on the directories of a bucket.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use eggs_client::upkeep::Upkeep;
+use eggs_client::{AttributeChanges, InodeId, Lifetime, LifetimeChange, Refusal};
+use eggs_proto::limits::FORMER_KEPT_MAX;
+use eggs_proto::pb;
+use eggs_s3_core::key::{self, UPLOADS};
+use eggs_s3_core::lifecycle::{Configuration, NOTE, Policies};
+use futures_util::future::try_join_all;
+use s3s::S3Result;
+
+use super::{Bucket, Prune};
+use crate::error::{InS3 as _, if_found};
+
+/// Policies that no rule has set are searched level by level, with this many requests for pages of directories …
+const PAGES_MAX: usize = 1024;
+/// … and among this many directories.
+const DIRECTORIES_MAX: usize = 1 << 16;
+const PAGES_IN_FLIGHT: usize = 32;
+
+/// New values of some words. `None` unsets one.
+type Words = Vec<(Lifetime, Option<u64>)>;
+
+/// What a replacement has done so far.
+#[derive(Default)]
+struct Progress {
+    /// The directories that it has changed, and their former values.
+    changed: Vec<(InodeId, Words)>,
+    /// The paths that it has made, or that may be left without a purpose.
+    paths: Vec<Vec<Bytes>>,
+}
+
+impl Bucket {
+    /// The rules that were put last, and the policies as they are now.
+    pub async fn lifecycle(&self) -> S3Result<(Configuration, Policies)> {
+        let top = self.reach(&[], false).await?;
+        let noted = Configuration::noted(&top.metadata.map(|top| top.xattrs).unwrap_or_default());
+        let mut prefixes = self.first_directories(top.inode).await?;
+        for (prefix, _) in noted.policies().words.into_keys() {
+            let Ok((names, "")) = key::split(&prefix) else { continue };
+            let found = self.directory(&names).await?;
+            prefixes.extend(found.map(|found| (found.inode, prefix)));
+        }
+        let mut policies = Policies::default();
+        let directories = Vec::from_iter(prefixes.keys().copied());
+        for place in Upkeep::new(&self.caller.client).places(&directories).await.s3()? {
+            let own = place.retention.and_then(|own| own.kept);
+            if let Some((prefix, own)) = prefixes.get(&InodeId(place.directory)).zip(own) {
+                policies.add(prefix, &own);
+            }
+        }
+        let uploads = self.directory(&[UPLOADS.into()]).await?;
+        let own = uploads.and_then(|uploads| uploads.metadata?.policies);
+        policies.uploads_ns = own.and_then(|own| Lifetime::Expire.in_policies(&own));
+        Ok((noted, policies))
+    }
+
+    /// The directories nearest to the top, with their prefixes. Only daemons can ask a shard for all that have policies.
+    async fn first_directories(&self, top: InodeId) -> S3Result<BTreeMap<InodeId, String>> {
+        let upkeep = Upkeep::new(&self.caller.client);
+        let mut prefixes = BTreeMap::from([(top, String::new())]);
+        let mut waiting = VecDeque::from([(top, InodeId::NULL)]);
+        let mut pages = 0;
+        while !waiting.is_empty() && pages < PAGES_MAX && prefixes.len() < DIRECTORIES_MAX {
+            let asked = Vec::from_iter(waiting.drain(..waiting.len().min(PAGES_IN_FLIGHT)));
+            pages += asked.len();
+            let reads =
+                Vec::from_iter(asked.iter().map(|&(parent, after)| upkeep.directories_in(parent, after)));
+            let answers = try_join_all(reads).await.s3()?;
+            for ((parent, _), (entries, next)) in asked.into_iter().zip(answers) {
+                let above = prefixes.get(&parent).cloned().unwrap_or_default();
+                for entry in entries {
+                    let Some(name) = key::of_name(&entry.name, false) else { continue };
+                    prefixes.insert(entry.directory, format!("{above}{name}/"));
+                    waiting.push_back((entry.directory, InodeId::NULL));
+                }
+                waiting.extend(next.map(|after| (parent, after)));
+            }
+        }
+        Ok(prefixes)
+    }
+
+    /// Makes the policies do what these rules say. After a failure, it sets back what it has changed.
+    pub async fn set_lifecycle(&self, rules: &Configuration) -> S3Result<()> {
+        let mut progress = Progress::default();
+        let result = self.replace_lifecycle(rules, &mut progress).await;
+        if result.is_err() {
+            for (directory, former) in progress.changed.into_iter().rev() {
+                if let Err(error) = self.set_words(directory, &former).await {
+                    tracing::warn!(%error, %directory, "a lifecycle that has failed leaves a policy behind");
+                }
+            }
+        }
+        for names in progress.paths.iter().rev() {
+            self.prune(names, Prune::Implied).await;
+        }
+        result
+    }
+
+    /// The note comes last. So if the gateway dies here, a repeated request still finds the directories of the former rules.
+    async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut Progress) -> S3Result<()> {
+        let (_, actual) = self.lifecycle().await?;
+        let wanted = rules.policies();
+        for (prefix, words) in actual.changes_to(&wanted) {
+            let (names, _) = key::split(&prefix).s3()?;
+            progress.paths.push(names.clone());
+            let directory = match words.iter().any(|(_, ns)| ns.is_some()) {
+                true => Some(self.make_directories(&names, None).await?.inode()),
+                false => self.directory(&names).await?.map(|found| found.inode),
+            };
+            let Some(directory) = directory else { continue };
+            let former =
+                |&(word, _): &(Lifetime, _)| (word, actual.words.get(&(prefix.clone(), word)).copied());
+            progress.changed.push((directory, words.iter().map(former).collect()));
+            self.set_words(directory, &words).await?;
+        }
+        let top = self.reach(&[], false).await?;
+        if wanted.uploads_ns != actual.uploads_ns {
+            let uploads = self.make_uploads(&top.directory).await?.inode();
+            progress.changed.push((uploads, vec![(Lifetime::Expire, actual.uploads_ns)]));
+            self.set_words(uploads, &[(Lifetime::Expire, wanted.uploads_ns)]).await?;
+        }
+        let changes = match rules.rules.is_empty() {
+            true => AttributeChanges { remove_xattrs: vec![NOTE.into()], ..AttributeChanges::default() },
+            false => AttributeChanges { set_xattrs: vec![rules.to_xattr()], ..AttributeChanges::default() },
+        };
+        match self.caller.client.set_attributes_inode(top.inode, changes).await {
+            Err(error) if error.refusal() == Some(Refusal::NoAttribute) => Ok(()),
+            noted => noted.map(drop).s3(),
+        }
+    }
+
+    /// What keeps less waits a day, as always.
+    async fn set_words(&self, directory: InodeId, words: &[(Lifetime, Option<u64>)]) -> S3Result<()> {
+        let client = &self.caller.client;
+        let Some(found) = if_found(client.stat_inode(directory).await)? else { return Ok(()) };
+        let own = found.policies.and_then(|own| own.retention).unwrap_or_default();
+        let is_waiting = |former: &&pb::FormerKept| former.until > client.now().0;
+        // A directory remembers only a few changes a day, and S3 has no such limit. "Forever" can replace those at once, since it keeps more.
+        if own.before.iter().filter(is_waiting).count() >= FORMER_KEPT_MAX {
+            let at_once = LifetimeChange::new().at_once(true);
+            let forever = words.iter().fold(at_once, |change, &(word, _)| change.set(word, Duration::MAX));
+            client.set_lifetimes_inode(directory, &forever).await.s3()?;
+        }
+        let change = words.iter().fold(LifetimeChange::new(), |change, &(word, ns)| match ns {
+            Some(ns) => change.set(word, Duration::from_nanos(ns)),
+            None => change.unset(word),
+        });
+        client.set_lifetimes_inode(directory, &change).await.s3()
+    }
+}
