@@ -9,6 +9,7 @@
 //! what they ask for.
 
 use crate::access::{Needs, Role, purpose};
+use crate::locked::{BREAKING_LOCKS, breaks_locks};
 use crate::pb::{self, PolicyKind, shard_request, write_op};
 
 /// What shards are asked.
@@ -86,7 +87,10 @@ macro_rules! shard_writes {
                 SetPolicy      of_its_kind  of_its_kind         refused  set_policy::apply(op);
                 SetRetention   ADMIN        KEEP_PAST           works    set_retention::apply(&op);
                 Undelete       WRITER       CHANGE_DIRECTORIES  refused  undelete::apply(&op);
-                Purge          ADMIN        PURGE               works    purge::apply(&op);
+                Purge          by_removal   by_removal          works    purge::apply(&op);
+                AddMarker      WRITER       CHANGE_DIRECTORIES  works    add_marker::apply(&op);
+                DropVersion    WRITER       CHANGE_DIRECTORIES  works    drop_version::apply(&op);
+                LockVersion    WRITER       WRITE               works    lock_version::apply(&op);
                 SetSharing     ADMIN        SHARE               works    set_sharing::apply(&op);
                 SetTiers       WRITER       WRITE               refused  set_tiers::apply(&op);
                 SetQuota       ADMIN        SET_QUOTAS          works    set_quota::apply(&op);
@@ -203,6 +207,9 @@ macro_rules! needs {
     (of_its_kind $op:ident) => {
         if $op.kind() == PolicyKind::PolicySnapshot { Needs::ADMIN } else { Needs::WRITER }
     };
+    (by_removal $op:ident) => {
+        if breaks_locks($op.removal.as_ref()) { Needs::DAEMON } else { Needs::ADMIN }
+    };
     (any_of_its_operations $op:ident) => {
         $op.ops
             .iter()
@@ -220,6 +227,9 @@ macro_rules! needs {
 macro_rules! purpose {
     (of_its_kind $op:ident) => {
         if $op.kind() == PolicyKind::PolicySnapshot { purpose::KEEP_PAST } else { purpose::WRITE }
+    };
+    (by_removal $op:ident) => {
+        if breaks_locks($op.removal.as_ref()) { BREAKING_LOCKS } else { purpose::PURGE }
     };
     ($purpose:ident $op:ident) => {{
         let _ = $op;

@@ -43,6 +43,9 @@ fn object(op: &write_op::Op) -> Object {
         Op::Unlink(op) => audit::entry(op.directory, &op.name),
         Op::HardLink(op) => audit::entry(op.new_directory, &op.new_name),
         Op::Undelete(op) => audit::entry(op.directory, &op.name),
+        Op::AddMarker(op) => audit::entry(op.directory, &op.name),
+        Op::DropVersion(op) => version(op.directory, op.dropped.as_ref().or(op.newest.as_ref())),
+        Op::LockVersion(op) => version(op.directory, op.entry.as_ref()),
         Op::Purge(op) => audit::entry(op.directory, &op.name),
         Op::LocalMkdir(op) => audit::path(op.parent, &op.names),
         Op::LocalRmdir(op) => audit::entry(op.parent, &op.name),
@@ -60,6 +63,10 @@ fn object(op: &write_op::Op) -> Object {
         // Users have no reason to ask for the others.
         op => Object::Other(op.name()),
     }
+}
+
+fn version(directory: u64, entry: Option<&eggs_proto::pb::VersionEntry>) -> Object {
+    entry.map_or(Object::Inode("directory", directory), |entry| audit::entry(directory, &entry.name))
 }
 
 /// What the log names after this answer: the changes that only admins may make, or what was refused. One operation of a `Write` may fail

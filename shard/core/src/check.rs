@@ -1,4 +1,4 @@
-//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28 and TO-1, row by row.
+//! fsck of a shard: the invariants LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 to SH-24, SH-28, SH-29 and TO-1, row by row.
 //!
 //! Every row is checked by itself and against the rows it names, on one view of the state, so the
 //! pages of a check may be seconds apart on a shard that serves.
@@ -9,6 +9,7 @@ mod loans;
 mod name_index;
 mod shapes;
 mod totals;
+mod versions;
 
 use std::collections::BTreeMap;
 
@@ -338,6 +339,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
         if row.transaction == 0 {
             self.target(&what, InodeId(row.target))?;
         }
+        self.living_version(&what, &row);
         if row.placeholder && row.transaction == 0 {
             let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
             if row.thinned || file.is_none() {
@@ -375,6 +377,7 @@ impl<'a, T: Table + ?Sized> Checker<'a, T> {
             died_at: died_at.0,
         };
         self.lock(lock, &[Step::LockDeadEdge], &what)?;
+        self.dead_version(&what, &row, died_at)?;
         let may_be_empty = self.meta.level >= LEVEL_PLACEHOLDERS;
         if row.created_at > died_at.0 || row.created_at == died_at.0 && !may_be_empty {
             self.find(5, format_args!("{what}, was created at {}", row.created_at));

@@ -1,5 +1,5 @@
-//! Dead edges after their death: undeleted and locked. With [`crate::edges`] and [`crate::removal`] the only code that changes the X
-//! table.
+//! Dead edges after their death: undeleted and locked. With [`crate::edges`], [`crate::removal`] and [`crate::versions`] the only
+//! code that changes the X table.
 
 use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
@@ -69,7 +69,8 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             self.tx.delete(death.key())?;
             return self.tidy_anchor(death.directory);
         }
-        self.put(death.key(), &pb::DeadEdgeRow { owned: false, transaction: 0, size: None, ..row.clone() })
+        let row = pb::DeadEdgeRow { owned: false, transaction: 0, size: None, version: None, ..row.clone() };
+        self.put(death.key(), &row)
     }
 
     /// Locked by `transaction`; 0: by nobody.

@@ -1,4 +1,4 @@
-//! Living and dead edges: with [`crate::dead_edges`] and [`crate::removal`] the only code that changes the L and X tables.
+//! Living and dead edges: with [`crate::dead_edges`], [`crate::removal`] and [`crate::versions`] the only code that changes the L and X tables.
 //!
 //! A placeholder is a living edge that the past never has (SH-23): no instant shows it, and it leaves no dead edge.
 
@@ -207,9 +207,18 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             size,
             ended_by: if self.has_totals() { self.by.clone() } else { String::new() },
             target_areas,
+            // An entry that is moved gives its state to the new one, or leaves it behind.
+            version: old.version.filter(|_| owned),
         };
         self.has_buried |= self.has_past();
         self.put(schema::dead_key(directory, name, died_at), &row)
+    }
+
+    /// Adds a delete marker, which is born and dies now (SH-29). Nothing may have the name.
+    pub fn add_marker(&mut self, directory: InodeId, name: &[u8], file: InodeId) -> Result<(), TableError> {
+        let version = Some(pb::VersionState { is_marker: true, ..Default::default() });
+        let row = pb::EdgeRow { target: file.0, created_at: self.time.0, version, ..Default::default() };
+        self.add_dead_edge(directory, name, &row, true, self.time, None)
     }
 
     /// Moves the living edge to the dead map: now, or as of an instant since which nobody could read it as living.
@@ -227,7 +236,7 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     }
 }
 
-fn not_locked(edge: &pb::EdgeRow, name: &[u8], transaction: TransactionId) -> Result<(), Stop> {
+pub(crate) fn not_locked(edge: &pb::EdgeRow, name: &[u8], transaction: TransactionId) -> Result<(), Stop> {
     if edge.transaction != 0 && edge.transaction != transaction.0 {
         return Err(ShardError::Locked.with(quoted(name)).into());
     }
@@ -259,6 +268,8 @@ pub(crate) struct Seen {
     pub locked_by: u64,
     /// It is a placeholder, and the instant is of the past: it counts only if the transaction that locks it has exchanged it.
     pub is_hidden: bool,
+    /// Only now has it: its changes leave no past.
+    pub version: Option<pb::VersionState>,
 }
 
 /// The living or dead edge of a name that was visible at an instant (`at` 0: now).
@@ -281,6 +292,7 @@ pub(crate) fn resolve<T: Table + ?Sized>(
                 died_at: Time::ZERO,
                 locked_by: edge.transaction,
                 is_hidden: edge.placeholder && !at.is_unset(),
+                version: edge.version.filter(|_| at.is_unset()),
             })
         }));
     }
@@ -297,6 +309,6 @@ pub(crate) fn resolve<T: Table + ?Sized>(
     };
     let edge: pb::DeadEdgeRow = schema::decode(value)?;
     let (target, created_at) = (InodeId(edge.target), edge.created_at);
-    let seen = Seen { target, created_at, died_at, locked_by: 0, is_hidden: false };
+    let seen = Seen { target, created_at, died_at, locked_by: 0, is_hidden: false, version: None };
     Ok(if created_at <= at.0 { Lookup::Edge(seen) } else { missing(edge.thinned) })
 }

@@ -5,7 +5,7 @@
 //! [`read`], [`list`] and [`walk`] (what changes nothing), [`read_mode`] (which replica answers them, and when), [`check`] (fsck),
 //! [`level`] (what waits until all hosts are upgraded), [`shapes`] (how the spans are spread).
 //!
-//! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22 and SH-24 in the rows;
+//! Invariants, cited by [`check`] and the tests. `check` looks for LN-1 to LN-3, SH-1 to SH-10, SH-19, SH-20, SH-22, SH-24 and SH-29 in the rows;
 //! the rest are about how states follow each other, and the tests hold them.
 //!
 //! - **LN-1** Each piece lies within its file's own spans, or within a published file that has a loan for it, or is of zeros. A file
@@ -68,6 +68,12 @@
 //!   block's size and CRC, and a disk that the leader would still choose. No bucket has reserved places.
 //! - **SH-28** From level 4 on, a large directory has an index. Each entry that was born or has died since then has its `b` or `d` row,
 //!   and each such row has its entry.
+//! - **SH-29** Only an entry that owns a regular file has a version state, from level 4 on. A living one is neither a delete marker nor dropped.
+//!   A marker owns an empty file of its shard. No instant shows it, it is listed only on request, and it is never undeleted.
+//! - **SH-30** A marker is added only to a key without an object. DropVersion changes no past instant, and leaves a key without an object, or
+//!   revives a version, only if its writer has seen every death of the key.
+//! - **SH-31** An entry with an object lock or a legal hold keeps its file, living or dead. It passes both on only to another entry of its key
+//!   in its directory. Only a purge with the cluster secret breaks a lock, and the date of one that holds only rises.
 //!
 //! Of totals (`tally`, [`totals`]):
 //!
@@ -146,6 +152,7 @@ mod loans;
 pub mod locked;
 pub mod machine;
 mod name_index;
+pub mod object_lock;
 mod ops;
 mod past;
 mod pieces;
@@ -172,6 +179,7 @@ pub mod totals;
 mod trees;
 mod unchecked;
 pub mod uncopied;
+mod versions;
 mod walk;
 mod xattrs;
 

@@ -4,21 +4,23 @@
 //! version that was visible then (SH-5 makes it at most one). Rows are read in order while names have few versions. Where a name has
 //! many, the listing seeks the next name, so that its cost does not grow with the versions.
 
+mod newest_first;
+
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use eggs_machine::table::{after, prefix_end};
 use eggs_machine::{Row, Table, TableError};
-use eggs_proto::limits::{LISTED_NAMES_MAX, NAME_BYTES_MAX};
+use eggs_proto::limits::{LEVEL_NEEDS, LISTED_NAMES_MAX, NAME_BYTES_MAX};
 use eggs_proto::{InodeId, Message, ServiceError, ShardError, ShardId, Time, pb};
 
-use crate::context::{Stop, local_directory};
+use crate::context::{Stop, local_directory, read_meta};
 use crate::list_ahead::list_ahead;
 use crate::read::{PAGE_BYTES, attributes, is_gone, not_kept, page_limit};
 use crate::schema::{self, Key, Step};
 use crate::tally;
-use crate::{holds, name_index, removal};
+use crate::{holds, name_index, removal, versions};
 
 /// Rows one page looks at once it has an entry to go on from, when the asker does not go on between entries: names that were not
 /// visible, versions of other times.
@@ -64,6 +66,11 @@ pub(crate) fn list<T: Table + ?Sized>(
         return Err(ShardError::InvalidName.with("prefix or start of a listing").into());
     }
     op.only.as_ref().map_or(Ok(()), check_names)?;
+    // A host of 0.3.0 would answer in the other order.
+    if op.newest_first && read_meta(view)?.level < LEVEL_NEEDS {
+        let what = "listing versions must wait until all hosts have the new version";
+        return Err(ShardError::UnsupportedVersion.with(what).into());
+    }
     let limit = page_limit(op.limit);
     let index = name_index::of(&row);
     let mut page = Page { shard, view, op, name: None, limit, bytes: 0, reply: Default::default() };
@@ -72,7 +79,10 @@ pub(crate) fn list<T: Table + ?Sized>(
             page.reply.changed = name_index::read::changed(view, directory, index, wanted, limit)?;
         }
     } else if op.dead {
-        page.of_wanted_names(|page| page.dead(directory))?;
+        page.of_wanted_names(|page| match op.newest_first {
+            true => page.dead_newest_first(directory),
+            false => page.dead(directory),
+        })?;
         page.reply.is_indexed = index.is_some();
         page.reply.may_lack_moves = may_have_locked_names(view)?;
     } else if now {
@@ -271,24 +281,8 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
                 rows.skip_to(schema::dead_key(directory, &name, since));
             } else if !until.is_unset() && died_at >= until {
                 rows.skip_to(schema::dead_name_end(directory, &name));
-            } else {
-                let edge: pb::DeadEdgeRow = schema::decode(value)?;
-                let size = tally::size_of_dead(self.view, directory, &edge)?;
-                let entry = pb::Entry {
-                    name: name.clone(),
-                    target: edge.target,
-                    created_at: edge.created_at,
-                    died_at: died_at.0,
-                    owned: edge.owned,
-                    came_from: edge.came_from,
-                    went_to: edge.went_to,
-                    ended_by: edge.ended_by,
-                    size,
-                    ..Default::default()
-                };
-                if !self.add(entry)? {
-                    break;
-                }
+            } else if !self.add_dead(directory, name.clone(), died_at, value)? {
+                break;
             }
             if self.has_looked_enough(rows.looked_at) {
                 self.stop_after(name, died_at);
@@ -296,6 +290,34 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
             }
         }
         Ok(())
+    }
+
+    /// As [`Page::add`], for a row of the dead map. It passes over a delete marker that is not wanted.
+    fn add_dead(
+        &mut self,
+        directory: InodeId,
+        name: Bytes,
+        died_at: Time,
+        row: Bytes,
+    ) -> Result<bool, TableError> {
+        let edge: pb::DeadEdgeRow = schema::decode(row)?;
+        if versions::is_marker(&edge) && !self.op.with_markers {
+            return Ok(true);
+        }
+        let size = tally::size_of_dead(self.view, directory, &edge)?;
+        self.add(pb::Entry {
+            name,
+            target: edge.target,
+            created_at: edge.created_at,
+            died_at: died_at.0,
+            owned: edge.owned,
+            came_from: edge.came_from,
+            went_to: edge.went_to,
+            ended_by: edge.ended_by,
+            size,
+            version: edge.version,
+            ..Default::default()
+        })
     }
 
     /// Reads run on the thread that serves all groups, so a page looks at a bounded number of rows. Askers that cannot go on
@@ -340,8 +362,12 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
         prefix.extend_from_slice(&self.op.prefix);
         let from = match &self.op.after_name[..] {
             [] => prefix.clone(),
-            name if self.op.dead => {
+            name if self.op.dead && !self.op.newest_first => {
                 after(&schema::dead_key(directory, name, Time(self.op.after_died_at))).max(prefix.clone())
+            }
+            // The older deaths of the name are left.
+            name if self.op.dead && self.op.after_died_at != 0 => {
+                schema::dead_key(directory, name, Time::ZERO).max(prefix.clone())
             }
             name => schema::dead_name_end(directory, name).max(prefix.clone()),
         };
@@ -354,8 +380,9 @@ impl<'a, T: Table + ?Sized> Page<'a, T> {
 }
 
 fn living_entry(name: Bytes, edge: pb::EdgeRow) -> pb::Entry {
-    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, .. } = edge;
-    pb::Entry { name, target, created_at, locked_by, came_from, placeholder, ..Default::default() }
+    let pb::EdgeRow { target, created_at, transaction: locked_by, came_from, placeholder, version, .. } =
+        edge;
+    pb::Entry { name, target, created_at, locked_by, came_from, placeholder, version, ..Default::default() }
 }
 
 fn living_name(key: &[u8]) -> Result<&[u8], TableError> {
@@ -539,6 +566,33 @@ mod tests {
         let versions = [[200; 200].as_slice(), &[1; 2000]].concat();
         let (pages, rows) = reads(&versions);
         assert!(pages < 300 && rows < 3000, "{pages} pages, {rows} rows");
+    }
+
+    #[test]
+    fn the_newest_of_very_many_versions_are_found_in_few_rows() {
+        const VERSIONS: u64 = 100_000;
+        let directory = InodeId::ROOT;
+        let died_at = |version: u64| (1 << 60) + version * version;
+        let keys = (0..VERSIONS).map(|version| schema::dead_key(directory, b"a", Time(died_at(version))));
+        let mut changes: Vec<_> = keys.map(|key| (Bytes::from(key), Some(Bytes::new()))).collect();
+        let row = pb::DirectoryRow { owner: directory.0, ..Default::default() };
+        changes.push((schema::directory_key(directory).into(), Some(row.encode_to_vec().into())));
+        let meta = pb::ShardMetaRow { level: LEVEL_NEEDS, ..Default::default() };
+        changes.push((Bytes::from_static(schema::META_KEY), Some(meta.encode_to_vec().into())));
+        let mut counting = Counting::default();
+        counting.table.apply(Batch { changes });
+        let op = pb::List {
+            directory: directory.0,
+            dead: true,
+            newest_first: true,
+            goes_on: true,
+            limit: 500,
+            ..Default::default()
+        };
+        let Ok(reply) = list(directory.shard(), &counting, &op) else { panic!("no listing") };
+        let deaths = reply.entries.iter().map(|entry| entry.died_at);
+        assert!(deaths.eq((0..VERSIONS).rev().take(500).map(died_at)) && reply.more);
+        assert!(counting.rows.get() < 5000, "{} rows", counting.rows.get());
     }
 
     #[test]

@@ -65,7 +65,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
             }
             Err(Stop::Failed(error)) => return Err(error),
         };
-        let Seen { target, created_at, died_at, locked_by, .. } = seen;
+        let Seen { target, created_at, died_at, locked_by, version, .. } = seen;
         if locked_by != 0 {
             reply.locked_by = locked_by;
             break;
@@ -85,6 +85,7 @@ fn walk_one<'a, T: Table + ?Sized + 'a>(
         let latest_before = reply.moved_at.max(reply.created_at);
         reply.moved_at = if latest_before > created_at { latest_before } else { 0 };
         reply.created_at = created_at;
+        reply.version = version;
         let Some(there) = there else {
             led = false;
             break;
@@ -147,7 +148,14 @@ fn next<T: Table + ?Sized>(
                 return Err(ShardError::Malformed.with(format_args!("exchanged with {target}")).into());
             }
             let created_at = known.exchanged_at;
-            *seen = Seen { target, created_at, died_at: Time::ZERO, locked_by: 0, is_hidden: false };
+            *seen = Seen {
+                target,
+                created_at,
+                died_at: Time::ZERO,
+                locked_by: 0,
+                is_hidden: false,
+                version: None,
+            };
         }
     }
     let edge = edge.filter(|seen| match seen.locked_by {

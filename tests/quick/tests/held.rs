@@ -5,9 +5,10 @@
 
 use std::time::{Duration, Instant};
 
+use eggs_client::key_versions::{Place, VersionId, Versioned};
 use eggs_client::{
     AttributeChanges, Client, Death, Directory, Durable, FileWriter, Guard, InodeId, KeptPast, ListOptions,
-    PolicyKind, Quota, Replace, Result, Time,
+    LockChange, PolicyKind, Quota, Replace, Result, Time,
 };
 use eggs_proto::balance::SPREAD;
 use eggs_proto::pb;
@@ -176,6 +177,16 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "SetTiers" => client.set_tiers(&path, pb::Tiers::default(), pb::Tiers::default()).await?,
         "SetQuota" => client.set_quota(held.inode(), Quota { files: Some(9999), bytes: None }).await?,
         "Undelete" => _ = client.undelete(&dead, held.inode(), "new").await?,
+        "AddMarker" => _ = held.delete_with_markers(&["dead".into()], Default::default()).await.remove(0)?,
+        "DropVersion" => {
+            let versioned = Some(Versioned { versioning: Default::default(), noncurrent_ns: u64::MAX });
+            let place = Place { versioned, living: Some(held.inode()), removed: Vec::new() };
+            client.drop_version(&place, &"f".into(), VersionId::Null).await?;
+        }
+        "LockVersion" => {
+            let entry = pb::VersionEntry { name: "f".into(), died_at: 0, target: file.0 };
+            client.lock_version(held.inode(), entry, LockChange::default().legal_hold(false)).await?;
+        }
         "Purge" => client.purge(&dead).await?,
         "LocalMkdir" => _ = held.make("new").directory().await?,
         "LocalRmdir" => _ = held.rmdir("empty").await?,

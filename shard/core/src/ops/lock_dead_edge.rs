@@ -5,20 +5,22 @@
 use eggs_machine::Table;
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
-use crate::areas;
 use crate::context::{Answer, Context, check_name, done, local_directory};
 use crate::dead_edges::Death;
 use crate::schema::{self, Step};
+use crate::{areas, versions};
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockDeadEdge) -> Answer {
     let directory = local_directory(context.shard, op.directory)?;
     let death = Death { directory, name: &op.name, died_at: Time(op.died_at) };
     let transaction = TransactionId(op.transaction);
     let row = context.owning_edge(death, op.target, transaction)?;
+    versions::check_no_marker(&row, &op.name)?;
     if directory.is_anchor() && !InodeId(row.target).is_link() {
         return Err(ShardError::Malformed.with("a version cannot leave its anchor").into());
     }
     areas::check_same(&op.areas, &areas::of(&*context.tx, directory)?.unwrap_or_default())?;
+    context.check_unlocked(row.version)?;
     context.lock_dead_edge(death, &row, transaction)?;
     done()
 }

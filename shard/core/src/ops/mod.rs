@@ -4,6 +4,7 @@
 //! [`eggs_proto::shard_writes`] names the function of each operation.
 
 pub(crate) mod abandon_eden;
+pub(crate) mod add_marker;
 mod check_area;
 pub(crate) mod collect;
 pub(crate) mod collect_attributes;
@@ -11,6 +12,7 @@ pub(crate) mod count_entries;
 pub(crate) mod count_spans;
 pub(crate) mod create_directories;
 pub(crate) mod create_directory;
+pub(crate) mod drop_version;
 pub(crate) mod exchange;
 pub(crate) mod exchange_edge;
 pub(crate) mod expire_eden;
@@ -29,6 +31,7 @@ pub(crate) mod local_rmdir;
 pub(crate) mod lock_dead_edge;
 pub(crate) mod lock_directory;
 pub(crate) mod lock_edge;
+pub(crate) mod lock_version;
 pub(crate) mod mark_area;
 pub(crate) mod place_replacements;
 pub(crate) mod propagate_totals;

@@ -4,6 +4,7 @@ use eggs_machine::Table;
 use eggs_proto::{InodeId, TransactionId, pb};
 
 use crate::context::{Answer, Context, linked};
+use crate::versions::is_same_key;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Rename) -> Answer {
     let (directory, row) = context.directory(op.directory)?;
@@ -12,13 +13,18 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         // As rename(2): nothing to do, and nothing is replaced.
         return linked(edge.target, 0, edge.created_at);
     }
+    if !is_same_key(&op.old_name, &op.new_name) {
+        context.check_unlocked(edge.version)?;
+    }
     let target = InodeId(edge.target);
     let old = context.replaceable(directory, &op.new_name, target, op.replace, TransactionId(0))?;
     // The inode lives on under its new name.
     let (came_from, went_to) =
         (context.other_name(directory, &op.old_name), context.other_name(directory, &op.new_name));
     context.unlink(directory, &op.old_name, &edge, false, context.time, went_to)?;
-    let reply = context.link(directory, &op.new_name, target, old.as_ref(), came_from)?;
+    let version = context.state_after_rename(op, &edge, old.as_ref());
+    let new = pb::EdgeRow { target: target.0, came_from, version, ..Default::default() };
+    let reply = context.link_as(directory, &op.new_name, new, old.as_ref())?;
     context.touch(directory, row)?;
     Ok(reply)
 }

@@ -4,13 +4,14 @@
 //! The target's inode may be of any shard: what an edge owns exists (SH-16), for whoever purges it takes the edge first.
 //! UndeleteEdge, a step, does the same to a directory, which the transaction has revived.
 
-use eggs_machine::Table;
+use eggs_machine::{Table, TableError};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
 
 use crate::context::{Answer, Context, local_directory};
 use crate::dead_edges::Death;
 use crate::edges::quoted;
 use crate::ops::link_edge;
+use crate::versions;
 
 pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::Undelete) -> Answer {
     if InodeId(op.target).is_directory() {
@@ -37,13 +38,31 @@ fn undelete<T: Table + ?Sized>(
 ) -> Answer {
     let (directory, row) = context.directory(death.directory.0)?;
     let dead = context.owning_edge(death, target, transaction)?;
+    versions::check_no_marker(&dead, death.name)?;
+    let is_same_key = versions::is_same_key(death.name, new_name);
+    if !is_same_key {
+        context.check_unlocked(dead.version)?;
+    }
     let target = link_edge::target(context, target, transaction)?;
     context.replaceable(directory, new_name, target, pb::Replace::Refuse.into(), transaction)?;
-    context.disown(death, &dead)?;
-    let came_from = context
-        .other_name(directory, death.name)
-        .map(|name| pb::OtherName { died_at: death.died_at.0, ..name });
-    let reply = context.link(directory, new_name, target, None, came_from)?;
+    let state = dead.version.filter(|_| is_same_key);
+    let reply = revive(context, death, &dead, new_name, versions::as_newest_version(state))?;
     context.touch(directory, row)?;
     Ok(reply)
+}
+
+/// Gives the target of `dead` a free name in the same directory. The caller writes the directory's row.
+pub(crate) fn revive<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    death: Death<'_>,
+    dead: &pb::DeadEdgeRow,
+    new_name: &[u8],
+    version: Option<pb::VersionState>,
+) -> Result<pb::write_result::Result, TableError> {
+    context.disown(death, dead)?;
+    let came_from = context
+        .other_name(death.directory, death.name)
+        .map(|name| pb::OtherName { died_at: death.died_at.0, ..name });
+    let new = pb::EdgeRow { target: dead.target, came_from, version, ..Default::default() };
+    context.link_as(death.directory, new_name, new, None)
 }

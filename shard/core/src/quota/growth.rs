@@ -104,12 +104,21 @@ fn amount_put(op: &pb::PutSmall) -> Amount {
     Amount { bytes, entries: 1 }
 }
 
+/// The name of the living version that is dropped.
+fn dropped_name(op: &pb::DropVersion) -> Option<&Bytes> {
+    op.dropped.as_ref().filter(|dropped| dropped.died_at == 0).map(|dropped| &dropped.name)
+}
+
 /// The names that an operation may take away or give to another inode.
 fn changed_names(op: &Op) -> Vec<(u64, &Bytes)> {
     match op {
         Op::PutSmall(op) => vec![(op.directory, &op.name)],
         Op::LinkEden(op) => vec![(op.directory, &op.name)],
         Op::Unlink(op) => vec![(op.directory, &op.name)],
+        Op::DropVersion(op) => {
+            let revived = Some(&op.revive_as).filter(|name| !name.is_empty());
+            dropped_name(op).into_iter().chain(revived).map(|name| (op.directory, name)).collect()
+        }
         Op::LocalRmdir(op) => vec![(op.parent, &op.name)],
         Op::Rename(op) => vec![(op.directory, &op.old_name), (op.directory, &op.new_name)],
         Op::Exchange(op) => vec![(op.directory, &op.name), (op.directory, &op.other_name)],
@@ -212,6 +221,7 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
                 let quotas = self.written(op.directory, found)?;
                 self.add_inode(&quotas, name, (op.directory, op.target), found)?;
             }
+            Op::DropVersion(op) => self.revive(op, found)?,
             Op::LocalMove(op) => {
                 let name = Name { directory: op.new_directory, name: &op.new_name, replace: op.replace };
                 let quotas = self.entered(op.old_directory, op.new_directory, found)?;
@@ -288,6 +298,18 @@ impl<'a, T: Table + ?Sized> Survey<'a, T> {
             self.add(&quotas, name, Amount { entries: 0, ..amount }, found)?;
         }
         Ok(parity_min(&quotas))
+    }
+
+    /// Charges what a revived version has more than the living one that is dropped.
+    fn revive(&mut self, op: &pb::DropVersion, found: &mut Found) -> Result<(), TableError> {
+        let Some(newest) = op.newest.as_ref().filter(|_| !op.revive_as.is_empty()) else { return Ok(()) };
+        let (name, replace) = match dropped_name(op) {
+            Some(name) => (name, pb::Replace::File),
+            None => (&op.revive_as, pb::Replace::Refuse),
+        };
+        let name = Name { directory: op.directory, name, replace: replace.into() };
+        let quotas = self.written(op.directory, found)?;
+        self.add_inode(&quotas, name, (op.directory, newest.target), found)
     }
 
     /// A quota is listed once for each name below it.

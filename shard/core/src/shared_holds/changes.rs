@@ -168,7 +168,14 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         | Op::UndeleteEdge(pb::UndeleteEdge { directory, name, died_at, .. }) => {
             found.push(Death(*directory, name, *died_at));
         }
-        Op::StartEden(_)
+        Op::DropVersion(op) => {
+            found.extend(is_living(op.dropped.as_ref()).then_some(Directory(op.directory)));
+            let revived = op.newest.as_ref().filter(|_| !op.revive_as.is_empty());
+            found.extend(revived.map(|entry| Death(op.directory, &entry.name, entry.died_at)));
+        }
+        Op::LockVersion(op) => found.extend(is_living(op.entry.as_ref()).then_some(Directory(op.directory))),
+        Op::AddMarker(_)
+        | Op::StartEden(_)
         | Op::ExtendEden(_)
         | Op::CertifyEarly(_)
         | Op::ReplaceBlocks(_)
@@ -218,6 +225,10 @@ fn subjects<'a>(op: &'a Op, found: &mut Vec<Subject<'a>>) {
         | Op::PurgeFile(_)
         | Op::PurgeDirectory(_) => {}
     }
+}
+
+fn is_living(entry: Option<&pb::VersionEntry>) -> bool {
+    entry.is_some_and(|entry| entry.died_at == 0)
 }
 
 struct Search<'a, T: ?Sized> {

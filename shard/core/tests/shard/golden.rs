@@ -155,5 +155,21 @@ fn the_row_of_a_placeholder() {
     assert_eq!(hex(&prost::Message::encode_to_vec(&living)), "3001");
 }
 
+#[test]
+fn the_state_of_a_version() {
+    let state = pb::VersionState {
+        since: 1,
+        is_marker: true,
+        is_dropped: true,
+        locked_until: 4,
+        has_legal_hold: true,
+    };
+    let golden = "c22018090100000000000000100118012104000000000000002801";
+    let living = pb::EdgeRow { version: Some(state), ..Default::default() };
+    assert_eq!(hex(&prost::Message::encode_to_vec(&living)), golden);
+    let dead = pb::DeadEdgeRow { version: Some(state), ..Default::default() };
+    assert_eq!(hex(&prost::Message::encode_to_vec(&dead)), golden);
+}
+
 const GOLDEN: &str = include_str!("golden.txt");
 const GOLDEN_PAST: &str = include_str!("golden_past.txt");

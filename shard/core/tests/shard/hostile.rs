@@ -280,6 +280,31 @@ pub fn client_ops() -> impl Strategy<Value = Op> {
         )),
         numbers().prop_map(|limit| Op::ExpireEden(pb::ExpireEden { limit })),
         local_ops(),
+        version_ops(),
+    ]
+}
+
+/// The files and instants of [`peopled`] are among the entries.
+fn version_ops() -> impl Strategy<Value = Op> {
+    let entries = || {
+        let died_at = prop_oneof![Just(0), times(), (1000u64..1012).prop_map(|seconds| seconds * SECOND)];
+        let entry = |(name, died_at, target)| pb::VersionEntry { name, died_at, target };
+        prop::option::of((names(), died_at, ids()).prop_map(entry))
+    };
+    prop_oneof![
+        (ids(), names(), attributes()).prop_map(|(directory, name, attributes)| {
+            Op::AddMarker(pb::AddMarker { directory, name, attributes })
+        }),
+        (ids(), entries(), entries(), times(), names()).prop_map(
+            |(directory, dropped, newest, seen_until, revive_as)| {
+                Op::DropVersion(pb::DropVersion { directory, dropped, newest, seen_until, revive_as })
+            }
+        ),
+        (ids(), entries(), times(), any::<Option<bool>>()).prop_map(
+            |(directory, entry, until, legal_hold)| {
+                Op::LockVersion(pb::LockVersion { directory, entry, until, legal_hold })
+            }
+        ),
     ]
 }
 
@@ -540,6 +565,8 @@ fn reads() -> impl Strategy<Value = Read> {
                     ahead: None,
                     changes,
                     only,
+                    with_markers: since % 2 == 0,
+                    newest_first: at % 2 == 0,
                 })
             }
         ),

@@ -6,6 +6,7 @@ use eggs_proto::{InodeId, InodeType, ShardError, Time, pb};
 use eggs_shard_core::quota::{self, Lack, Purse, Spender};
 
 use crate::support::*;
+use crate::versions::wire;
 
 /// With the directories `/q`, which has this quota, `/q/sub` and `/out`.
 fn limited(quota: pb::Quota) -> (Shard, [u64; 3]) {
@@ -80,6 +81,25 @@ fn only_what_grows_a_tree_needs_credit() {
     ] {
         assert_eq!(charge(&mut shard, ops.clone()).1, Amount { bytes, entries }, "{ops:?}");
     }
+}
+
+#[test]
+fn a_revived_version_counts_by_what_it_has_more() {
+    let (mut shard, [_, directory, _]) = limited(both_limits());
+    shard.put(directory, "f", &[1; 100]);
+    shard.put(directory, "f", &[1; 30]);
+    let entry = |dead| wire(&shard.list(pb::List { directory, dead, ..Default::default() })[0]);
+    let drops =
+        pb::DropVersion { directory, dropped: entry(false), newest: entry(true), ..Default::default() };
+    let revives = pb::DropVersion { revive_as: "f".into(), ..drops.clone() };
+    assert_eq!(charge(&mut shard, vec![Op::DropVersion(drops)]).1, Amount::ZERO);
+    assert_eq!(
+        charge(&mut shard, vec![Op::DropVersion(revives.clone())]).1,
+        Amount { bytes: 70, entries: 0 }
+    );
+    shard.ok(unlink(directory, "f"));
+    let undeletes = Op::DropVersion(pb::DropVersion { dropped: None, ..revives });
+    assert_eq!(charge(&mut shard, vec![undeletes]).1, Amount { bytes: 100, entries: 1 });
 }
 
 #[test]

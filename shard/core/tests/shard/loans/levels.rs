@@ -110,7 +110,12 @@ fn share_and_the_kept_past_do_not_change_each_other() {
     shard.batch(vec![set_share(ROOT, Some(true)), set_share(old, Some(false)), set_share(new, Some(false))]);
     let set = Some(pb::Kept { keep_ns: Some(5), ..Default::default() });
     shard.ok(Op::SetRetention(pb::SetRetention { directory: ROOT, set, ..Default::default() }));
-    shard.ok(Op::SetRetention(pb::SetRetention { directory: new, set: None, unset: vec![1], now: true }));
+    shard.ok(Op::SetRetention(pb::SetRetention {
+        directory: new,
+        unset: vec![1],
+        now: true,
+        ..Default::default()
+    }));
     let found = |shard: &Shard, name| {
         let policies = policies(shard, &[name]);
         (policy::shares(&policies), policies.retention.unwrap().kept.unwrap().keep_ns.unwrap())

@@ -9,10 +9,11 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::hostile::{client_ops, janitor_ops, local_ops, steps};
+use crate::versions::wire;
 
 /// Longer than any pause.
 const LONG: Duration = Duration::from_secs(3600);
-const KINDS: usize = 21;
+const KINDS: usize = 24;
 
 /// An operation that is likely to succeed, or any at all.
 #[derive(Debug, Clone)]
@@ -119,6 +120,23 @@ fn likely(shard: &Shard, kind: usize, [a, b, c, d]: [usize; 4]) -> Op {
         17 => Op::UnlinkEdge(pb::UnlinkEdge { transaction, directory, name, target, ..Default::default() }),
         18 => Op::SetOwner(pb::SetOwner { transaction, directory: target, owner: new_directory }),
         19 => Op::CountIn(pb::CountIn { inode: target, directory: new_directory, since: shard.now }),
+        20 => Op::AddMarker(pb::AddMarker { directory, name, attributes: None }),
+        21 => {
+            let entry = wire(&pick(shard, a, b, c % 2 == 0).1);
+            Op::LockVersion(pb::LockVersion { directory, entry, until: 0, legal_hold: Some(d % 2 == 0) })
+        }
+        22 => {
+            let dropped = pick(shard, a, b, c % 2 == 0).1;
+            let is_older = |entry: &pb::Entry| entry.name == dropped.name && *entry != dropped;
+            let newest = listing(shard, directory, true).into_iter().rfind(is_older).filter(|_| d % 2 == 0);
+            Op::DropVersion(pb::DropVersion {
+                directory,
+                dropped: wire(&dropped),
+                newest: newest.as_ref().and_then(wire),
+                seen_until: u64::MAX,
+                revive_as: newest.map(|entry| entry.name).unwrap_or_default(),
+            })
+        }
         _ => Op::SetSharing(pb::SetSharing { directory, share: Some(b % 2 == 0) }),
     }
 }

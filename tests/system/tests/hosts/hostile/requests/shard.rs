@@ -34,6 +34,7 @@ impl Requests {
                 share: None,
                 tiers: this.tiers(),
                 quotas: Vec::new(),
+                versioning: None,
             }),
         })
     }
@@ -45,6 +46,9 @@ impl Requests {
             daily: this.some(Self::u32),
             weekly: this.some(Self::u32),
             locked: None,
+            noncurrent_ns: this.some(Self::u64),
+            expire_ns: None,
+            object_lock_ns: None,
         })
     }
 
@@ -117,6 +121,35 @@ impl Requests {
         }
     }
 
+    fn version_entry(&mut self) -> pb::VersionEntry {
+        pb::VersionEntry { name: self.name(), died_at: self.u64(), target: self.inode() }
+    }
+
+    fn version_op(&mut self) -> WriteOp {
+        let directory = self.inode();
+        let entry = self.some(Self::version_entry);
+        match self.rng.random_range(0..3) {
+            0 => WriteOp::AddMarker(pb::AddMarker {
+                directory,
+                name: self.name(),
+                attributes: self.attributes(),
+            }),
+            1 => WriteOp::DropVersion(pb::DropVersion {
+                directory,
+                dropped: entry,
+                newest: self.some(Self::version_entry),
+                seen_until: self.u64(),
+                revive_as: self.name(),
+            }),
+            _ => WriteOp::LockVersion(pb::LockVersion {
+                directory,
+                entry,
+                until: self.u64(),
+                legal_hold: self.some(|this| this.rng.random()),
+            }),
+        }
+    }
+
     fn reader(&mut self) -> pb::Reader {
         pb::Reader { lease: self.u64(), token: self.u64() }
     }
@@ -148,6 +181,7 @@ impl Requests {
         let (transaction, owner) = (self.u64(), self.inode());
         let op = match self.rng.random_range(0..54) {
             _ if self.rng.random_bool(0.1) => self.lease_op(),
+            _ if self.rng.random_bool(0.05) => self.version_op(),
             0 if self.rng.random_bool(0.3) => {
                 let (storage_class, data) = (self.rng.random_range(0..5), self.rng.random_range(0..6));
                 let reserve = Some(pb::ReservedLayout { storage_class, data, parity: self.u32() });
@@ -360,6 +394,7 @@ impl Requests {
                 set: self.kept(),
                 unset: self.many(Self::u32),
                 now: self.u64().is_multiple_of(2),
+                versioning: i32::try_from(self.u64() % 5).unwrap(),
             }),
             38 => WriteOp::HoldFiles(pb::HoldFiles { files: self.many(Self::inode), ..Default::default() }),
             39 => WriteOp::Collect(pb::Collect {
@@ -507,6 +542,8 @@ impl Requests {
                 want_attributes: true,
                 prefix: self.name(),
                 goes_on: self.rng.random(),
+                with_markers: self.rng.random(),
+                newest_first: self.rng.random(),
                 ahead: None,
                 changes: self.rng.random_bool(0.25).then(|| pb::ChangesWanted {
                     since: self.u64(),

@@ -56,6 +56,7 @@ pub(super) fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
     let name = || tree.name.clone();
     let new = || Bytes::from("new");
     let put = pb::PutSmall { directory, name: new(), ..Default::default() };
+    let version = pb::VersionEntry { name: name(), died_at: 0, target: file };
     let old_directory = directory;
     let new_directory = other.top;
     vec![
@@ -123,6 +124,14 @@ pub(super) fn writes(tree: &Tree, other: &Tree, lease: u64) -> Vec<Op> {
             died_at,
             target: dead,
             ..Default::default()
+        }),
+        Op::AddMarker(pb::AddMarker { directory, name: new(), attributes: None }),
+        Op::DropVersion(pb::DropVersion { directory, dropped: Some(version.clone()), ..Default::default() }),
+        Op::LockVersion(pb::LockVersion {
+            directory,
+            entry: Some(version),
+            until: 0,
+            legal_hold: Some(false),
         }),
         Op::LocalMkdir(pb::LocalMkdir { parent: directory, names: vec![new()], ..Default::default() }),
         Op::LocalRmdir(pb::LocalRmdir {

@@ -1,0 +1,51 @@
+//! SH-29: the version states of entries.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::{InodeId, Time, pb};
+
+use super::Checker;
+use crate::{schema, versions};
+
+impl<T: Table + ?Sized> Checker<'_, T> {
+    pub(super) fn living_version(&mut self, what: &str, row: &pb::EdgeRow) {
+        let Some(state) = row.version else { return };
+        self.state(what, state, row.created_at);
+        if !versions::is_object(row) {
+            self.find(29, format_args!("{what} has a version state, and is not a regular file"));
+        }
+        if state.is_marker || state.is_dropped {
+            self.find(29, format_args!("{what} lives, and is a delete marker or dropped"));
+        }
+    }
+
+    pub(super) fn dead_version(
+        &mut self,
+        what: &str,
+        row: &pb::DeadEdgeRow,
+        died_at: Time,
+    ) -> Result<(), TableError> {
+        let Some(state) = row.version else { return Ok(()) };
+        self.state(what, state, row.created_at);
+        if !row.owned || !InodeId(row.target).is_file() {
+            self.find(29, format_args!("{what}, has a version state, and does not own a regular file"));
+        }
+        if !state.is_marker {
+            return Ok(());
+        }
+        let file = self.look::<pb::FileRow>(&schema::file_key(InodeId(row.target)))?;
+        if row.created_at != died_at.0 || file.is_none_or(|file| file.size != 0) {
+            self.find(29, format_args!("{what}, is a delete marker, but has lived or has no empty file"));
+        }
+        Ok(())
+    }
+
+    fn state(&mut self, what: &str, state: pb::VersionState, created_at: u64) {
+        if self.meta.level < LEVEL_NEEDS {
+            self.find(29, format_args!("{what} has a version state below level {LEVEL_NEEDS}"));
+        }
+        if state.since > created_at {
+            self.find(29, format_args!("{what} is a version since {}, after its birth", state.since));
+        }
+    }
+}

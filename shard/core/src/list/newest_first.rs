@@ -1,0 +1,116 @@
+//! Listing the dead map with the deaths of each name newest first.
+//!
+//! Tables scan only forward. The deaths of most names are read in order and reversed. Those of a name with very many are found by
+//! halving the time in which they lie, so a page costs about the same with a thousand versions as with a million.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use eggs_machine::{Row, Table, TableError};
+use eggs_proto::{InodeId, Time};
+
+use super::{Page, ROWS_AT_ONCE, Rows, SEEK_ROWS, dead_parts};
+use crate::schema;
+
+/// A stretch of time with more deaths than this is halved.
+const STRETCH_ROWS_MAX: usize = 32;
+
+impl<T: Table + ?Sized> Page<'_, T> {
+    pub(super) fn dead_newest_first(&mut self, directory: InodeId) -> Result<(), TableError> {
+        let mut rows = self.dead_rows(directory, ROWS_AT_ONCE.min(self.limit + 1));
+        while let Some((key, _)) = rows.peek()? {
+            let name = key.slice_ref(dead_parts(key)?.0);
+            let mut deaths = Deaths::new(&mut rows, directory, &name, self.wanted_times(&name))?;
+            while let Some((key, value)) = deaths.next()? {
+                let (_, died_at) = dead_parts(&key)?;
+                if !self.add_dead(directory, name.clone(), died_at, value)? {
+                    return Ok(());
+                }
+                if self.has_looked_enough(rows.looked_at + deaths.looked_at) {
+                    self.stop_after(name.clone(), died_at);
+                    return Ok(());
+                }
+            }
+            rows.looked_at += deaths.looked_at;
+            if self.has_looked_enough(rows.looked_at) {
+                self.stop_after(name.clone(), Time::ZERO);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// When the entries of a name that belong to this page or later ones have died.
+    fn wanted_times(&self, name: &Bytes) -> Range<u64> {
+        let until = if self.op.until == 0 { u64::MAX } else { self.op.until };
+        let cursor = if *name == self.op.after_name { self.op.after_died_at } else { u64::MAX };
+        self.op.since..until.min(cursor)
+    }
+}
+
+/// The rows of one name, newest first.
+struct Deaths<'a, T: ?Sized> {
+    view: &'a T,
+    directory: InodeId,
+    name: Bytes,
+    /// The newest rows that are left, oldest first.
+    read: Vec<Row>,
+    /// The stretches of time before these, oldest first. Each is about half of the one before, so there are at most 64.
+    unread: Vec<Range<u64>>,
+    /// As in [`Rows`], without what those have read.
+    looked_at: usize,
+}
+
+impl<'a, T: Table + ?Sized> Deaths<'a, T> {
+    /// `rows` are at the name, and go on after it.
+    fn new(
+        rows: &mut Rows<'a, T>,
+        directory: InodeId,
+        name: &Bytes,
+        times: Range<u64>,
+    ) -> Result<Self, TableError> {
+        rows.skip_to(schema::dead_key(directory, name, Time(times.start)));
+        let end = schema::dead_key(directory, name, Time(times.end));
+        let mut oldest = Vec::new();
+        while oldest.len() <= ROWS_AT_ONCE
+            && let Some(row) = rows.next_before(&end)?
+        {
+            oldest.push(row);
+        }
+        rows.skip_to(schema::dead_name_end(directory, name));
+        let mut deaths = Deaths {
+            view: rows.view,
+            directory,
+            name: name.clone(),
+            read: Vec::new(),
+            unread: Vec::new(),
+            looked_at: 0,
+        };
+        deaths.keep_or_halve(oldest, times.end, ROWS_AT_ONCE)?;
+        Ok(deaths)
+    }
+
+    fn next(&mut self) -> Result<Option<Row>, TableError> {
+        while self.read.is_empty()
+            && let Some(times) = self.unread.pop()
+        {
+            let key = |time| schema::dead_key(self.directory, &self.name, Time(time));
+            let oldest = self.view.page(&key(times.start), &key(times.end), STRETCH_ROWS_MAX + 1)?;
+            self.looked_at += SEEK_ROWS + oldest.len();
+            self.keep_or_halve(oldest, times.end, STRETCH_ROWS_MAX)?;
+        }
+        Ok(self.read.pop())
+    }
+
+    /// Takes the oldest rows of a stretch that ends at `end`. They are all of its rows unless there are more than `rows_max`.
+    fn keep_or_halve(&mut self, oldest: Vec<Row>, end: u64, rows_max: usize) -> Result<(), TableError> {
+        if oldest.len() <= rows_max {
+            self.read = oldest;
+            return Ok(());
+        }
+        let (_, Time(first)) = dead_parts(&oldest[0].0)?;
+        let middle = first.midpoint(end);
+        self.unread.extend([first..middle, middle..end]);
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! AddMarker: a key without an object gets a delete marker, which is a dead entry that owns an empty file.
+//!
+//! Its interval is empty, so no instant shows it (SH-29). No living name changes, and neither do the times of the directory.
+
+use eggs_machine::Table;
+use eggs_proto::names::other_of_key;
+use eggs_proto::{InodeType, ServiceError, ShardError, TransactionId, pb};
+
+use crate::context::{Answer, Context, linked};
+use crate::edges::{not_locked, quoted};
+use crate::schema;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::AddMarker) -> Answer {
+    let (directory, mut row) = context.directory(op.directory)?;
+    if let Some(taken) = context.edge(directory, &op.name)? {
+        not_locked(&taken, &op.name, TransactionId(0))?;
+        return Err(ShardError::Exists.with(quoted(&op.name)).into());
+    }
+    if let Some(other) = other_of_key(&op.name)
+        && context.has_object(directory, &other)?
+    {
+        return Err(ShardError::Exists.with(quoted(&other)).into());
+    }
+    let file = context.new_inode(InodeType::File)?;
+    let now = context.time.0;
+    let place = (file, directory, &row.areas[..]);
+    let attributes = op.attributes.unwrap_or_default();
+    let file_row = context.published(place, now, (0, 0), attributes, pb::MoreAttributes::default(), None)?;
+    context.put_new(schema::file_key(file), &file_row);
+    context.add_marker(directory, &op.name, file)?;
+    if context.call_collector(directory, &mut row)? {
+        context.put(schema::directory_key(directory), &row)?;
+    }
+    linked(file.0, 0, now)
+}

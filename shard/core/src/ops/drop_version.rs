@@ -1,0 +1,159 @@
+//! DropVersion: an entry stops being a version of its key, and the newest one that is left may live again in the same step (SH-30).
+//!
+//! The dropped entry stays in the dead map, so the past does not change. The writer finds the newest version, because that can take
+//! any number of rows. The shard checks in a few rows that the writer is still right.
+
+use eggs_machine::table::after;
+use eggs_machine::{Table, TableError};
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
+
+use crate::context::{Answer, Context, Stop, done};
+use crate::dead_edges::Death;
+use crate::edges::{not_locked, quoted};
+use crate::ops::undelete;
+use crate::versions::{self, Version, is_same_key};
+use crate::{departed, schema};
+
+/// Deaths of a name that are read to find one that the writer has missed. Only those that may be hidden from it are passed over.
+const DEATHS_READ: usize = 64;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::DropVersion) -> Answer {
+    let key = check_request(op)?;
+    let revives = !op.revive_as.is_empty();
+    let (directory, mut row) = match revives {
+        true => context.directory(op.directory)?,
+        false => context.directory_of_versions(op.directory)?,
+    };
+    let dropped = op.dropped.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
+    context.check_unlocked(dropped.as_ref().map(Version::state))?;
+    let freed = match dropped {
+        Some(Version::Living(name, _)) => Some(name),
+        _ => None,
+    };
+    let mut newest = None;
+    if !keeps_object(context, directory, key, freed)? {
+        check_seen(context, (directory, &row), key, Time(op.seen_until))?;
+        newest = op.newest.as_ref().map(|entry| context.version(directory, entry)).transpose()?;
+    }
+    let revived = if revives { Some(revivable(context, op, newest, freed)?) } else { None };
+
+    if let Some(dropped) = dropped {
+        mark_dropped(context, directory, dropped)?;
+    }
+    if let Some((death, dead)) = revived {
+        let state = versions::as_same_version(dead.version, dead.created_at);
+        undelete::revive(context, death, &dead, &op.revive_as, state)?;
+    }
+    // The collector may have planned to keep these entries for much longer.
+    context.has_buried = false;
+    if row.visit == 0 || row.visit > context.time.0 {
+        context.plan_visit(directory, &mut row, context.time)?;
+    }
+    match revives || freed.is_some() {
+        true => context.touch(directory, row)?,
+        false => context.put(schema::directory_key(directory), &row)?,
+    }
+    done()
+}
+
+/// Returns a name of the key.
+fn check_request(op: &pb::DropVersion) -> Result<&[u8], pb::Error> {
+    let malformed = |what: &str| Err(ShardError::Malformed.with(what));
+    let revives = !op.revive_as.is_empty();
+    let key = match (&op.dropped, &op.newest) {
+        (_, None) if revives => return malformed("no version to bring back"),
+        (Some(dropped), _) => &dropped.name,
+        (None, Some(newest)) if revives => &newest.name,
+        (None, _) => return malformed("no version to drop"),
+    };
+    let Some(newest) = &op.newest else { return Ok(&key[..]) };
+    if newest.died_at == 0 || op.dropped.as_ref() == Some(newest) {
+        return malformed("the newest version that is left must be another one, and dead");
+    }
+    if !is_same_key(key, &newest.name) || (revives && !is_same_key(key, &op.revive_as)) {
+        return malformed("names of different keys");
+    }
+    Ok(&key[..])
+}
+
+/// Whether an object has a name of the key, other than the one that is `freed`.
+fn keeps_object<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    directory: InodeId,
+    key: &[u8],
+    freed: Option<&[u8]>,
+) -> Result<bool, Stop> {
+    for name in versions::names_of_key(key) {
+        if freed != Some(&name[..]) && context.has_object(directory, &name)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Refuses a writer that has missed a death. What left the directory before a grant is hidden from some writers (AR-6), and does not count.
+fn check_seen<T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    (directory, row): (InodeId, &pb::DirectoryRow),
+    key: &[u8],
+    seen_until: Time,
+) -> Result<(), Stop> {
+    let hidden_until = Some(Time(row.marked_at)).filter(|&marked_at| marked_at > seen_until);
+    for name in versions::names_of_key(key) {
+        for died_at in std::iter::once(seen_until).chain(hidden_until) {
+            if has_later_death(&*context.tx, Death { directory, name: &name, died_at }, row)? {
+                return Err(ShardError::Changed.with(quoted(&name)).into());
+            }
+        }
+    }
+    Ok(())
+}
+
+fn has_later_death<T: Table + ?Sized>(
+    view: &T,
+    death: Death<'_>,
+    directory: &pb::DirectoryRow,
+) -> Result<bool, TableError> {
+    let end = schema::dead_name_end(death.directory, death.name);
+    for (key, value) in view.page(&after(&death.key()), &end, DEATHS_READ)? {
+        let Some(schema::Key::Dead(_, _, died_at)) = schema::Key::parse(&key) else { continue };
+        if !departed::is_doubtful(&schema::decode(value)?, died_at, directory) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The entry that lives again. `newest` is `None` if the key has got an object meanwhile.
+fn revivable<'a, T: Table + ?Sized>(
+    context: &Context<'_, '_, T>,
+    op: &pb::DropVersion,
+    newest: Option<Version<'a>>,
+    freed: Option<&[u8]>,
+) -> Result<(Death<'a>, pb::DeadEdgeRow), Stop> {
+    let changed = || Stop::from(ShardError::Changed.with(quoted(&op.revive_as)));
+    let Some(Version::Dead(death, row)) = newest else { return Err(changed()) };
+    if versions::is_marker(&row) {
+        return Err(ShardError::Malformed.with("a delete marker cannot be brought back").into());
+    }
+    if freed != Some(&op.revive_as[..])
+        && let Some(taken) = context.edge(death.directory, &op.revive_as)?
+    {
+        not_locked(&taken, &op.revive_as, TransactionId(0))?;
+        return Err(changed());
+    }
+    Ok((death, row))
+}
+
+fn mark_dropped<T: Table + ?Sized>(
+    context: &mut Context<'_, '_, T>,
+    directory: InodeId,
+    version: Version<'_>,
+) -> Result<(), TableError> {
+    let state = pb::VersionState { is_dropped: true, ..version.state() };
+    let Version::Living(name, row) = version else {
+        return context.set_version_state(directory, version, state);
+    };
+    let row = pb::EdgeRow { version: Some(state), ..row };
+    context.unlink(directory, name, &row, true, context.time, None)
+}

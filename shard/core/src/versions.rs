@@ -1,0 +1,146 @@
+//! Entries as versions of S3 keys (ADR 0080): finding one, and what its state becomes under a new name.
+//!
+//! A shard does not know whether a directory has versioning, because that is inherited. It only stores what the entries say.
+
+use eggs_machine::{Table, TableError};
+use eggs_proto::limits::LEVEL_NEEDS;
+use eggs_proto::names::other_of_key;
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, TransactionId, pb};
+
+use crate::context::{Context, Stop, local_directory};
+use crate::dead_edges::Death;
+use crate::edges::{not_locked, quoted};
+use crate::schema;
+
+/// An entry that owns a regular file or a delete marker, and is not dropped.
+pub(crate) enum Version<'a> {
+    Living(&'a [u8], pb::EdgeRow),
+    Dead(Death<'a>, pb::DeadEdgeRow),
+}
+
+impl Version<'_> {
+    pub fn state(&self) -> pb::VersionState {
+        match self {
+            Version::Living(_, row) => row.version.unwrap_or_default(),
+            Version::Dead(_, row) => row.version.unwrap_or_default(),
+        }
+    }
+}
+
+/// Both names of a key, or the only one if the other would be too long.
+pub(crate) fn names_of_key(name: &[u8]) -> impl Iterator<Item = Vec<u8>> + use<> {
+    std::iter::once(name.to_vec()).chain(other_of_key(name))
+}
+
+/// Whether these are the same name, or the two names of one key.
+pub(crate) fn is_same_key(name: &[u8], other: &[u8]) -> bool {
+    // Both ways, because a name may end with the suffix twice.
+    let leads_to = |from: &[u8], to: &[u8]| other_of_key(from).is_some_and(|found| found == to);
+    name == other || (leads_to(name, other) && leads_to(other, name))
+}
+
+pub(crate) fn is_marker(row: &pb::DeadEdgeRow) -> bool {
+    row.version.is_some_and(|state| state.is_marker)
+}
+
+/// A delete marker is not a deleted file, so it cannot be undeleted.
+pub(crate) fn check_no_marker(row: &pb::DeadEdgeRow, name: &[u8]) -> Result<(), pb::Error> {
+    if is_marker(row) {
+        return Err(ShardError::NotFound.with(format_args!("{} is a delete marker", quoted(name))));
+    }
+    Ok(())
+}
+
+/// The state of a new entry that is the same version as the one that was made at `created_at`.
+pub(crate) fn as_same_version(state: Option<pb::VersionState>, created_at: u64) -> Option<pb::VersionState> {
+    let state = state.unwrap_or_default();
+    let since = if state.since == 0 { created_at } else { state.since };
+    Some(pb::VersionState { since, ..state })
+}
+
+/// The state of a new entry that makes its file the newest version of its key. Only the lock stays.
+pub(crate) fn as_newest_version(state: Option<pb::VersionState>) -> Option<pb::VersionState> {
+    let pb::VersionState { locked_until, has_legal_hold, .. } = state?;
+    pb::VersionState { locked_until, has_legal_hold, ..Default::default() }.if_set()
+}
+
+/// Whether S3 takes the living entry for an object.
+pub(crate) fn is_object(row: &pb::EdgeRow) -> bool {
+    InodeId(row.target).is_file() && !row.placeholder
+}
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// As [`Context::directory`], but it may be removed: versions outlive their directory.
+    pub fn directory_of_versions(&self, id: u64) -> Result<(InodeId, pb::DirectoryRow), Stop> {
+        let directory = local_directory(self.shard, id)?;
+        let row: Option<pb::DirectoryRow> = schema::get(&*self.tx, &schema::directory_key(directory))?;
+        match row {
+            Some(row) if row.owner == 0 && row.transaction == 0 && !directory.is_anchor() => {
+                Ok((directory, row))
+            }
+            _ => self.directory(id),
+        }
+    }
+
+    /// The version that a writer has listed. It must be free of transactions.
+    pub fn version<'a>(&self, directory: InodeId, entry: &'a pb::VersionEntry) -> Result<Version<'a>, Stop> {
+        let name = &entry.name[..];
+        let changed = || Stop::from(ShardError::Changed.with(quoted(name)));
+        if entry.died_at == 0 {
+            let row = self.edge(directory, name)?.ok_or_else(changed)?;
+            not_locked(&row, name, TransactionId(0))?;
+            let is_listed = row.target == entry.target && is_object(&row);
+            return if is_listed { Ok(Version::Living(name, row)) } else { Err(changed()) };
+        }
+        let death = Death { directory, name, died_at: Time(entry.died_at) };
+        let row = match self.dead_edge(death, entry.target, TransactionId(0)) {
+            Err(Stop::Refused(error)) if error.code == ShardError::NotFound.code() => return Err(changed()),
+            found => found?,
+        };
+        let is_dropped = row.version.is_some_and(|state| state.is_dropped);
+        let is_listed = row.owned && InodeId(row.target).is_file() && !is_dropped;
+        if is_listed { Ok(Version::Dead(death, row)) } else { Err(changed()) }
+    }
+
+    pub fn set_version_state(
+        &mut self,
+        directory: InodeId,
+        version: Version<'_>,
+        state: pb::VersionState,
+    ) -> Result<(), TableError> {
+        match version {
+            Version::Living(name, row) => {
+                self.put(schema::living_key(directory, name), &pb::EdgeRow { version: state.if_set(), ..row })
+            }
+            Version::Dead(death, row) => {
+                // The collector does not read a large directory again until its totals show a change (GC-15).
+                self.note_change(directory, false)?;
+                self.put(death.key(), &pb::DeadEdgeRow { version: state.if_set(), ..row })
+            }
+        }
+    }
+
+    /// Whether an object has the name. One that a transaction has locked may have been moved away already, so that is refused.
+    pub fn has_object(&self, directory: InodeId, name: &[u8]) -> Result<bool, Stop> {
+        let Some(row) = self.edge(directory, name)?.filter(is_object) else { return Ok(false) };
+        not_locked(&row, name, TransactionId(0))?;
+        Ok(true)
+    }
+
+    /// The state of `moved` after a rename that replaces `replaced`. Between the names of one key it stays the same version, unless that
+    /// would put it below the version that it replaces.
+    pub fn state_after_rename(
+        &self,
+        op: &pb::Rename,
+        moved: &pb::EdgeRow,
+        replaced: Option<&pb::EdgeRow>,
+    ) -> Option<pb::VersionState> {
+        if self.meta().level < LEVEL_NEEDS || !is_object(moved) || !is_same_key(&op.old_name, &op.new_name) {
+            return None;
+        }
+        match replaced {
+            None => as_same_version(moved.version, moved.created_at),
+            Some(_) => as_newest_version(moved.version),
+        }
+    }
+}
