@@ -4,6 +4,10 @@
 //! that were read have passed its key. A later page knows only the last key, and looks up the few directories
 //! that may have been waiting then.
 
+pub mod merge;
+pub mod order;
+pub mod versions;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -71,6 +75,15 @@ pub struct Page<T> {
     /// Those of `earlier` that exist come first.
     pub entries: Vec<(Bytes, Node<T>)>,
     pub has_more: bool,
+    /// Whether none of the entries is a living one.
+    pub is_empty: bool,
+}
+
+impl<T> Page<T> {
+    /// A page of living entries.
+    pub fn new(entries: Vec<(Bytes, Node<T>)>, has_more: bool) -> Page<T> {
+        Page { is_empty: entries.is_empty(), entries, has_more }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +113,15 @@ struct Level<T> {
     waiting: BTreeMap<String, Node<T>>,
 }
 
+impl<T> Level<T> {
+    /// A text up to which all its keys were read, and which XML can carry. `None` before its first page.
+    fn read_until(&self) -> Option<String> {
+        let text = self.next.after.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+        let end = text.find(|c: char| !key::fits_xml(c.encode_utf8(&mut [0; 4]))).unwrap_or(text.len());
+        self.shown.is_none().then(|| [self.key.as_str(), &text[..end]].concat())
+    }
+}
+
 /// Walks depth first. Call [`Lister::reads`] and answer each with [`Lister::take`], until `reads` returns an
 /// empty list.
 #[derive(Debug)]
@@ -113,6 +135,8 @@ pub struct Lister<T> {
     items: Vec<Item<T>>,
     /// How many directories the walk has left.
     finished: usize,
+    /// No key up to this text is still to come. Unlike the last item, it advances over names without objects.
+    passed: String,
 }
 
 impl<T> Lister<T> {
@@ -120,9 +144,16 @@ impl<T> Lister<T> {
     pub fn new(query: Query, top: Node<T>) -> Lister<T> {
         let prefix = query.prefix.clone();
         let (key, name) = prefix.split_at(prefix.rfind('/').map_or(0, |slash| slash + 1));
-        let is_possible = query.items_max > 0 && name.len() <= NAME_BYTES_MAX && !name.contains('\0');
-        let mut lister =
-            Lister { query, levels: Vec::new(), pages: BTreeMap::new(), items: Vec::new(), finished: 0 };
+        let is_possible =
+            query.items_max > 0 && name.len() <= NAME_BYTES_MAX && !name.contains(['\0', '\x01']);
+        let mut lister = Lister {
+            query,
+            levels: Vec::new(),
+            pages: BTreeMap::new(),
+            items: Vec::new(),
+            finished: 0,
+            passed: String::new(),
+        };
         if let (Node::Directory(directory, shown), true) = (top, is_possible) {
             let is_object = !key.is_empty() && name.is_empty();
             lister.enter(directory, key.to_owned(), name, if is_object { shown } else { Shown::Never });
@@ -142,11 +173,13 @@ impl<T> Lister<T> {
                 let key = [level.key.as_str(), &name].concat();
                 self.visit(key, node);
             } else if !level.has_more {
+                self.note_passed();
                 self.levels.pop();
                 self.finished += 1;
             } else if let Some(page) = self.pages.remove(&level.next.directory) {
                 self.use_page(page);
             } else {
+                self.note_passed();
                 return self.next_reads();
             }
         }
@@ -166,6 +199,14 @@ impl<T> Lister<T> {
 
     fn wanted(&self) -> usize {
         self.query.items_max + 1 - self.items.len()
+    }
+
+    /// Call this only while no entry that waits in the innermost directory is due.
+    fn note_passed(&mut self) {
+        if let Some(passed) = self.levels.last().and_then(Level::read_until).filter(|new| *new > self.passed)
+        {
+            self.passed = passed;
+        }
     }
 
     fn visit(&mut self, key: String, node: Node<T>) {
@@ -218,7 +259,7 @@ impl<T> Lister<T> {
         let Some(level) = self.levels.last_mut() else { return };
         let own = match level.shown.take() {
             Some(Shown::Always(object)) => Some(object),
-            Some(Shown::WhileEmpty(object)) if page.entries.is_empty() => Some(object),
+            Some(Shown::WhileEmpty(object)) if page.is_empty => Some(object),
             _ => None,
         };
         level.next.earlier.clear();
@@ -278,10 +319,10 @@ mod tests {
     use super::*;
 
     /// Directories as the gateway makes them for these keys. An object is described by its key.
-    struct Tree(Vec<BTreeMap<Bytes, Node<String>>>);
+    pub(super) struct Tree(Vec<BTreeMap<Bytes, Node<String>>>);
 
     impl Tree {
-        fn of(keys: &BTreeSet<String>) -> Tree {
+        pub(super) fn of(keys: &BTreeSet<String>) -> Tree {
             let mut tree = Tree(vec![BTreeMap::new()]);
             let homes = Vec::from_iter(keys.iter().map(|key| tree.make(key, keys)));
             for (key, home) in keys.iter().zip(homes) {
@@ -304,15 +345,29 @@ mod tests {
             })
         }
 
-        /// Also returns the number of rounds of reads.
-        fn list(&self, query: Query, page_max: usize) -> (Vec<Item<String>>, bool, usize) {
+        pub(super) fn top(&self, prefix: &str) -> Node<String> {
             let below = |node, name: Bytes| match node {
                 Node::Directory(here, _) => self.0[here as usize].get(&name).cloned().unwrap_or(Node::Other),
                 _ => Node::Other,
             };
-            let names = key::split(&query.prefix).map(|(names, _)| names);
-            let top = names
-                .map_or(Node::Other, |names| names.into_iter().fold(Node::Directory(0, Shown::Never), below));
+            let names = key::split(prefix).map(|(names, _)| names);
+            names.map_or(Node::Other, |names| names.into_iter().fold(Node::Directory(0, Shown::Never), below))
+        }
+
+        pub(super) fn page(&self, read: &Read, page_max: usize) -> Page<String> {
+            let all = self.0[read.directory as usize].iter().map(|(name, node)| (name.clone(), node.clone()));
+            let mut entries = Vec::from_iter(all.clone().filter(|(name, _)| read.earlier.contains(name)));
+            let mut later =
+                all.filter(|(name, _)| *name > read.after && name.starts_with(&read.prefix)).peekable();
+            entries.extend(later.by_ref().take(read.limit.min(page_max)));
+            // A page does not end between the two names of a key.
+            entries.extend(later.next_if(|(name, _)| key::is_beside(name)));
+            Page::new(entries, later.next().is_some())
+        }
+
+        /// Also returns the number of rounds of reads.
+        fn list(&self, query: Query, page_max: usize) -> (Vec<Item<String>>, bool, usize) {
+            let top = self.top(&query.prefix);
             let mut lister = Lister::new(query, top);
             for round in 0.. {
                 let reads = lister.reads();
@@ -321,15 +376,7 @@ mod tests {
                     return (items, has_more, round);
                 }
                 for read in reads {
-                    let all = self.0[read.directory as usize]
-                        .iter()
-                        .map(|(name, node)| (name.clone(), node.clone()));
-                    let mut entries =
-                        Vec::from_iter(all.clone().filter(|(name, _)| read.earlier.contains(name)));
-                    let mut later =
-                        all.filter(|(name, _)| *name > read.after && name.starts_with(&read.prefix));
-                    entries.extend(later.by_ref().take(read.limit.min(page_max)));
-                    lister.take(read.directory, Page { entries, has_more: later.next().is_some() });
+                    lister.take(read.directory, self.page(&read, page_max));
                 }
             }
             unreachable!()

@@ -16,9 +16,9 @@ use super::{Bucket, shown};
 use crate::error::{InS3 as _, if_found};
 
 /// Attributes of files that were moved here from other shards, asked for at once.
-const STATS_IN_FLIGHT: usize = 32;
+pub(super) const STATS_IN_FLIGHT: usize = 32;
 
-fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata> {
+pub(super) fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata> {
     match metadata {
         _ if inode.is_directory() => Node::Directory(inode.0, metadata.map_or(Shown::Never, shown)),
         Some(metadata) if metadata.is_file() => Node::File(metadata),
@@ -27,7 +27,7 @@ fn node(inode: InodeId, metadata: Option<Metadata>) -> Node<Metadata> {
 }
 
 /// Since when the directories that a list has met have their paths.
-type NamedAt = Mutex<BTreeMap<InodeId, Time>>;
+pub(super) type NamedAt = Mutex<BTreeMap<InodeId, Time>>;
 
 impl Bucket {
     /// One page, and whether there is more.
@@ -49,7 +49,7 @@ impl Bucket {
             }
             let pages = reads.iter().map(async |read| match self.read(read, descends, &named_at).await {
                 Err(error) if Some(read.directory) != first && self.has_left(&error) => {
-                    Ok(Page { entries: Vec::new(), has_more: false })
+                    Ok(Page::new(Vec::new(), false))
                 }
                 Ok(page) if has_prefixes => Ok(self.without_empty_prefixes(page, deadline).await),
                 page => page,
@@ -83,7 +83,12 @@ impl Bucket {
     }
 
     /// Only a list that `descends` needs the attributes of directories.
-    async fn read(&self, read: &Read, descends: bool, named_at: &NamedAt) -> S3Result<Page<Metadata>> {
+    pub(super) async fn read(
+        &self,
+        read: &Read,
+        descends: bool,
+        named_at: &NamedAt,
+    ) -> S3Result<Page<Metadata>> {
         let above = named_at.lock().get(&InodeId(read.directory)).copied().unwrap_or(Time::ZERO);
         let dated_node = |name: &[u8], inode: InodeId, metadata: Option<Metadata>, created_at: Time| {
             let since = if key::is_beside(name) { above } else { created_at.max(above) };
@@ -142,6 +147,6 @@ impl Bucket {
             let node = dated_node(&name, target, metadata, created_at);
             (name, node)
         });
-        Ok(Page { entries: earlier?.into_iter().flatten().chain(listed).collect(), has_more })
+        Ok(Page::new(earlier?.into_iter().flatten().chain(listed).collect(), has_more))
     }
 }

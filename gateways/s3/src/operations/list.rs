@@ -1,14 +1,16 @@
 //! The three forms of a list of objects.
 
 use data_encoding::BASE64URL_NOPAD;
+use eggs_client::key_versions::Bookmark;
 use eggs_s3_core::key;
+use eggs_s3_core::list::order::{Element, Order};
 use eggs_s3_core::list::{ITEMS_MAX, Item, Query};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::{self, *};
 use s3s::{S3Result, s3_error};
 
 use super::{Call, page_size};
-use crate::bucket::Object;
+use crate::bucket::{ListedVersion, Object, parse_id};
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
@@ -132,38 +134,85 @@ pub async fn second_form(call: &mut Call, input: ListObjectsV2Input) -> S3Result
     })
 }
 
-/// Every object has the one version `null`, as in a bucket of S3 that never had versions.
 pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Result<ListObjectVersionsOutput> {
     let query = query(
         [&input.prefix, &input.delimiter, &input.key_marker],
         input.max_keys,
         input.encoding_type.as_ref(),
     )?;
-    let page = page(call, &input.bucket, &query, call.owner()).await?;
-    let version = |dto::Object { key, last_modified, size, e_tag, owner, .. }| ObjectVersion {
-        key,
-        last_modified,
-        size,
-        e_tag,
-        owner,
-        version_id: Some("null".to_owned()),
-        is_latest: Some(true),
-        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
-        ..Default::default()
-    };
-    Ok(ListObjectVersionsOutput {
+    let marker = input.version_id_marker.unwrap_or_default();
+    check_version_marker(&query, &marker)?;
+    let turn = call.turn_to_list().await?;
+    let bucket = call.bucket(&input.bucket).await?;
+    let (items, next) = bucket.list_versions(&call.key.callers, query.clone(), &marker).await?;
+    drop(turn);
+    let mut output = ListObjectVersionsOutput {
         name: Some(input.bucket),
         prefix: Some(shown(&query, &query.prefix)),
         key_marker: Some(shown(&query, &query.after)),
-        version_id_marker: Some(input.version_id_marker.unwrap_or_default()),
+        version_id_marker: Some(marker),
         max_keys: Some(query.items_max as i32),
-        is_truncated: Some(page.next.is_some()),
-        next_version_id_marker: page.next.as_ref().map(|_| "null".to_owned()),
-        next_key_marker: page.next.map(|next| shown(&query, &next)),
-        versions: Some(page.objects.into_iter().map(version).collect()),
-        common_prefixes: Some(page.prefixes),
+        is_truncated: Some(next.is_some()),
+        next_key_marker: next.as_ref().map(|next| shown(&query, &next.key)),
+        next_version_id_marker: next.map(|next| next.version),
         delimiter: delimiter(&query),
         encoding_type: input.encoding_type,
         ..Default::default()
-    })
+    };
+    let mut order = Order::default();
+    for item in items {
+        let key = Some(shown(&query, item.key()));
+        match item {
+            Item::Object(_, version) => order.push(add_version(&mut output, key, version, call.owner())),
+            Item::Prefix(_) => {
+                output.common_prefixes.get_or_insert_default().push(CommonPrefix { prefix: key })
+            }
+        }
+    }
+    if output.delete_markers.is_some() {
+        call.response_extensions.insert(order);
+    }
+    Ok(output)
+}
+
+/// It is a version id, or what an earlier page has given.
+fn check_version_marker(query: &Query, marker: &str) -> S3Result<()> {
+    if marker.is_empty() {
+        return Ok(());
+    }
+    if query.after.is_empty() {
+        return Err(s3_error!(InvalidArgument, "a version-id-marker needs a key-marker"));
+    }
+    if Bookmark::parse(marker).is_none() {
+        parse_id(marker)?;
+    }
+    Ok(())
+}
+
+fn add_version(
+    output: &mut ListObjectVersionsOutput,
+    key: Option<String>,
+    version: ListedVersion,
+    owner: Option<Owner>,
+) -> Element {
+    let version_id = Some(version.id.to_string());
+    let is_latest = Some(version.is_latest);
+    let last_modified = Some(version.modified.into());
+    let Some(object) = version.object else {
+        let marker = DeleteMarkerEntry { key, version_id, is_latest, last_modified, owner };
+        output.delete_markers.get_or_insert_default().push(marker);
+        return Element::Marker;
+    };
+    output.versions.get_or_insert_default().push(ObjectVersion {
+        key,
+        version_id,
+        is_latest,
+        last_modified,
+        owner,
+        size: Some(object.metadata.size.cast_signed()),
+        e_tag: Some(ETag::Strong(object.record.etag)),
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        ..Default::default()
+    });
+    Element::Version
 }

@@ -1,0 +1,80 @@
+//! Where a list of a key's versions goes on. An id would not do: its version may be gone by then, and finding it takes a search.
+
+use std::fmt;
+
+use eggs_proto::Time;
+
+use super::{KeyVersion, VersionId};
+
+/// Says which versions were listed, and which entries need not be read again. The default is the top of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bookmark {
+    /// What became a version at this instant or later was listed.
+    before: u64,
+    /// The living file that was listed, or 0. It may be older than dead versions, if its directory was moved here.
+    top: u64,
+    pub(super) has_null: bool,
+    /// The first and the last of the deaths that were read. A version that comes back and dies again has a later one.
+    pub(super) read_from: u64,
+    pub(super) read_until: u64,
+}
+
+impl Default for Bookmark {
+    fn default() -> Bookmark {
+        Bookmark { before: u64::MAX, top: 0, has_null: false, read_from: 0, read_until: 0 }
+    }
+}
+
+impl Bookmark {
+    /// Begins with this version.
+    pub fn at(version: &KeyVersion) -> Bookmark {
+        let before = if version.is_latest { u64::MAX } else { version.since().0.saturating_add(1) };
+        Bookmark { before, ..Bookmark::default() }
+    }
+
+    /// Goes on after this version, which is the next one.
+    #[must_use]
+    pub fn after(mut self, version: &KeyVersion, now: Time) -> Bookmark {
+        let mut before = version.since();
+        if version.is_living() && version.is_latest {
+            self.top = version.entry.target;
+            before = before.max(now);
+        }
+        self.before = self.before.min(before.0);
+        self.has_null |= version.id == VersionId::Null;
+        self
+    }
+
+    /// Accepts only what `Display` writes.
+    pub fn parse(text: &str) -> Option<Bookmark> {
+        let mut numbers = text.split('.').map(|digits| u64::from_str_radix(digits, 16).ok());
+        let mut next = || numbers.next().flatten();
+        let bookmark = Bookmark {
+            before: next()?,
+            top: next()?,
+            has_null: next()? == 1,
+            read_from: next()?,
+            read_until: next()?,
+        };
+        (bookmark.to_string() == text).then_some(bookmark)
+    }
+
+    pub(super) fn is_below_top(&self) -> bool {
+        self.before != u64::MAX
+    }
+
+    pub(super) fn has_listed(&self, version: &KeyVersion) -> bool {
+        version.since().0 >= self.before || version.entry.target == self.top
+    }
+
+    pub(super) fn has_read(&self, died_at: u64) -> bool {
+        (self.read_from..=self.read_until).contains(&died_at)
+    }
+}
+
+impl fmt::Display for Bookmark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Bookmark { before, top, has_null, read_from, read_until } = *self;
+        write!(f, "{before:x}.{top:x}.{}.{read_from:x}.{read_until:x}", u8::from(has_null))
+    }
+}

@@ -1,0 +1,97 @@
+//! Joins pages of several maps by key. The entries of a key are under two names, in the living and the dead map, and in the removed
+//! directories of its path.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use eggs_proto::names::BESIDE;
+
+/// A page of one map, in the order of the names. It may end among the deaths of a name.
+#[derive(Debug)]
+pub struct MapPage<E> {
+    /// Not empty if there are more.
+    pub entries: Vec<(Bytes, E)>,
+    pub has_more: bool,
+}
+
+/// The first key of which a map may have more entries.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// Its first name. The caller reads this key on its own.
+    pub name: Bytes,
+    /// The next pages begin after this name.
+    pub after: Bytes,
+}
+
+#[derive(Debug)]
+pub struct Merged<E> {
+    /// All entries of the keys before the cut, by their first names.
+    pub whole: BTreeMap<Bytes, Vec<E>>,
+    /// `None`: all maps have ended.
+    pub cut: Option<Cut>,
+}
+
+/// Takes pages that have begun after the same name.
+pub fn by_key<E>(pages: Vec<MapPage<E>>) -> Merged<E> {
+    let ends = pages.iter().filter(|page| page.has_more).filter_map(|page| page.entries.last());
+    let cut = ends.map(|(name, _)| name).min().map(cut_at);
+    let mut whole = BTreeMap::<Bytes, Vec<E>>::new();
+    for (name, entry) in pages.into_iter().flat_map(|page| page.entries) {
+        if cut.as_ref().is_none_or(|cut| name < cut.name) {
+            let first = name.strip_suffix(BESIDE).map_or(name.len(), <[u8]>::len);
+            whole.entry(name.slice(..first)).or_default().push(entry);
+        }
+    }
+    Merged { whole, cut }
+}
+
+fn cut_at(last: &Bytes) -> Cut {
+    // The names between the two of a key have the byte 1, so no key leads to them.
+    let name = last.slice(..last.iter().position(|&byte| byte == BESIDE[0]).unwrap_or(last.len()));
+    let second = Bytes::from([&name[..], BESIDE].concat());
+    Cut { name, after: second.max(last.clone()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::key;
+
+    const NAMES: [&[u8]; 8] =
+        [b"a", b"a\x01\x02", b"a\x01\xff", b"a\x01\xff\xff", b"a-", b"a-\x01\xff", b"b\x01\xff", b"c"];
+
+    proptest! {
+        #[test]
+        fn each_key_comes_once_and_whole_or_as_the_cut(
+            maps in prop::collection::vec(prop::collection::btree_set((0..NAMES.len(), 0..4), 0..12), 1..4),
+            limit in 1..6usize,
+        ) {
+            let mut expected = BTreeMap::<&str, usize>::new();
+            for key in maps.iter().flatten().filter_map(|(name, _)| key::of_name(NAMES[*name], true)) {
+                *expected.entry(key).or_default() += 1;
+            }
+            let mut after = Bytes::new();
+            loop {
+                let pages = maps.iter().map(|map| {
+                    let all = map.iter().map(|(name, _)| (Bytes::from_static(NAMES[*name]), ()));
+                    let mut later = all.filter(|(name, ())| *name > after);
+                    let entries = later.by_ref().take(limit).collect();
+                    MapPage { entries, has_more: later.next().is_some() }
+                });
+                let Merged { whole, cut } = by_key(pages.collect());
+                for (name, entries) in &whole {
+                    if let Some(key) = key::of_name(name, false) {
+                        prop_assert_eq!(expected.remove(key), Some(entries.len()));
+                    }
+                }
+                let Some(cut) = cut else { break };
+                prop_assert!(cut.after > after);
+                expected.remove(key::of_name(&cut.name, false).unwrap());
+                after = cut.after;
+            }
+            prop_assert!(expected.is_empty());
+        }
+    }
+}

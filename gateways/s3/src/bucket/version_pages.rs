@@ -1,0 +1,360 @@
+//! Reads what the core's [`VersionLister`] asks for. To the core, all directories of one path are one directory, with a number of its own.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use eggs_client::key_versions::{Bookmark, KeyVersion, Place, VersionId, began_at, versions_of};
+use eggs_client::{InodeId, KeyPlace, ListOptions, Listing, Metadata, Time};
+use eggs_proto::pb;
+use eggs_s3_core::key;
+use eggs_s3_core::list::merge::{MapPage, Merged, by_key};
+use eggs_s3_core::list::versions::{Marker, Step, VersionLister, Versions};
+use eggs_s3_core::list::{Item, Node, Page, Query, Read, Shown};
+use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use s3s::{S3Result, s3_error};
+use tokio::time::{Instant, sleep_until};
+
+use super::list::{NamedAt, STATS_IN_FLIGHT};
+use super::prefixes::{SEARCHES_IN_FLIGHT, TIMEOUT};
+use super::{Bucket, parse_id, shown};
+use crate::error::{InS3 as _, if_found};
+
+/// Many entries are not versions, so even a short list reads this many of each map.
+const ENTRIES_MIN: usize = 128;
+
+/// Whether the caller may see the directories that have versioning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum History {
+    Shown,
+    Refused,
+}
+
+#[derive(Debug)]
+pub(super) enum Entry {
+    /// A directory that is an object, or a file without versioning. Its id is `null`.
+    Only(Box<Metadata>),
+    Version(Box<KeyVersion>),
+}
+
+type Key = Versions<Entry>;
+type Named = (Bytes, Node<Key>);
+type InDirectory = (InodeId, pb::Entry);
+
+/// A name that leads or led to directories.
+#[derive(Debug, Clone)]
+struct Child {
+    parent: Arc<KeyPlace>,
+    name: Bytes,
+    living: Option<InodeId>,
+}
+
+/// The reads of one request.
+pub(super) struct Pages<'a> {
+    bucket: &'a Bucket,
+    history: History,
+    /// What the prefix leads to, up to its last slash. Its number is 0.
+    top: Arc<KeyPlace>,
+    /// These have the numbers from 1.
+    children: Mutex<Vec<Child>>,
+    pub named_at: NamedAt,
+    /// For the searches below common prefixes.
+    deadline: Instant,
+}
+
+fn only(metadata: Metadata) -> Key {
+    let version = (Entry::Only(Box::new(metadata)), VersionId::Null.to_string());
+    Versions { read: [version].into(), rest: None }
+}
+
+fn shown_as_version(shown: Shown<Metadata>) -> Shown<Key> {
+    match shown {
+        Shown::Never => Shown::Never,
+        Shown::WhileEmpty(metadata) => Shown::WhileEmpty(only(metadata)),
+        Shown::Always(metadata) => Shown::Always(only(metadata)),
+    }
+}
+
+fn with_marker((version, bookmark): (KeyVersion, Bookmark)) -> (Entry, String) {
+    (Entry::Version(Box::new(version)), bookmark.to_string())
+}
+
+/// Takes all entries of a key.
+fn whole_key(place: &Place, entries: Vec<InDirectory>, now: Time) -> Key {
+    let mut bookmark = Bookmark::default();
+    let read = versions_of(place.versioned.as_ref(), now, entries).into_iter().map(|version| {
+        bookmark = bookmark.after(&version, now);
+        with_marker((version, bookmark))
+    });
+    Versions { read: read.collect(), rest: None }
+}
+
+async fn first_page(mut listing: Listing) -> S3Result<MapPage<InDirectory>> {
+    let directory = listing.directory();
+    while let Some(entries) = if_found(listing.next_entries().await)? {
+        if !entries.is_empty() || listing.has_ended() {
+            let entries = entries.into_iter().map(|entry| (entry.name.clone(), (directory, entry)));
+            return Ok(MapPage { entries: entries.collect(), has_more: !listing.has_ended() });
+        }
+    }
+    Ok(MapPage { entries: Vec::new(), has_more: false })
+}
+
+impl<'a> Pages<'a> {
+    pub fn new(bucket: &'a Bucket, top: KeyPlace, history: History) -> Pages<'a> {
+        Pages {
+            bucket,
+            history,
+            top: Arc::new(top),
+            children: Mutex::default(),
+            named_at: NamedAt::default(),
+            deadline: Instant::now() + TIMEOUT,
+        }
+    }
+
+    /// `living` is the living directory of the top.
+    pub async fn list(
+        &self,
+        query: Query,
+        marker: String,
+        living: Node<Metadata>,
+    ) -> S3Result<(Vec<Item<Entry>>, Option<Marker>)> {
+        let own = if let Node::Directory(_, shown) = living { shown_as_version(shown) } else { Shown::Never };
+        let depth = query.prefix.matches('/').count();
+        let mut lister = VersionLister::new(query.clone(), marker, Node::Directory(0, own));
+        loop {
+            match lister.step() {
+                Step::Directories(reads) => {
+                    let pages = Vec::from_iter(reads.iter().map(|read| self.page(read, &query)));
+                    let pages = try_join_all(pages).await?;
+                    reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
+                }
+                Step::Key { after, limit } => {
+                    lister.take_versions(self.rest_of_key(&after, depth, limit).await?)
+                }
+                Step::Done => return Ok(lister.finish()),
+            }
+        }
+    }
+
+    /// Whether a directory with versioning has anything to list. It is boxed because a list with a delimiter calls it.
+    pub fn has_versions(&self) -> BoxFuture<'_, S3Result<bool>> {
+        Box::pin(async move {
+            let mut next = Some(Marker::default());
+            while let Some(Marker { key, version }) = next {
+                self.children.lock().clear();
+                let query = Query { after: key, items_max: 1, is_encoded: true, ..Query::default() };
+                let (items, following) = self.list(query, version, Node::Other).await?;
+                if matches!(items.first(), Some(Item::Object(_, Entry::Version(_)))) {
+                    return Ok(true);
+                }
+                next = following;
+            }
+            Ok(false)
+        })
+    }
+
+    fn number(&self, parent: &Arc<KeyPlace>, name: &Bytes, living: Option<InodeId>) -> u64 {
+        let mut children = self.children.lock();
+        children.push(Child { parent: Arc::clone(parent), name: name.clone(), living });
+        children.len() as u64
+    }
+
+    /// `None` for the top.
+    fn child(&self, number: u64) -> Option<Child> {
+        self.children.lock().get((number as usize).checked_sub(1)?).cloned()
+    }
+
+    fn check_history(&self, place: &Place) -> S3Result<()> {
+        if self.history == History::Refused && place.versioned.is_some() {
+            return Err(s3_error!(
+                AccessDenied,
+                "the request is not signed, and old versions are not public"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn page(&self, read: &Read, query: &Query) -> S3Result<Page<Key>> {
+        let here = match self.child(read.directory) {
+            Some(child) => Arc::new(child.parent.below(&child.name).await.s3()?),
+            None => Arc::clone(&self.top),
+        };
+        self.check_history(&here.place)?;
+        let mut page = match here.place.versioned {
+            Some(_) => self.versioned_page(&here, read).await?,
+            None => self.plain_page(&here, read, query).await?,
+        };
+        if query.delimiter != "/" && here.place.versioned.is_some() {
+            self.find_directory_objects(&mut page).await?;
+        }
+        if !query.delimiter.is_empty() {
+            self.hide_empty_prefixes(&mut page).await;
+        }
+        Ok(page)
+    }
+
+    async fn plain_page(&self, here: &Arc<KeyPlace>, read: &Read, query: &Query) -> S3Result<Page<Key>> {
+        let Some(living) = here.place.living else { return Ok(Page::new(Vec::new(), false)) };
+        let read = Read { directory: living.0, ..read.clone() };
+        let page = self.bucket.read(&read, query.delimiter != "/", &self.named_at).await?;
+        let entries = page.entries.into_iter().map(|(name, node)| {
+            let node = match node {
+                Node::File(metadata) => Node::File(only(metadata)),
+                Node::Directory(inode, shown) => {
+                    Node::Directory(self.number(here, &name, Some(InodeId(inode))), shown_as_version(shown))
+                }
+                Node::Other => Node::Other,
+            };
+            (name, node)
+        });
+        Ok(Page::new(entries.collect(), page.has_more))
+    }
+
+    async fn versioned_page(&self, here: &Arc<KeyPlace>, read: &Read) -> S3Result<Page<Key>> {
+        let maps = self.maps(&here.place, read).await?;
+        let is_empty = maps.iter().flat_map(|map| &map.entries).all(|(_, (_, entry))| entry.died_at != 0);
+        let Merged { whole, cut } = by_key(maps);
+        let earlier = Vec::from_iter(read.earlier.iter().map(|name| self.directory_named(here, name)));
+        let mut entries = try_join_all(earlier).await?;
+        let now = self.bucket.caller.client.now();
+        for (name, found) in whole {
+            entries.extend(self.directory_among(here, &name, &found).map(|node| (name.clone(), node)));
+            entries.push((name, whole_key(&here.place, found, now).into_node()));
+        }
+        let has_more = cut.is_some();
+        if let Some(cut) = cut {
+            if key::of_name(&cut.name, false).is_some() {
+                let versions = self.versions(&here.place, &cut.name, Bookmark::default(), read.limit);
+                let (versions, directory) =
+                    tokio::try_join!(versions, self.directory_named(here, &cut.name))?;
+                entries.extend([directory, (cut.name.clone(), versions.into_node())]);
+            }
+            entries.push((cut.after, Node::Other));
+        }
+        Ok(Page { entries, has_more, is_empty })
+    }
+
+    /// A page of each map. The living one is read before and after the others, since files move between them in both directions.
+    async fn maps(&self, place: &Place, read: &Read) -> S3Result<Vec<MapPage<InDirectory>>> {
+        let client = &self.bucket.caller.client;
+        let options = |limit: usize| ListOptions {
+            prefix: read.prefix.clone(),
+            after: read.after.clone(),
+            attributes: true,
+            page: limit.max(ENTRIES_MIN) as u32,
+            ..ListOptions::default()
+        };
+        let dead = ListOptions { dead: true, ..options(read.limit / (1 + place.removed.len())) };
+        let dead = place.directories().map(|directory| client.list_inode(directory, dead.clone()));
+        let dead = Vec::from_iter(dead.map(|listing| first_page(listing.with_markers().newest_first())));
+        let Some(living) = place.living else { return try_join_all(dead).await };
+        let mut maps = vec![first_page(client.list_inode(living, options(read.limit))).await?];
+        maps.extend(try_join_all(dead).await?);
+        let again = ListOptions { attributes: false, ..options(read.limit) };
+        maps.push(first_page(client.list_inode(living, again)).await?);
+        Ok(maps)
+    }
+
+    /// The directories among all entries of a key.
+    fn directory_among(
+        &self,
+        here: &Arc<KeyPlace>,
+        name: &Bytes,
+        found: &[InDirectory],
+    ) -> Option<Node<Key>> {
+        let began = began_at(here.place.versioned.as_ref()?);
+        let entries = found.iter().map(|(_, entry)| entry);
+        let mut directories =
+            entries.filter(|entry| entry.name == name && InodeId(entry.target).is_directory());
+        let living = directories.clone().find(|entry| entry.died_at == 0).map(|entry| InodeId(entry.target));
+        let has_any =
+            living.is_some() || directories.any(|entry| entry.owned && Time(entry.died_at) >= began);
+        has_any.then(|| Node::Directory(self.number(here, name, living), Shown::Never))
+    }
+
+    async fn directory_named(&self, here: &Arc<KeyPlace>, name: &Bytes) -> S3Result<Named> {
+        let Place { living, removed, .. } = here.below(name).await.s3()?.place;
+        if living.is_none() && removed.is_empty() {
+            return Ok((name.clone(), Node::Other));
+        }
+        Ok((name.clone(), Node::Directory(self.number(here, name, living), Shown::Never)))
+    }
+
+    async fn versions(&self, place: &Place, name: &Bytes, after: Bookmark, limit: usize) -> S3Result<Key> {
+        let some = self.bucket.caller.client.some_versions(place, name, after, limit).await.s3()?;
+        let read = some.versions.into_iter().map(with_marker).collect();
+        Ok(Versions { read, rest: some.rest.map(|rest| rest.to_string()) })
+    }
+
+    /// The first `depth` directories of the key lead to the top.
+    async fn rest_of_key(&self, after: &Marker, depth: usize, limit: usize) -> S3Result<Key> {
+        let Ok(key::Key { directories, file: Some(name) }) = key::Key::parse(&after.key) else {
+            return Ok(Key::default());
+        };
+        let mut here = Arc::clone(&self.top);
+        for directory in directories.iter().skip(depth) {
+            here = Arc::new(here.below(directory).await.s3()?);
+        }
+        self.check_history(&here.place)?;
+        if let Some(bookmark) = Bookmark::parse(&after.version) {
+            return self.versions(&here.place, &name, bookmark, limit).await;
+        }
+        let id = parse_id(&after.version)?;
+        if here.place.versioned.is_none() {
+            return Ok(Key::default());
+        }
+        let next = self.bucket.caller.client.key_versions(&here.place, &name, Some(id)).next().await.s3()?;
+        let Some(next) = next else { return Ok(Key::default()) };
+        self.versions(&here.place, &name, Bookmark::at(&next), limit).await
+    }
+
+    /// Finds out which living directories are objects themselves.
+    async fn find_directory_objects(&self, page: &mut Page<Key>) -> S3Result<()> {
+        let client = &self.bucket.caller.client;
+        let mut stats = Vec::new();
+        for (_, node) in &mut page.entries {
+            if let Node::Directory(number, own) = node
+                && let Some(living) = self.child(*number).and_then(|child| child.living)
+            {
+                stats.push(async move {
+                    let metadata = if_found(client.stat_inode(living).await)?;
+                    *own = shown_as_version(metadata.map_or(Shown::Never, shown));
+                    S3Result::<()>::Ok(())
+                });
+            }
+        }
+        stream::iter(stats).buffer_unordered(STATS_IN_FLIGHT).try_collect().await
+    }
+
+    /// Hides the directories that surely have neither a key nor a version in their trees. As in a list of objects, those that are in
+    /// doubt at the deadline are shown.
+    async fn hide_empty_prefixes(&self, page: &mut Page<Key>) {
+        let mut children = Vec::new();
+        for (index, (name, node)) in page.entries.iter().enumerate() {
+            if let Node::Directory(number, Shown::Never | Shown::WhileEmpty(_)) = node
+                && key::of_name(name, false).is_some()
+            {
+                children.extend(self.child(*number).map(|child| (index, child)));
+            }
+        }
+        let living = children.iter().filter_map(|(_, child)| child.living).collect();
+        let without_keys = self.bucket.without_keys(living, self.deadline).await;
+        children.retain(|(_, child)| child.living.is_none_or(|living| without_keys.contains(&living)));
+        let searches = Vec::from_iter(children.into_iter().map(|(index, child)| async move {
+            matches!(self.has_versions_below(&child).await, Ok(false)).then_some(index)
+        }));
+        let searched = stream::iter(searches).buffer_unordered(SEARCHES_IN_FLIGHT);
+        let empty: BTreeSet<_> = searched.take_until(sleep_until(self.deadline)).collect().await;
+        for index in empty.into_iter().flatten() {
+            page.entries[index].1 = Node::Other;
+        }
+    }
+
+    async fn has_versions_below(&self, child: &Child) -> S3Result<bool> {
+        let top = child.parent.below(&child.name).await.s3()?;
+        Pages::new(self.bucket, top, self.history).has_versions().await
+    }
+}
