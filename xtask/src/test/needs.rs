@@ -28,7 +28,7 @@ pub const ALL: &[Need] = &[
             "^hosts::dashboard::access::a_link_logs_in_once",
             "^hosts::disks::a_full_disk",
             "^foreign::cloud::rest::neither_a_web_page",
-            "^foreign::s3::(doors::|sdk::objects_are_files)",
+            "^foreign::s3::(doors::|sdk::lists_of_versions|sdk::objects_are_files)",
             "^store::tests::full::",
             "^thread::refused::(a_damaged_state_is_not_kept|a_full_disk|a_read_only_disk|a_store_whose_log)",
         ],
@@ -44,7 +44,7 @@ pub const ALL: &[Need] = &[
             "^hosts::loans::fsx::",
             "^foreign::cloud::tiers::spans_are_copied",
             "^foreign::cloud::others::.*s3fs",
-            "^foreign::s3::(clients::s3fs|doors::|sdk::objects_are_files)",
+            "^foreign::s3::(clients::s3fs|doors::|sdk::lists_of_versions|sdk::objects_are_files)",
         ],
     },
     Need {
@@ -157,7 +157,7 @@ pub const ALL: &[Need] = &[
     Need {
         what: "rclone and restic",
         probe: "rclone version; restic version",
-        tests: &["^foreign::s3::programs::"],
+        tests: &["^foreign::s3::(programs::|sdk::lists_of_versions)"],
     },
     Need {
         what: "the AWS CLI 1.29 or 2.13",
@@ -197,6 +197,11 @@ pub const ALL: &[Need] = &[
         tests: &[
             "^foreign::s3::(beside_minio::|browsers::|clients::command_lines|crowd::|doors::|guard::|sdk::|suites::s3tests)",
         ],
+    },
+    Need {
+        what: "a Python with s3fs in EGGS_TEST_S3FS_PYTHON",
+        probe: r#""${EGGS_TEST_S3FS_PYTHON?}" -c 'import s3fs'"#,
+        tests: &["^foreign::s3::sdk::lists_of_versions"],
     },
     Need {
         what: "Node.js, Chromium and `npm ci` in gateways/dashboard/web",

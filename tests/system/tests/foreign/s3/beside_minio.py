@@ -54,6 +54,8 @@ def answer(client, operation, arguments):
         fields = getattr(client, operation)(**arguments)
     except ClientError as error:
         return {"Status": error.response["ResponseMetadata"]["HTTPStatusCode"], "Error": error.response["Error"]["Code"]}
+    if "Status" in fields:
+        fields["Versioning"] = fields["Status"]
     fields["Status"] = fields.pop("ResponseMetadata")["HTTPStatusCode"]
     if "Body" in fields:
         fields["Body"] = zlib.crc32(fields["Body"].read())
@@ -98,13 +100,16 @@ def is_stated(operation, arguments, name, ours, theirs):
 
 
 class Run:
+    is_stated = staticmethod(is_stated)
+
     def __init__(self, seed):
         self.random = random.Random(seed)
         self.clients = [connect(), connect_to_minio()]
-        self.bucket = f"seed-{seed}"
+        self.bucket = f"{type(self).__name__.lower()}-{seed}"
         self.etags = {}
         self.uploads = []
-        self.equivalent_etags = set()
+        # Pairs of ETags or ids that each server has chosen for the same thing.
+        self.equivalents = set()
         self.log = []
         self.differences = {}
 
@@ -120,7 +125,7 @@ class Run:
         shown = {name: len(value) if name == "Body" else value for name, value in arguments.items()}
         self.log.append(f"{len(self.log)}: {operation} {shown}")
         if own_etags and all(etags_of(answers)):
-            self.equivalent_etags.add(etags_of(answers))
+            self.equivalents.add(etags_of(answers))
         self.compare(operation, arguments, *(dict(flat(fields)) for fields in answers))
         return answers
 
@@ -136,7 +141,7 @@ class Run:
         for path in sorted(paths):
             name = path.split(".")[-1]
             values = ours.get(path), theirs.get(path)
-            if values[0] != values[1] and values not in self.equivalent_etags and not is_stated(operation, arguments, name, *values):
+            if values[0] != values[1] and values not in self.equivalents and not self.is_stated(operation, arguments, name, *values):
                 self.differences.setdefault((operation, name), f"{self.log[-1]}\n    {path} is {values[0]!r}, and {values[1]!r} in MinIO")
 
     def one_of(self, *choices):
@@ -275,7 +280,7 @@ class Run:
         elif len(numbers) == 1:
             condition = self.one_of({}, self.write_condition(upload.key))
         parts = tuple({"Parts": [{"PartNumber": number, "ETag": etags[number][side]} for number in numbers]} for side in (0, 1))
-        has_copies = any(etags[number] in self.equivalent_etags for number in numbers)
+        has_copies = any(etags[number] in self.equivalents for number in numbers)
         if self.write("complete_multipart_upload", upload.key, own_etags=has_copies, UploadId=upload.ids, MultipartUpload=parts, **condition):
             self.forget(upload)
 
@@ -302,10 +307,16 @@ class Run:
             self.send(operation)
 
 
+def main(*kinds):
+    """Runs of these classes share the requests."""
+    runs = [kind(int(sys.argv[1])) for kind in kinds]
+    for run in runs:
+        try:
+            run.play(int(sys.argv[2]) // len(runs))
+        finally:
+            print(*run.log, "Differences:", *run.differences.values(), sep="\n")
+    sys.exit(any(run.differences for run in runs))
+
+
 if __name__ == "__main__":
-    run = Run(int(sys.argv[1]))
-    try:
-        run.play(int(sys.argv[2]))
-    finally:
-        print(*run.log, "Differences:", *run.differences.values(), sep="\n")
-    sys.exit(bool(run.differences))
+    main(Run)

@@ -1,4 +1,4 @@
-//! The gateway and MinIO answer the same random requests alike. `beside_minio.py` lists the differences.
+//! The gateway and MinIO answer the same random requests alike. The two scripts list the differences.
 
 use std::process::Command;
 
@@ -21,14 +21,16 @@ pub fn add_minio(python: &mut Command, minio: &BucketServer) {
 fn random_requests_get_the_same_answers() {
     let folder = scratch();
     let minio = BucketServer::start(Software::Minio, folder.path());
-    let cluster = Cluster::start();
+    let cluster = Cluster::start().with_admin_key();
     let requests = sized("EGGS_TEST_REQUESTS", 200);
     let is_chosen =
         ["EGGS_TEST_SEED", "EGGS_TEST_REQUESTS"].iter().any(|name| std::env::var_os(name).is_some());
     let seed = if is_chosen { seed() } else { SEED };
     println!("EGGS_TEST_SEED={seed} EGGS_TEST_REQUESTS={requests} sends these requests again");
-    let mut python = cluster.python();
-    add_minio(&mut python, &minio);
-    passes(python.arg(beside("beside_minio.py")).args([seed.to_string(), requests.to_string()]));
+    for script in ["beside_minio.py", "beside_minio_versions.py"] {
+        let mut python = cluster.python();
+        add_minio(&mut python, &minio);
+        passes(python.arg(beside(script)).args([seed.to_string(), requests.to_string()]));
+    }
     cluster.ctl.assert_clean();
 }

@@ -1,7 +1,8 @@
 //! The S3 gateway, as other people's programs see it. All of them get an endpoint on loopback, a key, and no other settings.
 //!
 //! `xtask/src/test/needs.rs` lists the programs. `EGGS_TEST_PYTHON` names a Python that has the modules of `requirements.txt`,
-//! and `EGGS_TEST_NODE_MODULES` a directory with those of `javascript/package.json`.
+//! `EGGS_TEST_S3FS_PYTHON` one with those of `requirements-s3fs.txt`, and `EGGS_TEST_NODE_MODULES` a directory with those of
+//! `javascript/package.json`.
 
 mod beside_minio;
 mod browsers;
@@ -53,7 +54,7 @@ struct Cluster {
     ctl: Ctl,
     /// Of the gateway in `up`.
     address: SocketAddr,
-    /// Of the user `tester`, a writer.
+    /// At first that of the user `tester`, a writer.
     key: Key,
     folder: tempfile::TempDir,
 }
@@ -75,6 +76,11 @@ impl Cluster {
         let ctl = up.ctl().with_secret(up.data().join("secret")).in_folder(folder.path());
         let key = Key::add(&ctl, "tester --role writer");
         Cluster { up, ctl, address, key, folder }
+    }
+
+    /// Gives all programs the key of an admin, who may change the policies of buckets.
+    fn with_admin_key(self) -> Cluster {
+        Cluster { key: Key::add(&self.ctl, "keeper --role admin"), ..self }
     }
 
     fn path(&self, name: &str) -> PathBuf {

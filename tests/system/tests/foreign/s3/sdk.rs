@@ -36,10 +36,30 @@ fn a_key_has_the_rights_of_its_user() {
 }
 
 #[test]
+fn objects_have_versions() {
+    run_tests(&Cluster::start(), "versioning.py");
+}
+
+#[test]
+fn lifecycle_rules_are_policies() {
+    run_tests(&Cluster::start_with(&["--tier-interval=200ms"], &[]), "lifecycle.py");
+}
+
+#[test]
 fn objects_are_files() {
     let cluster = Cluster::start();
     let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
-    passes(cluster.pytest().args(["files.py", "replacements.py"].map(beside)));
+    passes(cluster.pytest().args(["files.py", "replacements.py", "object_lock.py"].map(beside)));
+    cluster.ctl.assert_clean();
+    mount.stop();
+}
+
+#[test]
+fn lists_of_versions_reach_boto3_rclone_and_s3fs() {
+    let s3fs = std::env::var_os("EGGS_TEST_S3FS_PYTHON").expect("EGGS_TEST_S3FS_PYTHON names a Python");
+    let cluster = Cluster::start().with_admin_key();
+    let mount = MountedDirectory::start_by(&cluster.ctl, &cluster.path("mount"), "/", &[]);
+    passes(cluster.pytest().env("EGGS_TEST_S3FS_PYTHON", s3fs).arg(beside("version_lists.py")));
     cluster.ctl.assert_clean();
     mount.stop();
 }
