@@ -1,6 +1,6 @@
 //! How a client stores and reads files: in which blocks, where, what to do when one fails, and what a file borrows ([`pieces`]).
 //! Also whom it asks to change directories
-//! ([`single_shard`]), what policies and snapshots keep ([`retention`], [`snapshot_paths`]), and how `fsck` finds out what is wrong with
+//! ([`single_shard`]), what policies and snapshots keep ([`retention`], [`snapshot_paths`]), what S3 sees of that ([`versions`]), and how `fsck` finds out what is wrong with
 //! the tree of directories ([`edges`], [`ancestry`]).
 //!
 //! This crate is pure: it has no sockets, clock or randomness. The machines ([`read::ReadSpan`],
@@ -92,6 +92,7 @@ pub mod single_shard;
 pub mod snapshot_paths;
 pub mod span;
 pub mod verify;
+pub mod versions;
 pub mod write;
 
 // The names of 0.2.0.

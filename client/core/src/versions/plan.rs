@@ -1,0 +1,164 @@
+//! Plans the writes that delete a key, or drop one of its versions.
+//!
+//! A plan rests on what a [`Reader`] has seen. The shard refuses it with `Changed` if that is out of date, and the caller plans again.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use eggs_proto::names::other_of_key;
+use eggs_proto::pb::write_op;
+use eggs_proto::{InodeId, pb};
+
+use super::{KeyVersion, Kind, Reader, Step, VersionId};
+
+/// Hidden `null` versions in one plan.
+const HIDDEN_MAX: usize = 256;
+
+/// The operations that delete a key, for one write. `name` is its first name, and `marked` the one that gets the delete marker.
+pub fn deletion(
+    directory: InodeId,
+    name: &Bytes,
+    marked: &Bytes,
+    attributes: pb::NewAttributes,
+) -> Vec<write_op::Op> {
+    let directory = directory.0;
+    let unlink =
+        |name| write_op::Op::Unlink(pb::Unlink { directory, name, expected: 0, spares_placeholder: true });
+    // The second name goes first, or an older file there would show for an instant.
+    let names = other_of_key(name).map(Bytes::from).into_iter().chain([name.clone()]);
+    let marker = pb::AddMarker { directory, name: marked.clone(), attributes: Some(attributes) };
+    names.map(unlink).chain([write_op::Op::AddMarker(marker)]).collect()
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Plan {
+    /// The key has no such version.
+    Missing,
+    /// This version would come back, but its path has no living directory.
+    NeedsDirectory(Box<KeyVersion>),
+    /// It is an implied marker, and the file below it cannot come back.
+    Blocked,
+    Drop(Box<Dropping>),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Dropping {
+    pub version: KeyVersion,
+    /// To be sent one after the other, each to the shard of its directory.
+    pub ops: Vec<pb::DropVersion>,
+    /// They drop only some of the versions that this one hides, so another plan must follow.
+    pub is_partial: bool,
+    /// Brings the newest version back from a removed directory afterwards. If it fails, that stays under an implied marker.
+    pub undelete: Option<pb::UndeleteInode>,
+}
+
+/// Finds a version in the steps of a [`Reader`], and what else its drop concerns. The place must have versioning.
+#[derive(Debug)]
+pub struct Planner {
+    id: VersionId,
+    found: Option<KeyVersion>,
+    /// The newest stored version that stays.
+    left: Option<KeyVersion>,
+    hidden: Vec<KeyVersion>,
+}
+
+impl Planner {
+    pub fn new(id: VersionId) -> Planner {
+        Planner { id, found: None, left: None, hidden: Vec::new() }
+    }
+
+    /// Breaks when it has seen enough.
+    pub fn take(&mut self, step: Step) -> ControlFlow<()> {
+        match step {
+            Step::Version(version) if version.id == self.id => self.found = Some(version),
+            Step::Version(version) if version.kind != Kind::ImpliedMarker && self.left.is_none() => {
+                self.left = Some(version);
+            }
+            Step::Passed(version) if self.id == VersionId::Null && !version.state().is_dropped => {
+                self.hidden.push(version);
+            }
+            Step::End => return ControlFlow::Break(()),
+            _ => {}
+        }
+        let has_enough = match self.id {
+            VersionId::Null => self.hidden.len() >= HIDDEN_MAX,
+            VersionId::Inode(_) => self.found.is_some() && self.left.is_some(),
+            VersionId::Implied(_) => self.left.is_some(),
+        };
+        if has_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// Drops only the `null` versions that a newer one hides.
+    pub fn drop_hidden(&self, reader: &Reader) -> Vec<pb::DropVersion> {
+        self.hidden.iter().map(|hidden| drop_of(reader, hidden, self.found.as_ref())).collect()
+    }
+
+    pub fn finish(self, reader: &Reader) -> Plan {
+        // Hidden versions go first, or they would show.
+        let ops = self.drop_hidden(reader);
+        let Some(version) = self.found else { return Plan::Missing };
+        let is_partial = ops.len() >= HIDDEN_MAX;
+        let mut plan = Dropping { version, ops, is_partial, undelete: None };
+        if is_partial {
+            return Plan::Drop(Box::new(plan));
+        }
+        let is_stored = plan.version.kind != Kind::ImpliedMarker;
+        if is_stored {
+            plan.ops.push(drop_of(reader, &plan.version, self.left.as_ref()));
+        }
+        let comes_back =
+            |left: &KeyVersion| plan.version.is_latest && left.kind == Kind::File && !left.is_living();
+        let Some(left) = self.left.filter(comes_back) else { return Plan::Drop(Box::new(plan)) };
+        let Some(living) = reader.place().living else { return Plan::NeedsDirectory(Box::new(left)) };
+        match reader.free_name(&plan.version) {
+            Some(name) if left.directory == living => plan.revive(reader, &left, name),
+            Some(name) if !would_become_null(reader, &left) => {
+                plan.undelete = Some(undelete(&left, living, name));
+            }
+            _ if is_stored => {}
+            _ => return Plan::Blocked,
+        }
+        Plan::Drop(Box::new(plan))
+    }
+}
+
+impl Dropping {
+    /// Brings `newest` back in the same step as the drop (S3-11), if that is in its directory.
+    fn revive(&mut self, reader: &Reader, newest: &KeyVersion, revive_as: Bytes) {
+        let directory = newest.directory.0;
+        match self.ops.last_mut() {
+            Some(last) if last.directory == directory => last.revive_as = revive_as,
+            _ => self.ops.push(pb::DropVersion {
+                directory,
+                dropped: None,
+                newest: Some(newest.to_wire()),
+                seen_until: reader.seen_until(newest.directory),
+                revive_as,
+            }),
+        }
+    }
+}
+
+/// The shard can check `staying` only if that is dead, and in the same directory.
+fn drop_of(reader: &Reader, version: &KeyVersion, staying: Option<&KeyVersion>) -> pb::DropVersion {
+    let newest = staying.filter(|staying| staying.directory == version.directory && !staying.is_living());
+    pb::DropVersion {
+        directory: version.directory.0,
+        dropped: Some(version.to_wire()),
+        newest: newest.map(KeyVersion::to_wire),
+        seen_until: reader.seen_until(version.directory),
+        revive_as: Bytes::new(),
+    }
+}
+
+/// A file that moves to another directory becomes a new version there. As `null`, the next put would end it (S3-10).
+fn would_become_null(reader: &Reader, version: &KeyVersion) -> bool {
+    let is_on = reader.place().versioned.as_ref().is_some_and(|versioned| versioned.versioning.is_on());
+    !is_on && version.id != VersionId::Null
+}
+
+fn undelete(version: &KeyVersion, new_directory: InodeId, new_name: Bytes) -> pb::UndeleteInode {
+    let pb::VersionEntry { name, died_at, target } = version.to_wire();
+    let directory = version.directory.0;
+    pb::UndeleteInode { directory, name, died_at, target, new_directory: new_directory.0, new_name }
+}

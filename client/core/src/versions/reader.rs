@@ -1,0 +1,400 @@
+//! Reads the versions of one key, newest first, with one page of each of its names and directories in memory.
+//!
+//! The living and the dead map take separate requests, and a file moves between them when it is replaced or brought back. So the living
+//! map is read before and after the first pages of the dead maps, and after each later page from which a file has left.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use eggs_proto::names::other_of_key;
+use eggs_proto::{InodeId, Time, pb};
+
+use super::{Bookmark, KeyVersion, Kind, Place, Stack, Step, VersionId, began_at, is_version, rank};
+
+/// Most requests are about one of the newest versions.
+const FIRST_PAGE: u32 = 16;
+const PAGE_MAX: u32 = 512;
+/// Hosts of 0.3.0 list all names with the prefix. Only names that no key leads to can be between those of a key.
+const LIVING_PAGE: u32 = 4;
+/// How often the first pages are read again because the key has changed meanwhile. A key that changes all the time must be readable, too.
+const REREADS_MAX: usize = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Living,
+    FirstPages,
+    LivingAgain,
+    Streaming,
+    /// A file of the last page may have come back since the stream began.
+    Revived,
+}
+
+/// Which versions the caller wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    All,
+    After(VersionId),
+    /// The stored ones that became versions before this instant.
+    Before(Time),
+}
+
+/// The deaths of one name in one directory.
+#[derive(Debug)]
+struct Source {
+    directory: InodeId,
+    name: Bytes,
+    /// Versions and dropped versions, newest first.
+    entries: VecDeque<pb::Entry>,
+    /// The deaths before this one were not read yet. `None`: all were read.
+    before: Option<u64>,
+    page: u32,
+    /// The latest death of whatever entry.
+    seen_until: u64,
+}
+
+impl Source {
+    fn new(directory: InodeId, name: Bytes) -> Source {
+        let entries = VecDeque::new();
+        Source { directory, name, entries, before: Some(u64::MAX), page: FIRST_PAGE, seen_until: 0 }
+    }
+
+    /// The request for the next page, once the last one is used up.
+    fn request(&self) -> Option<pb::List> {
+        let before = self.before.filter(|_| self.entries.is_empty())?;
+        Some(pb::List {
+            dead: true,
+            with_markers: true,
+            newest_first: true,
+            after_name: self.name.clone(),
+            after_died_at: before,
+            limit: self.page,
+            ..list_of(self.directory, vec![self.name.clone()])
+        })
+    }
+
+    fn take(&mut self, reply: pb::ListReply, place: &Place, now: Time, bookmark: &Bookmark) {
+        let Some(versioned) = &place.versioned else { return };
+        let last = match reply.entries.last() {
+            Some(last) if reply.looked_at.is_empty() => last.died_at,
+            _ => reply.looked_at_died_at,
+        };
+        let has_more = reply.more && Some(last) < self.before && Time(last) > began_at(versioned);
+        self.before = has_more.then_some(if bookmark.has_read(last) { bookmark.read_from } else { last });
+        self.page = (self.page * 4).min(PAGE_MAX);
+        for entry in reply.entries.into_iter().filter(|entry| entry.name == self.name) {
+            self.seen_until = self.seen_until.max(entry.died_at);
+            if bookmark.has_read(entry.died_at) {
+                continue;
+            }
+            if is_version(Some(versioned), &entry, now) || (entry.owned && entry.state().is_dropped) {
+                self.entries.push_back(entry);
+            }
+        }
+    }
+}
+
+/// `names` are in order.
+fn list_of(directory: InodeId, names: Vec<Bytes>) -> pb::List {
+    pb::List {
+        directory: directory.0,
+        prefix: names.first().cloned().unwrap_or_default(),
+        only: Some(pb::NamesWanted { names }),
+        want_attributes: true,
+        goes_on: true,
+        ..pb::List::default()
+    }
+}
+
+/// Call [`Reader::step`] until it ends, and answer each [`Step::Read`] with [`Reader::take`].
+#[derive(Debug)]
+pub struct Reader {
+    place: Place,
+    /// The first name of the key, and the second if that is not too long.
+    names: Vec<Bytes>,
+    now: Time,
+    phase: Phase,
+    rereads: usize,
+    /// Whatever has one of the names now.
+    living: Vec<pb::Entry>,
+    sources: Vec<Source>,
+    stack: Stack,
+    wanted: Wanted,
+    /// The caller needs no version between the newest and this one.
+    sought: Option<InodeId>,
+    /// Only [`Reader::step_in_list`] moves it.
+    bookmark: Bookmark,
+    /// When the oldest version so far became one.
+    oldest: Time,
+    has_met_departed: bool,
+}
+
+impl Reader {
+    /// `name` is the first name of the key.
+    pub fn new(place: Place, name: Bytes, now: Time) -> Reader {
+        let second = other_of_key(&name).map(Bytes::from);
+        let mut names = Vec::from_iter(second.into_iter().chain([name]));
+        names.sort();
+        let mut reader = Reader {
+            phase: if place.living.is_some() { Phase::Living } else { Phase::Streaming },
+            place,
+            names,
+            now,
+            rereads: 0,
+            living: Vec::new(),
+            sources: Vec::new(),
+            stack: Stack::default(),
+            wanted: Wanted::All,
+            sought: None,
+            bookmark: Bookmark::default(),
+            oldest: Time::MAX,
+            has_met_departed: false,
+        };
+        reader.rewind_sources();
+        reader
+    }
+
+    /// Begins below a version, also if that was dropped since. If nothing is known of it any more, it begins at the top.
+    #[must_use]
+    pub fn after(self, id: VersionId) -> Reader {
+        match id {
+            VersionId::Implied(_) => Reader { wanted: Wanted::Before(Time::MAX), ..self },
+            _ => Reader { wanted: Wanted::After(id), ..self.seeking(id) },
+        }
+    }
+
+    /// Allows it to leave out the versions between the newest and this one. See [`Reader::take_sought`].
+    #[must_use]
+    pub fn seeking(self, id: VersionId) -> Reader {
+        match id {
+            VersionId::Inode(inode) => Reader { sought: Some(inode), ..self },
+            VersionId::Null | VersionId::Implied(_) => self,
+        }
+    }
+
+    /// Goes on where a page of a list has ended. Call [`Reader::step_in_list`] in place of [`Reader::step`].
+    #[must_use]
+    pub fn resume(mut self, bookmark: Bookmark) -> Reader {
+        self.stack.has_null = bookmark.has_null;
+        Reader { bookmark, ..self }
+    }
+
+    /// As [`Reader::step`]. It passes the versions that were listed before.
+    pub fn step_in_list(&mut self) -> Step {
+        match self.advance() {
+            Step::Version(version) if self.bookmark.has_listed(&version) => {
+                self.bookmark.has_null |= version.id == VersionId::Null;
+                Step::Passed(version)
+            }
+            Step::Version(version) => {
+                self.bookmark = self.bookmark.after(&version, self.now);
+                Step::Version(version)
+            }
+            step => step,
+        }
+    }
+
+    /// Where another reader can go on after the steps so far.
+    pub fn bookmark(&self) -> Bookmark {
+        let ready = self.stack.ready.iter().filter_map(|step| match step {
+            Step::Version(version) => Some(&version.entry),
+            _ => None,
+        });
+        let waiting = self.sources.iter().filter_map(|source| source.entries.front()).chain(ready);
+        let unread = self.sources.iter().filter_map(|source| source.before);
+        let mut bookmark = self.bookmark;
+        bookmark.read_from =
+            waiting.map(|entry| entry.died_at.saturating_add(1)).chain(unread).max().unwrap_or(0);
+        bookmark.read_until = self.sources.iter().map(|source| source.seen_until).max().unwrap_or(0);
+        bookmark
+    }
+
+    pub fn step(&mut self) -> Step {
+        loop {
+            match (self.advance(), self.wanted) {
+                (Step::Version(version), Wanted::After(id)) if version.id == id => self.wanted = Wanted::All,
+                // Older versions may have been brought back since, so they are not all below it in the dead map.
+                (Step::Passed(version), Wanted::After(id)) if version.id == id => {
+                    self.restart(Wanted::Before(version.since()));
+                }
+                (Step::End, Wanted::After(_)) => self.restart(Wanted::All),
+                (Step::Version(_) | Step::Passed(_), Wanted::After(_)) => {}
+                (Step::Version(version), Wanted::Before(instant))
+                    if version.kind == Kind::ImpliedMarker || version.since() >= instant => {}
+                (step, _) => return step,
+            }
+        }
+    }
+
+    /// Takes the replies to the last [`Step::Read`], in its order. A directory that is gone has an empty reply.
+    pub fn take(&mut self, replies: Vec<pb::ListReply>) {
+        if self.reads_living() {
+            let entries = replies.into_iter().flat_map(|reply| reply.entries);
+            let entries = entries.filter(|entry| self.names.contains(&entry.name)).collect();
+            return self.take_living(entries);
+        }
+        let mut entries = replies.iter().flat_map(|reply| &reply.entries);
+        let has_departed = entries.any(|entry| !entry.owned && InodeId(entry.target).is_file());
+        self.has_met_departed |= has_departed;
+        let asked =
+            self.sources.iter_mut().filter(|source| source.entries.is_empty() && source.before.is_some());
+        for (source, reply) in asked.zip(replies) {
+            source.take(reply, &self.place, self.now, &self.bookmark);
+        }
+        if self.phase == Phase::FirstPages {
+            self.phase = Phase::LivingAgain;
+        } else if has_departed && self.place.living.is_some() {
+            self.phase = Phase::Revived;
+        }
+    }
+
+    /// Returns the sought version once, when the first pages did not have it. In place of answering a [`Step::Read`], the caller may then
+    /// look for its entry in another way, and call [`Reader::skip_to`] or [`Reader::skip_all`].
+    pub fn take_sought(&mut self) -> Option<InodeId> {
+        self.sought.take_if(|_| self.stack.has_top)
+    }
+
+    /// Goes on at this dead entry, unless a `null` version may be above it, which would hide those below.
+    pub fn skip_to(&mut self, entry: &pb::Entry) {
+        let Some(versioning) = self.place.versioned.as_ref().map(|versioned| &versioned.versioning) else {
+            return;
+        };
+        if !versioning.is_on() || versioning.changes.last() > Some(&entry.version_since().0) {
+            return;
+        }
+        for source in &mut self.sources {
+            source.entries.retain(|other| other.died_at <= entry.died_at);
+            source.before = source.before.map(|before| before.min(entry.died_at.saturating_add(1)));
+        }
+    }
+
+    /// The sought version does not exist.
+    pub fn skip_all(&mut self) {
+        self.sources.clear();
+    }
+
+    /// Whether a file had left one of the entries. It may have come back and died again behind the reader, or come back with its directory.
+    pub fn has_met_departed(&self) -> bool {
+        self.has_met_departed
+    }
+
+    pub fn place(&self) -> &Place {
+        &self.place
+    }
+
+    /// The first name of the key, and the second if it has one.
+    pub fn names(&self) -> &[Bytes] {
+        &self.names
+    }
+
+    /// The latest death of the key's names in a directory.
+    pub(super) fn seen_until(&self, directory: InodeId) -> u64 {
+        let sources = self.sources.iter().filter(|source| source.directory == directory);
+        sources.map(|source| source.seen_until).max().unwrap_or(0)
+    }
+
+    /// The name under which a file can come back when `dropped` goes. It is the second only while a directory has the first.
+    pub(super) fn free_name(&self, dropped: &KeyVersion) -> Option<Bytes> {
+        let staying = self.living.iter().filter(|entry| entry.target != dropped.entry.target);
+        match Vec::from_iter(staying)[..] {
+            [] => self.names.first().cloned(),
+            [entry] if InodeId(entry.target).is_directory() => {
+                self.names.get(1).filter(|second| **second != entry.name).cloned()
+            }
+            _ => None,
+        }
+    }
+
+    fn reads_living(&self) -> bool {
+        matches!(self.phase, Phase::Living | Phase::LivingAgain | Phase::Revived)
+    }
+
+    fn advance(&mut self) -> Step {
+        if let Some(directory) = self.place.living.filter(|_| self.reads_living()) {
+            return Step::Read(vec![pb::List {
+                limit: LIVING_PAGE,
+                ..list_of(directory, self.names.clone())
+            }]);
+        }
+        loop {
+            if let Some(step) = self.stack.ready.pop_front() {
+                return step;
+            }
+            let requests = Vec::from_iter(self.sources.iter().filter_map(Source::request));
+            if !requests.is_empty() {
+                return Step::Read(requests);
+            }
+            let newest = self.sources.iter_mut().max_by_key(|source| source.entries.front().map(rank));
+            let next = newest.and_then(|source| Some((source.directory, source.entries.pop_front()?)));
+            let Some((directory, entry)) = next else { return Step::End };
+            if self.living.iter().all(|living| living.target != entry.target) {
+                self.push(directory, entry);
+            }
+        }
+    }
+
+    fn take_living(&mut self, entries: Vec<pb::Entry>) {
+        if self.phase == Phase::Revived {
+            return self.take_revived(entries);
+        }
+        let identity = |entry: &pb::Entry| (entry.target, entry.created_at);
+        let has_changed = !entries.iter().map(identity).eq(self.living.iter().map(identity));
+        let before = std::mem::replace(&mut self.living, entries);
+        if self.phase == Phase::Living && !self.sources.is_empty() {
+            self.phase = Phase::FirstPages;
+        } else if self.phase == Phase::LivingAgain && has_changed && self.rereads < REREADS_MAX {
+            self.rereads += 1;
+            self.rewind_sources();
+            self.phase = Phase::FirstPages;
+        } else {
+            self.begin_stream(before);
+        }
+    }
+
+    /// A file that has come back is next, since all versions above it were dropped.
+    fn take_revived(&mut self, entries: Vec<pb::Entry>) {
+        self.phase = Phase::Streaming;
+        let is_ahead =
+            |entry: &pb::Entry| is_version(None, entry, self.now) && entry.version_since() < self.oldest;
+        if let Some((directory, entry)) = self.place.living.zip(entries.into_iter().find(is_ahead)) {
+            self.living.push(entry.clone());
+            self.push(directory, entry);
+        }
+    }
+
+    /// `before` is the reading of the living map before the last. What has died after the first pages were read is only there.
+    fn begin_stream(&mut self, mut before: Vec<pb::Entry>) {
+        self.phase = Phase::Streaming;
+        let Some(directory) = self.place.living else { return };
+        let dead = self.sources.iter().flat_map(|source| &source.entries);
+        before.retain(|old| dead.clone().chain(&self.living).all(|entry| entry.target != old.target));
+        let mut files = self.living.clone();
+        files.sort_by_key(|entry| Reverse(rank(entry)));
+        files.append(&mut before);
+        files.retain(|entry| is_version(None, entry, self.now));
+        for entry in files {
+            self.push(directory, entry);
+        }
+    }
+
+    fn push(&mut self, directory: InodeId, entry: pb::Entry) {
+        self.sought.take_if(|sought| sought.0 == entry.target);
+        if !entry.state().is_dropped {
+            self.oldest = self.oldest.min(entry.version_since());
+        }
+        self.stack.has_top |= entry.died_at != 0 && self.bookmark.is_below_top();
+        self.stack.push(KeyVersion::of(self.place.versioned.as_ref(), directory, entry));
+    }
+
+    fn rewind_sources(&mut self) {
+        self.sources.clear();
+        for directory in self.place.directories() {
+            self.sources.extend(self.names.iter().map(|name| Source::new(directory, name.clone())));
+        }
+    }
+
+    fn restart(&mut self, wanted: Wanted) {
+        let name = self.names[0].clone();
+        *self = Reader { wanted, ..Reader::new(std::mem::take(&mut self.place), name, self.now) };
+    }
+}
