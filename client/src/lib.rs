@@ -90,6 +90,10 @@ pub use contents::writer::FileWriter;
 pub use eggs_client_core::pieces::Limits as PieceLimits;
 #[doc(hidden)]
 pub use eggs_client_core::quota::{Amount, Headroom};
+pub use eggs_proto::pb::VersioningChange;
+pub use eggs_proto::retention::Lifetime;
+#[doc(hidden)]
+pub use eggs_client_core::versions as key_versions;
 pub use eggs_proto::{InodeId, Time};
 pub use error::{ClientError, Refusal, Result};
 pub use keys::{Key, KeyChange, KeyValue, KeyWatch};
@@ -104,10 +108,20 @@ pub use names::view::{DirectoryView, View};
 #[doc(hidden)]
 pub use names::walk_nofollow::Reached;
 pub use past::deleted::{Deaths, LastDeaths};
+#[doc(hidden)]
+pub use past::key_deletion::{Dropped, Marked};
+#[doc(hidden)]
+pub use past::key_place::KeyPlace;
+#[doc(hidden)]
+pub use past::key_versions::{KeyVersions, SomeVersions};
+pub use past::object_lock::{LockChange, ObjectLock};
+#[doc(hidden)]
+pub use past::purge::OnLock;
 pub use past::snapshots::{ListedSnapshot, Snapshot};
 pub use past::versions::{Came, OtherName, Version, Versions, Went};
 pub use publish::{Publication, PublishError};
 pub use settings::handover::DroppedPolicy;
+pub use settings::lifetimes::LifetimeChange;
 pub use totals::census::{Census, Changes, ChildChanges};
 pub use totals::limits::Limits;
 #[doc(hidden)]

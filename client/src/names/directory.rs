@@ -6,6 +6,7 @@ use bytes::Bytes;
 use eggs_client_core::layout::Rules;
 use eggs_proto::limits::PATH_BYTES_MAX;
 use eggs_proto::pb::write_op;
+use eggs_proto::versions::Versioned;
 use eggs_proto::{CrossdirError, Device, InodeId, ServiceError, SpecialFile, Time, pb, policy};
 use futures_util::future::BoxFuture;
 
@@ -95,6 +96,12 @@ impl Directory {
     /// The policies that were in force here when the directory was found.
     pub fn policies(&self) -> &Policies {
         &self.policies
+    }
+
+    /// What its policies say about versions. `None`: it has no versioning.
+    #[doc(hidden)]
+    pub fn versioned(&self) -> Option<Versioned> {
+        Versioned::of(&self.policies)
     }
 
     /// Lists the directory. No request is made until the first page is asked for.

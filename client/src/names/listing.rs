@@ -45,6 +45,8 @@ pub struct Listing {
     /// Those of the last page.
     placeholders: BTreeSet<InodeId>,
     only: Option<SomeNames>,
+    with_markers: bool,
+    newest_first: bool,
 }
 
 /// An entry with the other names of its inode, when it was moved.
@@ -55,6 +57,7 @@ pub(crate) struct Listed {
     pub went_to: Option<pb::OtherName>,
     pub locked_by: u64,
     pub ended_by: Option<String>,
+    pub version: Option<pb::VersionState>,
 }
 
 type WithLogins = Vec<(Entry, Option<String>)>;
@@ -86,6 +89,8 @@ impl Listing {
             listed_ahead: Vec::new(),
             placeholders: BTreeSet::new(),
             only: None,
+            with_markers: false,
+            newest_first: false,
         }
     }
 
@@ -128,9 +133,27 @@ impl Listing {
         Listing { only, ..self }
     }
 
-    /// Of the deaths of one name ([`ListOptions::after`]), those after this one too.
+    /// A listing of the dead map also has the delete markers of S3. They look like deleted empty files, and cannot be undeleted.
+    #[doc(hidden)]
     #[must_use]
-    pub(crate) fn after_death(self, died_at: Time) -> Listing {
+    pub fn with_markers(self) -> Listing {
+        Listing { with_markers: true, ..self }
+    }
+
+    /// The deaths of each name come newest first. Hosts of 0.3.0 cannot do that, so use it only under versioning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn newest_first(self) -> Listing {
+        // What comes after every death of a name is now the oldest instant.
+        let after_died_at = if self.after_died_at == u64::MAX { 0 } else { self.after_died_at };
+        Listing { newest_first: true, after_died_at, ..self }
+    }
+
+    /// Of the deaths of one name ([`ListOptions::after`]), those that are listed after this one too. Call it after
+    /// [`Listing::newest_first`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after_death(self, died_at: Time) -> Listing {
         Listing { after_died_at: died_at.0, ..self }
     }
 
@@ -265,6 +288,18 @@ impl Listing {
     /// The next page, which may be empty before the end.
     pub(crate) fn fetch_listed(&mut self) -> BoxFuture<'_, Result<Vec<Listed>>> {
         Box::pin(async move {
+            let entries = self.next_entries().await?;
+            let mut page = entries.into_iter().map(listed).collect::<Result<Vec<_>>>()?;
+            self.complete(&mut page).await?;
+            Ok(page)
+        })
+    }
+
+    /// The next page as the shard has it, with moves settled. It may be empty before [`Listing::has_ended`]. Hard links stay links, and
+    /// inodes of other shards have no attributes.
+    #[doc(hidden)]
+    pub fn next_entries(&mut self) -> BoxFuture<'_, Result<Vec<pb::Entry>>> {
+        Box::pin(async move {
             let options = &self.options;
             let op = pb::List {
                 token: 0,
@@ -282,6 +317,8 @@ impl Listing {
                 ahead: self.ahead.take(),
                 changes: None,
                 only: self.only.as_ref().map(|names| names.wanted(&self.after_name)),
+                with_markers: self.with_markers,
+                newest_first: self.newest_first,
             };
             let ask = || async {
                 let reply = self.client.shared.shard_read(self.directory.shard(), op.clone()).await?;
@@ -315,10 +352,8 @@ impl Listing {
                     false => self.settled(entry, &mut moves).await?,
                 };
                 // A listing of the past has a placeholder only to ask whether its name was exchanged.
-                let entry = entry.filter(|entry| !entry.placeholder || self.options.at.is_unset());
-                page.extend(entry.map(listed).transpose()?);
+                page.extend(entry.filter(|entry| !entry.placeholder || self.options.at.is_unset()));
             }
-            self.complete(&mut page).await?;
             Ok(page)
         })
     }
@@ -348,7 +383,9 @@ impl Listing {
 
     /// Notes where the next page begins. Pages must go on, or a listing would never end.
     fn go_on(&mut self, reply: &pb::ListReply) -> Result<()> {
-        let ordered = reply.entries.is_sorted_by(|a, b| (&a.name, a.died_at) < (&b.name, b.died_at));
+        let place = |name, died_at| place(name, died_at, self.newest_first);
+        let ordered =
+            reply.entries.is_sorted_by(|a, b| place(&a.name, a.died_at) < place(&b.name, b.died_at));
         let end = match reply.entries.last() {
             // It has looked further than it has found something.
             _ if !reply.looked_at.is_empty() => Some((&reply.looked_at, reply.looked_at_died_at)),
@@ -387,6 +424,7 @@ impl Listing {
             created_at: created_at.0,
             attributes,
             placeholder: false,
+            version: entry.version.filter(|_| entry.target == target.0),
             ..entry
         }))
     }
@@ -421,8 +459,8 @@ impl Listing {
 }
 
 /// Where a page has come to; 0 stands for all deaths of the name.
-fn place(name: &Bytes, died_at: u64) -> (&Bytes, u64) {
-    (name, if died_at == 0 { u64::MAX } else { died_at })
+fn place(name: &Bytes, died_at: u64, newest_first: bool) -> (&Bytes, u64) {
+    (name, if died_at == 0 || newest_first { u64::MAX - died_at } else { died_at })
 }
 
 fn listed(entry: pb::Entry) -> Result<Listed> {
@@ -431,7 +469,7 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         return Err(ClientError::protocol("an entry leads to no inode"));
     }
     let metadata = entry.attributes.map(|attributes| Metadata::from_wire(target, attributes)).transpose()?;
-    let pb::Entry { came_from, went_to, locked_by, ended_by, .. } = entry;
+    let pb::Entry { came_from, went_to, locked_by, ended_by, version, .. } = entry;
     let entry = Entry {
         name: entry.name,
         target,
@@ -446,5 +484,6 @@ fn listed(entry: pb::Entry) -> Result<Listed> {
         went_to,
         locked_by,
         ended_by: Some(ended_by).filter(|login| !login.is_empty()),
+        version,
     })
 }

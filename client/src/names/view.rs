@@ -150,6 +150,12 @@ impl Directory {
 }
 
 impl DirectoryView {
+    /// As [`Directory::versioned`].
+    #[doc(hidden)]
+    pub fn versioned(&self) -> Option<eggs_proto::versions::Versioned> {
+        self.directory.versioned()
+    }
+
     pub fn inode(&self) -> InodeId {
         self.directory.inode
     }

@@ -63,6 +63,7 @@ pub(crate) struct Walked {
     /// The directory of the last edge; null if there was none.
     pub directory: InodeId,
     pub created_at: Time,
+    pub version: Option<pb::VersionState>,
     /// The latest `created_at` of all edges on the way.
     pub named_at: Time,
     pub attributes: Option<pb::Attributes>,
@@ -260,6 +261,7 @@ impl Client {
             walked.inode = InodeId(reply.inode);
             if step > 0 {
                 (walked.directory, walked.created_at) = (InodeId(reply.directory), Time(reply.created_at));
+                walked.version = reply.version;
                 walked.named_at = walked.named_at.max(Time(reply.created_at.max(reply.moved_at)));
             }
             walked.policies = policy::inherit(reply.policies.unwrap_or_default(), &walked.policies);

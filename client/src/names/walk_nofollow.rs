@@ -1,7 +1,8 @@
 //! A walk that follows no links, and says where it has stopped. The S3 gateway finds keys with it.
 
 use bytes::Bytes;
-use eggs_proto::{InodeId, Time};
+use eggs_client_core::versions::KeyVersion;
+use eggs_proto::{InodeId, Time, pb};
 use futures_util::future::BoxFuture;
 
 use crate::Directory;
@@ -26,8 +27,18 @@ pub struct Reached {
     /// Of `inode`. It may be missing for a symbolic link.
     pub metadata: Option<Metadata>,
     pub areas: Vec<u64>,
+    /// The last edge, if it leads to a file. For a hard link, its target is the link.
+    pub entry: Option<pb::Entry>,
     /// The spans of `inode`, if they were asked for.
-    pub(crate) opened: Option<(eggs_proto::pb::Opened, String)>,
+    pub(crate) opened: Option<(pb::Opened, String)>,
+}
+
+impl Reached {
+    /// The file as the living version of its key. It means nothing after a walk of the past.
+    pub fn version(&self) -> Option<KeyVersion> {
+        let entry = self.entry.clone()?;
+        Some(KeyVersion::of(self.directory.versioned().as_ref(), self.directory.inode, entry))
+    }
 }
 
 impl DirectoryView {
@@ -68,8 +79,15 @@ impl DirectoryView {
                 .clone()
                 .map(|attributes| Metadata::from_wire(inode, attributes))
                 .transpose()?;
+            let entry = names.get(depth).filter(|_| inode.is_file()).map(|name| pb::Entry {
+                name: name.clone(),
+                target: walked.target().0,
+                created_at: walked.created_at.0,
+                version: walked.version,
+                ..pb::Entry::default()
+            });
             let opened = (opens && inode.is_file() && metadata.is_some()).then(|| (walked.opened(), what));
-            Ok(Reached { depth, directory, inode, named_at, metadata, areas, opened })
+            Ok(Reached { depth, directory, inode, named_at, metadata, areas, entry, opened })
         })
     }
 }

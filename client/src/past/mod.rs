@@ -1,7 +1,11 @@
 //! The past: deleted names, versions, snapshots, and how long these are kept.
 
 pub(crate) mod deleted;
-mod purge;
+pub(crate) mod key_deletion;
+pub(crate) mod key_place;
+pub(crate) mod key_versions;
+pub(crate) mod object_lock;
+pub(crate) mod purge;
 pub(crate) mod purged;
 pub(crate) mod snapshots;
 pub(crate) mod versions;

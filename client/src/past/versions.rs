@@ -37,6 +37,9 @@ pub struct Version {
     pub owned: bool,
     /// The present attributes. Sizes and checksums never change. `None` if the inode is gone.
     pub metadata: Option<Metadata>,
+    /// What says whether it is a version for S3, too. The versions behind a hard link share it.
+    #[doc(hidden)]
+    pub entry: pb::Entry,
 }
 
 impl Version {
@@ -227,7 +230,17 @@ impl Versions {
         let (came, went) = (came(&listed, &self.here, older), went(&listed, self.newer));
         let entry = listed.entry;
         self.newer = Some((entry.target, entry.created_at));
+        let stored = pb::Entry {
+            name: entry.name,
+            target: entry.target.0,
+            created_at: entry.created_at.0,
+            died_at: entry.died_at.unwrap_or_default().0,
+            owned: entry.owned,
+            version: listed.version,
+            ..pb::Entry::default()
+        };
         Ok(Some(Version {
+            entry: stored,
             target: entry.target,
             created_at: entry.created_at,
             died_at: entry.died_at,
@@ -350,7 +363,7 @@ mod tests {
             owned,
             metadata: None,
         };
-        Listed { ended_by: None, entry, came_from: None, went_to: None, locked_by: 0 }
+        Listed { ended_by: None, entry, came_from: None, went_to: None, locked_by: 0, version: None }
     }
 
     #[test]

@@ -3,9 +3,11 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use eggs_client::key_versions::{Kind, VersionId};
 use eggs_client::{
-    AttributeChanges, Came, Client, CreateOptions, ListOptions, Made, MoreAttributes, NewAttributes,
-    OtherName, Refusal, Replace, SmallFile, Went, file_time, system_time,
+    AttributeChanges, Came, Client, CreateOptions, Dropped, LifetimeChange, ListOptions, Made,
+    MoreAttributes, NewAttributes, OtherName, Refusal, Replace, SmallFile, VersioningChange, Went, file_time,
+    system_time,
 };
 use eggs_proto::{Device, SpecialFile, Time};
 
@@ -191,6 +193,55 @@ async fn a_name_with_many_versions_has_all_of_them() {
         assert_eq!(version.metadata.unwrap().size, n);
     }
     assert!(versions.next().await.unwrap().is_none());
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
+    /// More than a first page.
+    const VERSIONS: usize = 40;
+    let world = World::start().await;
+    let client = &world.client;
+    client.mkdir_all("/bucket/d").await.unwrap();
+    client.set_lifetimes("/bucket", &LifetimeChange::new().versioning(VersioningChange::On)).await.unwrap();
+    let mut ids = Vec::new();
+    for _ in 0..VERSIONS {
+        put(client, "/bucket/d/f", "old").await;
+        ids.insert(0, VersionId::Inode(client.resolve("/bucket/d/f").await.unwrap()));
+    }
+    let bucket = client.directory("/bucket").await.unwrap();
+    let path = [Bytes::from("d")];
+    let name = Bytes::from("f");
+    let directory = bucket.directory("d").await.unwrap();
+    let marked = directory.delete_with_markers(std::slice::from_ref(&name), NewAttributes::default()).await;
+    let marker = marked[0].as_ref().unwrap().id;
+    bucket.rmdir("d").await.unwrap();
+
+    let removed = bucket.key_place(&path).await.unwrap();
+    let mut versions = client.key_versions(&removed.place, &name, Some(marker));
+    for &id in &ids {
+        assert_eq!(versions.next().await.unwrap().map(|version| version.id), Some(id));
+    }
+    assert_eq!(versions.next().await.unwrap(), None);
+    let top = client.find_version(&removed.place, &name, None).await.unwrap().unwrap();
+    assert_eq!((top.id, top.kind), (marker, Kind::Marker));
+    let oldest = client.find_version(&removed.place, &name, ids.last().copied()).await.unwrap().unwrap();
+    assert_eq!(client.version_metadata(&oldest).await.unwrap().size, 3);
+    let refused = client.drop_version(&removed.place, &name, marker).await.unwrap();
+    assert_eq!(refused, Dropped::NeedsDirectory(directory.inode()));
+
+    for (_, death) in removed.way_to(directory.inode()) {
+        client.undelete(&death, death.directory, &death.name).await.unwrap();
+    }
+    let place = bucket.key_place(&path).await.unwrap().place;
+    // Each of these brings the next version back, or takes it away under the others.
+    let all = Vec::from_iter([marker].into_iter().chain(ids[..VERSIONS - 1].iter().copied()));
+    let drops = Vec::from_iter(all.iter().map(|&id| client.drop_version(&place, &name, id)));
+    for dropped in futures_util::future::join_all(drops).await {
+        assert!(matches!(dropped, Ok(Dropped::Done(_))), "{dropped:?}");
+    }
+    assert_eq!(VersionId::Inode(client.resolve("/bucket/d/f").await.unwrap()), oldest.id);
+    assert_eq!(client.drop_version(&place, &name, marker).await.unwrap(), Dropped::Missing);
     world.stop().await;
 }
 

@@ -1,0 +1,255 @@
+//! Deletes keys under versioning: puts delete markers on top, and drops single versions. The core's [`Planner`] decides how.
+
+use bytes::Bytes;
+use eggs_client_core::versions::{Dropping, KeyVersion, Place, Plan, Planner, Step, VersionId, deletion};
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::names::other_of_key;
+use eggs_proto::pb::write_op;
+use eggs_proto::{InodeId, ShardError, Time, pb};
+use futures_util::future::BoxFuture;
+
+use crate::connection::link_count::mark;
+use crate::error::{ClientError, Refusal, Result};
+use crate::names::by_path::{done_at, is_changed, link_reply};
+use crate::types::{Death, NewAttributes};
+use crate::{Client, Directory};
+
+/// How often a drop is planned again because another client has changed the key. Each time, that client has made progress.
+const TRIES_MAX: usize = 64;
+/// Two unlinks and a marker.
+const OPS_PER_KEY_MAX: usize = 3;
+/// Rounds of pages in which hidden versions are looked for after a write. Those that are further down stay hidden.
+const HIDDEN_READS_MAX: usize = 16;
+
+/// A new delete marker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Marked {
+    pub id: VersionId,
+    /// Whether the key had a living file.
+    pub has_unlinked: bool,
+}
+
+/// The result of [`Client::drop_version`].
+#[derive(Debug, Clone, PartialEq)]
+pub enum Dropped {
+    Missing,
+    Done(Box<KeyVersion>),
+    /// A version in this removed directory would come back, and its path has no living directory. The caller undeletes it or makes a new
+    /// one, and tries again.
+    NeedsDirectory(InodeId),
+}
+
+/// What the operations of one deletion have done.
+struct Deletion {
+    marker: Result<VersionId>,
+    has_unlinked: bool,
+}
+
+impl Deletion {
+    fn finish(self) -> Result<Marked> {
+        Ok(Marked { id: self.marker?, has_unlinked: self.has_unlinked })
+    }
+}
+
+impl Directory {
+    /// Deletes the keys with these first names, each in one write with its marker. The results are in the order of the names.
+    #[doc(hidden)]
+    pub fn delete_with_markers<'a>(
+        &'a self,
+        names: &'a [Bytes],
+        owner: NewAttributes,
+    ) -> BoxFuture<'a, Vec<Result<Marked>>> {
+        Box::pin(async move {
+            let mut results = Vec::with_capacity(names.len());
+            for batch in names.chunks(BATCH_OPS_MAX / OPS_PER_KEY_MAX) {
+                let ops = Vec::from_iter(batch.iter().map(|name| deletion(self.inode, name, name, owner)));
+                let mut answers = match self.client.shared.shard_write(self.inode.shard(), ops.concat()).await
+                {
+                    Ok(answers) => answers.into_iter(),
+                    Err(error) => {
+                        results.extend(batch.iter().map(|_| Err(error.clone())));
+                        continue;
+                    }
+                };
+                for (name, ops) in batch.iter().zip(&ops) {
+                    let first = self.deletion_of(name, answers.by_ref().take(ops.len()).collect());
+                    results.push(self.mark_beside(name, first, owner).await);
+                }
+            }
+            results
+        })
+    }
+
+    /// Deletes a key only if `found` is still its living version.
+    ///
+    /// # Errors
+    /// `Changed`: the key has another file.
+    #[doc(hidden)]
+    pub fn delete_version_with_marker<'a>(
+        &'a self,
+        found: &'a KeyVersion,
+        owner: NewAttributes,
+    ) -> BoxFuture<'a, Result<Marked>> {
+        Box::pin(async move {
+            let name = &found.entry.name;
+            let marker =
+                pb::AddMarker { directory: self.inode.0, name: name.clone(), attributes: Some(owner) };
+            let ops = vec![
+                self.unlinking(name.clone(), InodeId(found.entry.target)),
+                write_op::Op::AddMarker(marker),
+            ];
+            let answers = self.client.shared.shard_write(self.inode.shard(), ops).await?;
+            match self.deletion_of(name, answers).finish() {
+                Err(error) if error.is_exists() => Err(ClientError::of(ShardError::Changed, self.what(name))),
+                marked => marked,
+            }
+        })
+    }
+
+    /// Puts the marker under the second name of a key, if something other than a file has the first.
+    async fn mark_beside(&self, name: &Bytes, first: Deletion, owner: NewAttributes) -> Result<Marked> {
+        let is_taken = first.marker.as_ref().is_err_and(ClientError::is_exists);
+        let Some(second) = other_of_key(name).filter(|_| is_taken) else { return first.finish() };
+        let ops = deletion(self.inode, name, &second.into(), owner);
+        let answers = self.client.shared.shard_write(self.inode.shard(), ops).await?;
+        let mut again = self.deletion_of(name, answers);
+        again.has_unlinked |= first.has_unlinked;
+        again.finish()
+    }
+
+    /// `answers` are those of the unlinks, and then that of the marker. A file that was not unlinked makes the marker fail.
+    fn deletion_of(&self, name: &Bytes, mut answers: Vec<pb::WriteResult>) -> Deletion {
+        let what = self.what(name);
+        let id = |(reply, _): (pb::LinkReply, Time)| {
+            VersionId::of(self.versioned().as_ref(), InodeId(reply.inode), Time(reply.created_at))
+        };
+        let marker = link_reply(answers.pop().unwrap_or_default(), &what).map(id);
+        Deletion { marker, has_unlinked: answers.into_iter().any(|answer| done_at(answer, &what).is_ok()) }
+    }
+}
+
+impl Client {
+    /// Ends one version of the key with the first name `name`. If it was the latest, the file below it comes back. History stays as it is.
+    ///
+    /// # Errors
+    /// `PermissionDenied`: the version is locked. `Exists`: it is an implied marker, and its file cannot come back. `NotFound` and
+    /// `Changed`: other clients have removed the directory, or keep changing the key.
+    #[doc(hidden)]
+    pub fn drop_version<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        id: VersionId,
+    ) -> BoxFuture<'a, Result<Dropped>> {
+        Box::pin(async move {
+            if place.versioned.is_none() {
+                return self.drop_only_version(place, name, id).await;
+            }
+            let what = String::from_utf8_lossy(name).into_owned();
+            for _ in 0..TRIES_MAX {
+                let plan = match self.plan_drop(place, name, id).await? {
+                    Plan::Missing => return Ok(Dropped::Missing),
+                    Plan::NeedsDirectory(version) => return Ok(Dropped::NeedsDirectory(version.directory)),
+                    Plan::Blocked => return Err(ClientError::of(ShardError::Exists, &what)),
+                    Plan::Drop(plan) => plan,
+                };
+                match self.carry_out(&plan, &what).await {
+                    Ok(()) if plan.is_partial => {}
+                    Ok(()) => return Ok(Dropped::Done(Box::new(plan.version))),
+                    Err(error) if matches!(error.refusal(), Some(Refusal::Changed | Refusal::NotOwned)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Err(ClientError::of(ShardError::Changed, &what))
+        })
+    }
+
+    /// Drops the `null` versions of a key that a newer one hides, so that their space returns.
+    #[doc(hidden)]
+    pub fn drop_hidden_versions<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut versions = self.key_versions(place, name, None);
+            let mut planner = Planner::new(VersionId::Null);
+            let mut reads = 0;
+            while reads < HIDDEN_READS_MAX {
+                let step = versions.step().await?;
+                reads += usize::from(matches!(step, Step::Read(_)));
+                if planner.take(step).is_break() {
+                    break;
+                }
+            }
+            let what = String::from_utf8_lossy(name).into_owned();
+            for op in planner.drop_hidden(&versions.reader) {
+                let sent = self.send_drop(&op, &what).await;
+                // The client that has changed the key drops it.
+                if !is_changed(&sent) {
+                    sent?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Without versioning, nothing comes back.
+    async fn drop_only_version(&self, place: &Place, name: &Bytes, id: VersionId) -> Result<Dropped> {
+        let Some(version) = self.find_version(place, name, Some(id)).await? else {
+            return Ok(Dropped::Missing);
+        };
+        let directory = self.names_in(version.directory, "")?;
+        directory.unlink_expected(&version.entry.name, InodeId(version.entry.target)).await?;
+        Ok(Dropped::Done(Box::new(version)))
+    }
+
+    /// A version that another client brings back meanwhile may be missed, so a miss can take a second look.
+    async fn plan_drop(&self, place: &Place, name: &Bytes, id: VersionId) -> Result<Plan> {
+        let mut versions = self.versions_up_to(place, name, id);
+        match versions.plan(id).await? {
+            Plan::Missing if versions.reader.has_met_departed() => {
+                let place = self.with_revived(place).await?;
+                self.versions_up_to(&place, name, id).plan(id).await
+            }
+            plan => Ok(plan),
+        }
+    }
+
+    async fn carry_out(&self, plan: &Dropping, what: &str) -> Result<()> {
+        let mut is_dropped = false;
+        let sent = async {
+            for op in &plan.ops {
+                self.send_drop(op, what).await?;
+                is_dropped |= op.dropped == Some(plan.version.to_wire());
+            }
+            let Some(op) = &plan.undelete else { return Ok(()) };
+            let death = Death {
+                directory: InodeId(op.directory),
+                name: op.name.clone(),
+                target: InodeId(op.target),
+                created_at: Time::ZERO,
+                died_at: Time(op.died_at),
+                owned: true,
+            };
+            self.undelete(&death, InodeId(op.new_directory), &op.new_name).await.map(drop)
+        };
+        match sent.await {
+            // Only the second step was refused, so the newest version stays under an implied marker.
+            Err(error) if is_dropped && error.refusal().is_some() => Ok(()),
+            sent => sent,
+        }
+    }
+
+    async fn send_drop(&self, op: &pb::DropVersion, what: &str) -> Result<()> {
+        let directory = InodeId(op.directory);
+        let result = self.shared.write_one(directory, write_op::Op::DropVersion(op.clone())).await?;
+        let at = done_at(result, &what)?;
+        let unlinked = op.dropped.iter().filter(|dropped| dropped.died_at == 0);
+        let revived = op.newest.iter().filter(|_| !op.revive_as.is_empty());
+        let mut marks = Vec::from_iter(unlinked.map(|entry| mark(entry.target, false, at.0)));
+        marks.extend(revived.map(|entry| mark(entry.target, true, at.0)));
+        self.shared.mark_links(directory.shard(), marks).await;
+        Ok(())
+    }
+}

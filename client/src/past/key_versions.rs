@@ -1,0 +1,221 @@
+//! Lists, finds and opens the versions of a key, as S3 has them. The core's [`Reader`] says what to read.
+
+use bytes::Bytes;
+use eggs_client_core::versions::{Bookmark, KeyVersion, Place, Plan, Planner, Reader, Step, VersionId};
+use eggs_proto::{InodeId, pb};
+use futures_util::future::{BoxFuture, try_join_all};
+
+use crate::Client;
+use crate::contents::reader::FileReader;
+use crate::error::{Result, if_found};
+use crate::types::Metadata;
+
+/// How many deaths after the creation of a file are searched for its own. Only uploads that overlap with it come before it.
+const FIRST_DEATHS: u32 = 256;
+
+/// Rounds of requests for one part of a list. A key may have a million entries that are not versions.
+const READS_MAX: usize = 16;
+
+/// A part of the list of a key's versions.
+#[derive(Debug)]
+pub struct SomeVersions {
+    /// With each is where the list goes on after it.
+    pub versions: Vec<(KeyVersion, Bookmark)>,
+    /// Where it goes on after all that was read. `None`: the key has no more.
+    pub rest: Option<Bookmark>,
+}
+
+/// The versions of one key, newest first.
+#[derive(Debug)]
+pub struct KeyVersions {
+    client: Client,
+    pub(super) reader: Reader,
+}
+
+impl Client {
+    /// `name` is the first name of the key. It begins below the version `after`, also if that was dropped since.
+    #[doc(hidden)]
+    pub fn key_versions(&self, place: &Place, name: &Bytes, after: Option<VersionId>) -> KeyVersions {
+        let reader = Reader::new(place.clone(), name.clone(), self.now());
+        KeyVersions { client: self.clone(), reader: after.into_iter().fold(reader, Reader::after) }
+    }
+
+    /// At most `limit` versions after a bookmark, in a bounded number of requests. There may be more although it returns fewer.
+    #[doc(hidden)]
+    pub fn some_versions<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        after: Bookmark,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<SomeVersions>> {
+        Box::pin(async move {
+            let mut reader = Reader::new(place.clone(), name.clone(), self.now()).resume(after);
+            let mut versions = Vec::new();
+            let mut reads = 0;
+            while versions.len() < limit {
+                match reader.step_in_list() {
+                    Step::Read(_) if reads == READS_MAX => break,
+                    Step::Read(lists) => {
+                        let pages = Vec::from_iter(lists.into_iter().map(|list| self.page_of_key(list)));
+                        reader.take(try_join_all(pages).await?);
+                        reads += 1;
+                    }
+                    Step::Version(version) => versions.push((version, reader.bookmark())),
+                    Step::Passed(_) => {}
+                    Step::End => return Ok(SomeVersions { versions, rest: None }),
+                }
+            }
+            Ok(SomeVersions { versions, rest: Some(reader.bookmark()) })
+        })
+    }
+
+    /// The version with this id. Without an id it is the latest, which may be a delete marker.
+    #[doc(hidden)]
+    pub fn find_version<'a>(
+        &'a self,
+        place: &'a Place,
+        name: &'a Bytes,
+        id: Option<VersionId>,
+    ) -> BoxFuture<'a, Result<Option<KeyVersion>>> {
+        Box::pin(async move {
+            let Some(id) = id else { return self.key_versions(place, name, None).next().await };
+            let mut versions = self.versions_up_to(place, name, id);
+            match versions.find(id).await? {
+                None if versions.reader.has_met_departed() => {
+                    let place = self.with_revived(place).await?;
+                    self.versions_up_to(&place, name, id).find(id).await
+                }
+                found => Ok(found),
+            }
+        })
+    }
+
+    /// The attributes of a version's file. Only files of other shards cost a request.
+    #[doc(hidden)]
+    pub fn version_metadata<'a>(&'a self, version: &'a KeyVersion) -> BoxFuture<'a, Result<Metadata>> {
+        Box::pin(async move {
+            let file = InodeId(version.entry.target);
+            match version.entry.attributes.clone() {
+                Some(attributes) => Metadata::from_wire(file, attributes),
+                None => self.stat_inode(file).await,
+            }
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn open_version<'a>(&'a self, version: &'a KeyVersion) -> BoxFuture<'a, Result<FileReader>> {
+        Box::pin(async move {
+            let target = InodeId(version.entry.target);
+            let file = if target.is_link() { self.version_metadata(version).await?.inode } else { target };
+            self.open_inode(file).await
+        })
+    }
+
+    /// It may leave out versions between the newest and `id`.
+    pub(super) fn versions_up_to(&self, place: &Place, name: &Bytes, id: VersionId) -> KeyVersions {
+        let reader = Reader::new(place.clone(), name.clone(), self.now());
+        KeyVersions { client: self.clone(), reader: reader.seeking(id) }
+    }
+
+    /// The same place, if another client has brought one of its removed directories back.
+    pub(super) async fn with_revived(&self, place: &Place) -> Result<Place> {
+        let mut place = place.clone();
+        if place.living.is_some() {
+            return Ok(place);
+        }
+        let stats =
+            place.removed.iter().map(|&removed| async move { if_found(self.stat_inode(removed).await) });
+        let directories = try_join_all(Vec::from_iter(stats)).await?;
+        let lives = |directory: &Metadata| directory.parent.is_some_and(|parent| !parent.is_null());
+        place.living = directories.into_iter().flatten().find(lives).map(|directory| directory.inode);
+        place.removed.retain(|&removed| Some(removed) != place.living);
+        Ok(place)
+    }
+
+    /// One page. It is empty if the directory is gone. A move is answered while its old name is still locked, so this waits for those.
+    async fn page_of_key(&self, op: pb::List) -> Result<pb::ListReply> {
+        let directory = InodeId(op.directory);
+        let page = if_found(self.shared.ask_about(directory, op.clone()).await)?.unwrap_or_default();
+        let Some(locked) = page.entries.iter().find(|entry| entry.locked_by != 0) else { return Ok(page) };
+        self.await_move(locked.locked_by, &String::from_utf8_lossy(&locked.name)).await?;
+        Ok(if_found(self.shared.ask_about(directory, op).await)?.unwrap_or_default())
+    }
+}
+
+impl KeyVersions {
+    /// The next older version; `None` after the oldest.
+    pub fn next<'a>(&'a mut self) -> BoxFuture<'a, Result<Option<KeyVersion>>> {
+        Box::pin(async move {
+            loop {
+                match self.step().await? {
+                    Step::Version(version) => return Ok(Some(version)),
+                    Step::End => return Ok(None),
+                    Step::Read(_) | Step::Passed(_) => {}
+                }
+            }
+        })
+    }
+
+    async fn find(&mut self, id: VersionId) -> Result<Option<KeyVersion>> {
+        while let Some(version) = self.next().await? {
+            // An implied marker can only be the first.
+            if version.id == id || matches!(id, VersionId::Implied(_)) {
+                return Ok(Some(version).filter(|version| version.id == id));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn plan(&mut self, id: VersionId) -> Result<Plan> {
+        let mut planner = Planner::new(id);
+        while planner.take(self.step().await?).is_continue() {}
+        Ok(planner.finish(&self.reader))
+    }
+
+    /// Takes one step of the reader. A [`Step::Read`] has been answered when it is returned.
+    pub(super) async fn step(&mut self) -> Result<Step> {
+        let step = self.reader.step();
+        let Step::Read(lists) = &step else { return Ok(step) };
+        if let Some(file) = self.reader.take_sought() {
+            self.skip_to(file).await?;
+        } else {
+            let pages = Vec::from_iter(lists.iter().map(|list| self.client.page_of_key(list.clone())));
+            self.reader.take(try_join_all(pages).await?);
+        }
+        Ok(step)
+    }
+
+    /// A version is usually among the first deaths of its key after its file was made. So it is found at once among a million others.
+    async fn skip_to(&mut self, file: InodeId) -> Result<()> {
+        let since = match self.client.stat_inode(file).await {
+            Ok(metadata) => metadata.created_at,
+            Err(error) if error.is_not_found() && !file.is_link() => {
+                self.reader.skip_all();
+                return Ok(());
+            }
+            Err(error) if error.refusal().is_some() => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let mut pages = Vec::new();
+        for directory in self.reader.place().directories() {
+            for name in self.reader.names() {
+                pages.push(self.client.page_of_key(pb::List {
+                    directory: directory.0,
+                    dead: true,
+                    with_markers: true,
+                    only: Some(pb::NamesWanted { names: vec![name.clone()] }),
+                    since: since.0,
+                    limit: FIRST_DEATHS,
+                    goes_on: true,
+                    ..pb::List::default()
+                }));
+            }
+        }
+        let mut entries = try_join_all(pages).await?.into_iter().flat_map(|page| page.entries);
+        if let Some(entry) = entries.find(|entry| entry.owned && entry.target == file.0) {
+            self.reader.skip_to(&entry);
+        }
+        Ok(())
+    }
+}
