@@ -363,6 +363,13 @@ impl Deaths {
         self.listing.directory()
     }
 
+    /// As [`Listing::with_markers`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_markers(self) -> Deaths {
+        Deaths { listing: self.listing.with_markers(), ..self }
+    }
+
     pub async fn next(&mut self) -> Result<Option<Death>> {
         // Longer names that begin with it come after it.
         let entry = match self.listing.next().await {

@@ -106,7 +106,7 @@ pub(super) async fn listed(client: &Client, directory: InodeId) -> Result<Level>
     level.rest.quotas = quota.is_some().into();
     for is_dead in [false, true] {
         let options = ListOptions { dead: is_dead, attributes: true, ..ListOptions::default() };
-        let mut listing = client.list_inode(directory, options);
+        let mut listing = client.list_inode(directory, options).with_markers();
         // A deleted directory has no living map.
         while let Some(page) = if_found(listing.next_page().await)?.flatten() {
             for entry in page.into_iter().filter(|entry| entry.owned || !is_dead) {

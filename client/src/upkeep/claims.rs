@@ -211,6 +211,9 @@ impl Claims {
         let need = if entry.died_at == 0 { Need::Name } else { Need::Retention };
         self.climb(directory, life(&entry), need, claims).await?;
         self.lock(directory, life(&entry), claims).await?;
+        if self.may_have_object_lock(inode, directory, &entry).await? {
+            add(claims, Need::ObjectLock, None);
+        }
         while let Some((directory, older)) = self.upkeep.older_entry(&entry).await? {
             if let Some(need) = self.keeper(directory, life(&older)).await? {
                 self.climb(directory, life(&older), need, claims).await?;
@@ -232,6 +235,21 @@ impl Claims {
             add(claims, Need::LockedSnapshot, None);
         }
         Ok(())
+    }
+
+    /// `entry` is from [`Claims::owner`], which may not have read it. An entry that cannot be found counts as locked.
+    async fn may_have_object_lock(
+        &self,
+        file: InodeId,
+        directory: InodeId,
+        entry: &pb::Entry,
+    ) -> Result<bool> {
+        let now = self.keepers.read_at();
+        if !entry.name.is_empty() || !self.keepers.has_object_locks() {
+            return Ok(entry.state().is_locked(now));
+        }
+        let found = self.entry(file, Name { directory, name: Bytes::new(), since: entry.created_at }).await?;
+        Ok(found.is_none_or(|(_, entry)| entry.state().is_locked(now)))
     }
 
     /// The entry that owns an inode, with its directory.
@@ -279,6 +297,7 @@ impl Claims {
         };
         let dead = pb::List {
             dead: true,
+            with_markers: true,
             since,
             after_name: name.clone(),
             after_died_at: since.saturating_sub(1),

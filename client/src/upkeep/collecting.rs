@@ -215,6 +215,7 @@ impl Upkeep {
         let op = pb::List {
             directory: directory.0,
             dead: true,
+            with_markers: true,
             after_name: name.clone(),
             after_died_at: died_at.0.saturating_sub(1),
             limit: 1,
@@ -247,7 +248,8 @@ impl Upkeep {
             && let Some(page) = entries.next_page((most - newer).min(PAGE_ENTRIES_MAX)).await?
         {
             let of_name = page.iter().take_while(|next| next.name == entry.name).count();
-            newer += u32::try_from(of_name).unwrap_or(u32::MAX);
+            let deaths = page[..of_name].iter().filter(|next| !next.state().is_marker);
+            newer += u32::try_from(deaths.count()).unwrap_or(u32::MAX);
             if of_name < page.len() {
                 break;
             }
@@ -376,6 +378,7 @@ impl DeadEntries {
             only: wanted.clone(),
             directory: self.directory.0,
             dead: true,
+            with_markers: true,
             after_name: self.after.clone(),
             after_died_at: self.after_died_at,
             until: self.until.0,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use eggs_client::upkeep::Upkeep;
-use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, Refusal};
+use eggs_client::{ClientError, Death, Deaths, Entry, ListOptions, Metadata, OnLock, Refusal};
 use eggs_janitor_core::needs::{Need, is_replaced_name};
 use eggs_proto::names::ANCHORED;
 use eggs_proto::{InodeId, Time, pb};
@@ -34,6 +34,8 @@ options! {
         only: Option<PurgeOnly>,
         /// Counts what would be purged, and changes nothing.
         dry_run: bool,
+        /// Also purges files with an object lock or a legal hold. The client needs the cluster secret.
+        break_locks: bool,
     }
 }
 
@@ -70,7 +72,7 @@ pub struct Purged {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Spared {
-    /// For programs: `snapshot`, `in_use`, `old_name` or `hard_link`. Later versions may have more.
+    /// For programs: `snapshot`, `in_use`, `old_name`, `hard_link` or `object_lock`. Later versions may have more.
     pub need: &'static str,
     /// For people: it completes "kept by".
     pub keeper: &'static str,
@@ -91,7 +93,7 @@ impl Trees {
     /// If `path` is a deleted name, this purges all that was deleted under it, with the contents of directories. If it is a directory
     /// that exists, this purges all that was deleted in it and below.
     ///
-    /// It spares what a snapshot has, what another client has open, a file that retention keeps under a former name outside the user's
+    /// It spares what a snapshot or an object lock keeps, what another client has open, a file that retention keeps under a former name outside the user's
     /// grants, what `publish` has replaced outside `path` while retention keeps it there, and the old versions of a file with a hard link
     /// outside `path`. Each is refused, but in a directory that exists all but the first kind are only [counted](Purged::spared).
     pub fn purge<'a>(&'a self, path: &'a ClusterPath, options: &'a PurgeOptions) -> Operation<'a, Purged> {
@@ -118,6 +120,7 @@ async fn purge(run: &Run, path: &ClusterPath, options: &PurgeOptions, purged: &m
         began: Instant::now(),
         until: options.older_than.map(ago).into_iter().chain(options.before).min(),
         dry_run: options.dry_run,
+        on_lock: if options.break_locks { OnLock::Break } else { OnLock::Spare },
         purged: Mutex::default(),
         unasked: Mutex::default(),
         shared: Mutex::default(),
@@ -145,6 +148,7 @@ struct PurgeTree {
     /// Only what was deleted before this is purged.
     until: Option<Time>,
     dry_run: bool,
+    on_lock: OnLock,
     purged: Mutex<Purged>,
     /// Purged files that may still be stored, and those that were when their shards were asked.
     unasked: Mutex<Vec<InodeId>>,
@@ -224,8 +228,8 @@ impl Visitor for PurgeTree {
         if node.lives {
             self.living(node, entered).await?;
         }
-        let mut listing =
-            self.run.client().list_inode(node.inode, ListOptions { dead: true, ..ListOptions::default() });
+        let dead = ListOptions { dead: true, ..ListOptions::default() };
+        let mut listing = self.run.client().list_inode(node.inode, dead).with_markers();
         // An anchor goes with its last entry.
         while let Some(page) = unless_missing(listing.next_page().await).about(&node.path)?.flatten() {
             // A link in an anchor is on its way to a name.
@@ -286,11 +290,11 @@ impl PurgeTree {
         deaths: &[Death],
         scope: Scope,
     ) -> Vec<eggs_client::Result<Option<pb::Spared>>> {
+        let client = self.run.client();
+        let Scope { links, top, .. } = scope;
         match self.dry_run {
-            false => {
-                self.run.client().purge_within(directory, deaths, scope.links, scope.top, self.began).await
-            }
-            true => self.run.client().check_purge_within(deaths, scope.links, scope.top, self.began).await,
+            false => client.purge_within(directory, deaths, links, top, self.began, self.on_lock).await,
+            true => client.check_purge_within(deaths, links, top, self.began, self.on_lock).await,
         }
     }
 
@@ -302,7 +306,8 @@ impl PurgeTree {
         }
         let path = || node.path.join(&death.name);
         let deaths = std::slice::from_ref(death);
-        let mut outcomes = self.run.client().check_purge_within(deaths, 0, node.scope.top, self.began).await;
+        let mut outcomes =
+            self.run.client().check_purge_within(deaths, 0, node.scope.top, self.began, self.on_lock).await;
         let spared = outcomes.pop().unwrap_or(Ok(None)).about(path())?;
         let Some(spared) = spared.filter(|spared| spared.need == Need::OldName.name()) else {
             return Ok(false);
@@ -324,7 +329,7 @@ impl PurgeTree {
         let mut listing = None;
         if !path.is_root() {
             let deaths = self.run.client().list_deaths(path.as_bytes(), Time::ZERO).await;
-            listing = Some(deaths.about(path)?);
+            listing = Some(deaths.about(path)?.with_markers());
         }
         let parent = listing.as_ref().map_or(InodeId::NULL, Deaths::directory);
         let mut deaths = self.due(path, &mut listing).await?;
