@@ -21,6 +21,7 @@ mod logs;
 mod modes;
 mod moment;
 mod mount_helper;
+mod object_versions;
 mod output;
 mod own_part;
 mod printer;

@@ -1,11 +1,12 @@
 //! The versions of a name, with what can still be done about each.
 
+use eggs_client::key_versions::{VersionId, Versioned, is_version};
 use eggs_client::{Came, Client, Version, Versions};
-use eggs_proto::Time;
+use eggs_proto::{InodeId, Time};
 use futures_util::future::BoxFuture;
 
 use crate::error::unless_missing;
-use crate::{About, ClusterPath, Error, Hint, Result, Trees};
+use crate::{About, ClusterPath, Error, Hint, ObjectVersion, Result, Trees};
 
 /// The versions of one name, newest first. They are read as they are asked for, since a name may have had millions.
 #[derive(Debug)]
@@ -18,6 +19,10 @@ pub struct History {
     is_at_newest: bool,
     /// Nothing has the name now, and its directory exists.
     is_free: bool,
+    versioned: Option<Versioned>,
+    /// The last id that was returned, and whether `null` was among them.
+    last_id: Option<VersionId>,
+    has_null: bool,
 }
 
 /// A version in a [`History`].
@@ -28,6 +33,7 @@ pub struct Revision {
     pub earlier: Earlier,
     /// Undeleting needs no other name for it: it is still deleted, and its name is free. A directory must be the newest version.
     pub can_undelete: bool,
+    pub object: ObjectVersion,
 }
 
 /// What is known of a name just before a version.
@@ -63,7 +69,20 @@ impl Trees {
             };
             let next = versions.next().await.map_err(|error| unread(path, error))?;
             let is_free = is_at_newest && next.as_ref().is_some_and(|newest| newest.died_at.is_some());
-            let history = History { client, path: path.clone(), versions, next, is_at_newest, is_free };
+            let view = client.at(if is_at_newest { Time::ZERO } else { at });
+            let parent = unless_missing(view.directory(path.parent().as_bytes()).await).about(path)?;
+            let versioned = parent.and_then(|parent| parent.versioned());
+            let history = History {
+                client,
+                path: path.clone(),
+                versions,
+                next,
+                is_at_newest,
+                is_free,
+                versioned,
+                last_id: None,
+                has_null: false,
+            };
             if history.next.is_none() {
                 history.check_kept(Time::ZERO.next()).await.about(path)?;
                 return Err(Error::refused(path, "no such file or directory, now or in history"));
@@ -95,7 +114,22 @@ impl History {
         };
         let is_newest = std::mem::take(&mut self.is_at_newest);
         let can_undelete = version.owned && self.is_free && (is_newest || !version.target.is_directory());
-        Ok(Some(Revision { version, earlier, can_undelete }))
+        let object = ObjectVersion::new(self.id_of(&version), version.entry.state(), self.client.now());
+        Ok(Some(Revision { version, earlier, can_undelete, object }))
+    }
+
+    /// Only the newest `null` is a version for S3, and only the newest contents behind a hard link.
+    fn id_of(&mut self, version: &Version) -> Option<VersionId> {
+        let versioned = Some(self.versioned.as_ref()?);
+        let entry = &version.entry;
+        let id = VersionId::of(versioned, InodeId(entry.target), entry.version_since());
+        let is_hidden = self.last_id == Some(id) || (self.has_null && id == VersionId::Null);
+        if is_hidden || !is_version(versioned, entry, self.client.now()) {
+            return None;
+        }
+        self.has_null |= id == VersionId::Null;
+        self.last_id = Some(id);
+        self.last_id
     }
 
     async fn earlier(&self, created_at: Time) -> Earlier {

@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use eggs_client::{ClientError, DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Span, View};
-use eggs_proto::{InodeType, policy};
+use eggs_client::{
+    ClientError, DirectoryPolicies, Explanation, FetchEnd, Metadata, Piece, Resolved, Span, View,
+};
+use eggs_proto::{InodeType, Time, policy};
 use futures_util::future::BoxFuture;
 
-use crate::{About, ClusterPath, Disks, Error, Result, Trees};
+use crate::error::unless_missing;
+use crate::{About, ClusterPath, Disks, Error, ObjectVersion, Result, Trees};
 
 /// The result of [`Trees::inspect`].
 #[derive(Debug)]
@@ -17,6 +20,8 @@ pub struct Inspection {
     pub details: Details,
     /// Of a file that shares contents.
     pub pieces: Vec<Piece>,
+    /// Of a file of the present.
+    pub object: ObjectVersion,
 }
 
 /// What only one kind of inode has.
@@ -35,6 +40,7 @@ impl Trees {
         Box::pin(async move {
             let client = view.client();
             let resolved = view.lookup(path.as_bytes()).await.about(path)?;
+            let object = object_version(view, path, &resolved).await.about(path)?.unwrap_or_default();
             let metadata = resolved.metadata;
             if path.means_directory() && !metadata.is_directory() {
                 return Err(Error::refused(path, "not a directory"));
@@ -64,9 +70,27 @@ impl Trees {
                     Details::Symlink(client.read_link_inode(resolved.inode).await.about(path)?)
                 }
             };
-            Ok(Inspection { metadata, details, pieces })
+            Ok(Inspection { metadata, details, pieces, object })
         })
     }
+}
+
+async fn object_version(
+    view: &View,
+    path: &ClusterPath,
+    file: &Resolved,
+) -> eggs_client::Result<Option<ObjectVersion>> {
+    let is_present_file = view.time().is_unset() && file.inode.is_file();
+    let Some(name) = path.name().filter(|_| is_present_file) else { return Ok(None) };
+    let directory =
+        view.client().directory_with(file.directory, file.policies.clone(), path.parent().to_string())?;
+    let present = directory.at(Time::ZERO);
+    let reached = unless_missing(present.reach(vec![Bytes::copy_from_slice(name)], false).await)?;
+    let version = reached.filter(|reached| reached.inode == file.inode).and_then(|reached| reached.version());
+    Ok(version.map(|version| {
+        let id = directory.versioned().map(|_| version.id);
+        ObjectVersion::new(id, version.state(), view.client().now())
+    }))
 }
 
 /// The data blocks of a span that a read from `offset` needed, and that did not arrive or arrived damaged.

@@ -4,19 +4,21 @@ use clap::Args;
 use eggs_client::{Came, OtherName, Version, Went};
 use eggs_proto::{InodeType, Time};
 use eggs_trees::path::{escape, quoted};
-use eggs_trees::{About, ClusterPath, DirectoryPaths, Earlier, Revision, Trees, glob, times};
+use eggs_trees::{About, ClusterPath, DirectoryPaths, Earlier, ObjectVersion, Revision, Trees, glob, times};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
 use crate::args::{AtArg, HumanFlag, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
+use crate::object_versions::JsonObjectVersion;
 use crate::output::{JsonPath, Out, by_login, json_crc, json_time, size};
 
 /// Print the versions of a name, newest first
 ///
 /// Prints when each version appeared, its size, how it appeared and ended, and in a closed cluster who has ended it. Every former version is followed by
-/// the command that reads or restores it. `eggsctl cp --at TIME PATH PATH` makes an old version the newest.
+/// the command that reads or restores it. `eggsctl cp --at TIME PATH PATH` makes an old version the newest. Under the policy `versioning`,
+/// it also prints the ids that versions have in S3, and their object locks.
 ///
 /// If the directory of PATH was deleted since, --at finds it as it was at that time. All versions are printed, also later
 /// ones.
@@ -41,6 +43,7 @@ pub struct Log {
 struct Row {
     version: Version,
     earlier: Earlier,
+    object: ObjectVersion,
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
     command: Option<String>,
@@ -69,6 +72,8 @@ struct JsonVersion {
     ended_by: Option<String>,
     to: Option<JsonPath>,
     command: Option<String>,
+    #[serde(flatten)]
+    object: JsonObjectVersion,
 }
 
 impl Log {
@@ -99,7 +104,9 @@ impl Log {
     ) -> Outcome {
         let (mut history, zone) = (trees.history(path, at).await?, TimeZone::system());
         for _ in 0..self.number.unwrap_or(u64::MAX) {
-            let Some(Revision { version, earlier, can_undelete, .. }) = history.next().await? else { break };
+            let Some(Revision { version, earlier, can_undelete, object, .. }) = history.next().await? else {
+                break;
+            };
             let [from, to] = other_names(&version);
             let row = Row {
                 from: places.path(from).await.about(path)?,
@@ -107,6 +114,7 @@ impl Log {
                 command: command(path, &version, can_undelete),
                 version,
                 earlier: earlier.clone(),
+                object,
             };
             match self.json.json {
                 true => out.json_row(&json(path, row))?,
@@ -127,7 +135,11 @@ impl Log {
             None => "?".to_owned(),
         };
         let created_at = times::local(row.version.created_at, zone);
-        out.line(format_args!("{created_at} {size:>12}  {}", words(row, zone)))?;
+        out.line(format_args!(
+            "{created_at} {size:>12}  {}{}",
+            words(row, zone),
+            object_words(&row.object, zone)
+        ))?;
         row.command.as_ref().map_or(Ok(()), |command| out.line(format_args!("    {command}")))
     }
 }
@@ -181,6 +193,13 @@ fn words(row: &Row, zone: &TimeZone) -> String {
     }
 }
 
+fn object_words(object: &ObjectVersion, zone: &TimeZone) -> String {
+    let id = object.id.as_ref().map(|id| format!("; version {id}"));
+    let lock = object.locked_until.map(|until| format!("; locked until {}", times::local(until, zone)));
+    let hold = object.has_legal_hold.then(|| "; legal hold".to_owned());
+    [id, lock, hold].into_iter().flatten().collect()
+}
+
 fn json(path: &ClusterPath, row: Row) -> JsonVersion {
     let version = row.version;
     let other = |path: Option<Vec<u8>>| path.map(|path| JsonPath::of(&path));
@@ -211,5 +230,6 @@ fn json(path: &ClusterPath, row: Row) -> JsonVersion {
         ended_by: version.ended_by,
         to: other(row.to),
         command: row.command,
+        object: JsonObjectVersion::of(&row.object),
     }
 }

@@ -6,12 +6,13 @@ use eggs_proto::policy::{class_name, layout_name};
 use eggs_proto::{BlockServiceId, InodeType};
 use eggs_trees::path::escape;
 use eggs_trees::policy::{self, Line};
-use eggs_trees::{ClusterPath, Details, Disks, Inspection, KeptUntil, Trees, glob, times};
+use eggs_trees::{ClusterPath, Details, Disks, Inspection, KeptUntil, ObjectVersion, Trees, glob, times};
 use serde_json::{Value, json};
 
 use crate::args::{AtArg, JsonFlag};
 use crate::context::Context;
 use crate::failure::Outcome;
+use crate::object_versions::JsonObjectVersion;
 use crate::output::{JsonLink, device, extend, hex, json_crc, json_time, known, octal, with_path};
 use crate::spans::{disk_message, json_piece, json_span, piece_line};
 
@@ -39,6 +40,7 @@ struct Description {
     metadata: Metadata,
     details: Details,
     pieces: Vec<Piece>,
+    object: ObjectVersion,
     /// How long it is kept, if it is not there any more.
     kept: Option<String>,
     /// It is as it was at an instant.
@@ -73,13 +75,13 @@ impl Stat {
 }
 
 async fn describe(trees: &Trees, view: &View, path: &ClusterPath) -> Outcome<Description> {
-    let Inspection { metadata, details, pieces, .. } = trees.inspect(view, path).await?;
+    let Inspection { metadata, details, pieces, object, .. } = trees.inspect(view, path).await?;
     let is_past = !view.time().is_unset();
     let kept = match is_past {
         true => trees.kept_until(path, view.time()).await?.map(kept_message),
         false => None,
     };
-    Ok(Description { path: path.clone(), metadata, details, pieces, kept, is_past })
+    Ok(Description { path: path.clone(), metadata, details, pieces, object, kept, is_past })
 }
 
 fn kept_message(kept: KeptUntil) -> String {
@@ -116,6 +118,7 @@ fn text(found: &Description) -> String {
     if let Some(kept) = &found.kept {
         lines.push(format!("kept={kept}"));
     }
+    lines.extend(object_lines(&found.object));
     lines.push(format!("mode={}", told(octal(metadata.mode))));
     lines.push(format!("uid={}", told(metadata.uid.to_string())));
     lines.push(format!("gid={}", told(metadata.gid.to_string())));
@@ -144,6 +147,13 @@ fn text(found: &Description) -> String {
         Details::Symlink(target) => lines.push(format!("target={}", escape(target))),
     }
     lines.join("\n")
+}
+
+fn object_lines(object: &ObjectVersion) -> impl Iterator<Item = String> {
+    let id = object.id.as_ref().map(|id| format!("version_id={id}"));
+    let lock = object.locked_until.map(|until| format!("locked_until={}", times::rfc3339(until)));
+    let hold = object.has_legal_hold.then(|| "legal_hold=on".to_owned());
+    [id, lock, hold].into_iter().flatten()
 }
 
 fn span_lines(span: &Span, disks: &Disks) -> Vec<String> {
@@ -202,6 +212,7 @@ fn json(found: &Description) -> Value {
     if let Some(kept) = &found.kept {
         document["kept"] = kept.as_str().into();
     }
+    extend(&mut document, json!(JsonObjectVersion::of(&found.object)));
     if let Some(crc) = metadata.crc {
         document["crc"] = json_crc(crc).into();
     }
@@ -267,6 +278,7 @@ mod tests {
             },
             details,
             pieces: Vec::new(),
+            object: ObjectVersion::default(),
             kept: None,
         }
     }
@@ -350,6 +362,21 @@ mod tests {
              policy.block=FLASH (inherited)\n\
              policy.stripe=8K"
         );
+    }
+
+    #[test]
+    fn a_version_id_and_a_lock_are_shown() {
+        let mut found = found(InodeType::File, Details::File(Vec::new(), Disks::default()));
+        found.object.id = Some("null".to_owned());
+        found.object.locked_until = Some(Time(84_558_235_023_282_121));
+        found.object.has_legal_hold = true;
+        let text = text(&found);
+        assert!(text.contains("\nversion_id=null\nlocked_until=1972-09-05T16:23:55"), "{text}");
+        assert!(text.contains("\nlegal_hold=on\n"), "{text}");
+        let json = json(&found);
+        assert_eq!(json["version_id"], "null");
+        assert_eq!(json["locked_until_ns"], 84_558_235_023_282_121_u64);
+        assert_eq!(json["legal_hold"], true);
     }
 
     #[test]
