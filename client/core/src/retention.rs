@@ -260,7 +260,7 @@ impl Places {
         Rule { keep, versions, noncurrent: self.noncurrent((directory, Time::MAX)), pins, grace_ns }
     }
 
-    /// The present and former values of `expire`, for telling people which one still holds.
+    /// The present and former values of `expire`. Those of a former place have ended with the move.
     pub fn expire_values(&self, directory: InodeId) -> Vec<Said> {
         self.said(directory, Inherited::Expire, &|_, left| left)
     }

@@ -127,7 +127,7 @@ impl PolicyChange {
             Parsed::Stored { kind, .. } if self.stored.iter().any(|(other, _)| *other == kind) => {
                 return Err(Error::invalid("each policy can be given only once"));
             }
-            Parsed::Stored { kind, value } => self.stored.push((kind, Some(value))),
+            Parsed::Stored { kind, value } => self.stored.push((kind, Some(*value))),
             Parsed::Locked(_) if self.locked.is_some() => {
                 return Err(Error::invalid("each policy can be given only once"));
             }

@@ -28,7 +28,7 @@ pub(crate) const KINDS: [(&str, PolicyKind); 4] = [
 pub(crate) enum Parsed {
     Stored {
         kind: PolicyKind,
-        value: Policies,
+        value: Box<Policies>,
     },
     /// Words on how long the past is kept. The others stay as they are.
     Kept(Kept),
@@ -74,7 +74,7 @@ pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
         _ => return Ok(Parsed::Kept(retention::of_snapshot(snapshot(rest)?))),
     }
     policy::validate(&value)?;
-    Ok(Parsed::Stored { kind, value })
+    Ok(Parsed::Stored { kind, value: Box::new(value) })
 }
 
 fn versioning(text: &str) -> Result<VersioningChange, String> {
