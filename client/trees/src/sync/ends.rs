@@ -140,6 +140,7 @@ pub(crate) struct Item {
     pub(crate) is_placeholder: bool,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each file of a sync")]
 pub(crate) enum Origin {
     Local(LocalFile),
     Cluster(Entry),
