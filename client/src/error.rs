@@ -146,6 +146,12 @@ impl ClientError {
         matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.ends_with(IN_AREA))
     }
 
+    /// Whether an object lock or a legal hold forbids the change, as with `EPERM`. The refusal is [`Refusal::PermissionDenied`].
+    pub fn is_object_locked(&self) -> bool {
+        let locked = ShardError::ObjectLocked.to_string();
+        matches!(self, ClientError::Refused { kind: Refusal::PermissionDenied, reason, .. } if reason.starts_with(&locked))
+    }
+
     /// Whether a file was purged from which another one takes bytes.
     pub(crate) fn is_lender_gone(&self) -> bool {
         matches!(self, ClientError::Refused { reason, .. } if *reason == ShardError::NoLender.to_string())
@@ -285,6 +291,7 @@ impl ClientError {
                 return ClientError::refused(Refusal::NoSpace, reason, path);
             }
             E::Unauthorized => return ClientError::unauthorized(error, code, path),
+            E::ObjectLocked => return ClientError::object_locked(error, path),
             E::Collected => {
                 return ClientError::collected(error.oldest, path);
             }
@@ -329,6 +336,7 @@ impl ClientError {
             E::Loop => Refusal::Loop,
             E::TooDeep => Refusal::TooDeep,
             E::OtherArea => Refusal::Other,
+            E::ObjectLocked => return ClientError::object_locked(error, path),
             _ => return ClientError::unknown(error, path),
         };
         ClientError::refused(kind, code, path)
@@ -339,6 +347,11 @@ impl ClientError {
         let said = error.message.find(OVER_QUOTA).map_or(OVER_QUOTA, |at| &error.message[at..]);
         let reason = said.split_inclusive(')').next().unwrap_or(OVER_QUOTA);
         ClientError::refused(Refusal::NoSpace, shortened(reason), path)
+    }
+
+    /// The message says until when the file is locked.
+    fn object_locked(error: &pb::Error, path: impl fmt::Display) -> ClientError {
+        ClientError::refused(Refusal::PermissionDenied, shortened(&error.message), path)
     }
 
     /// A closed cluster says which role is missing.

@@ -130,6 +130,8 @@ service_error! {
         TooMany = 82, Never, "limit reached";
         /// An inode would get a name in a directory that is in other areas than its own.
         OtherArea = 90, Never, "the directories are in different areas";
+        /// The version has an object lock or a legal hold.
+        ObjectLocked = 100, Never, "operation not permitted";
     }
 }
 
@@ -166,6 +168,8 @@ service_error! {
         NotOwned = 60, Never, "it was moved away or undeleted since, not deleted";
         /// As [`ShardError::OtherArea`].
         OtherArea = 90, Never, "the directories are in different areas";
+        /// As [`ShardError::ObjectLocked`].
+        ObjectLocked = 100, Never, "operation not permitted";
     }
 }
 

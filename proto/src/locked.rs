@@ -1,7 +1,37 @@
-//! Locked snapshots (BK-7, ADR 0061): which requests a lock concerns, and the words in which all services refuse them.
+//! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081): which requests a lock concerns, and the words in which all services refuse them.
 
 use crate::pb::{self, crossdir_request, shard_request, write_op};
 use crate::time::Time;
+use crate::{ServiceError, ShardError};
+
+/// What a purge that [`breaks_locks`] is for, in refusals.
+pub const BREAKING_LOCKS: &str = "purging locked files";
+
+/// Whether a purge takes locked versions, too.
+pub fn breaks_locks(removal: Option<&pb::Removal>) -> bool {
+    removal.is_some_and(|removal| removal.breaks_locks)
+}
+
+impl pb::VersionState {
+    /// What keeps the version `now`, for people.
+    pub fn lock_text(&self, now: Time) -> Option<String> {
+        if now.0 < self.locked_until {
+            return Some(format!(
+                "the file is locked until {}",
+                crate::text::utc_minute(Time(self.locked_until))
+            ));
+        }
+        self.has_legal_hold.then(|| "the file has a legal hold".to_owned())
+    }
+
+    /// # Errors
+    /// The refusal of a change that its lock forbids `now`.
+    pub fn check_unlocked(&self, now: Time) -> Result<(), pb::Error> {
+        let code = ShardError::ObjectLocked;
+        self.lock_text(now)
+            .map_or(Ok(()), |lock| Err(pb::Error { message: format!("{code}: {lock}"), ..code.bare() }))
+    }
+}
 
 impl pb::Pin {
     /// Whether it was locked when the registry listed it.
@@ -26,7 +56,7 @@ impl pb::PutPin {
     }
 }
 
-/// Why a login is refused what it may otherwise do. `purpose` is what the request is for, and `lock` is a [`pb::Pin::lock_text`].
+/// Why a login is refused what it may otherwise do. `purpose` is what the request is for, and `lock` says what is locked.
 pub fn needs_secret(purpose: &str, lock: &str) -> String {
     format!("permission denied: {purpose} needs the cluster secret (--secret-file), because {lock}")
 }

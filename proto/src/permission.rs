@@ -4,6 +4,7 @@
 //! shards are in [`operations`](crate::operations).
 
 use crate::access::{Caller, Needs, Role, purpose};
+use crate::locked::{BREAKING_LOCKS, breaks_locks};
 use crate::pb::{JanitorTaskKind, crossdir_request, registry_request};
 
 impl crossdir_request::Op {
@@ -17,6 +18,7 @@ impl crossdir_request::Op {
             | Self::Move(_)
             | Self::Exchange(_)
             | Self::UndeleteInode(_) => Needs::WRITER,
+            Self::PurgeInode(op) if breaks_locks(op.removal.as_ref()) => Needs::DAEMON,
             Self::PurgeInode(_) => Needs::ADMIN,
             Self::ReadLog(_) => Needs::DAEMON,
         }
@@ -26,6 +28,7 @@ impl crossdir_request::Op {
     pub fn purpose(&self) -> &'static str {
         match self {
             Self::ListTransactions(_) => purpose::READ,
+            Self::PurgeInode(op) if breaks_locks(op.removal.as_ref()) => BREAKING_LOCKS,
             Self::PurgeInode(_) => purpose::PURGE,
             Self::ReadLog(_) => purpose::MAINTAIN,
             _ => purpose::CHANGE_DIRECTORIES,
@@ -103,6 +106,7 @@ impl registry_request::Op {
             | Self::ListAreas(_)
             | Self::FinishArea(_)
             | Self::TakeCredit(_)
+            | Self::AllowLock(_)
             | Self::PassOf(_)
             | Self::OpenShareLink(_)
             | Self::GetAccessKey(_)

@@ -31,7 +31,7 @@ pub(crate) fn still_needed(message: &str) -> pb::Error {
 }
 
 impl<T: Table + ?Sized> Context<'_, '_, T> {
-    /// Whether the collector may take an entry (GC-2, GC-4, GC-5), as far as this shard can tell. These rules do not apply to a purge.
+    /// Whether the collector may take an entry (GC-2, GC-4, GC-5, SH-31), as far as this shard can tell. These rules do not apply to a purge.
     pub fn may_collect(
         &self,
         row: &pb::DeadEdgeRow,
@@ -40,6 +40,9 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
     ) -> Result<bool, Stop> {
         if removal.pins_read_at == 0 {
             return Ok(true);
+        }
+        if row.owned && row.version.is_some_and(|state| state.is_locked(self.time)) {
+            return Ok(false);
         }
         // No snapshot that was made since can have it: snapshots are of instants within the grace.
         let read_at = removal.pins_read_at.min(self.time.0);

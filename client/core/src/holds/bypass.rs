@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use eggs_proto::names::other_of_key;
 use eggs_proto::pb::write_op::Op;
 use eggs_proto::pb::write_result::Result as Written;
 use eggs_proto::{InodeId, pb};
@@ -60,6 +61,10 @@ impl Effect {
             Op::Unlink(op) => Effect::Removes(place(&op.directory, &op.name)),
             Op::LocalRmdir(op) => Effect::RemovesDirectory(place(&op.parent, &op.name), InodeId(op.target)),
             Op::LocalMkdir(op) => Effect::MakesDirectory(place(&op.parent, op.names.first()?)),
+            // An object lock moves along to the other name of its key.
+            Op::Rename(op) if other_of_key(&op.old_name).is_some_and(|other| op.new_name == other) => {
+                return None;
+            }
             Op::Rename(op) if op.old_name != op.new_name => {
                 Effect::Moves(place(&op.directory, &op.old_name), place(&op.directory, &op.new_name))
             }

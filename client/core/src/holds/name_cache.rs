@@ -39,8 +39,9 @@ pub(super) enum Name {
 
 impl Name {
     fn of(entry: &pb::Entry) -> Name {
+        // Only the shard knows whether an object lock forbids a change, and answers from memory have no state of a version.
         match entry.locked_by {
-            0 => Name::Present {
+            0 if entry.version.is_none() => Name::Present {
                 target: InodeId(entry.target),
                 created_at: entry.created_at,
                 is_placeholder: Some(entry.placeholder),
@@ -196,7 +197,7 @@ impl Known {
     fn learn_name(&mut self, place: Place, reply: &pb::WalkReply, asked: Sequence, shared: &SharedState) {
         let found = match &reply.stopped {
             Some(error) if error.code == ShardError::NotFound.code() => Name::Absent,
-            None if reply.consumed == 1 => Name::Present {
+            None if reply.consumed == 1 && reply.version.is_none() => Name::Present {
                 target: InodeId(reply.inode),
                 created_at: reply.created_at,
                 is_placeholder: None,
@@ -328,5 +329,21 @@ impl Known {
 
     pub fn count(&self) -> usize {
         self.directories.values().map(|directory| 1 + directory.names.len()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A queued move of it would be answered at once, and refused by the shard later.
+    #[test]
+    fn a_holder_does_not_know_a_name_with_an_object_lock() {
+        let plain = pb::Entry { name: "plain".into(), target: 7, ..Default::default() };
+        let version = Some(pb::VersionState { has_legal_hold: true, ..Default::default() });
+        let entries = [pb::Entry { name: "locked".into(), version, ..plain.clone() }, plain];
+        let mut directory = Directory::new(Listed::Nothing, Sequence::default());
+        directory.add_page(&entries, false);
+        assert_eq!(entries.map(|entry| directory.name(&entry.name).0 == Name::Unknown), [true, false]);
     }
 }

@@ -55,6 +55,9 @@ pub(super) fn of(op: &Op) -> Scope {
         Op::LocalMove(op) => names(&[(op.old_directory, &op.old_name), (op.new_directory, &op.new_name)]),
         Op::Exchange(op) => names(&[(op.directory, &op.name), (op.directory, &op.other_name)]),
         Op::LocalExchange(op) => names(&[(op.directory, &op.name), (op.other_directory, &op.other_name)]),
+        Op::LockVersion(pb::LockVersion { directory, entry: Some(entry), .. }) => {
+            names(&[(*directory, &entry.name)])
+        }
         Op::HardLink(op) => {
             names(&[(op.directory, &op.name), (op.new_directory, &op.new_name), (op.file, &Bytes::new())])
         }

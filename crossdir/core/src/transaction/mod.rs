@@ -206,6 +206,7 @@ fn impossible(transaction: TransactionId, step: &str, outcome: &Outcome) -> pb::
 fn crossdir_error(error: ShardError) -> CrossdirError {
     match error {
         ShardError::Malformed => CrossdirError::Malformed,
+        ShardError::ObjectLocked => CrossdirError::ObjectLocked,
         ShardError::NotFound => CrossdirError::NotFound,
         ShardError::Exists => CrossdirError::Exists,
         ShardError::NotDirectory => CrossdirError::NotDirectory,

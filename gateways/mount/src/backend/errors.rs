@@ -42,6 +42,7 @@ pub(crate) fn errno(error: &ClientError) -> Errno {
     match error {
         ClientError::Refused { .. } if error.is_over_quota() => Errno::DQUOT,
         ClientError::Refused { .. } if error.is_other_area() => Errno::XDEV,
+        ClientError::Refused { .. } if error.is_object_locked() => Errno::PERM,
         ClientError::Refused { kind, .. } => refusal(*kind),
         ClientError::Unreachable { .. } => Errno::TIMEDOUT,
         ClientError::Invalid(_) => Errno::INVAL,

@@ -17,6 +17,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         // As rename(2): nothing to do.
         return linked(one.target, 0, one.created_at);
     }
+    context.check_unlocked(one.version)?;
+    context.check_unlocked(other.version)?;
     let now = context.time;
     let names = [&op.name, &op.other_name].map(|name| context.other_name(directory, name));
     let [name, other_name] = names;

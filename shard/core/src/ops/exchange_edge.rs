@@ -17,6 +17,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if edge.target != op.target || edge.target == new.0 {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
+    context.check_unlocked(edge.version)?;
     let now = context.time;
     context.by.clone_from(&op.by);
     context.exchange(directory, &op.name, &edge, new, now, op.other.clone())?;

@@ -65,6 +65,7 @@ fn first_link<T: Table + ?Sized>(
     let (directory, mut directory_row) = context.directory(op.directory)?;
     let edge = context.free_edge(directory, &op.name, TransactionId(0))?;
     expect(file.0, Some(&edge), &op.name)?;
+    context.check_unlocked(edge.version)?;
     let version: Option<pb::FileRow> = schema::get(&*context.tx, &schema::file_key(file))?;
     let version = version.ok_or_else(|| ShardError::NotFound.with(format_args!("inode {file}")))?;
 

@@ -18,6 +18,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     areas::check_same(&row.areas, &other_row.areas)?;
     let other_edge = context.free_edge(other_directory, &op.other_name, TransactionId(0))?;
     expect(op.other_target, Some(&other_edge), &op.other_name)?;
+    context.check_unlocked(edge.version)?;
+    context.check_unlocked(other_edge.version)?;
     let now = context.time;
     let here = context.other_name(directory, &op.name);
     let there = context.other_name(other_directory, &op.other_name);

@@ -13,6 +13,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     let (from, from_row) = context.directory(op.old_directory)?;
     let edge = context.free_edge(from, &op.old_name, TransactionId(0))?;
     expect(op.target, Some(&edge), &op.old_name)?;
+    context.check_unlocked(edge.version)?;
     let (to, to_row) = context.directory(op.new_directory)?;
     areas::check_same(&from_row.areas, &to_row.areas)?;
     let replaced = context.replaceable(to, &op.new_name, target, op.replace, TransactionId(0))?;

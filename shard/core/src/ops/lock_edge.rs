@@ -16,6 +16,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     if edge.target != op.target {
         return Err(ShardError::Changed.with(quoted(&op.name)).into());
     }
+    // Only moves and exchanges lock the entry of a file.
+    context.check_unlocked(edge.version)?;
     context.lock_edge(directory, &op.name, edge, op.transaction)?;
     done()
 }

@@ -24,6 +24,7 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
         context.dead_edge(death, op.target, TransactionId(0))?
     };
     if row.owned {
+        context.check_unlocked(row.version.filter(|_| !removal.breaks_locks))?;
         let target = InodeId(row.target);
         if target.is_directory() {
             return Err(ShardError::IsDirectory.with(quoted(&op.name)).into());
@@ -56,6 +57,7 @@ pub(crate) fn step<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb:
     if !context.may_collect(&row, death.died_at, &removal)? {
         return Err(ShardError::Changed.with(format_args!("{} is still kept", quoted(&op.name))).into());
     }
+    context.check_unlocked(row.version.filter(|_| !removal.breaks_locks))?;
     context.purge_edge(death, &row, &removal)?;
     done()
 }

@@ -1,0 +1,145 @@
+//! Object locks and legal holds (SH-31, ADR 0081).
+//!
+//! A lock is in the entry that owns the file, so every operation that would take the file from that entry checks it when it is applied.
+//! Unlink and replace do not: the dead entry keeps both the file and the lock.
+//!
+//! A shard knows no inherited policies. So before its leader logs a lock, it asks the registry the [`questions`] of the request, and
+//! [`refuse`]s what that does not allow. [`Allowed`] remembers the answers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use eggs_machine::Table;
+use eggs_proto::access::Role;
+use eggs_proto::limits::BATCH_OPS_MAX;
+use eggs_proto::pb::write_op::Op;
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+
+use crate::context::{Context, Stop};
+use crate::rights::Rights;
+
+/// Dates are rounded up to this for the registry, so that a stream of uploads with one retention costs it one write in this time.
+const ROUNDING_NS: u64 = 60_000_000_000;
+/// For this long after the policy `object-lock` is unset, files can still be locked.
+const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+/// When this many directories are remembered, all are forgotten.
+const DIRECTORIES_MAX: usize = 4096;
+
+impl<T: Table + ?Sized> Context<'_, '_, T> {
+    /// Refuses to take a file from an entry that has this state.
+    pub fn check_unlocked(&self, state: Option<pb::VersionState>) -> Result<(), Stop> {
+        Ok(state.unwrap_or_default().check_unlocked(self.time)?)
+    }
+}
+
+/// The directory in which an operation adds a lock or a legal hold, and the date. Ending a legal hold needs no policy.
+fn locks_in(op: &pb::WriteOp) -> Option<(u64, u64)> {
+    let Some(Op::LockVersion(op)) = &op.op else { return None };
+    (op.until != 0 || op.legal_hold == Some(true)).then_some((op.directory, op.until))
+}
+
+/// What the registry must allow for a request: one question for each directory.
+pub fn questions(write: &pb::Write) -> Vec<pb::AllowLock> {
+    let mut dates = BTreeMap::<u64, u64>::new();
+    // `prepare` refuses longer requests.
+    for (directory, until) in write.ops.iter().take(BATCH_OPS_MAX).filter_map(locks_in) {
+        let latest = dates.entry(directory).or_default();
+        *latest = until.div_ceil(ROUNDING_NS).saturating_mul(ROUNDING_NS).max(*latest);
+    }
+    dates.into_iter().map(|(directory, until)| pb::AllowLock { directory, until }).collect()
+}
+
+/// Whether the registry may be asked for a user with grants. Its answer locks the cluster, even if the operation is refused later.
+///
+/// # Errors
+/// The user is not a writer of the directory, or the state cannot be read.
+pub fn check_writer<T: Table + ?Sized>(
+    view: &T,
+    reach: &pb::Reach,
+    directory: InodeId,
+) -> Result<(), pb::Error> {
+    let rights = Rights { reach, role: Role::Writer };
+    match crate::areas::of(view, directory).map_err(|error| ShardError::Internal.with(error))? {
+        Some(areas) if rights.covers(&areas) => Ok(()),
+        Some(_) => Err(rights.refusal()),
+        None => Err(ShardError::NotFound.with(format_args!("directory {directory}"))),
+    }
+}
+
+/// Marks the locks of a prepared command that are in one of the `refused` directories.
+pub fn refuse(command: &mut pb::ShardCommand, refused: &BTreeMap<u64, pb::Error>) {
+    for chosen in &mut command.ops {
+        if let Some((directory, _)) = chosen.op.as_ref().and_then(locks_in)
+            && let Some(refusal) = refused.get(&directory)
+        {
+            chosen.refused = Some(refusal.clone());
+        }
+    }
+}
+
+/// What the registry has allowed recently.
+#[derive(Debug, Default)]
+pub struct Allowed(BTreeMap<u64, Permission>);
+
+#[derive(Debug)]
+struct Permission {
+    asked_at: Time,
+    until: u64,
+}
+
+impl Allowed {
+    pub fn covers(&self, question: pb::AllowLock, now: Time) -> bool {
+        let known = self.0.get(&question.directory);
+        known.is_some_and(|known| now.since(known.asked_at) < REMEMBERED_FOR && question.until <= known.until)
+    }
+
+    pub fn add(&mut self, question: pb::AllowLock, asked_at: Time) {
+        if self.0.len() >= DIRECTORIES_MAX {
+            self.0.clear();
+        }
+        let until = self.0.get(&question.directory).map_or(0, |known| known.until).max(question.until);
+        self.0.insert(question.directory, Permission { asked_at, until });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lock(directory: u64, until: u64, legal_hold: Option<bool>) -> pb::WriteOp {
+        pb::WriteOp {
+            op: Some(Op::LockVersion(pb::LockVersion { directory, entry: None, until, legal_hold })),
+        }
+    }
+
+    #[test]
+    fn the_registry_is_asked_once_for_a_directory_and_not_for_the_end_of_a_hold() {
+        let ops = vec![
+            lock(1, ROUNDING_NS + 1, None),
+            lock(1, 5, None),
+            lock(2, 0, Some(true)),
+            lock(3, 0, Some(false)),
+            lock(4, u64::MAX, Some(false)),
+        ];
+        let asked = questions(&pb::Write { ops: ops.clone(), ..Default::default() });
+        let asked = Vec::from_iter(asked.iter().map(|question| (question.directory, question.until)));
+        assert_eq!(asked, [(1, 2 * ROUNDING_NS), (2, 0), (4, u64::MAX)]);
+
+        let ops = ops.into_iter().map(|op| pb::ChosenOp { op: Some(op), ..Default::default() }).collect();
+        let mut command = pb::ShardCommand { ops, ..Default::default() };
+        refuse(&mut command, &[1, 3].map(|directory| (directory, ShardError::Malformed.bare())).into());
+        let refused = Vec::from_iter(command.ops.iter().map(|op| op.refused.is_some()));
+        assert_eq!(refused, [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn an_answer_covers_earlier_dates_of_its_directory_for_a_short_time() {
+        let question = |directory, until| pb::AllowLock { directory, until };
+        let mut allowed = Allowed::default();
+        allowed.add(question(1, 100), Time(7));
+        assert!(allowed.covers(question(1, 100), Time(8)));
+        assert!(!allowed.covers(question(1, 101), Time(8)));
+        assert!(!allowed.covers(question(2, 0), Time(8)));
+        assert!(!allowed.covers(question(1, 0), Time(7).saturating_add(REMEMBERED_FOR)));
+    }
+}

@@ -1,0 +1,46 @@
+//! LockVersion: a version gets an object lock or a legal hold (SH-31, ADR 0081). The leader has asked the registry ([`crate::object_lock`]).
+
+use eggs_machine::Table;
+use eggs_proto::text::utc_minute;
+use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
+
+use crate::context::{Answer, Context, done};
+use crate::schema;
+use crate::versions::Version;
+
+pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb::LockVersion) -> Answer {
+    let entry = op.entry.as_ref().ok_or_else(|| ShardError::Malformed.with("a lock without its entry"))?;
+    // A lock on one name would not stop a write through another one.
+    if InodeId(entry.target).is_link() || InodeId(op.directory).is_anchor() {
+        return Err(ShardError::Malformed.with("a file with hard links cannot be locked").into());
+    }
+    let (directory, mut row) = context.directory_of_versions(op.directory)?;
+    let version = context.version(directory, entry)?;
+    let before = version.state();
+    let state = changed(before, op, context.time)?;
+    // The collector has not planned for the end of a legal hold, which has no date.
+    let is_released = before.has_legal_hold && !state.has_legal_hold && matches!(version, Version::Dead(..));
+    context.set_version_state(directory, version, state)?;
+    if is_released && row.visit > context.time.0 {
+        context.plan_visit(directory, &mut row, context.time)?;
+        context.put(schema::directory_key(directory), &row)?;
+    }
+    done()
+}
+
+fn changed(state: pb::VersionState, op: &pb::LockVersion, now: Time) -> Result<pb::VersionState, pb::Error> {
+    if state.is_marker {
+        return Err(ShardError::Malformed.with("a delete marker cannot be locked"));
+    }
+    if op.until != 0 && op.until < state.locked_until && now.0 < state.locked_until {
+        let code = ShardError::ObjectLocked;
+        let until = utc_minute(Time(state.locked_until));
+        let message = format!("{code}: the file is locked until {until}, and a lock cannot be shortened");
+        return Err(pb::Error { message, ..code.bare() });
+    }
+    Ok(pb::VersionState {
+        locked_until: state.locked_until.max(op.until),
+        has_legal_hold: op.legal_hold.unwrap_or(state.has_legal_hold),
+        ..state
+    })
+}
