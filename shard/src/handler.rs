@@ -1,5 +1,6 @@
 //! Answers requests, whatever transport they came by.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use eggs_shard_core::quota::Lack;
 use eggs_shard_core::read_mode::ReadKind;
 use eggs_shard_core::shared_holds::{Admission, WRITE_WAIT_MAX};
 use eggs_shard_core::{
-    Admitted, Cluster, admit, check_room, holds, limited_purge, locked, prepare, settings,
+    Admitted, Cluster, admit, check_room, holds, limited_purge, locked, object_lock, prepare, settings,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -32,6 +33,7 @@ use crate::load::Subject;
 use crate::readers::Readers;
 
 mod acts;
+mod object_locks;
 mod reads;
 
 /// A write with this many operations waits while the store is busy with others like it.
@@ -54,6 +56,8 @@ struct Writer {
     authorized: bool,
     reach: Reach,
     locks: Option<pb::PurgeCheck>,
+    /// By directory, why no file may be locked there.
+    refused_locks: BTreeMap<u64, pb::Error>,
     /// `None` in a cluster without quotas.
     bill: Option<Mutex<Bill>>,
 }
@@ -82,6 +86,7 @@ pub(crate) struct Handler {
     pub(crate) registry: Arc<OnceLock<Registry>>,
     pub(crate) loads: Arc<Loads>,
     pub(crate) credit: Arc<Credit>,
+    pub(crate) allowed_locks: Arc<Mutex<object_lock::Allowed>>,
 }
 
 impl Handler {
@@ -147,12 +152,13 @@ impl Handler {
         write: pb::Write,
     ) -> Result<Answer, pb::Error> {
         let locks = if authorized || reach.is_some() { None } else { self.locks(&write).await? };
+        let refused_locks = self.refused_locks(shard, &write, &reach).await?;
         let reach = match reach {
             Some(reach) => Some(self.with_purges(reach, &write).await?),
             None => None,
         };
         let bill = self.bill(header, &write).await?.map(Mutex::new);
-        let writer = Arc::new(Writer { caller, authorized, reach, locks, bill });
+        let writer = Arc::new(Writer { caller, authorized, reach, locks, refused_locks, bill });
         let reply = self.attempts(shard, header, &writer, &write).await;
         if let Some((bill, registry)) = writer.bill.as_ref().zip(self.registry.get()) {
             match &reply {
@@ -397,6 +403,7 @@ impl Writer {
         if let Some(checked) = &self.locks {
             locked::guard(&mut command, checked);
         }
+        object_lock::refuse(&mut command, &self.refused_locks);
         let by = self.caller.name().to_string();
         // Only reads go by the ways.
         let reach = self.reach.as_deref().map(|reach| pb::Reach { ways: Vec::new(), ..reach.clone() });

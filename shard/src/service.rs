@@ -67,6 +67,7 @@ impl StoreService for Service {
             registry: Arc::default(),
             loads: Arc::clone(store.loads()),
             credit: Arc::new(Credit::new(store.handle().clone())),
+            allowed_locks: Arc::default(),
         };
         Ok(Service { handler, cluster, uncounted: Notify::new(), store })
     }

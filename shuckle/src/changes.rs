@@ -106,6 +106,7 @@ pub(crate) fn object(op: &Op) -> Option<String> {
         | Op::PutPin(_)
         | Op::ListPins(_)
         | Op::CheckPurge(_)
+        | Op::AllowLock(_)
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)

@@ -23,7 +23,7 @@ use eggs_proto::access::{Caller, Needs, Role};
 use eggs_proto::limits::{PROTOCOL_VERSION, USER_NAME_BYTES_MAX};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, Message, RegistryError, ServiceError, SessionId, Time, pb};
+use eggs_proto::{ClusterId, InodeId, Message, RegistryError, ServiceError, SessionId, Time, pb};
 use eggs_replica::{Joined, Shell, ShellOptions, Store, Unanswered};
 use eggs_shuckle_core::{
     Admitted, Health, SharedMap, Step, WriteId, admit, audited, backups, bind_to_secret, limited,
@@ -192,6 +192,9 @@ impl Registry {
             if is_limited { Some(Box::pin(self.in_directory(&mut op, &caller)).await?) } else { None };
         if let Op::NoteChange(note) = &mut op {
             Box::pin(self.add_path(note)).await;
+        }
+        if let Op::AllowLock(op) = &op {
+            Box::pin(self.inner.directories.check_object_lock(InodeId(op.directory))).await?;
         }
         let changed = changes::object(&op);
         let entry = changes::entry(&op, &caller, has_secret, address_of(extensions).filter(|_| !passed_on));

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use eggs_proto::limits::{HEARTBEAT_INTERVAL, LEVEL_PAST, PROTOCOL_VERSION};
 use eggs_proto::pb::registry_reply::Result as Answer;
 use eggs_proto::pb::registry_request::Op;
-use eggs_proto::{ClusterId, pb};
+use eggs_proto::{ClusterId, RegistryError, ServiceError as _, pb};
 use eggs_wire_core::ask::Strategy;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +39,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the registry may read whole trees, or the way to a directory, for its answer.
 fn is_long(op: &Op) -> bool {
-    matches!(op, Op::CheckPurge(_) | Op::NoteChange(_))
+    matches!(op, Op::CheckPurge(_) | Op::AllowLock(_) | Op::NoteChange(_))
         || matches!(op, Op::TakeCredit(op) if !op.measures.is_empty())
 }
 
@@ -160,6 +160,24 @@ impl Registry {
     /// Why there is no answer, for people.
     pub async fn check_locks(&self, entries: Vec<pb::DeadEntry>) -> Result<pb::PurgeCheck, String> {
         self.check(pb::CheckPurge { entries, only_locks: true, ..Default::default() }).await
+    }
+
+    /// Asks whether files of a directory may be locked (ADR 0081). Returns why not, for people.
+    ///
+    /// # Errors
+    /// Why there is no answer, for people.
+    pub async fn allow_lock(&self, op: pb::AllowLock) -> Result<Option<String>, String> {
+        let op = Op::AllowLock(op);
+        match Box::pin(self.replicas.ask(&self.header(), &op, CALL, CHECK_TIMEOUT)).await {
+            Ok((_, Answer::Registered(_))) => Ok(None),
+            Ok((address, _)) => Err(format!("unexpected reply from {address}")),
+            Err(RegistryCallError::Refused { error, .. })
+                if error.code == RegistryError::Malformed.code() =>
+            {
+                Ok(Some(error.message))
+            }
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Asks the keeper of quotas.

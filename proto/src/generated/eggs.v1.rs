@@ -7317,6 +7317,8 @@ pub struct JobProgress {
     pub spared_for_other_names: u64,
     #[prost(uint64, tag = "270")]
     pub spared_for_locked_snapshots: u64,
+    #[prost(uint64, tag = "521")]
+    pub spared_for_object_locks: u64,
 }
 /// Adds a job (id 0), or ends one. Answers job. Needs the cluster secret, but for a job that collects what is due.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7410,6 +7412,9 @@ pub struct ListPinsReply {
     /// As in RegistryMetaRow.
     #[prost(fixed64, tag = "240")]
     pub purge_fence: u64,
+    /// As in RegistryMetaRow, but 0 once that instant has passed.
+    #[prost(fixed64, tag = "521")]
+    pub objects_locked_until: u64,
 }
 /// Asks which of these entries are still needed, also by what a user with grants cannot see. At most `BATCH_OPS_MAX`.
 #[derive(Clone, PartialEq, ::prost::Message)]

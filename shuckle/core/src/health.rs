@@ -224,6 +224,7 @@ impl Health {
             Op::DeletePin(op) => pins::request(view, Command::DeletePin(op.clone())),
             // These are read with `list_pins`, after the others have confirmed that this one still leads.
             Op::CheckPurge(_) => Err(RegistryError::Internal.with("the shell checks purges").into()),
+            Op::AllowLock(op) => crate::locked::allow(view, op),
             Op::ListPins(_) => Err(RegistryError::Internal.with("snapshots are read by `list_pins`").into()),
             Op::PauseCollection(op) => pins::request(view, Command::PauseCollection(*op)),
             Op::RegisterMount(op) => self.register_mount(op, None, now),

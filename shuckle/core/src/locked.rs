@@ -1,19 +1,29 @@
-//! Locked snapshots in the registry (BK-7, ADR 0061).
+//! Locked snapshots (BK-7, ADR 0061) and object locks (ADR 0081) in the registry.
 //!
 //! A lock is a date in the row of its snapshot, and is stored nowhere else: shards and the coordinator ask before each purge by a login.
+//! Object locks are in the shards, which say here until when they have any.
+//!
 //! While any lock holds, the requests that could destroy contents in other ways need the cluster secret ([`guarded`]).
 
-use eggs_machine::{Table, TableError};
+use std::collections::BTreeSet;
+
+use eggs_machine::{Table, TableError, Tx};
 use eggs_proto::flags::{LOST, STALE};
+use eggs_proto::limits::LEVEL_NEEDS;
 use eggs_proto::locked::needs_secret;
-use eggs_proto::{RegistryError, ServiceError, Time, pb};
+use eggs_proto::text::utc_minute;
+use eggs_proto::{Message, RegistryError, ServiceError, Time, pb};
 use pb::change_backups::Change as BackupChange;
 use pb::change_export::Change as ExportChange;
+use pb::registry_command::Command;
+use pb::registry_reply::Result as Reply;
 use pb::registry_request::Op;
 
 use crate::backups::settings::gives_up_backups;
-use crate::health::Health;
+use crate::health::{Health, Step};
+use crate::machine::Stop;
 use crate::pins::list_pins;
+use crate::schema;
 
 pub(crate) fn holds(pin: &pb::Pin, now: Time) -> bool {
     now.0 < pin.locked_until
@@ -42,6 +52,45 @@ pub fn longest_lock<T: Table + ?Sized>(view: &T, now: Time) -> Result<Option<pb:
 /// As [`longest_lock`], of snapshots that were read.
 pub fn longest_of(all: &pb::ListPinsReply) -> Option<&pb::Pin> {
     all.pins.iter().filter(|pin| pin.is_locked()).max_by_key(|pin| pin.locked_until)
+}
+
+/// What is locked in the cluster, for people. `None`: nothing is.
+pub fn lock_text(all: &pb::ListPinsReply) -> Option<String> {
+    let of_objects = || {
+        let until = Time(all.objects_locked_until);
+        (!until.is_unset()).then(|| format!("files have object locks until {}", utc_minute(until)))
+    };
+    longest_of(all).map(pb::Pin::lock_text).or_else(of_objects)
+}
+
+/// The step for [`pb::AllowLock`], once the shell has found the directory's policy.
+pub(crate) fn allow<T: Table + ?Sized>(view: &T, op: &pb::AllowLock) -> Result<Step, Stop> {
+    if op.until <= meta_with_locks(view)?.objects_locked_until {
+        return Ok(Step::Answer(Reply::Registered(pb::Registered::default())));
+    }
+    Ok(Step::Log(pb::RegistryCommand {
+        command: Some(Command::RaiseObjectsLockedUntil(op.until)),
+        audit: None,
+    }))
+}
+
+pub(crate) fn raise_for_objects<T: Table + ?Sized>(tx: &mut Tx<'_, T>, until: u64) -> Result<Reply, Stop> {
+    let mut meta = meta_with_locks(&*tx)?;
+    meta.objects_locked_until = meta.objects_locked_until.max(until);
+    tx.put(schema::META, meta.encode_to_vec())?;
+    Ok(Reply::Registered(pb::Registered::default()))
+}
+
+fn meta_with_locks<T: Table + ?Sized>(view: &T) -> Result<pb::RegistryMetaRow, Stop> {
+    let meta = schema::meta(view)?.filter(|meta| meta.level >= LEVEL_NEEDS);
+    Ok(meta.ok_or_else(|| RegistryError::Malformed.with("command"))?)
+}
+
+/// The answer to [`pb::CheckPurge`] while only files are locked, which shards check themselves. It says so, because ending a loan
+/// could destroy what a locked file borrows. Such an answer must have the instants of all snapshots.
+pub fn with_object_locks(entries: &[pb::DeadEntry], all: &pb::ListPinsReply, lock: String) -> pb::PurgeCheck {
+    let instants = BTreeSet::from_iter(all.pins.iter().map(|pin| pin.instant));
+    pb::PurgeCheck { lock, pinned: Vec::from_iter(instants), ..without_locks(entries, all.purge_fence) }
 }
 
 /// The answer to [`pb::CheckPurge`] while no lock exists. An entry that dies after the fence could be in a snapshot that is locked before
@@ -84,7 +133,7 @@ impl Health {
         time: Time,
     ) -> Result<Option<pb::Error>, TableError> {
         let Some(purpose) = guarded(op) else { return Ok(None) };
-        let Some(pin) = longest_lock(view, time)? else { return Ok(None) };
+        let Some(lock) = lock_text(&list_pins(view, time)?) else { return Ok(None) };
         if let Op::ChangeBackups(op) = op
             && !gives_up_backups(view, op)?
         {
@@ -98,7 +147,7 @@ impl Health {
                 return Ok(None);
             }
         }
-        let message = needs_secret(purpose, &pin.lock_text());
+        let message = needs_secret(purpose, &lock);
         Ok(Some(pb::Error { message, ..RegistryError::Unauthorized.bare() }))
     }
 }
@@ -107,9 +156,6 @@ impl Health {
 mod tests {
     use eggs_machine::MemoryTable;
     use eggs_proto::InodeId;
-    use eggs_proto::limits::LEVEL_NEEDS;
-    use pb::registry_command::Command;
-    use pb::registry_reply::Result as Reply;
 
     use super::*;
     use crate::access::tests::upgraded_cluster;
@@ -175,6 +221,28 @@ mod tests {
         assert!(crate::pins::request(&table, put(NOW, 0, NOW + HOUR)).is_err());
         apply(&mut table, NOW, put(NOW, 0, NOW + HOUR));
         assert_eq!(longest_lock(&table, Time(NOW)).unwrap(), None, "replicas of 0.3.0 store none");
+    }
+
+    #[test]
+    fn the_cluster_is_locked_until_the_last_object_lock_ends() {
+        let mut table = cluster_at(LEVEL_NEEDS);
+        let lock_at = |table: &MemoryTable, now: u64| lock_text(&list_pins(table, Time(now)).unwrap());
+        assert_eq!(lock_at(&table, NOW), None);
+        for until in [NOW + 2 * HOUR, NOW + HOUR] {
+            apply(&mut table, NOW, Command::RaiseObjectsLockedUntil(until));
+        }
+        assert_eq!(
+            lock_at(&table, NOW + HOUR).unwrap(),
+            "files have object locks until 2023-11-15 00:13 UTC"
+        );
+        assert_eq!(lock_at(&table, NOW + 2 * HOUR), None);
+        let is_logged =
+            |until| matches!(allow(&table, &pb::AllowLock { directory: 1, until }), Ok(Step::Log(_)));
+        assert_eq!([0, NOW + 2 * HOUR, NOW + 3 * HOUR].map(is_logged), [false, false, true]);
+
+        let mut older = cluster_at(LEVEL_NEEDS - 1);
+        apply(&mut older, NOW, Command::RaiseObjectsLockedUntil(NOW + HOUR));
+        assert_eq!(lock_at(&older, NOW), None, "replicas of 0.3.0 store nothing");
     }
 
     #[test]

@@ -78,6 +78,7 @@ impl Machine for RegistryMachine {
             Some(Command::PutPin(op)) => pins::put(tx, time, op),
             Some(Command::DeletePin(op)) => pins::delete(tx, time, &op),
             Some(Command::RaisePurgeFence(until)) => pins::raise_fence(tx, until),
+            Some(Command::RaiseObjectsLockedUntil(until)) => crate::locked::raise_for_objects(tx, until),
             Some(Command::NoteQuotas(_)) => crate::credit::note_quotas(tx),
             Some(Command::PauseCollection(op)) => pause_collection(tx, op),
             Some(Command::AddUser(op)) => users::add(tx, time, &op),
@@ -147,6 +148,7 @@ fn found<T: Table + ?Sized>(tx: &mut Tx<'_, T>, time: Time, op: &pb::FoundCluste
         has_quotas: false,
         replicas_at_first: 0,
         next_expiry: 0,
+        objects_locked_until: 0,
     };
     tx.put(schema::META, row.encode_to_vec())?;
     Ok(Reply::Hello(hello_of(row)))

@@ -34,8 +34,10 @@ pub fn list_pins<T: Table + ?Sized>(view: &T, now: Time) -> Result<pb::ListPinsR
     for pin in pins.iter_mut().filter(|pin| !locked::holds(pin, now)) {
         pin.locked_until = 0;
     }
-    let purge_fence = schema::meta(view)?.map_or(0, |meta| meta.purge_fence);
-    Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence })
+    let pb::RegistryMetaRow { purge_fence, objects_locked_until, .. } =
+        schema::meta(view)?.unwrap_or_default();
+    let objects_locked_until = if now.0 < objects_locked_until { objects_locked_until } else { 0 };
+    Ok(pb::ListPinsReply { pins, read_at: now.0, is_partial: false, purge_fence, objects_locked_until })
 }
 
 /// The command, if any, that must be applied before the snapshots are read for a purge of what died `until` then.

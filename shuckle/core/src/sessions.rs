@@ -96,6 +96,7 @@ pub fn is_write(op: &Op) -> bool {
         | Op::ListBadBlocks(_)
         | Op::ListPins(_)
         | Op::CheckPurge(_)
+        | Op::AllowLock(_)
         | Op::RegisterMount(_)
         | Op::ListMounts(_)
         | Op::GetPass(_)

@@ -1,4 +1,4 @@
-//! What snapshots and their locks keep from purges and from other requests.
+//! What snapshots, their locks and object locks keep from purges and from other requests.
 
 use std::sync::Arc;
 
@@ -56,9 +56,12 @@ impl Registry {
             self.fence_purge(Time(until)).await?;
             all = self.pins(None).await?;
         }
-        let Some(lock) = locked::longest_of(&all).map(pb::Pin::lock_text) else {
+        let Some(lock) = locked::lock_text(&all) else {
             return Ok(locked::without_locks(&op.entries, all.purge_fence));
         };
+        if locked::longest_of(&all).is_none() {
+            return Ok(locked::with_object_locks(&op.entries, &all, lock));
+        }
         let checked = self.inner.purges.check_locks(&self.inner.directories, op, all).await?;
         Ok(pb::PurgeCheck { lock, ..checked })
     }
