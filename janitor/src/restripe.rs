@@ -232,6 +232,7 @@ fn spared(progress: &mut pb::JobProgress, need: Need, level: u32) -> &mut u64 {
         Need::HardLink => &mut progress.spared_for_links,
         Need::Borrower => &mut progress.spared_for_borrowers,
         Need::LockedSnapshot => &mut progress.spared_for_locked_snapshots,
+        Need::ObjectLock => &mut progress.spared_for_object_locks,
         Need::Snapshot => &mut progress.spared_for_snapshots,
         Need::Name | Need::Retention | Need::OldName | Need::InUse => &mut progress.spared_for_other_names,
     }

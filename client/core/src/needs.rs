@@ -11,7 +11,7 @@ pub mod open_files;
 pub mod redundancy;
 
 use eggs_proto::names::REPLACED;
-use eggs_proto::pb::{Attributes, DeadEntry, Entry, Pin};
+use eggs_proto::pb::{Attributes, DeadEntry, Entry, Pin, VersionState};
 use eggs_proto::{InodeId, Time};
 
 use crate::retention::{Rule, Verdict};
@@ -36,11 +36,13 @@ pub enum Need {
     Snapshot,
     /// A program writes, reads or follows it.
     InUse,
+    /// Its entry has an object lock or a legal hold, which shards check themselves (SH-31). It keeps its redundancy, too.
+    ObjectLock,
 }
 
 impl Need {
-    /// If a version has several needs, the first is reported.
-    pub const ALL: [Need; 8] = [
+    /// If a version has several needs, the first is reported. An object lock is last, so a purge that breaks locks may take what it names.
+    pub const ALL: [Need; 9] = [
         Need::Name,
         Need::Retention,
         Need::HardLink,
@@ -49,6 +51,7 @@ impl Need {
         Need::InUse,
         Need::OldName,
         Need::Borrower,
+        Need::ObjectLock,
     ];
 
     /// Its name in messages between programs, and in JSON.
@@ -62,6 +65,7 @@ impl Need {
             Need::LockedSnapshot => "locked_snapshot",
             Need::Snapshot => "snapshot",
             Need::InUse => "in_use",
+            Need::ObjectLock => "object_lock",
         }
     }
 
@@ -76,6 +80,7 @@ impl Need {
             Need::LockedSnapshot => "a locked snapshot",
             Need::Snapshot => "a snapshot",
             Need::InUse => "a running program",
+            Need::ObjectLock => "an object lock",
         }
     }
 }
@@ -124,21 +129,23 @@ impl Destroyer {
                 | Need::HardLink
                 | Need::LockedSnapshot
                 | Need::Snapshot
-                | Need::InUse => Duty::Spare,
+                | Need::InUse
+                | Need::ObjectLock => Duty::Spare,
             },
             Destroyer::Restripe | Destroyer::Tiering => match need {
                 Need::InUse => Duty::KeepContents,
                 // People archive files by moving them, and history alone must not keep the disks full.
                 Need::OldName if self == Destroyer::Tiering => Duty::KeepContents,
                 // A bucket loses nothing, and no login can remove it while there is a lock.
-                Need::LockedSnapshot if self == Destroyer::Tiering => Duty::KeepContents,
+                Need::LockedSnapshot | Need::ObjectLock if self == Destroyer::Tiering => Duty::KeepContents,
                 Need::Name
                 | Need::LockedSnapshot
                 | Need::Retention
                 | Need::OldName
                 | Need::HardLink
                 | Need::Borrower
-                | Need::Snapshot => Duty::KeepRedundancy,
+                | Need::Snapshot
+                | Need::ObjectLock => Duty::KeepRedundancy,
             },
         }
     }
@@ -152,6 +159,7 @@ pub enum Reason {
     HardLink,
     Snapshot(Pin),
     InUse(Time),
+    ObjectLock(VersionState),
 }
 
 impl Reason {
@@ -163,6 +171,7 @@ impl Reason {
             Reason::Snapshot(pin) if pin.is_locked() => Need::LockedSnapshot,
             Reason::Snapshot(_) => Need::Snapshot,
             Reason::InUse(_) => Need::InUse,
+            Reason::ObjectLock(_) => Need::ObjectLock,
         }
     }
 }
@@ -183,6 +192,8 @@ pub struct DeadName {
     pub is_outside: bool,
     /// See [`is_replaced`].
     pub is_replaced: bool,
+    /// It has the object lock, if the entry owns its file.
+    pub state: VersionState,
 }
 
 impl DeadName {
@@ -197,7 +208,7 @@ impl DeadName {
     ) -> DeadName {
         let created_at = Time(entry.created_at);
         let died_at = Time(entry.died_at);
-        let kept_until = match rule.judge(created_at, died_at, newer, now) {
+        let kept_until = match rule.judge(entry, newer, now) {
             Verdict::Stays(until) => Some(until),
             Verdict::Goes | Verdict::Pinned(_) => None,
         };
@@ -216,6 +227,7 @@ impl DeadName {
             is_covered: false,
             is_outside: false,
             is_replaced: is_replaced(entry),
+            state: entry.state(),
         }
     }
 
@@ -275,6 +287,8 @@ impl Version {
             Need::LockedSnapshot => self.pins().find(|pin| pin.is_locked()).cloned().map(Reason::Snapshot),
             Need::Snapshot => self.pins().next().cloned().map(Reason::Snapshot),
             Need::InUse => self.in_use_until(destroyer).filter(|&until| until > now).map(Reason::InUse),
+            Need::ObjectLock => (self.name.owned && self.name.state.is_locked(now))
+                .then_some(Reason::ObjectLock(self.name.state)),
         })
     }
 

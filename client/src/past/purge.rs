@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use eggs_client_core::needs::is_replaced_name;
 use eggs_client_core::needs::open_files::REPORTED_WITHIN;
+use eggs_client_core::needs::{Need, is_replaced_name};
 use eggs_proto::limits::BATCH_OPS_MAX;
 use eggs_proto::pb::write_op;
 use eggs_proto::{InodeId, Time, pb};
@@ -17,6 +17,24 @@ use crate::upkeep::{Keepers, PurgeCheck, Upkeep};
 
 /// For each entry of a purge, why it was spared, if it was.
 type Outcomes = Vec<Result<Option<pb::Spared>>>;
+
+/// What a purge does about object locks and legal holds.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnLock {
+    Spare,
+    /// Servers refuse this without the cluster secret.
+    Break,
+}
+
+impl OnLock {
+    /// A lock is reported only if nothing else needs the entry ([`Need::ALL`]).
+    fn apply_to(self, outcomes: &mut Outcomes) {
+        for spared in outcomes.iter_mut().flatten() {
+            spared.take_if(|spared| self == OnLock::Break && spared.need == Need::ObjectLock.name());
+        }
+    }
+}
 
 impl Death {
     /// Whether the directory's shard can purge it without the coordinator.
@@ -48,7 +66,7 @@ impl Client {
     ///
     /// # Errors
     /// `NotFound`: it is gone already. `NotEmpty`: dead entries are left in the directory. `NotOwned`: the
-    /// directory lives again. `Other`: it is still needed, and the reason says by what: a snapshot, another client that has it open,
+    /// directory lives again. `Other`: it is still needed, and the reason says by what: a snapshot, an object lock, another client that has it open,
     /// another hard link, or the retention of a former name outside the grants of this user.
     pub fn purge<'a>(&'a self, death: &'a Death) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
@@ -63,12 +81,16 @@ impl Client {
         directory: InodeId,
         deaths: &'a [Death],
     ) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move { refusals(self.purge_within(directory, deaths, 1, None, Instant::now()).await) })
+        Box::pin(async move {
+            refusals(self.purge_within(directory, deaths, 1, None, Instant::now(), OnLock::Spare).await)
+        })
     }
 
     /// Removes nothing, and returns the refusals of [`Client::purge_many`] for entries that are still needed.
     pub fn check_purge<'a>(&'a self, deaths: &'a [Death]) -> BoxFuture<'a, Vec<Result<()>>> {
-        Box::pin(async move { refusals(self.check_purge_within(deaths, 1, None, Instant::now()).await) })
+        Box::pin(async move {
+            refusals(self.check_purge_within(deaths, 1, None, Instant::now(), OnLock::Spare).await)
+        })
     }
 
     /// As [`Client::purge_many`], as a part of a purge that `began` then, and covers this many `links` of the file whose versions these are.
@@ -83,6 +105,7 @@ impl Client {
         links: u32,
         top: Option<InodeId>,
         began: Instant,
+        on_lock: OnLock,
     ) -> BoxFuture<'a, Outcomes> {
         Box::pin(async move {
             if let Err(error) = self.await_reports(deaths).await {
@@ -90,7 +113,12 @@ impl Client {
             }
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
             let until = deaths.iter().map(|death| death.died_at).max().unwrap_or_default();
-            let (mut outcomes, removal) = self.check_needs(deaths, links, top, began, until).await;
+            let (mut outcomes, mut removal) = self.check_needs(deaths, links, top, began, until).await;
+            on_lock.apply_to(&mut outcomes);
+            // Earlier levels have no locks, and their replicas would store different commands.
+            if on_lock == OnLock::Break && self.shared.map().has_level_needs {
+                removal.get_or_insert_default().breaks_locks = true;
+            }
             let unneeded =
                 deaths.iter().zip(&mut outcomes).filter(|(_, outcome)| matches!(outcome, Ok(None)));
             let (local, others): (Vec<_>, Vec<_>) = unneeded.partition(|(death, _)| death.is_local());
@@ -117,10 +145,13 @@ impl Client {
         links: u32,
         top: Option<InodeId>,
         began: Instant,
+        on_lock: OnLock,
     ) -> BoxFuture<'a, Outcomes> {
         Box::pin(async move {
             let _withdrawn = self.shared.withdraw_uses(targets(deaths)).await;
-            self.check_needs(deaths, links, top, began, Time::ZERO).await.0
+            let (mut outcomes, _) = self.check_needs(deaths, links, top, began, Time::ZERO).await;
+            on_lock.apply_to(&mut outcomes);
+            outcomes
         })
     }
 

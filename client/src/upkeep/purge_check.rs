@@ -306,6 +306,10 @@ impl PurgeCheck<'_> {
                 "another hard link keeps this version; purge a directory that has all its names"
             }
             Reason::InUse(_) => "a program has it open",
+            Reason::ObjectLock(state) => {
+                let lock = state.lock_text(self.upkeep.client.now());
+                return lock.unwrap_or_else(|| "the file was locked until just now".to_owned());
+            }
         };
         message.to_owned()
     }

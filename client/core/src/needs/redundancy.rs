@@ -20,7 +20,7 @@ const INLINE: u32 = u32::MAX;
 pub struct Claim {
     pub need: Need,
     /// With those that its place inherits. `None`: the need asks for all that the version has, because its place is not known or
-    /// it is a locked snapshot.
+    /// it is a lock.
     pub policies: Option<Policies>,
 }
 

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use eggs_trees::{ClusterPath, ErrorKind, Moment, Progress, PurgeOnly, PurgeOptions, Purged, times};
 use serde::Serialize;
 
-use crate::args::JsonFlag;
+use crate::args::{JsonFlag, SecretArgs};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::{JsonPath, count, counts, size};
@@ -19,8 +19,8 @@ use crate::progress;
 /// PATH is a directory that exists, everything that was deleted in it and below is purged. Nothing that exists now is
 /// touched.
 ///
-/// What is still needed is spared, and the command says why: what a snapshot has, what a program has open, a file that retention
-/// keeps under a former name outside your grants, what was replaced by publishing outside PATH, and old versions of a file with a
+/// What is still needed is spared, and the command says why: what a snapshot has, a locked file, what a program has open, a file
+/// that retention keeps under a former name outside your grants, what was replaced by publishing outside PATH, and old versions of a file with a
 /// hard link outside PATH.
 ///
 /// Purged names disappear from history, too, and cannot be restored. Their space becomes free, except for files whose contents
@@ -39,6 +39,11 @@ pub struct Purge {
     /// What to purge if PATH exists, and others with this name were deleted
     #[arg(long, value_name = "WHAT")]
     only: Option<Only>,
+    /// Also files with an object lock or a legal hold. Needs the cluster secret
+    #[arg(long)]
+    break_locks: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
     /// Purge, instead of counting only
     #[arg(long)]
     yes: bool,
@@ -80,7 +85,11 @@ struct JsonReport {
 impl Purge {
     pub async fn run(self, context: &Context) -> Outcome {
         let progress = Progress::new();
-        let trees = context.trees().await?.progress(&progress);
+        let trees = match self.break_locks {
+            true => context.printing(&context.daemon(&self.secret).await?, |_, _| Ok(())),
+            false => context.trees().await?,
+        };
+        let trees = trees.progress(&progress);
         let before = match &self.before {
             Some(before) => Some(before.limit(trees.client(), std::slice::from_ref(&self.path)).await?),
             None => None,
@@ -89,8 +98,12 @@ impl Purge {
             Only::Name => PurgeOnly::Name,
             Only::Below => PurgeOnly::Below,
         });
-        let options =
-            PurgeOptions::new().older_than(self.older_than).before(before).only(only).dry_run(!self.yes);
+        let options = PurgeOptions::new()
+            .older_than(self.older_than)
+            .before(before)
+            .only(only)
+            .dry_run(!self.yes)
+            .break_locks(self.break_locks);
         let (purged, error) = match progress::beside(&progress, trees.purge(&self.path, &options)).await {
             Ok(purged) => (purged, None),
             Err(failed)

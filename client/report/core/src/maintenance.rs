@@ -155,6 +155,7 @@ impl Job {
             ("borrower", progress.spared_for_borrowers),
             ("snapshot", progress.spared_for_snapshots),
             ("locked_snapshot", progress.spared_for_locked_snapshots),
+            ("object_lock", progress.spared_for_object_locks),
             ("old_name", progress.spared_for_other_names),
         ];
         Job {

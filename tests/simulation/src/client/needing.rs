@@ -55,8 +55,9 @@ impl Workload {
 
     /// A run with the bug against a need has only that need, so no other can catch the bug.
     fn some_need(&self) -> Need {
-        let planted = Need::ALL.into_iter().find(|&need| self.port().cluster.bug == Some(Bug::against(need)));
-        planted.unwrap_or_else(|| Need::ALL[self.port().below(Need::ALL.len())])
+        let needs = Vec::from_iter(Need::ALL.into_iter().filter(|&need| Bug::against(need).is_some()));
+        let planted = needs.iter().find(|&&need| self.port().cluster.bug == Bug::against(need));
+        *planted.unwrap_or_else(|| &needs[self.port().below(needs.len())])
     }
 
     async fn play(&self, need: Need) -> Option<()> {
@@ -75,6 +76,7 @@ impl Workload {
             Need::LockedSnapshot => self.delete_locked(&case).await?,
             Need::Snapshot => self.delete_pinned(&case).await?,
             Need::InUse => self.delete_open(&case).await?,
+            Need::ObjectLock => return None,
         };
         let contents = self.common.history.borrow().contents(self.common.seed, maker)?.into();
         let promise = Promise { need, access, file, mode: Self::attributes(maker).mode, contents };
@@ -165,7 +167,7 @@ impl Workload {
     async fn name_in_new(&self, parent: InodeId, keep_ns: u64) -> Option<Edge> {
         let directory = self.make(self.trap_name(parent), Way::Any).await?;
         let set = Some(pb::Kept { keep_ns: Some(keep_ns), ..Default::default() });
-        let op = pb::SetRetention { directory: directory.0, set, unset: Vec::new(), now: true };
+        let op = pb::SetRetention { directory: directory.0, set, now: true, ..Default::default() };
         self.acknowledged(directory, Op::SetRetention(op)).await?;
         self.common.purgeable.borrow_mut().extend((keep_ns == 0).then_some(directory));
         Some(self.trap_name(directory))

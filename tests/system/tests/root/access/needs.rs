@@ -6,7 +6,8 @@
 use std::time::{Duration, Instant};
 
 use eggs_client::{
-    Client, Death, Durable, FileReader, InUse, KeptPast, ListOptions, MoreAttributes, Replace, Snapshot,
+    Client, Death, Durable, FileReader, InUse, KeptPast, Lifetime, LifetimeChange, ListOptions, LockChange,
+    MoreAttributes, Replace, Snapshot, VersioningChange,
 };
 use eggs_client_core::needs::{Destroyer, Duty, Need};
 use eggs_proto::access::Role;
@@ -38,7 +39,7 @@ enum Door {
     CommandOfMember,
     /// Without any check by the client, as from one of 0.3.0.
     RequestWithGrant,
-    /// The same by an admin of the cluster, whom servers stop only for locked snapshots (BK-7).
+    /// The same by an admin of the cluster, whom servers stop only for locks (BK-7, SH-31).
     RequestOfAdmin,
     Janitor,
     /// The janitor, under a quota that allows no history.
@@ -66,6 +67,8 @@ fn doors(destroyer: Destroyer) -> &'static [Door] {
 enum Case {
     Renamed,
     Retained,
+    /// Only the policy `versioning` keeps it.
+    Versioned,
     Moved,
     LivingLink,
     DeletedLink,
@@ -80,18 +83,21 @@ enum Case {
     ReaderWithSharedHold,
     /// As a mount has for what it writes or follows.
     Guard,
+    ObjectLock,
+    LegalHold,
 }
 
 fn cases(need: Need) -> &'static [Case] {
     match need {
         Need::Name => &[Case::Renamed],
-        Need::Retention => &[Case::Retained],
+        Need::Retention => &[Case::Retained, Case::Versioned],
         Need::OldName => &[Case::Moved],
         Need::HardLink => &[Case::LivingLink, Case::DeletedLink],
         Need::Borrower => &[Case::Copied],
         Need::LockedSnapshot => &[Case::LockOfName, Case::LockOfOldName],
         Need::Snapshot => &[Case::SnapshotOfRoot, Case::SnapshotOfOldName],
         Need::InUse => &[Case::Reader, Case::ReaderWithHold, Case::ReaderWithSharedHold, Case::Guard],
+        Need::ObjectLock => &[Case::ObjectLock, Case::LegalHold],
     }
 }
 
@@ -102,6 +108,7 @@ fn overrides_old_name(need: Need, door: Door) -> bool {
 
 struct Cell {
     need: Need,
+    case: Case,
     duty: Duty,
     door: Door,
     work: String,
@@ -144,6 +151,17 @@ async fn lock(client: &Client, path: &str) -> Time {
     let until = Some(client.now().saturating_add(Duration::from_secs(24 * 3600)));
     let new = Snapshot { name: snapshot_name(path, client.now()), directory, until, ..Snapshot::default() };
     client.create_locked_snapshot(new).await.unwrap().snapshot.instant
+}
+
+/// The policy is only needed to make the lock. Its versioning ends, so that nothing else keeps the file.
+async fn lock_object(client: &Client, directory: &str, change: LockChange) {
+    client
+        .set_lifetimes(directory, &LifetimeChange::new().set(Lifetime::ObjectLock, Duration::ZERO))
+        .await
+        .unwrap();
+    client.change_object_lock(format!("{directory}/f").as_bytes(), None, change).await.unwrap();
+    let unset = LifetimeChange::new().unset(Lifetime::ObjectLock).versioning(VersioningChange::Unset);
+    client.set_lifetimes(directory, &unset.at_once(true)).await.unwrap();
 }
 
 /// Writes a file through all its names, as a mount does.
@@ -257,6 +275,17 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
             planted.seen = Some((other, Time::ZERO));
         }
         Case::Retained => keep(client, work, 1).await,
+        Case::Versioned => {
+            client
+                .set_lifetimes(work, &LifetimeChange::new().versioning(VersioningChange::On))
+                .await
+                .unwrap();
+        }
+        Case::ObjectLock => {
+            let until = client.now().saturating_add(Duration::from_secs(24 * 3600));
+            lock_object(client, work, LockChange::default().until(until)).await;
+        }
+        Case::LegalHold => lock_object(client, work, LockChange::default().legal_hold(true)).await,
         Case::SnapshotOfRoot => planted.seen = Some((new.clone(), snapshot(client, "/").await)),
         Case::LockOfName => planted.seen = Some((new.clone(), lock(client, work).await)),
         Case::SnapshotOfOldName | Case::LockOfOldName => keep(client, data, 0).await,
@@ -275,8 +304,8 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
 /// The cells of one door. Each also has a deleted file `waste` that nothing needs, to show that the destroyer has run.
 async fn plant_column(client: &Client, programs: &Programs, destroyer: Destroyer, door: Door) -> Vec<Cell> {
     let mut cells = Vec::new();
-    let needs =
-        Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || need == Need::LockedSnapshot);
+    let is_lock = |need| matches!(need, Need::LockedSnapshot | Need::ObjectLock);
+    let needs = Need::ALL.into_iter().filter(|&need| door != Door::RequestOfAdmin || is_lock(need));
     for (need, &case) in needs.flat_map(|need| cases(need).iter().map(move |case| (need, case))) {
         for place in ["near", "far"] {
             let work = format!("/near/area/{door:?}/{case:?}-{place}");
@@ -286,10 +315,16 @@ async fn plant_column(client: &Client, programs: &Programs, destroyer: Destroyer
             let planted = plant(client, programs, case, &data, &work).await;
             let is_near = planted.version.shard() == client.resolve(&work).await.unwrap().shard();
             assert_eq!(is_near, place == "near", "{work}");
-            client.make(format!("{work}/waste")).file("waste").await.unwrap();
+            // Versioning keeps no symbolic links.
+            let waste = client.make(format!("{work}/waste"));
+            if case == Case::Versioned {
+                waste.symlink("waste").await.unwrap();
+            } else {
+                waste.file("waste").await.unwrap();
+            }
             client.unlink(format!("{work}/waste")).await.unwrap();
             let duty = if overrides_old_name(need, door) { Duty::Nothing } else { destroyer.owes(need) };
-            cells.push(Cell { need, duty, door, work, planted });
+            cells.push(Cell { need, case, duty, door, work, planted });
         }
     }
     cells
@@ -346,7 +381,7 @@ impl Cell {
     }
 
     async fn has_waste(&self, client: &Client) -> bool {
-        let is_retained = self.door == Door::Janitor && self.need == Need::Retention;
+        let is_retained = self.door == Door::Janitor && self.case == Case::Retained;
         !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
     }
 
@@ -455,7 +490,17 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
         }
         tokio::join!(client.close(), programs.close());
     });
-    assert_eq!(ctl.ok("purge --yes --json /").json()["spared"], json!({}));
+    // Object locks alone keep the cluster secret from a login, too.
+    let invite = pb::registry_request::Op::Invite(pb::Invite { number_hash: vec![1; 32].into() });
+    let invited = format!("{:?}", runtime.block_on(admin.registry(invite)));
+    assert!(invited.contains("because files have object locks until"), "{invited}");
+    let locked = cells.iter().filter(|cell| cell.need == Need::ObjectLock).count();
+    assert_eq!(
+        ctl.run(["purge", "--yes", "--json", "/"]).code(1).json()["spared"],
+        json!({ "object_lock": locked })
+    );
+    let with_secret = ctl.with_secret(up.data().join("secret"));
+    assert_eq!(with_secret.ok("purge --yes --break-locks --json /").json()["spared"], json!({}));
     for cell in &cells {
         assert!(runtime.block_on(cell.deaths(&client)).is_empty(), "{}", cell.work);
     }
