@@ -122,6 +122,7 @@ commands! {
         Watch(watch) = "watch";
         Undelete(undelete) = "undelete";
         Snapshot(snapshot) = "snapshot";
+        ObjectLock(object_lock) = "object-lock";
         Purge(purge) = "purge";
         Gc(gc) = "gc";
     }

@@ -8,7 +8,7 @@ use eggs_trees::path::quoted;
 use eggs_trees::times::{Typed, typed_duration};
 use eggs_trees::{ClusterPath, Moment};
 
-use crate::failure::note_created_later;
+use crate::failure::{Failure, Outcome, note_created_later};
 use crate::stderr::warn;
 
 /// The most time that a command spends on a better message about missing paths.
@@ -22,6 +22,25 @@ fn warn_of_number(time: &Typed) {
              @{number} for seconds since 1970"
         ));
     }
+}
+
+/// A hundred years. Times are printed up to the year 2262.
+pub const AHEAD_MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
+/// A longer lock needs `--yes`.
+const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// For clap: how long a file is locked.
+pub fn typed_lock(text: &str) -> Result<Duration, String> {
+    Some(typed_age(text)?).filter(|&lasts| lasts <= AHEAD_MAX).ok_or_else(|| "at most 100 years".to_owned())
+}
+
+/// Refuses a lock that is too long to be made without `--yes`.
+pub fn check_unconfirmed_lock(lasts: Option<Duration>) -> Outcome {
+    if lasts > Some(LOCK_UNASKED_MAX) {
+        let words = "no login can shorten a lock or free its space: add --yes to lock for more than a year";
+        return Err(Failure::Usage(words.to_owned()));
+    }
+    Ok(())
 }
 
 /// For clap: a time, or the name of a snapshot.

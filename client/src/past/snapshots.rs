@@ -409,7 +409,7 @@ impl KeptPast {
             versions: self.versions,
             daily: self.daily,
             weekly: self.weekly,
-            locked: None,
+            ..pb::Kept::default()
         }
     }
 }

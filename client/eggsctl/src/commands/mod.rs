@@ -42,6 +42,7 @@ pub mod mkdir;
 pub mod mount;
 pub mod mounts;
 pub mod mv;
+pub mod object_lock;
 pub mod policy;
 pub mod publish;
 pub mod purge;

@@ -19,9 +19,6 @@ use crate::failure::{Failure, Outcome};
 use crate::moment;
 use crate::output::{json_time, table, warn};
 
-/// A longer lock needs `--yes`.
-const LOCK_UNASKED_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-
 /// Keep directories readable as they are now
 ///
 /// A snapshot is made at once and takes no space by itself, however large the directory is. Until it is removed,
@@ -180,20 +177,16 @@ impl SnapshotRemove {
 
 /// The value of `--for`.
 fn lifetime(text: &str) -> Result<Duration, String> {
-    /// A hundred years. Times are printed up to the year 2262.
-    const MAX: Duration = Duration::from_secs(36_525 * 24 * 3600);
     match moment::typed_age(text)? {
-        lasts if lasts <= MAX => Ok(lasts),
+        lasts if lasts <= moment::AHEAD_MAX => Ok(lasts),
         _ => Err("at most 100 years; without --for, a snapshot stays until you remove it".to_owned()),
     }
 }
 
 impl SnapshotCreate {
     async fn run(self, context: &Context) -> Outcome {
-        if self.locked && !self.yes && self.lasts > Some(LOCK_UNASKED_MAX) {
-            let words =
-                "no login can shorten a lock or free its space: add --yes to lock for more than a year";
-            return Err(Failure::Usage(words.to_owned()));
+        if self.locked && !self.yes {
+            moment::check_unconfirmed_lock(self.lasts)?;
         }
         let trees = context.trees().await?;
         let at = self.at.time(trees.client(), std::slice::from_ref(&self.path)).await?;

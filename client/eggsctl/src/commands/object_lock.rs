@@ -1,0 +1,99 @@
+//! `object-lock`: keeps a version of a file until a date, against every login.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use eggs_client::LockChange;
+use eggs_proto::Time;
+use eggs_trees::{ClusterPath, times};
+use jiff::tz::TimeZone;
+use serde::Serialize;
+
+use crate::args::JsonFlag;
+use crate::context::{Context, failure};
+use crate::failure::Outcome;
+use crate::moment;
+use crate::output::{JsonPath, json_time};
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+/// Keep a version of a file until a date, or show its lock
+///
+/// A locked file can be replaced or deleted, and then stays as an old version. No login can move it, link it, purge it or shorten its
+/// lock, not even an admin's. This is the object lock of S3, in compliance mode. The directory needs the policy object-lock.
+#[derive(Debug, Args)]
+pub struct ObjectLock {
+    /// Lock it for this time from now: 30d, 12h
+    #[arg(long = "for", value_name = "TIME", value_parser = moment::typed_lock)]
+    lasts: Option<Duration>,
+    /// Lock it even for more than a year
+    #[arg(long, requires = "lasts")]
+    yes: bool,
+    /// A legal hold has no date, and any writer can end it
+    #[arg(long, value_name = "STATE")]
+    hold: Option<Hold>,
+    /// A replaced or deleted version, by the id that `log` prints
+    #[arg(long, value_name = "ID")]
+    version_id: Option<String>,
+    #[command(flatten)]
+    json: JsonFlag,
+    /// The file
+    #[arg(value_name = "PATH", value_parser = crate::args::path())]
+    path: ClusterPath,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Hold {
+    On,
+    Off,
+}
+
+#[derive(Debug, Serialize)]
+struct JsonLock {
+    #[serde(flatten)]
+    path: JsonPath,
+    /// Null if it is not locked.
+    locked_until: Option<String>,
+    legal_hold: bool,
+}
+
+impl ObjectLock {
+    pub async fn run(self, context: &Context) -> Outcome {
+        if !self.yes {
+            moment::check_unconfirmed_lock(self.lasts)?;
+        }
+        let client = context.client().await?;
+        let path = self.path.as_bytes();
+        let version = self.version_id.as_deref();
+        let failed = |error| failure(&self.path, error);
+        let mut change = LockChange::default();
+        if let Some(lasts) = self.lasts {
+            // S3 shows dates in milliseconds, and its clients must be able to repeat what they were shown.
+            let until = client.now().saturating_add(lasts).0.next_multiple_of(SECOND_NS);
+            change = change.until(Time(until));
+        }
+        if let Some(hold) = self.hold {
+            change = change.legal_hold(hold == Hold::On);
+        }
+        if change != LockChange::default() {
+            client.change_object_lock(path, version, change).await.map_err(failed)?;
+        }
+        let lock = client.object_lock(path, version).await.map_err(failed)?;
+        if self.json.json {
+            let locked_until = lock.until.and_then(json_time);
+            return context.out.json(&JsonLock {
+                path: JsonPath::of(path),
+                locked_until,
+                legal_hold: lock.has_legal_hold,
+            });
+        }
+        let words =
+            match (lock.until.map(|until| times::local(until, &TimeZone::system())), lock.has_legal_hold) {
+                (Some(until), true) => format!("locked until {until}, and by a legal hold"),
+                (Some(until), false) => format!("locked until {until}"),
+                (None, true) => "locked by a legal hold".to_owned(),
+                (None, false) => "not locked".to_owned(),
+            };
+        context.out.line(format_args!("{}: {words}", self.path))
+    }
+}
