@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use eggs_s3_core::conditions::Conditions;
 use eggs_transfer::{Budget, Reserved};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -89,6 +89,7 @@ impl Operations {
             source_bucket: hidden.source_bucket,
             trailers: extensions.remove(),
             response_headers: HeaderMap::new(),
+            response_extensions: Extensions::new(),
         };
         Ok((call, request.input))
     }
@@ -113,6 +114,8 @@ struct Call {
     trailers: Option<TrailingHeaders>,
     /// Headers of the answer, beside those of the output.
     response_headers: HeaderMap,
+    /// What the handler needs to finish the answer.
+    response_extensions: Extensions,
 }
 
 impl Call {
@@ -172,7 +175,9 @@ macro_rules! operations {
             $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 let (mut call, input) = self.begin(request)?;
                 let output = $function(&mut call, input).await?;
-                Ok(S3Response::with_headers(output, call.response_headers))
+                let mut response = S3Response::with_headers(output, call.response_headers);
+                response.extensions = call.response_extensions;
+                Ok(response)
             })*
         }
     };

@@ -126,6 +126,9 @@ pub struct Record {
     /// Of an upload: its key. Its `sum` has the kind of checksum in place of a value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// Of an upload: the lock that its object gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lock: Option<crate::lock::Asked>,
     /// It must stay the last field, because shards find it without parsing the JSON.
     #[serde(rename = "v", default = "Version::missing", skip_serializing_if = "Version::is_missing")]
     pub version: Version,

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use eggs_client::{Directory, InodeId, ListOptions, Refusal, Time, UserRole};
 use eggs_proto::access::Role;
 use eggs_proto::settings::{Setting, check_may_end};
+use eggs_proto::totals;
 use eggs_s3_core::key::{self, UPLOADS};
 use eggs_s3_core::list::Shown;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, FIRST_REGION, page_size, uploads};
+use super::{Call, FIRST_REGION, lock, page_size, uploads, versioning};
 use crate::bucket::shown;
 use crate::error::{InS3 as _, if_found};
 
@@ -88,10 +89,14 @@ pub async fn create(call: &mut Call, input: CreateBucketInput) -> S3Result<Creat
             "a new bucket's name has 3 to 63 small letters, digits, dots and dashes"
         ));
     }
-    match bucket.make_inheriting(&call.caller.root, &bucket.name, None).directory().await {
+    let has_lock = input.object_lock_enabled_for_bucket == Some(true);
+    let directory = bucket.make_inheriting(&call.caller.root, &bucket.name, None).directory().await;
+    match directory {
+        Ok(directory) if has_lock => lock::enable_in_new(call, name, directory.inode()).await.map(|()| made),
         Ok(_) => Ok(made),
         // Programs make sure that a bucket exists by creating it, also those that may only write in it.
         Err(_) if bucket.reach(&[], false).await.is_ok() => match &*call.region {
+            FIRST_REGION if has_lock => lock::check_existing(&bucket).await.map(|()| made),
             FIRST_REGION => Ok(made),
             _ => Err(s3_error!(BucketAlreadyOwnedByYou, "the bucket exists")),
         },
@@ -111,17 +116,9 @@ pub async fn location(call: &mut Call, input: GetBucketLocationInput) -> S3Resul
     Ok(GetBucketLocationOutput { location_constraint: region.map(Into::into) })
 }
 
-/// Versioning was never turned on.
-pub async fn versioning(
-    call: &mut Call,
-    input: GetBucketVersioningInput,
-) -> S3Result<GetBucketVersioningOutput> {
-    call.bucket(&input.bucket).await?.reach(&[], false).await.map(|_| Default::default())
-}
-
 pub async fn delete(call: &mut Call, input: DeleteBucketInput) -> S3Result<DeleteBucketOutput> {
     let bucket = call.bucket(&input.bucket).await?;
-    Box::pin(clear(call, bucket.reach(&[], false).await?.directory)).await?;
+    Box::pin(clear(call, &bucket)).await?;
     remove(&call.caller.root, &bucket.name).await.map(|()| DeleteBucketOutput {})
 }
 
@@ -156,25 +153,19 @@ async fn check_nothing_depends_on(call: &Call, directory: &Directory) -> S3Resul
 async fn check_may_end_policies(call: &Call, directory: &Directory) -> S3Result<()> {
     let own = call.caller.client.stat_inode(directory.inode()).await.s3()?.policies.unwrap_or_default();
     // A bucket that has grants is never removed, so only those above it count.
-    let above = root_and_above(call).await?;
+    let above = call.caller.with_those_above(call.caller.root.inode()).await.s3()?;
     let role_in = |directories: &[u64]| {
         let mut of_admin = call.caller.key.grants.iter().filter(|grant| grant.role == UserRole::Admin);
         let is_admin = of_admin
             .any(|grant| grant.directory == InodeId::ROOT || directories.contains(&grant.directory.0));
         if is_admin { Role::Admin } else { Role::Writer }
     };
-    check_may_end(&own, &above, role_in).map_err(|reason| s3_error!(AccessDenied, "{reason}"))
-}
-
-/// The root of the key and the directories above it, without `/`.
-async fn root_and_above(call: &Call) -> S3Result<Vec<u64>> {
-    let mut found = Vec::new();
-    let mut directory = call.caller.root.inode();
-    while directory != InodeId::ROOT && !directory.is_null() && !found.contains(&directory.0) {
-        found.push(directory.0);
-        directory = call.caller.client.stat_inode(directory).await.s3()?.parent.unwrap_or(InodeId::ROOT);
-    }
-    Ok(found)
+    // A grant on the bucket itself would keep it from being removed.
+    let key = &call.caller.key.key;
+    let path = if totals::quotas(&own).is_empty() { &key.root_path[..] } else { &b"/"[..] };
+    let command = versioning::admin_command(&key.user, &String::from_utf8_lossy(path));
+    check_may_end(&own, &above, role_in)
+        .map_err(|reason| s3_error!(AccessDenied, "{reason}; `{command}` gives that role"))
 }
 
 async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
@@ -186,8 +177,15 @@ async fn remove(parent: &Directory, name: &[u8]) -> S3Result<()> {
 
 /// Removes the directories that are no objects, and the uploads. A bucket that has anything else, or that the caller may not
 /// remove, is left as it is.
-async fn clear(call: &Call, top: Directory) -> S3Result<()> {
-    for (parent, name) in leftovers(call, top).await? {
+async fn clear(call: &Call, bucket: &crate::bucket::Bucket) -> S3Result<()> {
+    let leftovers = leftovers(call, bucket.top().await?).await?;
+    if bucket.has_versions().await? {
+        return Err(s3_error!(
+            BucketNotEmpty,
+            "the bucket has old versions or delete markers: delete them by their ids"
+        ));
+    }
+    for (parent, name) in leftovers {
         if name == UPLOADS
             && let Some(uploads) = if_found(parent.directory(UPLOADS).await)?
         {

@@ -172,18 +172,18 @@ pub async fn create(
         ));
     }
     let headers = Record::with_headers(|name| call.header(name)).s3()?;
-    let record =
-        Record { etag: "0".to_owned(), key: Some(input.key.clone()), sum: wanted_sum(call)?, ..headers };
+    let lock = super::lock::asked_for(call, &bucket, &key).await?;
+    let record = Record {
+        etag: "0".to_owned(),
+        key: Some(input.key.clone()),
+        sum: wanted_sum(call)?,
+        lock,
+        ..headers
+    };
     let mut xattrs = put::given_xattrs(call, input.metadata)?;
     xattrs.push(record.to_xattr());
     let Reached { directory: home, depth, .. } = home(&bucket, &key).await?;
-    let uploads = match if_found(home.directory(UPLOADS).await)? {
-        Some(uploads) => uploads,
-        None => match bucket.make(&home, UPLOADS.as_bytes()).scratch().directory().await {
-            Err(error) if error.is_exists() => home.directory(UPLOADS).await.s3()?,
-            made => made.s3()?,
-        },
-    };
+    let uploads = bucket.make_uploads(&home).await?;
     let id =
         UploadId { began_ns: call.caller.client.now().0, random: eggs_wire::entropy(), depth: depth as u16 }
             .to_string();

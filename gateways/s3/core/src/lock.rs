@@ -1,0 +1,264 @@
+//! Which requests about object locks are valid (ADR 0081). Only the mode COMPLIANCE exists.
+//!
+//! `policy` is always the value of `object-lock` in the directory: `None` without that policy, else its default retention in nanoseconds,
+//! which may be 0. A request is validated whole before it is refused for the mode GOVERNANCE.
+
+use eggs_proto::Time;
+use eggs_proto::pb::VersionState;
+use serde::{Deserialize, Serialize};
+
+use crate::refusal::{Result, refuse};
+
+pub const COMPLIANCE: &str = "COMPLIANCE";
+const GOVERNANCE: &str = "GOVERNANCE";
+const SECOND_NS: u64 = 1_000_000_000;
+const DAY_NS: u64 = 24 * 3600 * SECOND_NS;
+const YEAR_DAYS: u64 = 365;
+/// Of a default retention, as in S3.
+const DAYS_MAX: u64 = 100 * YEAR_DAYS;
+/// In the year 2262. Later times cannot be printed.
+const UNTIL_MAX: Time = Time(u64::MAX / 2);
+
+/// The lock that an upload asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Asked {
+    /// 0: the default retention of its directory.
+    pub until: u64,
+    pub has_legal_hold: bool,
+}
+
+/// A mode and a date, as a request has them.
+#[derive(Debug, Clone, Copy)]
+pub struct Retention<'a> {
+    pub mode: Option<&'a str>,
+    pub until: Option<Time>,
+}
+
+/// A default retention, as S3 shows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Period {
+    Days(i32),
+    Years(i32),
+}
+
+impl Asked {
+    /// From the headers of an upload. `None`: they ask for nothing.
+    pub fn of(
+        retention: Retention<'_>,
+        legal_hold: Option<&str>,
+        policy: Option<u64>,
+        now: Time,
+    ) -> Result<Option<Asked>> {
+        if !matches!(legal_hold, None | Some("ON" | "OFF")) {
+            refuse!(InvalidArgument, "x-amz-object-lock-legal-hold is ON or OFF");
+        }
+        let has_legal_hold = legal_hold == Some("ON");
+        let until = match (retention.mode, retention.until) {
+            (None, None) if !has_legal_hold => return Ok(None),
+            (None, None) => Time::ZERO,
+            (Some(COMPLIANCE | GOVERNANCE), Some(until)) => in_future(until, now)?,
+            (Some(_), Some(_)) => {
+                refuse!(InvalidArgument, "x-amz-object-lock-mode is COMPLIANCE or GOVERNANCE")
+            }
+            _ => refuse!(
+                InvalidArgument,
+                "x-amz-object-lock-mode and x-amz-object-lock-retain-until-date go together"
+            ),
+        };
+        check_enabled(policy)?;
+        check_supported(retention.mode)?;
+        Ok(Some(Asked { until: until.0, has_legal_hold }))
+    }
+
+    /// The lock of a version that is published `now`. `None`: it gets no lock.
+    pub fn or_default(asked: Option<Asked>, policy: Option<u64>, now: Time) -> Option<Asked> {
+        let mut lock = asked.unwrap_or_default();
+        if let Some(lasts_ns) = policy.filter(|&lasts_ns| lasts_ns != 0 && lock.until == 0) {
+            // Dates are shown in milliseconds, and a client must be able to repeat what it was shown.
+            lock.until =
+                now.0.saturating_add(lasts_ns).min(UNTIL_MAX.0 - SECOND_NS).next_multiple_of(SECOND_NS);
+        }
+        (lock != Asked::default()).then_some(lock)
+    }
+}
+
+impl Retention<'_> {
+    /// The new date of a version, for `PutObjectRetention`. `None`: the request ends a lock that does not exist.
+    pub fn change(self, state: VersionState, policy: Option<u64>, now: Time) -> Result<Option<Time>> {
+        let until = match (self.mode, self.until) {
+            (None, None) => None,
+            (Some(COMPLIANCE | GOVERNANCE), Some(until)) => Some(in_future(until, now)?),
+            _ => refuse!(
+                MalformedXML,
+                "a retention has the Mode COMPLIANCE or GOVERNANCE, and a RetainUntilDate"
+            ),
+        };
+        let is_weaker = self.mode != Some(COMPLIANCE) || until < Some(Time(state.locked_until));
+        if is_weaker && now.0 < state.locked_until {
+            refuse!(AccessDenied, "the lock of this version can only be extended");
+        }
+        check_enabled(policy)?;
+        check_supported(self.mode)?;
+        Ok(until)
+    }
+}
+
+impl Period {
+    /// Reads the rule of `PutObjectLockConfiguration`.
+    pub fn parse(mode: Option<&str>, days: Option<i32>, years: Option<i32>) -> Result<Period> {
+        let period = match (mode, days, years) {
+            (Some(COMPLIANCE | GOVERNANCE), Some(days), None) => Period::Days(days),
+            (Some(COMPLIANCE | GOVERNANCE), None, Some(years)) => Period::Years(years),
+            _ => refuse!(
+                MalformedXML,
+                "a default retention has the Mode COMPLIANCE or GOVERNANCE, and either Days or Years"
+            ),
+        };
+        if !(1..=DAYS_MAX).contains(&period.days()) {
+            refuse!(InvalidRetentionPeriod, "a default retention lasts from one day to 100 years");
+        }
+        Ok(period)
+    }
+
+    /// That of a policy, rounded up to whole days. `None`: it has no default retention.
+    pub fn of(lasts_ns: u64) -> Option<Period> {
+        let days = lasts_ns.div_ceil(DAY_NS);
+        let number = |count: u64| i32::try_from(count).unwrap_or(i32::MAX);
+        match days {
+            0 => None,
+            _ if days.is_multiple_of(YEAR_DAYS) => Some(Period::Years(number(days / YEAR_DAYS))),
+            _ => Some(Period::Days(number(days))),
+        }
+    }
+
+    pub fn lasts_ns(self) -> u64 {
+        self.days().saturating_mul(DAY_NS)
+    }
+
+    fn days(self) -> u64 {
+        match self {
+            Period::Days(days) => u64::try_from(days).unwrap_or(0),
+            Period::Years(years) => u64::try_from(years).unwrap_or(0) * YEAR_DAYS,
+        }
+    }
+}
+
+/// Reads the status of `PutObjectLegalHold`.
+pub fn legal_hold(status: Option<&str>) -> Result<bool> {
+    match status {
+        Some("ON") => Ok(true),
+        Some("OFF") => Ok(false),
+        _ => refuse!(MalformedXML, "the Status of a legal hold is ON or OFF"),
+    }
+}
+
+pub fn check_enabled(policy: Option<u64>) -> Result<()> {
+    if policy.is_none() {
+        refuse!(InvalidRequest, "the bucket has no object lock configuration");
+    }
+    Ok(())
+}
+
+pub fn check_supported(mode: Option<&str>) -> Result<()> {
+    if mode == Some(GOVERNANCE) {
+        refuse!(
+            NotImplemented,
+            "the mode GOVERNANCE is not supported; use COMPLIANCE, or a legal hold for a lock that can be ended"
+        );
+    }
+    Ok(())
+}
+
+fn in_future(until: Time, now: Time) -> Result<Time> {
+    if until <= now || until > UNTIL_MAX {
+        refuse!(InvalidArgument, "the date of a retention must be in the future, and before the year 2262");
+    }
+    Ok(until)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Time = Time(100 * SECOND_NS + 1);
+    const SOON: Option<Time> = Some(Time(200 * SECOND_NS));
+    const LATER: Option<Time> = Some(Time(300 * SECOND_NS));
+    const ON: Option<u64> = Some(0);
+
+    fn code<T>(result: Result<T>) -> &'static str {
+        result.err().map_or("", |refusal| refusal.code)
+    }
+
+    #[test]
+    fn the_headers_of_an_upload_are_validated_before_the_mode_is_refused() {
+        for (mode, until, hold, policy, expected) in [
+            (None, None, Some("OFF"), None, ""),
+            (None, None, Some("ON"), ON, ""),
+            (Some(COMPLIANCE), SOON, None, ON, ""),
+            (None, None, Some("ON"), None, "InvalidRequest"),
+            (None, None, Some("on"), ON, "InvalidArgument"),
+            (Some(COMPLIANCE), None, None, ON, "InvalidArgument"),
+            (None, SOON, None, ON, "InvalidArgument"),
+            (Some("compliance"), SOON, None, ON, "InvalidArgument"),
+            (Some(COMPLIANCE), Some(NOW), None, ON, "InvalidArgument"),
+            (Some(COMPLIANCE), Some(Time::MAX), None, ON, "InvalidArgument"),
+            (Some(GOVERNANCE), SOON, None, None, "InvalidRequest"),
+            (Some(GOVERNANCE), SOON, None, ON, "NotImplemented"),
+        ] {
+            let asked = Asked::of(Retention { mode, until }, hold, policy, NOW);
+            assert_eq!(code(asked), expected, "{mode:?} {until:?} {hold:?} {policy:?}");
+        }
+    }
+
+    #[test]
+    fn a_default_retention_applies_unless_the_upload_has_a_date() {
+        let held = Asked { until: 0, has_legal_hold: true };
+        let dated = Asked { until: 5, has_legal_hold: false };
+        let second = Some(SECOND_NS);
+        assert_eq!(Asked::or_default(None, None, NOW), None);
+        assert_eq!(Asked::or_default(None, ON, NOW), None);
+        assert_eq!(Asked::or_default(Some(held), ON, NOW), Some(held));
+        assert_eq!(
+            Asked::or_default(Some(held), second, NOW),
+            Some(Asked { until: 102 * SECOND_NS, ..held })
+        );
+        assert_eq!(Asked::or_default(Some(dated), second, NOW), Some(dated));
+        assert!(Asked::or_default(None, Some(u64::MAX), NOW).unwrap().until <= UNTIL_MAX.0);
+    }
+
+    #[test]
+    fn a_retention_that_holds_is_only_extended() {
+        let locked = VersionState { locked_until: 250 * SECOND_NS, ..Default::default() };
+        let ended = VersionState { locked_until: 5, ..Default::default() };
+        for (mode, until, state, expected) in [
+            (Some(COMPLIANCE), LATER, locked, ""),
+            (Some(COMPLIANCE), Some(Time(locked.locked_until)), locked, ""),
+            (Some(COMPLIANCE), SOON, locked, "AccessDenied"),
+            (Some(GOVERNANCE), LATER, locked, "AccessDenied"),
+            (None, None, locked, "AccessDenied"),
+            (None, None, ended, ""),
+            (Some(GOVERNANCE), LATER, ended, "NotImplemented"),
+            (Some("abc"), LATER, ended, "MalformedXML"),
+        ] {
+            assert_eq!(
+                code(Retention { mode, until }.change(state, ON, NOW)),
+                expected,
+                "{mode:?} {until:?} {state:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_default_retention_is_shown_as_it_was_set() {
+        let parse = |days, years| Period::parse(Some(COMPLIANCE), days, years);
+        for period in [parse(Some(30), None), parse(None, Some(100))].map(Result::unwrap) {
+            assert_eq!(Period::of(period.lasts_ns()), Some(period));
+        }
+        assert_eq!([0, 1].map(Period::of), [None, Some(Period::Days(1))]);
+        assert_eq!(code(parse(Some(1), Some(1))), "MalformedXML");
+        for (days, years) in [(Some(0), None), (None, Some(-1)), (None, Some(i32::MAX))] {
+            assert_eq!(code(parse(days, years)), "InvalidRetentionPeriod");
+        }
+    }
+}

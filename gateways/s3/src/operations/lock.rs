@@ -1,0 +1,283 @@
+//! Object lock (ADR 0081). A bucket's configuration is the policy `object-lock` of its directory. Shards hold the locks, so this file only
+//! sets and shows them.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use eggs_client::key_versions::KeyVersion;
+use eggs_client::{Directory, InodeId, Lifetime, LifetimeChange, LockChange, Refusal, Time};
+use eggs_proto::pb;
+use eggs_s3_core::key::Key;
+use eggs_s3_core::lock::{self, Asked, COMPLIANCE, Period, Retention};
+use s3s::dto::*;
+use s3s::{S3Result, s3_error};
+
+use super::{Call, versioning};
+use crate::bucket::Bucket;
+use crate::error::InS3 as _;
+
+const MODE: &str = "x-amz-object-lock-mode";
+const UNTIL: &str = "x-amz-object-lock-retain-until-date";
+const LEGAL_HOLD: &str = "x-amz-object-lock-legal-hold";
+
+/// A version, and the policy `object-lock` of its directory.
+struct Lockable {
+    version: KeyVersion,
+    policy: Option<u64>,
+}
+
+fn policy_of(directory: &Directory) -> Option<u64> {
+    Lifetime::ObjectLock.in_policies(directory.policies())
+}
+
+/// In whole milliseconds, as S3 shows dates. Only this format of `s3s` respects the offset of a date. One before 1970 gives 0.
+fn time_of(date: &Timestamp) -> Time {
+    let mut text = Vec::new();
+    let _ = date.format(TimestampFormat::EpochSeconds, &mut text);
+    let seconds: f64 = String::from_utf8_lossy(&text).parse().unwrap_or_default();
+    Time(((seconds * 1000.0).round() as u64).saturating_mul(1_000_000))
+}
+
+/// `None`: the version has never had a retention.
+fn date_of(state: pb::VersionState) -> Option<Timestamp> {
+    (state.locked_until != 0).then(|| (UNIX_EPOCH + Duration::from_nanos(state.locked_until)).into())
+}
+
+fn asked_under(call: &Call, policy: Option<u64>) -> S3Result<Option<Asked>> {
+    let header = |name| call.header(name).filter(|value| !value.is_empty());
+    let date = header(UNTIL).map(|text| Timestamp::parse(TimestampFormat::DateTime, text)).transpose();
+    let date = date.map_err(|_| s3_error!(InvalidArgument, "{UNTIL} is not a date of ISO 8601"))?;
+    let retention = Retention { mode: header(MODE), until: date.as_ref().map(time_of) };
+    Asked::of(retention, header(LEGAL_HOLD), policy, call.caller.client.now()).s3()
+}
+
+fn has_headers(call: &Call) -> bool {
+    [MODE, UNTIL, LEGAL_HOLD].iter().any(|name| call.header(name).is_some())
+}
+
+/// The lock that the headers ask for, for a new object in `directory` or below it.
+pub(super) fn asked(call: &Call, directory: &Directory) -> S3Result<Option<Asked>> {
+    asked_under(call, policy_of(directory))
+}
+
+/// As [`asked`], when a multipart upload begins.
+pub(super) async fn asked_for(call: &Call, bucket: &Bucket, key: &Key) -> S3Result<Option<Asked>> {
+    if !has_headers(call) {
+        return Ok(None);
+    }
+    asked(call, &bucket.reach(&key.directories, false).await?.directory)
+}
+
+pub(super) fn refuse_for_directory(call: &Call) -> S3Result<()> {
+    match asked_under(call, Some(0))? {
+        Some(_) => Err(s3_error!(
+            NotImplemented,
+            "a key that ends with a slash is a directory, and cannot be locked"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Gives a file that was just published the lock that its upload has `asked` for, or the default retention.
+pub(super) async fn apply(
+    call: &Call,
+    asked: Option<Asked>,
+    directory: &Directory,
+    name: &[u8],
+    file: InodeId,
+) -> S3Result<()> {
+    let client = &call.caller.client;
+    let Some(lock) = Asked::or_default(asked, policy_of(directory), client.now()) else { return Ok(()) };
+    let mut change = LockChange::default().until(Time(lock.until));
+    if lock.has_legal_hold {
+        change = change.legal_hold(true);
+    }
+    let entry = pb::VersionEntry { name: Bytes::copy_from_slice(name), died_at: 0, target: file.0 };
+    match client.lock_version(directory.inode(), entry, change).await {
+        // The request is a repetition, and the lock was extended since its first answer.
+        Err(error) if error.is_object_locked() => Ok(()),
+        locked => locked.s3(),
+    }
+}
+
+/// Adds the headers of a version's lock to the answer.
+pub(super) fn describe(call: &mut Call, state: pb::VersionState) {
+    let mut text = Vec::new();
+    if date_of(state).is_some_and(|date| date.format(TimestampFormat::DateTime, &mut text).is_ok()) {
+        call.set_header(MODE, COMPLIANCE);
+        call.set_header(UNTIL, &String::from_utf8_lossy(&text));
+    }
+    if state.has_legal_hold {
+        call.set_header(LEGAL_HOLD, ObjectLockLegalHoldStatus::ON);
+    }
+}
+
+pub(super) fn check_may_suspend(bucket: &Directory) -> S3Result<()> {
+    match policy_of(bucket) {
+        Some(_) => Err(s3_error!(InvalidBucketState, "a bucket with object lock cannot suspend versioning")),
+        None => Ok(()),
+    }
+}
+
+/// Gives a bucket that was just made the policy, which also turns versioning on. If that fails, the bucket is removed again.
+pub(super) async fn enable_in_new(call: &mut Call, name: &str, made: InodeId) -> S3Result<()> {
+    let enabled = async { set_policy(&call.bucket_of_admin(name).await?, made, Duration::ZERO).await }.await;
+    if enabled.is_err() {
+        let _ = call.caller.root.rmdir(name).await;
+    }
+    enabled
+}
+
+/// Refuses a request for a new bucket with object lock that has met a bucket without.
+pub(super) async fn check_existing(bucket: &Bucket) -> S3Result<()> {
+    match policy_of(&bucket.top().await?) {
+        Some(_) => Ok(()),
+        None => Err(s3_error!(BucketAlreadyOwnedByYou, "the bucket exists, and has no object lock")),
+    }
+}
+
+async fn set_policy(bucket: &Bucket, top: InodeId, retention: Duration) -> S3Result<()> {
+    let change = LifetimeChange::new().set(Lifetime::ObjectLock, retention).at_once(true);
+    versioning::as_admin(bucket, bucket.caller.client.set_lifetimes_inode(top, &change).await)
+}
+
+pub async fn put_configuration(
+    call: &mut Call,
+    input: PutObjectLockConfigurationInput,
+) -> S3Result<PutObjectLockConfigurationOutput> {
+    let ObjectLockConfiguration { object_lock_enabled, rule } =
+        input.object_lock_configuration.unwrap_or_default();
+    if object_lock_enabled.as_ref().map(ObjectLockEnabled::as_str) != Some(ObjectLockEnabled::ENABLED) {
+        return Err(s3_error!(MalformedXML, "ObjectLockEnabled must be Enabled"));
+    }
+    let rule = rule.map(|rule| rule.default_retention.unwrap_or_default());
+    let mode = rule.as_ref().and_then(|rule| rule.mode.as_ref()).map(ObjectLockRetentionMode::as_str);
+    let period = rule.as_ref().map(|rule| Period::parse(mode, rule.days, rule.years)).transpose().s3()?;
+    let bucket = call.bucket_of_admin(&input.bucket).await?;
+    let top = bucket.top().await?;
+    if !bucket.versioned(&top).is_some_and(|versioned| versioned.versioning.is_on()) {
+        return Err(s3_error!(InvalidBucketState, "object lock needs a bucket whose versioning is enabled"));
+    }
+    lock::check_supported(mode).s3()?;
+    set_policy(&bucket, top.inode(), Duration::from_nanos(period.map_or(0, Period::lasts_ns))).await?;
+    Ok(PutObjectLockConfigurationOutput::default())
+}
+
+pub async fn get_configuration(
+    call: &mut Call,
+    input: GetObjectLockConfigurationInput,
+) -> S3Result<GetObjectLockConfigurationOutput> {
+    let Some(lasts_ns) = policy_of(&call.bucket(&input.bucket).await?.top().await?) else {
+        return Err(s3_error!(
+            ObjectLockConfigurationNotFoundError,
+            "the bucket has no object lock configuration"
+        ));
+    };
+    let mode = Some(ObjectLockRetentionMode::from_static(COMPLIANCE));
+    let retention = Period::of(lasts_ns).map(|period| match period {
+        Period::Days(days) => DefaultRetention { mode, days: Some(days), years: None },
+        Period::Years(years) => DefaultRetention { mode, days: None, years: Some(years) },
+    });
+    let configuration = ObjectLockConfiguration {
+        object_lock_enabled: Some(ObjectLockEnabled::from_static(ObjectLockEnabled::ENABLED)),
+        rule: retention.map(|retention| ObjectLockRule { default_retention: Some(retention) }),
+    };
+    Ok(GetObjectLockConfigurationOutput { object_lock_configuration: Some(configuration) })
+}
+
+impl Lockable {
+    /// A lock outlasts the policy, so a version that has one is found without it.
+    async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>) -> S3Result<Lockable> {
+        let bucket = call.bucket(bucket).await?;
+        let found = call.object(&bucket, key, id, false).await?;
+        let policy = policy_of(&found.directory);
+        let Some(version) = found.version else {
+            return Err(s3_error!(
+                InvalidRequest,
+                "a directory, or a file of a snapshot, has no object lock"
+            ));
+        };
+        if !version.state().is_locked(call.caller.client.now()) {
+            lock::check_enabled(policy).s3()?;
+        }
+        Ok(Lockable { version, policy })
+    }
+
+    async fn change(&self, call: &Call, change: LockChange) -> S3Result<()> {
+        match call.caller.client.lock_version(self.version.directory, self.version.to_wire(), change).await {
+            Err(error) if error.refusal() == Some(Refusal::NotFound) => {
+                Err(s3_error!(NoSuchVersion, "the version was deleted meanwhile"))
+            }
+            changed => changed.s3(),
+        }
+    }
+}
+
+pub async fn put_retention(
+    call: &mut Call,
+    input: PutObjectRetentionInput,
+) -> S3Result<PutObjectRetentionOutput> {
+    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let ObjectLockRetention { mode, retain_until_date } = input.retention.unwrap_or_default();
+    let retention = Retention {
+        mode: mode.as_ref().map(ObjectLockRetentionMode::as_str),
+        until: retain_until_date.as_ref().map(time_of),
+    };
+    if let Some(until) =
+        retention.change(found.version.state(), found.policy, call.caller.client.now()).s3()?
+    {
+        found.change(call, LockChange::default().until(until)).await?;
+    }
+    Ok(PutObjectRetentionOutput::default())
+}
+
+pub async fn get_retention(
+    call: &mut Call,
+    input: GetObjectRetentionInput,
+) -> S3Result<GetObjectRetentionOutput> {
+    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let Some(date) = date_of(found.version.state()) else {
+        return Err(s3_error!(NoSuchObjectLockConfiguration, "the version has no retention"));
+    };
+    let mode = Some(ObjectLockRetentionMode::from_static(COMPLIANCE));
+    Ok(GetObjectRetentionOutput {
+        retention: Some(ObjectLockRetention { mode, retain_until_date: Some(date) }),
+    })
+}
+
+pub async fn put_legal_hold(
+    call: &mut Call,
+    input: PutObjectLegalHoldInput,
+) -> S3Result<PutObjectLegalHoldOutput> {
+    let status = input.legal_hold.and_then(|hold| hold.status);
+    let is_on = lock::legal_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str)).s3()?;
+    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    found.change(call, LockChange::default().legal_hold(is_on)).await?;
+    Ok(PutObjectLegalHoldOutput::default())
+}
+
+pub async fn get_legal_hold(
+    call: &mut Call,
+    input: GetObjectLegalHoldInput,
+) -> S3Result<GetObjectLegalHoldOutput> {
+    let found = Lockable::find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let status = match found.version.state().has_legal_hold {
+        true => ObjectLockLegalHoldStatus::ON,
+        false => ObjectLockLegalHoldStatus::OFF,
+    };
+    let status = Some(ObjectLockLegalHoldStatus::from_static(status));
+    Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status }) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_date_keeps_its_offset_and_its_milliseconds() {
+        let time = |text| time_of(&Timestamp::parse(TimestampFormat::DateTime, text).unwrap());
+        assert_eq!(time("2030-01-01T02:00:00.123+02:00"), Time(1_893_456_000_123_000_000));
+        assert_eq!(time("1960-01-01T00:00:00Z"), Time::ZERO);
+        assert_eq!(time("9999-01-01T00:00:00Z"), Time::MAX);
+    }
+}

@@ -1,0 +1,107 @@
+"""A version that is locked through S3 holds in every door. The cluster is mounted in the working directory."""
+
+import errno
+import functools
+import json
+import os
+import subprocess
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+from conftest import Bucket, connect, eggsctl, refused, until
+from rights import add_key
+
+TOMORROW = datetime.now(timezone.utc).replace(microsecond=0) + timedelta(days=1)
+LOCK = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": TOMORROW}
+
+
+@functools.cache
+def admin():
+    return connect(*add_key("locksmith --role admin"))
+
+
+@pytest.fixture
+def vault(bucket):
+    name = f"{bucket.name}-vault"
+    admin().create_bucket(Bucket=name, ObjectLockEnabledForBucket=True)
+    return Bucket(bucket.client, name)
+
+
+def retention(days, mode="COMPLIANCE"):
+    return {"Mode": mode, "RetainUntilDate": TOMORROW + timedelta(days=days)}
+
+
+def refusal_of(words):
+    done = subprocess.run([os.environ["EGGSCTL"], *words.split()], capture_output=True, text=True)
+    assert done.returncode == 1, done
+    return done.stderr
+
+
+def test_only_an_admin_lets_writers_lock(bucket):
+    bucket.put("f")
+    with refused("InvalidRequest"):
+        bucket.put("f", **LOCK)
+    with refused("InvalidRequest"):
+        bucket.put_object_retention(Key="f", Retention=retention(0))
+    assert "policy object-lock" in refusal_of(f"object-lock /{bucket.name}/f --for 1d")
+    with refused("InvalidBucketState"):
+        admin().put_object_lock_configuration(Bucket=bucket.name, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    with refused("AccessDenied"):
+        bucket.client.create_bucket(Bucket=f"{bucket.name}-own", ObjectLockEnabledForBucket=True)
+    with refused("404"):
+        bucket.client.head_bucket(Bucket=f"{bucket.name}-own")
+
+
+def test_no_door_ends_a_locked_version(vault):
+    version = {"Key": "d/f", "VersionId": vault.put("d/f", b"locked", **LOCK)["VersionId"]}
+    assert vault.head_object(Key="d/f")["ObjectLockRetainUntilDate"] == TOMORROW
+    path = f"/{vault.name}/d/f"
+    assert "locked until 20" in refusal_of(f"mv {path} /moved")
+    mounted = Path(f"mount{path}")
+    until(mounted.exists)
+    # After these, the mount may hold the directory, and answer changes from memory.
+    for number in range(10):
+        mounted.with_name(f"beside-{number}").touch()
+    with pytest.raises(OSError) as caught:
+        mounted.rename(mounted.with_name("g"))
+    assert caught.value.errno == errno.EPERM
+    mounted.write_bytes(b"saved over it")
+
+    eggsctl(f"rm -r /{vault.name}/d")
+    assert "the file is locked until 20" in refusal_of(f"purge --yes /{vault.name}")
+    with refused("AccessDenied"):
+        vault.delete_object(**version)
+    for weaker in retention(-0.5), retention(1, "GOVERNANCE"):
+        with refused("AccessDenied"):
+            vault.put_object_retention(Retention=weaker, **version)
+    vault.put_object_retention(Retention=retention(1), **version)
+    assert vault.get_object_retention(**version)["Retention"] == retention(1)
+    assert vault.get_object(**version)["Body"].read() == b"locked"
+    assert json.loads(eggsctl(f"object-lock {path} --version-id {version['VersionId']} --json"))["locked_until"]
+
+
+def test_every_kind_of_upload_gets_the_default_retention(vault):
+    configuration = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 2}}}
+    admin().put_object_lock_configuration(Bucket=vault.name, ObjectLockConfiguration=configuration)
+    assert vault.get_object_lock_configuration()["ObjectLockConfiguration"] == configuration
+    vault.put("put", b"1")
+    vault.copy_object(Key="new/copy", CopySource=f"{vault.name}/put")
+    upload, parts = vault.start_upload("parts", [b"1"], ObjectLockLegalHoldStatus="ON")
+    vault.complete_multipart_upload(MultipartUpload=parts, **upload)
+    for key in "put", "new/copy", "parts":
+        head = vault.head_object(Key=key)
+        assert TOMORROW < head["ObjectLockRetainUntilDate"] < TOMORROW + timedelta(days=2), key
+        assert ("ObjectLockLegalHoldStatus" in head) == (key == "parts")
+
+
+def test_a_legal_hold_lasts_until_it_is_ended(vault):
+    version = {"Key": "f", "VersionId": vault.put("f", b"1")["VersionId"]}
+    eggsctl(f"object-lock /{vault.name}/f --hold on")
+    vault.put("f", b"2")
+    assert vault.get_object_legal_hold(**version)["LegalHold"] == {"Status": "ON"}
+    with refused("AccessDenied"):
+        vault.delete_object(**version)
+    vault.put_object_legal_hold(LegalHold={"Status": "OFF"}, **version)
+    vault.delete_object(**version)
+    assert [found["Size"] for found in vault.list_object_versions()["Versions"]] == [1]
