@@ -47,7 +47,7 @@ fn files_expire_by_the_time_since_they_got_their_paths() {
     ctl.ok("policy set /t/kept expire=never");
     ctl.ok("policy set /waits expire=1s");
 
-    ctl.run(["gc", "pause"]).code(0);
+    ctl.ok("gc pause");
     ctl.ok("policy set /t expire=2s --now");
     let overdue_at = client.now().saturating_add(AGE + Duration::from_millis(500));
     until("the files are overdue", TOO_LONG, || (client.now() > overdue_at).then_some(()));
