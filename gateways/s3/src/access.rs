@@ -10,6 +10,7 @@ use s3s::{S3Result, s3_error};
 use crate::callers::{ANONYMOUS, Caller, Callers, FRESH, KeyInUse, VERY_FRESH};
 use crate::error::{InS3 as _, with_code};
 use crate::exchange::Exchange;
+use crate::form::FromForm;
 use crate::operations::Query;
 use crate::public;
 use crate::signature::Signer;
@@ -41,6 +42,7 @@ impl S3Access for Access {
     async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result<()> {
         let query = cx.extensions_mut().get::<Query>().cloned().unwrap_or_default();
         let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().unwrap_or_default();
+        let form = cx.extensions_mut().get::<FromForm>().copied();
         let operation =
             Head { headers: &as_text(cx.headers())?, query: &query }.operation(cx.s3_op().name()).s3()?;
         let _ = exchange.operation.set(operation.name);
@@ -54,7 +56,7 @@ impl S3Access for Access {
         }
         let caller = permitted(&self.callers, &id, operation).await?;
         if let (Some(page), Some(bucket)) = (&exchange.page, bucket) {
-            page.obey_rules(&caller, bucket).await?;
+            page.obey_rules(&caller, bucket, form).await?;
         }
         let asks_public =
             text(cx.headers(), "x-amz-acl").is_some_and(|acl| acl.eq_ignore_ascii_case("public-read"));

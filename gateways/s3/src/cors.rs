@@ -12,6 +12,7 @@ use s3s::{Body, S3Result, s3_error};
 
 use crate::callers::Caller;
 use crate::error::{InS3 as _, with_code};
+use crate::form::FromForm;
 use crate::sums::text;
 
 /// For this long, a browser sends no further preflight for the same URL.
@@ -80,8 +81,9 @@ pub fn preflight(page: Option<&Page>, asked: &HeaderMap) -> S3Result<Response<Bo
 }
 
 impl Page {
-    /// Applies the rules of a bucket. A request that S3 would have stopped at its preflight is refused here.
-    pub async fn obey_rules(&self, caller: &Caller, bucket: &str) -> S3Result<()> {
+    /// Applies the rules of a bucket. A change that S3 would have stopped at its preflight is refused here. A form
+    /// has no preflight.
+    pub async fn obey_rules(&self, caller: &Caller, bucket: &str, form: Option<FromForm>) -> S3Result<()> {
         let name = Bytes::copy_from_slice(key::bucket(bucket).0.as_bytes());
         let directory = match caller.root.at(Time::ZERO).reach(vec![name], false).await {
             Ok(reached) if reached.depth == 1 => reached.metadata,
@@ -92,7 +94,8 @@ impl Page {
         };
         let rules = directory.and_then(|directory| cors::rules(&directory.xattrs));
         let sharing = self.sharing.get_or_init(|| Sharing::of(rules, &self.origin, self.method.as_str()));
-        if *sharing == Sharing::Nothing && matches!(self.method, Method::PUT | Method::DELETE) {
+        let is_read = matches!(self.method, Method::GET | Method::HEAD);
+        if *sharing == Sharing::Nothing && !is_read && form.is_none() {
             return Err(s3_error!(AccessDenied, "no rule of the bucket allows this origin and method"));
         }
         Ok(())

@@ -144,6 +144,9 @@ def test_the_gateway_answers_preflights_and_rules_narrow_the_rest(s3, bucket):
     assert (ask("PUT", other), bucket.keys()) == (("AccessDenied", None), [])
     assert ask("PUT", ORIGIN) == (200, ORIGIN)
     assert ask("GET", other) == (200, None)
+    upload = s3.generate_presigned_url("create_multipart_upload", {"Bucket": bucket.name, "Key": "key"})
+    assert outcome(requests.post(upload, headers={"Origin": other})) == "AccessDenied"
+    assert outcome(post(form_with(s3, bucket, "key"), headers={"Origin": other})) == 204
 
     for _ in range(2):
         bucket.delete_bucket_cors()
