@@ -166,8 +166,9 @@ fn help_names_every_key() {
     let cloud = ["cloud-timeout", "cloud-identity", "cloud-anonymous"];
     let dashboard = ["dashboard-certificate", "dashboard-key"];
     let gateway = ["metrics-listen", "login-file", "tls-certificate", "tls-key", "plain", "memory", "region"];
+    let browsers = ["cors-origin", "domain", "anonymous-no-list"];
     let keys: [(&str, Vec<&str>); 5] = [
-        ("eggs-s3", [&common[..], &gateway, &["shuckle", "secret-file"]].concat()),
+        ("eggs-s3", [&common[..], &gateway, &browsers, &["shuckle", "secret-file"]].concat()),
         ("eggs-shuckle", [&common[..], &replica, &founding, &dashboard].concat()),
         ("eggs-shard", [&common[..], &member, &replica, &["metadata-memory"]].concat()),
         ("eggs-crossdir", [&common[..], &member, &replica].concat()),
