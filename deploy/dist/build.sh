@@ -74,7 +74,7 @@ pack() { # directory, name of the archive
 make_tarball() {
     local top=eggsfs-$version
     install -D -m 755 -t "$work/$top/bin" "${all[@]/#/$programs/}"
-    cp -r --parents README.md CHANGELOG.md LICENSE docs gateways/dashboard/openapi.yaml deploy/{systemd,settings,alerts.yml} \
+    cp -r --parents README.md CHANGELOG.md LICENSE docs gateways/dashboard/openapi.yaml deploy/{systemd,settings,samba,alerts.yml} \
         deploy/monitoring/{prometheus.yml,grafana.json} deploy/container/compose.yaml deploy/kubernetes/{manifests,chart/values.yaml} \
         "$work/$top"
     deploy/dist/licences.sh >"$work/$top/LICENSE.libraries"
