@@ -133,9 +133,12 @@ def test_a_time_is_a_bucket_that_only_reads(s3, bucket):
         assert (past.keys(), past.get("key")) == (["key"], b"old")
     with refused("AccessDenied", "MethodNotAllowed"):
         past.delete_object(Key="key")
-    for at in "1s", "today", "2026-12-01", "20991201T180000Z", "20011201T180000Z":
+    for at in "1s", "today", "2026-12-01", "20991201T180000Z":
         with refused("NoSuchBucket"):
             Bucket(s3, f"{bucket.name}--at--{at}").keys()
+    # The code depends on whether the collector has taken a name of `/` since.
+    with refused("NoSuchBucket", "InvalidObjectState"):
+        Bucket(s3, f"{bucket.name}--at--20011201T180000Z").keys()
 
 
 def test_a_snapshot_is_a_bucket_that_only_reads(s3, bucket):
