@@ -12,7 +12,6 @@ use eggs_client::{
 };
 use eggs_proto::balance::SPREAD;
 use eggs_proto::pb;
-use eggs_proto::versions::Versioned;
 use eggs_tests::{TOO_LONG, Up, bytes, runtime, scratch, until_upgraded};
 
 use crate::together::asked;
