@@ -1,18 +1,26 @@
 //! Finds the objects of a bucket. `publish` gives files their keys, `directories` makes what is on their way,
-//! `prune` removes that, and `list` reads pages for the core.
+//! `prune` removes that, and `list` reads pages for the core. Under versioning, `versions` finds old objects,
+//! `delete_versions` deletes, and `revive` brings directories back.
 
+mod delete_versions;
 mod directories;
+mod lifecycle;
 mod list;
+mod list_versions;
 mod modified;
 mod prefixes;
 mod prune;
 mod publish;
+mod revive;
 pub mod second_name;
+mod version_pages;
+mod versions;
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use eggs_client::key_versions::KeyVersion;
 use eggs_client::{Directory, FileReader, InodeId, ListOptions, Metadata, NewEntry, Reached, Refusal, Time};
 use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::Shown;
@@ -22,8 +30,12 @@ use eggs_trees::times::Typed;
 use s3s::dto::ETag;
 use s3s::{S3ErrorCode, S3Result, s3_error};
 
+pub use self::delete_versions::Deleted;
+pub use self::list_versions::ListedVersion;
 pub use self::prune::Prune;
+pub use self::publish::Written;
 use self::second_name::Target;
+pub use self::versions::{VERSION_ID, Version, parse_id};
 use crate::callers::{Caller, Callers};
 use crate::error::{InS3 as _, if_found};
 use crate::sums;
@@ -57,6 +69,15 @@ pub struct Found {
     pub directory: Directory,
     pub name: Option<Bytes>,
     pub reader: Option<FileReader>,
+    /// `None` for a directory, and at a past instant.
+    pub version: Option<KeyVersion>,
+}
+
+/// What the walk to a key has shown.
+struct Search {
+    found: Option<Found>,
+    /// Whether the key may have old versions.
+    is_versioned: bool,
 }
 
 impl Object {
@@ -98,8 +119,8 @@ pub fn shown(directory: Metadata) -> Shown<Metadata> {
     }
 }
 
-/// That of a snapshot of a bucket, or else the time that is written there. If the root of the key has moved, the snapshot may be of its present or
-/// its first place.
+/// The instant of a bucket's snapshot, or else the time that its name spells. If the root of the key has moved, the
+/// snapshot may be of its present or its first place.
 async fn instant(caller: &Caller, bucket: &str, snapshot: &str) -> S3Result<Time> {
     let stored = &caller.key.key;
     let present = DirectoryPaths::new(&caller.client).of_keys(vec![stored.clone()]).await.s3()?;
@@ -148,6 +169,11 @@ impl Bucket {
         Ok(Bucket { caller, name: Bytes::copy_from_slice(name.as_bytes()), at, former_root })
     }
 
+    /// Whether it shows a snapshot or another past instant.
+    pub fn is_past(&self) -> bool {
+        !self.at.is_unset()
+    }
+
     /// Follows names from the bucket's directory as far as they are directories.
     pub async fn reach(&self, names: &[Bytes], opens: bool) -> S3Result<Reached> {
         let path = Vec::from_iter([&self.name].into_iter().chain(names).cloned());
@@ -177,35 +203,31 @@ impl Bucket {
         Ok(Some(self.reach(names, false).await?).filter(|reached| reached.depth == names.len()))
     }
 
-    /// As [`Bucket::find`], for a key that must exist.
-    pub async fn get(&self, key: &str, opens: bool) -> S3Result<Found> {
-        let found = match Key::parse(key) {
-            Ok(key) => self.find(&key, opens).await?,
-            Err(_) => self.reach(&[], false).await.map(|_| None)?,
-        };
-        found.ok_or_else(|| s3_error!(NoSuchKey, "the key does not exist"))
-    }
-
     /// A file with its own name takes one request, and a missing one two.
     pub async fn find(&self, key: &Key, opens: bool) -> S3Result<Option<Found>> {
-        let Some(first) = &key.file else { return self.find_directory(&key.directories).await };
+        Ok(self.search(key, opens).await?.found)
+    }
+
+    async fn search(&self, key: &Key, opens: bool) -> S3Result<Search> {
+        let Some(first) = &key.file else {
+            return Ok(Search { found: self.find_directory(&key.directories).await?, is_versioned: false });
+        };
         let mut name = first.clone();
         for _ in 0..TRIES_MAX {
             let path = [&key.directories[..], std::slice::from_ref(&name)].concat();
             let mut reached = self.reach(&path, opens).await?;
             let reader = reached.take_reader().s3()?;
+            let version = reached.version().filter(|_| self.at.is_unset());
             let Reached { depth, directory, metadata, inode, .. } = reached;
+            let is_versioned = self.versioned(&directory).is_some();
             let parent = match metadata {
                 _ if depth < key.directories.len() => None,
                 Some(metadata)
                     if metadata.is_file() && !self.is_placeholder(&directory, &name, &metadata).await? =>
                 {
-                    return Ok(Some(Found {
-                        object: Object::new(metadata),
-                        directory,
-                        name: Some(name),
-                        reader,
-                    }));
+                    let object = Object::new(metadata);
+                    let found = Found { object, directory, name: Some(name), reader, version };
+                    return Ok(Search { found: Some(found), is_versioned });
                 }
                 Some(Metadata { parent: Some(parent), .. })
                     if depth == path.len() && self.at.is_unset() && !parent.is_null() =>
@@ -217,7 +239,7 @@ impl Bucket {
                 }
                 _ => Some(directory.inode()),
             };
-            let Some(parent) = parent else { return Ok(None) };
+            let Some(parent) = parent else { return Ok(Search { found: None, is_versioned }) };
             let next = match self.name_of_object(parent, first).await {
                 // The caller may have a grant for that directory, and none for the names beside it.
                 Err(error) if depth == path.len() && *error.code() == S3ErrorCode::AccessDenied => None,
@@ -225,7 +247,7 @@ impl Bucket {
             };
             // A listing takes the hard link of a special file for a regular file.
             let Some(next) = next.filter(|next| *next != name || inode.special_file().is_none()) else {
-                return Ok(None);
+                return Ok(Search { found: None, is_versioned });
             };
             name = next;
         }
@@ -272,7 +294,7 @@ impl Bucket {
             Shown::WhileEmpty(metadata) if self.is_empty(&directory).await? => metadata,
             _ => return Ok(None),
         };
-        Ok(Some(Found { object: Object::new(metadata), directory, name: None, reader: None }))
+        Ok(Some(Found { object: Object::new(metadata), directory, name: None, reader: None, version: None }))
     }
 
     pub async fn is_empty(&self, directory: &Directory) -> S3Result<bool> {

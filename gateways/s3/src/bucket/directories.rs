@@ -3,7 +3,8 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use eggs_client::{AttributeChanges, Directory, Metadata, MoreAttributes, Reached};
+use eggs_client::{AttributeChanges, Death, Directory, Metadata, MoreAttributes, Reached};
+use eggs_s3_core::key::UPLOADS;
 use eggs_s3_core::record::{self, IMPLIED, RECORD, TAGS, Xattrs, is_metadata};
 use s3s::{S3Result, s3_error};
 
@@ -17,19 +18,34 @@ pub(super) fn implied() -> Xattrs {
 impl Bucket {
     /// Makes those of these directories that are missing. A new last one gets `own` attributes, if there are
     /// any.
-    pub(super) async fn make_directories(
+    pub async fn make_directories(&self, names: &[Bytes], own: Option<&Xattrs>) -> S3Result<Directory> {
+        self.make_directories_along(names, own, &[]).await
+    }
+
+    /// The same. Under versioning it prefers removed directories to new ones, and above all those of the `way`.
+    pub(super) async fn make_directories_along(
         &self,
         names: &[Bytes],
         own: Option<&Xattrs>,
+        way: &[Death],
     ) -> S3Result<Directory> {
         'again: for _ in 0..TRIES_MAX {
-            let Reached { mut directory, depth, inode, metadata, .. } = self.reach(names, false).await?;
+            let Reached { mut directory, mut depth, inode, mut metadata, .. } =
+                self.reach(names, false).await?;
             if !inode.is_directory() {
                 if !inode.is_file() {
                     return Err(second_name::in_the_way());
                 }
                 second_name::step_aside(&directory, &names[depth]).await?;
                 continue;
+            }
+            while let Some(name) = names.get(depth)
+                && self.versioned(&directory).is_some()
+                && let Some((revived, of_revived)) = Box::pin(self.revive(&directory, name, way)).await?
+            {
+                directory = revived;
+                metadata = Some(of_revived);
+                depth += 1;
             }
             for (number, name) in names.iter().enumerate().skip(depth) {
                 let xattrs = own.filter(|_| number + 1 == names.len()).cloned().unwrap_or_else(implied);
@@ -50,9 +66,20 @@ impl Bucket {
         Err(s3_error!(SlowDown, "other clients keep changing the directories of this key"))
     }
 
+    /// The `.eggs-uploads` in a directory. It is made if it is missing.
+    pub async fn make_uploads(&self, home: &Directory) -> S3Result<Directory> {
+        if let Some(uploads) = if_found(home.directory(UPLOADS).await)? {
+            return Ok(uploads);
+        }
+        match self.make(home, UPLOADS.as_bytes()).scratch().directory().await {
+            Err(error) if error.is_exists() => home.directory(UPLOADS).await.map_err(failed),
+            made => made.map_err(failed),
+        }
+    }
+
     /// Makes a directory an object with these attributes.
     pub async fn put_directory(&self, names: &[Bytes], xattrs: Xattrs) -> S3Result<()> {
-        // The last look also finds out whether `prune` has removed it meanwhile.
+        // The last look also finds out whether `prune` has removed it meanwhile, and sees a revived one without the attributes.
         for _ in 0..TRIES_MAX {
             match self.directory(names).await?.and_then(|reached| reached.metadata) {
                 Some(found)

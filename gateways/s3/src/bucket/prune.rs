@@ -7,6 +7,7 @@ use bytes::Bytes;
 use eggs_client::{AttributeChanges, Directory, InodeId, Metadata, Reached, Refusal};
 use eggs_proto::InodeType;
 use eggs_proto::acl::Creation;
+use eggs_proto::settings::Setting;
 use eggs_s3_core::list::Shown;
 use eggs_s3_core::permissions;
 use s3s::S3Result;
@@ -44,7 +45,9 @@ impl Bucket {
             return Ok(());
         };
         let is_empty = self.is_empty(&directory).await?;
-        if is_empty && self.remove(names, directory.inode()).await? == Removal::Done {
+        // Under versioning it becomes implied first, so that `revive` can bring it back with the versions in it.
+        let goes_as_it_is = is_empty && self.versioned(&directory).is_none();
+        if goes_as_it_is && self.remove(names, directory.inode()).await? == Removal::Done {
             self.prune(&names[..names.len() - 1], Prune::Emptied).await;
             return Ok(());
         }
@@ -66,7 +69,7 @@ impl Bucket {
     }
 
     /// Removes the empty directories at the end of this path. A failure only leaves them there.
-    pub(super) async fn prune(&self, mut names: &[Bytes], which: Prune) {
+    pub async fn prune(&self, mut names: &[Bytes], which: Prune) {
         while let Some((_, above)) = names.split_last()
             && self.prune_last(names, which).await.unwrap_or(false)
         {
@@ -101,16 +104,24 @@ impl Bucket {
     }
 
     /// From now on the directory is no object, even while it is empty.
-    async fn mark_implied(&self, directory: &Directory) -> S3Result<()> {
+    pub(super) async fn mark_implied(&self, directory: &Directory) -> S3Result<()> {
         let changes = AttributeChanges { set_xattrs: implied(), ..AttributeChanges::default() };
         if_found(self.caller.client.set_attributes_inode(directory.inode(), changes).await).map(drop)
     }
 
     /// True also if the registry does not answer.
     pub(super) async fn may_have_settings(&self, directory: InodeId) -> S3Result<bool> {
+        self.may_have_settings_but(directory, None).await
+    }
+
+    pub(super) async fn may_have_settings_but(
+        &self,
+        directory: InodeId,
+        ignored: Option<Setting>,
+    ) -> S3Result<bool> {
         let asked = timeout(SETTINGS_TIMEOUT, self.caller.client.settings_of(directory)).await;
         let Ok(settings) = asked else { return Ok(true) };
-        Ok(if_found(settings)?.is_some_and(|settings| !settings.is_empty()))
+        Ok(if_found(settings)?.into_iter().flatten().any(|setting| Some(setting) != ignored))
     }
 
     fn has_own_permissions(&self, directory: &Metadata, parent: &Metadata) -> bool {

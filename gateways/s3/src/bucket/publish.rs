@@ -1,7 +1,8 @@
 //! Gives a file its key, in one step and only if the conditions of the request hold then (S3-2).
 
 use bytes::Bytes;
-use eggs_client::{Directory, FileWriter, InodeId, Metadata, Replace};
+use eggs_client::key_versions::VersionId;
+use eggs_client::{Directory, FileWriter, InodeId, Metadata, Published, Replace};
 use eggs_s3_core::conditions::Conditions;
 use eggs_s3_core::key::Key;
 use s3s::{S3Result, s3_error};
@@ -22,6 +23,15 @@ pub struct Place {
     expected: InodeId,
     /// The file that is replaced, or else the directory. `None`: a file is in the way, and the directory must be looked up.
     inherits_from: Option<Metadata>,
+}
+
+/// A new object, and where it is.
+#[derive(Debug)]
+pub struct Written {
+    pub directory: Directory,
+    pub name: Bytes,
+    pub file: InodeId,
+    pub id: VersionId,
 }
 
 impl Bucket {
@@ -83,12 +93,34 @@ impl Bucket {
         conditions: &Conditions<'_>,
         place: Place,
         written: S3Result<FileWriter>,
-    ) -> S3Result<()> {
-        let published = async { self.link(key, conditions, place, &mut written?).await }.await;
+    ) -> S3Result<Written> {
+        let published = Box::pin(async { self.link(key, conditions, place, &mut written?).await }).await;
         if published.is_err() {
             self.prune(&key.directories, Prune::Implied).await;
         }
-        published
+        let (place, published) = published?;
+        let id = match self.versioned(&place.directory) {
+            Some(_) => Box::pin(self.settle_version(key, &place, &published)).await,
+            None => VersionId::Null,
+        };
+        Ok(Written { directory: place.directory, name: place.name, file: published.inode, id })
+    }
+
+    /// Returns the id of a new version, and drops the version `null` if it replaces that. The object is published, whatever happens here.
+    async fn settle_version(&self, key: &Key, place: &Place, published: &Published) -> VersionId {
+        // Versioning may have been suspended or resumed while the body came, and the id of a file with hard links is that of its link.
+        let id = match self.find(key, false).await {
+            Ok(Some(found)) if found.object.metadata.inode == published.inode => found.id(),
+            found => {
+                let directory = found.ok().flatten().map(|found| found.directory);
+                let versioned = self.versioned(directory.as_ref().unwrap_or(&place.directory));
+                VersionId::of(versioned.as_ref(), published.inode, published.created_at)
+            }
+        };
+        if id == VersionId::Null {
+            self.drop_replaced_nulls(&key.directories, key.file.as_slice()).await;
+        }
+        id
     }
 
     async fn link(
@@ -97,7 +129,7 @@ impl Bucket {
         conditions: &Conditions<'_>,
         mut place: Place,
         writer: &mut FileWriter,
-    ) -> S3Result<()> {
+    ) -> S3Result<(Place, Published)> {
         // While the body came, the key may have got an object under its other name, which the shard would not
         // see.
         place.is_complete &= place.replace != Replace::Refuse;
@@ -111,12 +143,12 @@ impl Bucket {
                 }
             }
             match writer.publish_as(place.replace, place.expected).await {
-                Ok(_) => {
+                Ok(published) => {
                     // The directory with the first name may be gone. The object is published, whatever happens here.
                     if let Some(first) = key.file.as_ref().filter(|first| **first != place.name) {
                         let _ = second_name::settle(&place.directory, first).await;
                     }
-                    return Ok(());
+                    return Ok((place, published));
                 }
                 Err(error) if is_race(&error) && !writer.has_failed() => place.is_complete = false,
                 Err(error) => return Err(failed(error)),

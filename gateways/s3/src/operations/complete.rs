@@ -11,13 +11,12 @@ use eggs_proto::limits::LENDERS_MAX;
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
 use eggs_s3_core::record::{Algorithm, Record, Sum, TAGS, is_metadata};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, copy, list, room};
-use crate::bucket::{Bucket, Object};
+use super::{Call, copy, lifecycle, list, lock, room, versioning};
+use crate::bucket::{Bucket, Found, Object};
 use crate::error::{InS3 as _, if_found};
 use crate::sums::{self, Claims, with_sum};
 
@@ -40,7 +39,24 @@ pub async fn complete(
     let key = Key::parse(&input.key).s3()?;
     let found = bucket.find(&key, false).await.ok().flatten();
     let done = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id));
-    done.map(|done| output(call, &input, &done.object.record)).ok_or(error)
+    let Some(done) = done else { return Err(error) };
+    let upload = Upload::find(&bucket, &input.key, &input.upload_id).await?;
+    repeat(call, &input, upload.as_ref(), &done).await
+}
+
+/// Answers for an object that is published already. While its upload exists, it may still lack its lock.
+async fn repeat(
+    call: &Call,
+    input: &CompleteMultipartUploadInput,
+    upload: Option<&Upload>,
+    done: &Found,
+) -> S3Result<CompleteMultipartUploadOutput> {
+    if let Some((upload, name)) = upload.zip(done.name.as_ref()) {
+        let asked = upload.object.record.lock;
+        lock::apply(call, asked, &done.directory, name, done.object.metadata.inode).await?;
+    }
+    let version_id = versioning::id_of_upload(done.id());
+    Ok(CompleteMultipartUploadOutput { version_id, ..output(call, input, &done.object.record) })
 }
 
 async fn complete_once(
@@ -53,10 +69,11 @@ async fn complete_once(
         tokio::try_join!(Upload::find(&bucket, &input.key, &input.upload_id), bucket.find(&key, false))?;
     let replaced_bytes = found.as_ref().map_or(0, |found| found.object.metadata.size);
     if let Some(done) = found.filter(|found| found.object.record.upload.as_ref() == Some(&input.upload_id)) {
+        let answer = repeat(call, input, upload.as_ref(), &done).await?;
         if let Some(upload) = upload {
             upload.end(&bucket).await?;
         }
-        return Ok(output(call, input, &done.object.record));
+        return Ok(answer);
     }
     let upload = upload.ok_or_else(no_upload)?;
     let parts = chosen(
@@ -76,6 +93,7 @@ async fn complete_once(
     let (reserved, span_limit) = copy::reserve(call, &place.directory, borrows, record.of.0).await?;
     let is_quick = borrows || record.of.0 <= SILENT_COPY_BYTES_MAX;
     let call = call.clone();
+    let key_text = input.key.clone();
     let work = Box::pin(async move {
         let _reserved = reserved;
         let conditions = call.conditions("");
@@ -94,24 +112,19 @@ async fn complete_once(
             Ok(writer)
         };
         let written = written.await;
-        bucket.publish(&key, &conditions, place, written).await?;
-        upload.end(&bucket).await.map(|()| answer)
+        let written = bucket.publish(&key, &conditions, place, written).await?;
+        lock::apply(&call, upload.object.record.lock, &written.directory, &written.name, written.file)
+            .await?;
+        upload.end(&bucket).await?;
+        let expiration = lifecycle::of_written(&bucket, &key_text, &written).await;
+        let version_id = versioning::id_of_upload(written.id);
+        Ok(CompleteMultipartUploadOutput { version_id, expiration, ..answer })
     });
     if is_quick {
         work.await
     } else {
         Ok(CompleteMultipartUploadOutput { future: Some(work), ..Default::default() })
     }
-}
-
-/// The URL of an object, as the client has reached the gateway.
-fn location(call: &Call, bucket: &str, key: &str) -> String {
-    const ESCAPED: &AsciiSet =
-        &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    let is_encrypted = call.has_tls || call.header("x-forwarded-proto") == Some("https");
-    let scheme = if is_encrypted { "https" } else { "http" };
-    let origin = call.header("host").map(|host| format!("{scheme}://{host}")).unwrap_or_default();
-    format!("{origin}/{bucket}/{}", utf8_percent_encode(key, ESCAPED))
 }
 
 fn output(
@@ -124,7 +137,7 @@ fn output(
         record.sum.as_ref(),
         CompleteMultipartUploadOutput {
             bucket: Some(input.bucket.clone()),
-            location: Some(location(call, &input.bucket, &input.key)),
+            location: Some(call.address.url_of(&input.key, &call.headers)),
             key: Some(key),
             e_tag: Some(ETag::Strong(record.etag.clone())),
             checksum_type: record.sum.as_ref().map(|sum| ChecksumType::from_static(sum.kind())),

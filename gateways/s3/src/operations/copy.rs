@@ -7,14 +7,14 @@ use std::time::SystemTime;
 use eggs_client::{Directory, FileReader, PieceLimits};
 use eggs_s3_core::key::Key;
 use eggs_s3_core::parts;
-use eggs_s3_core::record::{self, Algorithm, Record, TAGS};
+use eggs_s3_core::record::{self, Algorithm, Record, TAGS, Xattrs};
 use eggs_transfer::{Reserved, download};
 use s3s::dto::*;
-use s3s::{S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Result, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, put, room, tags};
-use crate::bucket::{Found, seconds};
+use super::{Call, lifecycle, lock, put, room, tags, versioning};
+use crate::bucket::{Bucket, Found, Object, Written, seconds};
 use crate::error::InS3 as _;
 use crate::sums::{self, Claims, Hasher, Sums, with_sum};
 
@@ -25,22 +25,26 @@ fn source_bucket<'a>(call: &'a Call, named: &'a str) -> &'a str {
     call.source_bucket.as_deref().unwrap_or(named)
 }
 
-/// The source, if the conditions about it hold.
-async fn source(call: &Call, source: &CopySource) -> S3Result<Found> {
+/// The source and its version id, if the conditions about it hold.
+async fn source(call: &Call, source: &CopySource) -> S3Result<(Found, Option<String>)> {
     let CopySource::Bucket { bucket, key, version_id } = source else {
         return Err(s3_error!(NotImplemented, "access points are not supported"));
     };
-    if version_id.as_deref().is_some_and(|version| version != "null") {
-        return Err(s3_error!(NotImplemented, "versions are not supported"));
-    }
-    let found = call.bucket(source_bucket(call, bucket)).await?.get(key, true).await?;
+    let bucket = call.bucket(source_bucket(call, bucket)).await?;
+    let found = match bucket.version(&call.key.callers, key, version_id.as_deref(), true).await {
+        Err(error) if *error.code() == S3ErrorCode::MethodNotAllowed => {
+            return Err(s3_error!(InvalidRequest, "a delete marker cannot be the source of a copy"));
+        }
+        found => found?,
+    };
+    let id = bucket.shown_id(&found);
     let object = &found.object;
     match call
         .conditions("x-amz-copy-source-")
         .is_modified(&object.record.etag, seconds(object.modified()))
         .s3()?
     {
-        true => Ok(found),
+        true => Ok((found, id)),
         false => Err(s3_error!(PreconditionFailed, "the source has not changed")),
     }
 }
@@ -91,64 +95,71 @@ fn replaces(call: &Call, directive: &str) -> S3Result<bool> {
     }
 }
 
-pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
-    let bucket = call.bucket(&input.bucket).await?;
-    let key = Key::parse(&input.key).s3()?;
-    let Found { object, reader, .. } = source(call, &input.copy_source).await?;
-    let size = object.metadata.size;
-    let conditions = call.conditions("");
+/// The record and all attributes of a copy: those of its source, unless the request replaces them.
+async fn properties(
+    call: &Call,
+    object: &Object,
+    reader: Option<&FileReader>,
+    new_metadata: Option<Metadata>,
+    algorithm: Option<Algorithm>,
+) -> S3Result<(Record, Xattrs)> {
     let mut record = Record { upload: None, ..object.record.clone() };
     let kept =
         |is_kept: fn(&[u8]) -> bool| object.xattrs().into_iter().filter(move |(name, _)| is_kept(name));
-    let has_new_metadata = replaces(call, "x-amz-metadata-directive")?;
     let mut xattrs = Vec::from_iter(kept(record::is_metadata));
-    if has_new_metadata {
+    if let Some(metadata) = new_metadata {
         record.headers = Record::with_headers(|name| call.header(name)).s3()?.headers;
         record.version = record::Version::default();
-        xattrs = record::user_xattrs(input.metadata.unwrap_or_default()).s3()?;
+        xattrs = record::user_xattrs(metadata).s3()?;
     }
     match replaces(call, "x-amz-tagging-directive")? {
         true => xattrs.extend(tags::in_header(call)?),
         false => xattrs.extend(kept(|name| name == TAGS.as_bytes())),
     }
-    let algorithm = Claims::of(&call.headers)?.algorithm;
     if let Some(algorithm) = algorithm.filter(|algorithm| *algorithm != object.sum().0) {
-        record.sum = read_sums(call, reader.as_ref(), 0..size, Some(algorithm)).await?.sum;
+        record.sum = read_sums(call, reader, 0..object.metadata.size, Some(algorithm)).await?.sum;
         record.part_sums = Vec::new();
     }
     xattrs.push(record.to_xattr());
+    Ok((record, xattrs))
+}
+
+pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
+    let bucket = call.bucket(&input.bucket).await?;
+    let key = Key::parse(&input.key).s3()?;
+    let (found, copy_source_version_id) = source(call, &input.copy_source).await?;
+    let Found { object, reader, directory, name, .. } = found;
+    let size = object.metadata.size;
+    let conditions = call.conditions("");
+    let has_new_metadata = replaces(call, "x-amz-metadata-directive")?;
+    let new_metadata = has_new_metadata.then(|| input.metadata.unwrap_or_default());
+    let algorithm = Claims::of(&call.headers)?.algorithm;
+    let (record, xattrs) = properties(call, &object, reader.as_ref(), new_metadata, algorithm).await?;
 
     let is_itself = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if source_bucket(call, bucket) == input.bucket && **key == input.key);
-    if is_itself && !has_new_metadata && algorithm.is_none() {
+    // Under versioning, a copy onto itself is a new version. That is how programs restore an old one.
+    let makes_version = name.is_some() && bucket.versioned(&directory).is_some();
+    let restores =
+        makes_version && matches!(&input.copy_source, CopySource::Bucket { version_id: Some(_), .. });
+    let mut version_id = None;
+    let mut expiration = None;
+    if is_itself && !has_new_metadata && algorithm.is_none() && !restores {
         return Err(s3_error!(InvalidRequest, "a copy of an object onto itself must change its metadata"));
-    } else if is_itself {
+    }
+    if key.file.is_none() {
+        lock::refuse_for_directory(call)?;
+    }
+    if is_itself && !makes_version {
+        // Without versioning, this refuses every lock.
+        lock::asked(call, &directory)?;
         conditions.allow_write(Some(&record.etag)).s3()?;
         bucket.replace_xattrs(&object.metadata, xattrs).await?;
     } else if key.file.is_none() && size == 0 && !conditions.limit_writes() {
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
-        let place = bucket.place(&key, &conditions, true).await?;
-        let mut reserved = None;
-        let written = async {
-            let borrows = borrows(&place.directory, reader.as_ref()).await?;
-            // It would be silent for so long that SDKs send it again.
-            if !borrows && size > put::BODY_BYTES_MAX {
-                return Err(s3_error!(
-                    InvalidRequest,
-                    "these bytes must be copied, and one request copies at most 5 GiB"
-                ));
-            }
-            let (_, span_limit) = reserved.insert(reserve(call, &place.directory, borrows, size).await?);
-            let mut writer = bucket.writer(&place, size).await?;
-            writer.limit_spans(*span_limit);
-            if let Some(reader) = &reader {
-                writer.write_range(reader, 0..size, &mut drop).await.s3()?;
-            }
-            writer.add_xattrs(xattrs);
-            Ok(writer)
-        };
-        let written = written.await;
-        bucket.publish(&key, &conditions, place, written).await?;
+        let written = write(call, &bucket, &key, reader.as_ref(), xattrs).await?;
+        version_id = versioning::id_of_upload(written.id);
+        expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }
     let sum = record.sum.unwrap_or_else(|| sums::of_file(record.of.1));
     let result = with_sum!(
@@ -159,7 +170,51 @@ pub async fn object(call: &mut Call, input: CopyObjectInput) -> S3Result<CopyObj
             last_modified: Some(SystemTime::now().into()),
         }
     );
-    Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+    Ok(CopyObjectOutput {
+        copy_object_result: Some(result),
+        copy_source_version_id,
+        version_id,
+        expiration,
+        ..Default::default()
+    })
+}
+
+/// Publishes a new file with all bytes of `source`.
+async fn write(
+    call: &Call,
+    bucket: &Bucket,
+    key: &Key,
+    source: Option<&FileReader>,
+    xattrs: Xattrs,
+) -> S3Result<Written> {
+    let size = source.map_or(0, FileReader::size);
+    let conditions = call.conditions("");
+    let place = bucket.place(key, &conditions, true).await?;
+    let mut asked = None;
+    let mut reserved = None;
+    let written = async {
+        asked = lock::asked(call, &place.directory)?;
+        let borrows = borrows(&place.directory, source).await?;
+        // It would be silent for so long that SDKs send it again.
+        if !borrows && size > put::BODY_BYTES_MAX {
+            return Err(s3_error!(
+                InvalidRequest,
+                "these bytes must be copied, and one request copies at most 5 GiB"
+            ));
+        }
+        let (_, span_limit) = reserved.insert(reserve(call, &place.directory, borrows, size).await?);
+        let mut writer = bucket.writer(&place, size).await?;
+        writer.limit_spans(*span_limit);
+        if let Some(source) = source {
+            writer.write_range(source, 0..size, &mut drop).await.s3()?;
+        }
+        writer.add_xattrs(xattrs);
+        Ok(writer)
+    };
+    let written = written.await;
+    let written = bucket.publish(key, &conditions, place, written).await?;
+    lock::apply(call, asked, &written.directory, &written.name, written.file).await?;
+    Ok(written)
 }
 
 pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<UploadPartCopyOutput> {
@@ -170,7 +225,7 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
         source(call, &input.copy_source)
     )?;
     let upload = upload.ok_or_else(no_upload)?;
-    let Found { object, reader, .. } = source;
+    let (Found { object, reader, .. }, copy_source_version_id) = source;
     let range = parts::copied_range(input.copy_source_range.as_deref(), object.metadata.size).s3()?;
     let algorithm = upload.object.record.sum.as_ref().map(|sum| sum.0);
     let mut sum = match algorithm.filter(|algorithm| *algorithm != Algorithm::Crc32) {
@@ -201,5 +256,5 @@ pub async fn part(call: &mut Call, input: UploadPartCopyInput) -> S3Result<Uploa
     let e_tag = Some(ETag::Strong(record.etag));
     let now = Some(SystemTime::now().into());
     let result = with_sum!(record.sum.as_ref(), CopyPartResult { e_tag: e_tag, last_modified: now });
-    Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
+    Ok(UploadPartCopyOutput { copy_part_result: Some(result), copy_source_version_id, ..Default::default() })
 }

@@ -1,9 +1,10 @@
 //! Deletes objects, with one write for all those of a directory. They stay in the past for as long as the
-//! policy `keep` says.
+//! policy `keep` says. Under versioning, a key gets a marker, or loses the version that the request names.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use eggs_client::key_versions::VersionId;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::key::{self, Key};
 use eggs_s3_core::list::ITEMS_MAX;
@@ -12,61 +13,64 @@ use s3s::dto::{self, *};
 use s3s::{S3Error, S3Result, s3_error};
 
 use super::{Call, list};
-use crate::bucket::{Bucket, Found, Object, Prune, TRIES_MAX, second_name};
-use crate::error::unless_race;
+use crate::bucket::{Bucket, Deleted, Found, Object, Prune, TRIES_MAX, Version, parse_id, second_name};
+use crate::callers::Callers;
+use crate::error::{unless_race, with_code};
 
-/// Directories in which one request deletes at the same time.
+/// Directories or keys in which one request deletes at the same time.
 const IN_FLIGHT: usize = 16;
 
+/// Results, each with the position of its object in the request.
+type Numbered = Vec<(usize, S3Result<Deleted>)>;
+
+/// A file that can be deleted in one write with others of its directory.
+struct Batched {
+    number: usize,
+    name: Bytes,
+    /// Unset or `null`. Without versioning, both mean the object.
+    id: Option<VersionId>,
+}
+
 pub async fn one(call: &mut Call, input: DeleteObjectInput) -> S3Result<DeleteObjectOutput> {
+    input.version_id.as_deref().map(parse_id).transpose()?;
     let object = ObjectIdentifier {
         e_tag: call.conditions("").if_match.map(|etags| ETag::Strong(etags.to_owned())),
         key: input.key,
         last_modified_time: input.if_match_last_modified_time,
         size: input.if_match_size,
-        version_id: None,
+        version_id: input.version_id,
     };
-    delete(&call.bucket(&input.bucket).await?, &object).await.map(|()| Default::default())
+    let bucket = call.bucket(&input.bucket).await?;
+    let deleted = all(&call.key.callers, &bucket, &[object]).await.pop();
+    let (id, delete_marker) = match deleted.map_or(Ok(Deleted::Plain), |(_, deleted)| deleted)? {
+        Deleted::Plain => (None, None),
+        Deleted::Version(id) => (Some(id), None),
+        Deleted::Marker(id) => (Some(id), Some(true)),
+    };
+    Ok(DeleteObjectOutput { delete_marker, version_id: id.map(|id| id.to_string()), ..Default::default() })
 }
 
 pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<DeleteObjectsOutput> {
-    let bucket = &call.bucket(&input.bucket).await?;
+    let bucket = call.bucket(&input.bucket).await?;
     let objects = &input.delete.objects;
     if objects.len() > ITEMS_MAX {
         return Err(s3_error!(MalformedXML, "a request deletes at most {ITEMS_MAX} keys"));
     }
-    bucket.reach(&[], false).await?;
-    let mut directories = BTreeMap::<_, (Vec<usize>, Vec<Bytes>)>::new();
-    let mut others = Vec::new();
-    for (number, object) in objects.iter().enumerate() {
-        match Key::parse(&object.key) {
-            Ok(Key { directories: path, file: Some(name) }) if is_plain(object) => {
-                let (numbers, names) = directories.entry(path).or_default();
-                numbers.push(number);
-                names.push(name);
-            }
-            _ => others.push(number),
-        }
-    }
-    let together = directories.into_iter().map(|(path, (numbers, names))| async move {
-        match files(bucket, &path, &names).await {
-            Ok(results) => Vec::from_iter(numbers.into_iter().zip(results)),
-            Err(error) => numbers.into_iter().map(|number| (number, Err(same(&error)))).collect(),
-        }
-    });
-    let mut results = stream::iter(Vec::from_iter(together)).buffer_unordered(IN_FLIGHT).concat().await;
-    let alone =
-        others.into_iter().map(|number| async move { (number, delete(bucket, &objects[number]).await) });
-    results.extend(stream::iter(Vec::from_iter(alone)).buffer_unordered(IN_FLIGHT).collect::<Vec<_>>().await);
-    results.sort_by_key(|(number, _)| *number);
+    bucket.top().await?;
     let mut deleted = Vec::new();
     let mut errors = Vec::new();
-    for (number, result) in results {
+    for (number, result) in all(&call.key.callers, &bucket, objects).await {
         let key = Some(list::shown(&Default::default(), &objects[number].key));
         let version_id = objects[number].version_id.clone();
         match result {
-            Ok(()) if input.delete.quiet == Some(true) => {}
-            Ok(()) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),
+            Ok(_) if input.delete.quiet == Some(true) => {}
+            Ok(Deleted::Marker(id)) => deleted.push(DeletedObject {
+                key,
+                version_id,
+                delete_marker: Some(true),
+                delete_marker_version_id: Some(id.to_string()),
+            }),
+            Ok(_) => deleted.push(DeletedObject { key, version_id, ..Default::default() }),
             Err(error) => {
                 let code = Some(error.code().as_str().to_owned());
                 let message = error.message().map(str::to_owned);
@@ -77,19 +81,80 @@ pub async fn many(call: &mut Call, input: DeleteObjectsInput) -> S3Result<Delete
     Ok(DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), ..Default::default() })
 }
 
+/// Deletes in batches what it can, and then the rest key by key. The results are in the order of the objects.
+async fn all(callers: &Callers, bucket: &Bucket, objects: &[ObjectIdentifier]) -> Numbered {
+    let mut directories = BTreeMap::<_, Vec<Batched>>::new();
+    for (number, object) in objects.iter().enumerate().filter(|(_, object)| !has_conditions(object)) {
+        if let Ok(Key { directories: path, file: Some(name) }) = Key::parse(&object.key)
+            && let Ok(id @ (None | Some(VersionId::Null))) = id_of(object)
+        {
+            directories.entry(path).or_default().push(Batched { number, name, id });
+        }
+    }
+    let together = directories.into_iter().map(|(path, batch)| async move {
+        match files(bucket, &path, &batch).await {
+            Ok(results) => results,
+            Err(error) => batch.iter().map(|file| (file.number, Err(same(&error)))).collect(),
+        }
+    });
+    let together = stream::iter(Vec::from_iter(together)).buffer_unordered(IN_FLIGHT).concat().await;
+    let mut results = BTreeMap::from_iter(together);
+
+    let mut keys = BTreeMap::<_, Vec<usize>>::new();
+    for number in (0..objects.len()).filter(|number| !results.contains_key(number)) {
+        keys.entry(objects[number].key.clone()).or_default().push(number);
+    }
+    let alone = keys.into_values().map(|numbers| of_one_key(callers, bucket, objects, numbers));
+    results.extend(stream::iter(Vec::from_iter(alone)).buffer_unordered(IN_FLIGHT).concat().await);
+    results.into_iter().collect()
+}
+
+/// Programs name versions as they were listed, newest first. Going backwards keeps each from becoming the object for a moment. An implied
+/// marker goes first, because its id ends with the version below it.
+async fn of_one_key(
+    callers: &Callers,
+    bucket: &Bucket,
+    objects: &[ObjectIdentifier],
+    mut numbers: Vec<usize>,
+) -> Numbered {
+    numbers.reverse();
+    numbers.sort_by_key(|&number| !matches!(id_of(&objects[number]), Ok(None | Some(VersionId::Implied(_)))));
+    let mut results = Vec::new();
+    for number in numbers {
+        results.push((number, Box::pin(delete(callers, bucket, &objects[number])).await));
+    }
+    results
+}
+
 fn same(error: &S3Error) -> S3Error {
-    S3Error::with_message(error.code().clone(), error.message().unwrap_or_default().to_owned())
+    with_code(error.code().as_str(), error.message().unwrap_or_default().to_owned())
 }
 
-fn has_other_version(object: &ObjectIdentifier) -> bool {
-    object.version_id.as_deref().is_some_and(|version| !matches!(version, "" | "null"))
+fn no_such_version() -> S3Error {
+    s3_error!(NoSuchVersion, "the key has no version with this id")
 }
 
-fn is_plain(object: &ObjectIdentifier) -> bool {
-    object.e_tag.is_none()
-        && object.size.is_none()
-        && object.last_modified_time.is_none()
-        && !has_other_version(object)
+fn id_of(object: &ObjectIdentifier) -> S3Result<Option<VersionId>> {
+    let text = object.version_id.as_deref().filter(|text| !text.is_empty());
+    text.map(|text| VersionId::parse(text).ok_or_else(no_such_version)).transpose()
+}
+
+fn has_conditions(object: &ObjectIdentifier) -> bool {
+    object.e_tag.is_some() || object.size.is_some() || object.last_modified_time.is_some()
+}
+
+/// A marker has no ETag and no size, so it meets only the condition `*`.
+fn check_conditions(meant: &ObjectIdentifier, version: &Version) -> S3Result<()> {
+    let holds = match version {
+        Version::Object(found) => is_meant(meant, &found.object),
+        Version::Marker(_) => {
+            meant.e_tag.as_ref().is_none_or(|etags| etags.value() == "*")
+                && meant.size.is_none()
+                && meant.last_modified_time.is_none()
+        }
+        Version::Missing => true,
+    };
+    if holds { Ok(()) } else { Err(s3_error!(PreconditionFailed, "the object has changed")) }
 }
 
 fn is_meant(meant: &ObjectIdentifier, object: &Object) -> bool {
@@ -106,52 +171,93 @@ fn is_meant(meant: &ObjectIdentifier, object: &Object) -> bool {
 }
 
 /// It is no error if the key does not exist.
-async fn delete(bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<()> {
-    if has_other_version(meant) {
-        return Err(s3_error!(NoSuchVersion, "an object has only the version null"));
-    }
-    let Ok(key) = Key::parse(&meant.key) else { return bucket.reach(&[], false).await.map(drop) };
-    match &key.file {
-        Some(name) if is_plain(meant) => {
-            return files(bucket, &key.directories, std::slice::from_ref(name))
-                .await?
-                .pop()
-                .unwrap_or(Ok(()));
+async fn delete(callers: &Callers, bucket: &Bucket, meant: &ObjectIdentifier) -> S3Result<Deleted> {
+    let id = id_of(meant)?;
+    let Ok(key) = Key::parse(&meant.key) else { return bucket.top().await.map(|_| Deleted::Plain) };
+    if let Some(id) = id {
+        let nearest = bucket.reach(&key.directories, false).await?.directory;
+        if key.file.is_some() && bucket.versioned(&nearest).is_some() {
+            return Box::pin(by_id(callers, bucket, &key, id, meant)).await;
         }
-        None if is_plain(meant) => return bucket.delete_directory(&key.directories).await,
-        _ => {}
+        if id != VersionId::Null {
+            return Err(no_such_version());
+        }
+    }
+    if key.file.is_none() && !has_conditions(meant) {
+        return bucket.delete_directory(&key.directories).await.map(|()| Deleted::Plain);
     }
     for _ in 0..TRIES_MAX {
-        let Some(Found { object, directory, name, .. }) = bucket.find(&key, false).await? else {
-            return Ok(());
-        };
-        if !is_meant(meant, &object) {
-            return Err(s3_error!(PreconditionFailed, "the object has changed"));
-        }
-        let Some(name) = name else { return bucket.delete_directory(&key.directories).await };
-        // An older object under the second name would show again.
-        if Some(&name) == key.file.as_ref() {
-            second_name::settle(&directory, &name).await?;
-        }
-        if unless_race(directory.unlink_expected(name, object.metadata.inode).await)? {
-            bucket.prune_from(&directory, &key.directories, Prune::Emptied).await;
-            return Ok(());
+        let newest = bucket.look_up(callers, &key, None, false).await?;
+        check_conditions(meant, &newest)?;
+        let Version::Object(found) = newest else { return Ok(Deleted::Plain) };
+        if let Some(deleted) = unless_changed(bucket, &key, &found).await? {
+            return Ok(deleted);
         }
     }
     Err(s3_error!(SlowDown, "other clients keep changing this key"))
 }
 
-/// Removes both names of each of these objects.
-async fn files(bucket: &Bucket, path: &[Bytes], names: &[Bytes]) -> S3Result<Vec<S3Result<()>>> {
-    let Some(reached) = bucket.directory(path).await? else {
-        return Ok(names.iter().map(|_| Ok(())).collect());
+async fn by_id(
+    callers: &Callers,
+    bucket: &Bucket,
+    key: &Key,
+    id: VersionId,
+    meant: &ObjectIdentifier,
+) -> S3Result<Deleted> {
+    if has_conditions(meant) {
+        let version = bucket.look_up(callers, key, Some(id), false).await?;
+        check_conditions(meant, &version)?;
+        if matches!(version, Version::Missing) {
+            return Ok(Deleted::Version(id));
+        }
+    }
+    bucket.delete_version(callers, key, id).await
+}
+
+/// Deletes an object. `None`: the key has got another one since it was found.
+async fn unless_changed(bucket: &Bucket, key: &Key, found: &Found) -> S3Result<Option<Deleted>> {
+    let Found { object, directory, name, version, .. } = found;
+    let Some(name) = name else {
+        return bucket.delete_directory(&key.directories).await.map(|()| Some(Deleted::Plain));
     };
+    // An older object under the second name would show again.
+    if Some(name) == key.file.as_ref() {
+        second_name::settle(directory, name).await?;
+    }
+    if let Some(version) = version.as_ref().filter(|_| bucket.versioned(directory).is_some()) {
+        return bucket.delete_current_with_marker(key, directory, version).await;
+    }
+    if !unless_race(directory.unlink_expected(name, object.metadata.inode).await)? {
+        return Ok(None);
+    }
+    bucket.prune_from(directory, &key.directories, Prune::Emptied).await;
+    Ok(Some(Deleted::Plain))
+}
+
+/// Removes both names of each of these objects. Under versioning it adds markers, and leaves out the objects with an id.
+async fn files(bucket: &Bucket, path: &[Bytes], batch: &[Batched]) -> S3Result<Numbered> {
+    let reached = bucket.reach(path, false).await?;
+    if bucket.versioned(&reached.directory).is_some() {
+        let (numbers, names): (Vec<_>, Vec<_>) = batch
+            .iter()
+            .filter(|file| file.id.is_none())
+            .map(|file| (file.number, file.name.clone()))
+            .unzip();
+        let marked = Box::pin(bucket.delete_with_markers(path, reached, &names)).await?;
+        return Ok(numbers.into_iter().zip(marked).collect());
+    }
+    if reached.depth < path.len() {
+        return Ok(batch.iter().map(|file| (file.number, Ok(Deleted::Plain))).collect());
+    }
     // Where there is no second name, the first stands for it.
-    let both =
-        names.iter().flat_map(|name| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);
-    let unlinked = reached.directory.unlink_published(both.collect()).await;
+    let both = batch
+        .iter()
+        .flat_map(|Batched { name, .. }| [key::beside(name).unwrap_or_else(|| name.clone()), name.clone()]);
+    let both = Vec::from_iter(both);
+    let unlinked = reached.directory.unlink_published(both).await;
     let which = if unlinked.iter().any(Result::is_ok) { Prune::Emptied } else { Prune::Implied };
     bucket.prune_from(&reached.directory, path, which).await;
     let mut unlinked = unlinked.into_iter().map(unless_race);
-    Ok(std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(drop))).collect())
+    let results = std::iter::from_fn(|| Some(unlinked.next()?.and(unlinked.next()?).map(|_| Deleted::Plain)));
+    Ok(batch.iter().map(|file| file.number).zip(results).collect())
 }

@@ -14,13 +14,13 @@ use http_body_util::StreamBody;
 use s3s::dto::*;
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::{Call, md5_note, page_size};
+use super::{Call, lifecycle, lock, md5_note, page_size};
 use crate::bucket::{Found, Object, seconds};
 use crate::error::InS3 as _;
 use crate::sums::with_sum;
 
 pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOutput> {
-    let found = find(call, &input.bucket, &input.key, true).await?;
+    let found = find(call, &input.bucket, &input.key, input.version_id.as_deref(), true).await?;
     let (range, metadata) = describe(call, &input.key, &found.object, input.part_number)?;
     let body = match found.reader.filter(|_| !range.is_empty()) {
         Some(reader) => Some(contents(call, reader, range).await?.into()),
@@ -30,14 +30,20 @@ pub async fn get(call: &mut Call, input: GetObjectInput) -> S3Result<GetObjectOu
 }
 
 /// Finds an object. If the request knows it only by a date that other contents have had too, it gets the whole object.
-async fn find(call: &mut Call, bucket: &str, key: &str, opens: bool) -> S3Result<Found> {
+async fn find(call: &mut Call, bucket: &str, key: &str, id: Option<&str>, opens: bool) -> S3Result<Found> {
     let bucket = call.bucket(bucket).await?;
-    let found = bucket.get(key, opens).await?;
+    let found = call.object(&bucket, key, id, opens).await?;
+    if let Some(version) = &found.version {
+        lock::describe(call, version.state());
+    }
+    lifecycle::describe(call, &bucket, key, &found).await;
+    // Only the id `null` can name other contents later.
+    let may_have_changed = id.is_none_or(|id| id == "null");
     let conditions = call.conditions("");
     let cached = conditions.if_modified_since.filter(|_| conditions.if_none_match.is_none());
     let resumed = call.header("if-range").and_then(|date| httpdate::parse_http_date(date).ok()).map(seconds);
     for (date, header) in [(cached, IF_MODIFIED_SINCE), (resumed, RANGE)] {
-        if let Some(date) = date
+        if let Some(date) = date.filter(|_| may_have_changed)
             && bucket.is_ambiguous(key, &found, date).await?
         {
             call.headers.remove(header);
@@ -69,7 +75,7 @@ async fn contents(call: &Call, reader: FileReader, range: Range<u64>) -> S3Resul
 }
 
 pub async fn head(call: &mut Call, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
-    let found = find(call, &input.bucket, &input.key, false).await?;
+    let found = find(call, &input.bucket, &input.key, input.version_id.as_deref(), false).await?;
     let (_, mut metadata) = describe(call, &input.key, &found.object, input.part_number)?;
     md5_note::add(call, &found.object, metadata.get_or_insert_default()).await?;
     Ok(HeadObjectOutput { metadata, ..Default::default() })
@@ -173,7 +179,8 @@ pub async fn attributes(
     call: &mut Call,
     input: GetObjectAttributesInput,
 ) -> S3Result<GetObjectAttributesOutput> {
-    let object = call.bucket(&input.bucket).await?.get(&input.key, false).await?.object;
+    let bucket = call.bucket(&input.bucket).await?;
+    let object = call.object(&bucket, &input.key, input.version_id.as_deref(), false).await?.object;
     let wants = |name| {
         input.object_attributes.iter().any(|list| list.as_str().split(',').any(|one| one.trim() == name))
     };

@@ -13,12 +13,12 @@ use s3s::dto::*;
 use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 
 use super::uploads::{Upload, no_upload};
-use super::{Call, room, tags};
+use super::{Call, lifecycle, lock, room, tags, versioning};
 use crate::error::{InS3 as _, damaged, if_found};
 use crate::sums::{Claims, Hasher, Sums};
 
 /// Of one request, as in S3.
-pub(super) const BODY_BYTES_MAX: u64 = 5 << 30;
+pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// So much is hashed at once on another thread, while the next bytes arrive. The MD5 is the slowest step of
 /// an upload.
 const BATCH_BYTES: usize = 1 << 20;
@@ -40,7 +40,10 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
     let conditions = call.conditions("");
     let mut record = Record::with_headers(|name| call.header(name)).s3()?;
     let mut xattrs = given_xattrs(call, input.metadata)?;
+    let mut version_id = None;
+    let mut expiration = None;
     if key.file.is_none() && size == 0 {
+        lock::refuse_for_directory(call)?;
         if conditions.limit_writes() {
             return Err(s3_error!(
                 NotImplemented,
@@ -56,6 +59,7 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
         bucket.put_directory(&key.directories, xattrs).await?;
     } else {
         let mut place = bucket.place(&key, &conditions, false).await?;
+        let asked = lock::asked(call, &place.directory)?;
         let (_reserved, span_limit) = reserve(call, &place.directory, size).await?;
         // A longer file begins on the shard of its directory. Others get their directories when their bodies
         // are known to be right.
@@ -74,13 +78,16 @@ pub async fn object(call: &mut Call, input: PutObjectInput) -> S3Result<PutObjec
             Ok(writer)
         };
         let written = written.await;
-        bucket.publish(&key, &conditions, place, written).await?;
+        let written = bucket.publish(&key, &conditions, place, written).await?;
+        lock::apply(call, asked, &written.directory, &written.name, written.file).await?;
+        version_id = versioning::id_of_upload(written.id);
+        expiration = lifecycle::of_written(&bucket, &input.key, &written).await;
     }
     if let Some(sum) = &record.sum {
         call.set_header(sum.0.header(), &sum.1);
         call.set_header("x-amz-checksum-type", sum.kind());
     }
-    Ok(PutObjectOutput { e_tag: Some(ETag::Strong(record.etag)), ..Default::default() })
+    Ok(PutObjectOutput { e_tag: Some(ETag::Strong(record.etag)), version_id, expiration, ..Default::default() })
 }
 
 pub async fn part(call: &mut Call, input: UploadPartInput) -> S3Result<UploadPartOutput> {
@@ -165,7 +172,7 @@ async fn receive(
             batch_bytes = 0;
         }
     }
-    if left > 0 {
+    if left > 0 && call.form.is_none() {
         return Err(wrong_size());
     }
     call.key.check().await?;

@@ -32,8 +32,15 @@ async fn set(call: &Call, inode: InodeId, tags: Vec<Tag>, count_max: usize) -> S
     if_found(call.caller.client.set_attributes_inode(inode, changes).await).map(drop)
 }
 
-async fn set_of_object(call: &Call, bucket: &str, key: &str, tags: Vec<Tag>) -> S3Result<()> {
-    let found = call.bucket(bucket).await?.get(key, false).await?;
+async fn set_of_object(
+    call: &mut Call,
+    bucket: &str,
+    key: &str,
+    id: Option<&str>,
+    tags: Vec<Tag>,
+) -> S3Result<()> {
+    let bucket = call.bucket(bucket).await?;
+    let found = call.object(&bucket, key, id, false).await?;
     set(call, found.object.metadata.inode, tags, OF_OBJECT_MAX).await
 }
 
@@ -42,7 +49,8 @@ async fn set_of_bucket(call: &Call, bucket: &str, tags: Vec<Tag>) -> S3Result<()
 }
 
 pub async fn of_object(call: &mut Call, input: GetObjectTaggingInput) -> S3Result<GetObjectTaggingOutput> {
-    let found = call.bucket(&input.bucket).await?.get(&input.key, false).await?;
+    let bucket = call.bucket(&input.bucket).await?;
+    let found = call.object(&bucket, &input.key, input.version_id.as_deref(), false).await?;
     Ok(GetObjectTaggingOutput { tag_set: tag_set(&found.object.metadata.xattrs), version_id: None })
 }
 
@@ -50,14 +58,18 @@ pub async fn put_on_object(
     call: &mut Call,
     input: PutObjectTaggingInput,
 ) -> S3Result<PutObjectTaggingOutput> {
-    set_of_object(call, &input.bucket, &input.key, input.tagging.tag_set).await.map(|()| Default::default())
+    let id = input.version_id.as_deref();
+    set_of_object(call, &input.bucket, &input.key, id, input.tagging.tag_set)
+        .await
+        .map(|()| Default::default())
 }
 
 pub async fn delete_of_object(
     call: &mut Call,
     input: DeleteObjectTaggingInput,
 ) -> S3Result<DeleteObjectTaggingOutput> {
-    set_of_object(call, &input.bucket, &input.key, Vec::new()).await.map(|()| Default::default())
+    let id = input.version_id.as_deref();
+    set_of_object(call, &input.bucket, &input.key, id, Vec::new()).await.map(|()| Default::default())
 }
 
 pub async fn of_bucket(call: &mut Call, input: GetBucketTaggingInput) -> S3Result<GetBucketTaggingOutput> {

@@ -1,0 +1,166 @@
+//! Deletes under versioning: without an id a key gets a marker, and with one that version is dropped. Both leave the past as it is.
+
+use bytes::Bytes;
+use eggs_client::key_versions::{KeyVersion, VersionId};
+use eggs_client::{Directory, Dropped, NewAttributes, Reached};
+use eggs_s3_core::key::Key;
+use futures_util::{StreamExt as _, stream};
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::second_name::{Target, targets};
+use super::{Bucket, Prune, TRIES_MAX, Version};
+use crate::callers::Callers;
+use crate::error::{InS3 as _, failed, is_race};
+
+/// No program opens the empty file of a marker.
+const MARKER_MODE: u32 = 0o600;
+/// Keys of one directory whose replaced versions are dropped at the same time.
+const DROPS_IN_FLIGHT: usize = 16;
+
+/// What a deletion has added or removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Deleted {
+    /// No version is involved.
+    Plain,
+    Version(VersionId),
+    Marker(VersionId),
+}
+
+fn keeps_changing() -> S3Error {
+    s3_error!(SlowDown, "other clients keep changing this key")
+}
+
+async fn has_object(directory: &Directory, name: &Bytes) -> S3Result<bool> {
+    Ok(matches!(targets(directory, name).await?, (Target::Object(_), _) | (_, Target::Object(_))))
+}
+
+impl Bucket {
+    fn marker_attributes(&self) -> NewAttributes {
+        let key = &self.caller.key.key;
+        NewAttributes { mode: MARKER_MODE, uid: key.uid, gid: key.gid, ..Default::default() }
+    }
+
+    /// Deletes these names below `path`, which the walk `reached` has followed. As in S3, a key that does not exist gets a marker, too. So
+    /// missing directories live for that moment. The results are in the order of the names.
+    pub async fn delete_with_markers(
+        &self,
+        path: &[Bytes],
+        reached: Reached,
+        names: &[Bytes],
+    ) -> S3Result<Vec<S3Result<Deleted>>> {
+        // No key leads through a link.
+        if names.is_empty() || !(reached.inode.is_directory() || reached.inode.is_file()) {
+            return Ok(names.iter().map(|_| Ok(Deleted::Plain)).collect());
+        }
+        let mut directory = reached.directory;
+        let mut is_missing = reached.depth < path.len();
+        let mut results = Vec::from_iter(names.iter().map(|_| Err(keeps_changing())));
+        let mut left = Vec::from_iter(0..names.len());
+        let mut which = Prune::Implied;
+        for _ in 0..TRIES_MAX {
+            if is_missing {
+                directory = self.make_directories(path, None).await?;
+            }
+            let asked = Vec::from_iter(left.iter().map(|&number| names[number].clone()));
+            let answers = directory.delete_with_markers(&asked, self.marker_attributes()).await;
+            for (number, answer) in std::mem::take(&mut left).into_iter().zip(answers) {
+                match answer {
+                    Ok(marked) => {
+                        which = if marked.has_unlinked { Prune::Emptied } else { which };
+                        results[number] = Ok(Deleted::Marker(marked.id));
+                    }
+                    // A directory or a link leaves no name for the marker.
+                    Err(error) if error.is_exists() && !has_object(&directory, &names[number]).await? => {
+                        results[number] = Ok(Deleted::Plain);
+                    }
+                    Err(error) if is_race(&error) => left.push(number),
+                    Err(error) => results[number] = Err(failed(error)),
+                }
+            }
+            if left.is_empty() {
+                break;
+            }
+            // Another deletion may have pruned it.
+            is_missing = true;
+        }
+        let is_null = |number: &usize| matches!(results[*number], Ok(Deleted::Marker(VersionId::Null)));
+        let nulls = Vec::from_iter((0..names.len()).filter(is_null).map(|number| names[number].clone()));
+        self.drop_replaced_nulls(path, &nulls).await;
+        self.prune_from(&directory, path, which).await;
+        Ok(results)
+    }
+
+    /// Deletes a key if `current` still is its object. `None`: it is not.
+    pub async fn delete_current_with_marker(
+        &self,
+        key: &Key,
+        directory: &Directory,
+        current: &KeyVersion,
+    ) -> S3Result<Option<Deleted>> {
+        let marked = match directory.delete_version_with_marker(current, self.marker_attributes()).await {
+            Err(error) if is_race(&error) => return Ok(None),
+            marked => marked.s3()?,
+        };
+        if marked.id == VersionId::Null {
+            self.drop_replaced_nulls(&key.directories, key.file.as_slice()).await;
+        }
+        self.prune_from(directory, &key.directories, Prune::Emptied).await;
+        Ok(Some(Deleted::Marker(marked.id)))
+    }
+
+    /// While versioning is suspended, a new version takes the place of the key's version `null`. That one is hidden already, so a failure
+    /// only leaves its space to the next request.
+    pub(super) async fn drop_replaced_nulls(&self, path: &[Bytes], names: &[Bytes]) {
+        if names.is_empty() {
+            return;
+        }
+        let Ok(found) = self.key_place(path).await else { return };
+        let drops = names.iter().map(|name| self.caller.client.drop_hidden_versions(&found.place, name));
+        let mut drops = stream::iter(Vec::from_iter(drops)).buffer_unordered(DROPS_IN_FLIGHT);
+        while let Some(dropped) = drops.next().await {
+            if let Err(error) = dropped {
+                tracing::debug!(%error, "a replaced version stays hidden");
+            }
+        }
+    }
+
+    /// Drops one version. If it was the newest, the one below becomes the object (S3-11). It is no error if the version does not exist.
+    pub async fn delete_version(&self, callers: &Callers, key: &Key, id: VersionId) -> S3Result<Deleted> {
+        // This can bring an old version back, so it takes the right to read them (S3-8).
+        if self.is_unsigned()
+            && let Version::Missing =
+                self.for_history(callers).await?.look_up_old(key, Some(id), false).await?
+        {
+            return Ok(Deleted::Version(id));
+        }
+        let dropped = self.drop_version(key, id).await;
+        let has_unlinked = matches!(&dropped, Ok(Some(version)) if version.is_living());
+        self.prune(&key.directories, if has_unlinked { Prune::Emptied } else { Prune::Implied }).await;
+        let was_marker = dropped?.is_some_and(|version| version.is_marker());
+        Ok(if was_marker { Deleted::Marker(id) } else { Deleted::Version(id) })
+    }
+
+    async fn drop_version(&self, key: &Key, id: VersionId) -> S3Result<Option<Box<KeyVersion>>> {
+        let Some(name) = &key.file else { return Ok(None) };
+        for _ in 0..TRIES_MAX {
+            let found = self.key_place(&key.directories).await?;
+            match self.caller.client.drop_version(&found.place, name, id).await {
+                Ok(Dropped::Missing) => return Ok(None),
+                Ok(Dropped::Done(version)) => return Ok(Some(version)),
+                Ok(Dropped::NeedsDirectory(removed)) => {
+                    let way = Vec::from_iter(found.way_to(removed).into_iter().map(|(_, death)| death));
+                    self.make_directories_along(&key.directories, None, &way).await?;
+                }
+                Err(error) if error.is_exists() => {
+                    return Err(s3_error!(
+                        OperationAborted,
+                        "the version below this marker cannot come back, because other files have the names of its key"
+                    ));
+                }
+                Err(error) if is_race(&error) => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        Err(keeps_changing())
+    }
+}

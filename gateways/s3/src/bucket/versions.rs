@@ -1,0 +1,165 @@
+//! Finds the versions of a key. They are entries of its directories, also of removed ones (ADR 0080).
+
+use bytes::Bytes;
+use eggs_client::key_versions::{KeyVersion, VersionId};
+use eggs_client::{Directory, KeyPlace, Metadata};
+use eggs_proto::versions::Versioned;
+use eggs_s3_core::key::Key;
+use http::header::{ALLOW, CONTENT_TYPE, LAST_MODIFIED};
+use http::{HeaderMap, HeaderValue};
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::{Bucket, Found, Object, Search};
+use crate::callers::{ANONYMOUS, Callers};
+use crate::error::{InS3 as _, if_found};
+
+pub const VERSION_ID: &str = "x-amz-version-id";
+const DELETE_MARKER: &str = "x-amz-delete-marker";
+
+/// What a key has, now or under a version id.
+#[derive(Debug)]
+pub enum Version {
+    Object(Box<Found>),
+    Marker(Box<KeyVersion>),
+    Missing,
+}
+
+pub fn parse_id(text: &str) -> S3Result<VersionId> {
+    VersionId::parse(text).ok_or_else(|| s3_error!(InvalidArgument, "the version id is not valid"))
+}
+
+impl Found {
+    pub fn id(&self) -> VersionId {
+        self.version.as_ref().map_or(VersionId::Null, |version| version.id)
+    }
+}
+
+impl Bucket {
+    /// The bucket's own directory, with the policies that hold there.
+    pub async fn top(&self) -> S3Result<Directory> {
+        Ok(self.reach(&[], false).await?.directory)
+    }
+
+    /// `None`: the objects of this directory have only the version `null`, as do all objects of a past instant.
+    pub fn versioned(&self, directory: &Directory) -> Option<Versioned> {
+        directory.versioned().filter(|_| self.at.is_unset())
+    }
+
+    /// The id of an object, for the headers of an answer. Without versioning there is no such header.
+    pub fn shown_id(&self, found: &Found) -> Option<String> {
+        self.versioned(&found.directory).map(|_| found.id().to_string())
+    }
+
+    pub(super) fn is_unsigned(&self) -> bool {
+        self.caller.key.key.id == ANONYMOUS
+    }
+
+    /// The same bucket, for the user as whom the caller reads old versions and markers (S3-8).
+    pub async fn for_history(&self, callers: &Callers) -> S3Result<Bucket> {
+        Ok(Bucket { caller: callers.for_history(&self.caller).await?, ..self.clone() })
+    }
+
+    /// The living and the removed directories that these names lead to.
+    pub(super) async fn key_place(&self, names: &[Bytes]) -> S3Result<KeyPlace> {
+        self.top().await?.key_place(names).await.s3()
+    }
+
+    /// The object that a key has, or its version `id`. A marker is refused as a missing object is.
+    pub async fn version(
+        &self,
+        callers: &Callers,
+        key: &str,
+        id: Option<&str>,
+        opens: bool,
+    ) -> S3Result<Found> {
+        let id = id.map(parse_id).transpose()?;
+        let version = match Key::parse(key) {
+            Ok(key) => self.look_up(callers, &key, id, opens).await?,
+            Err(_) => self.top().await.map(|_| Version::Missing)?,
+        };
+        match version {
+            Version::Object(found) => Ok(*found),
+            Version::Marker(marker) => Err(refusal(id, Some(&marker))),
+            Version::Missing => Err(refusal(id, None)),
+        }
+    }
+
+    /// The version `id`, or else the newest one. The current object, and a key without versioning, cost as much as [`Bucket::find`].
+    pub async fn look_up(
+        &self,
+        callers: &Callers,
+        key: &Key,
+        id: Option<VersionId>,
+        opens: bool,
+    ) -> S3Result<Version> {
+        let Search { found, is_versioned } = self.search(key, opens).await?;
+        if let Some(mut found) = found.filter(|found| id.is_none_or(|id| id == found.id())) {
+            if let (Some(VersionId::Inode(_)), Some(version)) = (id, &found.version) {
+                found.object.metadata.created_at = version.since();
+            }
+            return Ok(Version::Object(Box::new(found)));
+        }
+        // An unsigned request for a missing key must get 404, whatever history has.
+        if !is_versioned || (id.is_none() && self.is_unsigned()) {
+            return Ok(Version::Missing);
+        }
+        Box::pin(self.for_history(callers).await?.look_up_old(key, id, opens)).await
+    }
+
+    pub(super) async fn look_up_old(
+        &self,
+        key: &Key,
+        id: Option<VersionId>,
+        opens: bool,
+    ) -> S3Result<Version> {
+        let Some(name) = &key.file else { return Ok(Version::Missing) };
+        let client = &self.caller.client;
+        let KeyPlace { place, living, .. } = self.key_place(&key.directories).await?;
+        let Some(version) = client.find_version(&place, name, id).await.s3()? else {
+            return Ok(Version::Missing);
+        };
+        if version.is_marker() {
+            return Ok(Version::Marker(Box::new(version)));
+        }
+        let open = async { if opens { client.open_version(&version).await.map(Some) } else { Ok(None) } };
+        let Some((metadata, reader)) = if_found(tokio::try_join!(client.version_metadata(&version), open))?
+        else {
+            return Ok(Version::Missing);
+        };
+        let directory = match living {
+            Some(directory) => directory,
+            None => self.reach(&key.directories, false).await?.directory,
+        };
+        Ok(Version::Object(Box::new(Found {
+            object: Object::new(Metadata { created_at: version.since(), ..metadata }),
+            directory,
+            name: Some(version.entry.name.clone()),
+            reader,
+            version: Some(version),
+        })))
+    }
+}
+
+/// The answer to a read that has not found an object. Its headers say whether a marker is the reason.
+fn refusal(id: Option<VersionId>, marker: Option<&KeyVersion>) -> S3Error {
+    let mut headers = HeaderMap::new();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    headers.insert(DELETE_MARKER, HeaderValue::from_static(if marker.is_some() { "true" } else { "false" }));
+    if let Some(value) = marker.and_then(|marker| HeaderValue::try_from(marker.id.to_string()).ok()) {
+        headers.insert(VERSION_ID, value);
+    }
+    let mut error = match (id, marker) {
+        (None, _) => s3_error!(NoSuchKey, "the key does not exist"),
+        (Some(_), None) => s3_error!(NoSuchVersion, "the key has no version with this id"),
+        (Some(_), Some(marker)) => {
+            let date = eggs_client::system_time(marker.since()).map(httpdate::fmt_http_date);
+            headers.extend(
+                date.and_then(|date| HeaderValue::try_from(date).ok()).map(|date| (LAST_MODIFIED, date)),
+            );
+            headers.insert(ALLOW, HeaderValue::from_static("DELETE"));
+            s3_error!(MethodNotAllowed, "this version is a delete marker")
+        }
+    };
+    error.set_headers(headers);
+    error
+}

@@ -1,0 +1,110 @@
+//! The versioning of a bucket, which is the policy `versioning` of its directory, and what other operations need of it.
+
+use eggs_client::key_versions::VersionId;
+use eggs_client::{ClientError, LifetimeChange, Refusal, UserRole, VersioningChange};
+use s3s::dto::*;
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::{Call, lock};
+use crate::bucket::{Bucket, Found, VERSION_ID};
+use crate::callers::VERY_FRESH;
+use crate::error::InS3 as _;
+
+pub async fn get(call: &mut Call, input: GetBucketVersioningInput) -> S3Result<GetBucketVersioningOutput> {
+    let bucket = call.bucket(&input.bucket).await?;
+    let status = bucket.versioned(&bucket.top().await?).map(|versioned| match versioned.versioning.is_on() {
+        true => BucketVersioningStatus::from_static(BucketVersioningStatus::ENABLED),
+        false => BucketVersioningStatus::from_static(BucketVersioningStatus::SUSPENDED),
+    });
+    Ok(GetBucketVersioningOutput { status, mfa_delete: None })
+}
+
+pub async fn put(call: &mut Call, input: PutBucketVersioningInput) -> S3Result<PutBucketVersioningOutput> {
+    let change = asked_change(&input.versioning_configuration)?;
+    let bucket = call.bucket_of_admin(&input.bucket).await?;
+    let top = bucket.top().await?;
+    if change == VersioningChange::Suspend {
+        lock::check_may_suspend(&top)?;
+    }
+    let change = LifetimeChange::new().versioning(change);
+    as_admin(&bucket, bucket.caller.client.set_lifetimes_inode(top.inode(), &change).await)?;
+    Ok(PutBucketVersioningOutput::default())
+}
+
+fn asked_change(configuration: &VersioningConfiguration) -> S3Result<VersioningChange> {
+    match configuration.mfa_delete.as_ref().map(MFADelete::as_str) {
+        None | Some(MFADelete::DISABLED) => {}
+        Some(MFADelete::ENABLED) => {
+            return Err(s3_error!(
+                NotImplemented,
+                "MFA delete is not supported; object lock protects versions"
+            ));
+        }
+        Some(_) => return Err(s3_error!(MalformedXML, "MfaDelete is Enabled or Disabled")),
+    }
+    match configuration.status.as_ref().map(BucketVersioningStatus::as_str) {
+        Some(BucketVersioningStatus::ENABLED) => Ok(VersioningChange::On),
+        Some(BucketVersioningStatus::SUSPENDED) => Ok(VersioningChange::Suspend),
+        Some(_) => Err(s3_error!(MalformedXML, "Status is Enabled or Suspended")),
+        None => Err(s3_error!(IllegalVersioningConfigurationException, "Status is missing")),
+    }
+}
+
+/// The refusal for a caller who is not an admin of the bucket.
+fn needs_admin(bucket: &Bucket) -> S3Error {
+    let key = &bucket.caller.key.key;
+    let root = String::from_utf8_lossy(&key.root_path);
+    let path = format!("{}/{}", root.trim_end_matches('/'), String::from_utf8_lossy(&bucket.name));
+    let command = admin_command(&key.user, &path);
+    s3_error!(AccessDenied, "this needs the role admin in the bucket; `{command}` gives that role")
+}
+
+pub(super) fn admin_command(user: &str, path: &str) -> String {
+    format!("eggsctl grant {user} {path} admin")
+}
+
+/// Converts the result of a change of the bucket's policies.
+pub(super) fn as_admin<T>(bucket: &Bucket, result: eggs_client::Result<T>) -> S3Result<T> {
+    match result {
+        Err(error) if error.refusal() == Some(Refusal::PermissionDenied) && !error.is_object_locked() => {
+            Err(needs_admin(bucket))
+        }
+        // Such as a cluster that is not upgraded yet.
+        Err(ClientError::Invalid(reason)) => Err(s3_error!(InvalidRequest, "{reason}")),
+        result => result.s3(),
+    }
+}
+
+/// The id in the answer to an upload. S3 leaves `null` out there.
+pub(super) fn id_of_upload(id: VersionId) -> Option<String> {
+    (id != VersionId::Null).then(|| id.to_string())
+}
+
+impl Call {
+    /// A bucket whose policies will change. A new grant counts at once, since a refusal asks for one. An open cluster ignores passes, so
+    /// the gateway refuses a key that is not an admin anywhere.
+    pub(super) async fn bucket_of_admin(&mut self, name: &str) -> S3Result<Bucket> {
+        self.caller = self.key.callers.caller(&self.key.id, VERY_FRESH).await?;
+        let bucket = self.bucket(name).await?;
+        if !self.caller.key.grants.iter().any(|grant| grant.role == UserRole::Admin) {
+            bucket.top().await?;
+            return Err(needs_admin(&bucket));
+        }
+        Ok(bucket)
+    }
+
+    /// The object that a key has, or its version `id`. The answer gets the header that names the version.
+    pub(super) async fn object(
+        &mut self,
+        bucket: &Bucket,
+        key: &str,
+        id: Option<&str>,
+        opens: bool,
+    ) -> S3Result<Found> {
+        let found = bucket.version(&self.key.callers, key, id, opens).await?;
+        if let Some(id) = bucket.shown_id(&found) {
+            self.set_header(VERSION_ID, &id);
+        }
+        Ok(found)
+    }
+}
