@@ -9,12 +9,21 @@ fn cache() {
     Reader::default().follow("docs/use/cache.md");
 }
 
-#[test]
-fn s3() {
+fn reader_with_aws() -> Reader {
     let mut reader = Reader::default();
     // An old `aws` ignores the endpoint. With a proxy that is not there, it fails and does not turn to Amazon.
     reader.set("HTTPS_PROXY", format!("http://{}", reserve_port()));
-    reader.follow("docs/use/s3.md");
+    reader
+}
+
+#[test]
+fn s3() {
+    reader_with_aws().follow("docs/use/s3.md");
+}
+
+#[test]
+fn s3_versions() {
+    reader_with_aws().follow("docs/use/s3-versions.md");
 }
 
 #[test]
