@@ -353,9 +353,9 @@ bugs! {
 }
 
 impl Bug {
-    /// The bug that destroys a version with this need.
-    pub fn against(need: Need) -> Bug {
-        match need {
+    /// The bug that destroys a version with this need. `None`: the workload `needs` does not have that need.
+    pub fn against(need: Need) -> Option<Bug> {
+        Some(match need {
             Need::Name => Bug::PurgeTakesMoved,
             Need::Retention => Bug::IgnoreRetention,
             Need::OldName => Bug::PurgeCoversOldNames,
@@ -364,7 +364,8 @@ impl Bug {
             Need::LockedSnapshot => Bug::UncheckedPurgeDeadEdge,
             Need::Snapshot => Bug::OnlyOwnSnapshots,
             Need::InUse => Bug::ForgetUse,
-        }
+            Need::ObjectLock => return None,
+        })
     }
 
     /// Whether it is about what a shard does alone beside the coordinator. To find these, the coordinator is slow, and clients
