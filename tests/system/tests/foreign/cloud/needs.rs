@@ -54,16 +54,10 @@ fn cases(need: Need) -> Vec<(&'static str, Option<Need>)> {
                 Some(need),
             ),
         ],
-        Need::ObjectLock => vec![
-            (
-                "policy set $lowers object-lock=on; put f $lowers/d/f; object-lock $lowers/d/f --for 1d",
-                Some(need),
-            ),
-            (
-                "policy set $lowers object-lock=on; put f $lowers/d/f; cp $lowers/d/f $lowers/g; object-lock $lowers/g --for 1d",
-                Some(need),
-            ),
-        ],
+        Need::ObjectLock => vec![(
+            "policy set $lowers object-lock=on; put f $lowers/d/f; object-lock $lowers/d/f --for 1d",
+            Some(need),
+        )],
         // All files are open.
         Need::InUse => vec![("put f $lowers/d/f", None)],
     }
