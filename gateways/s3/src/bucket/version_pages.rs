@@ -132,7 +132,7 @@ impl<'a> Pages<'a> {
                     reads.iter().zip(pages).for_each(|(read, page)| lister.take(read.directory, page));
                 }
                 Step::Key { after, limit } => {
-                    lister.take_versions(self.rest_of_key(&after, depth, limit).await?)
+                    lister.take_versions(self.rest_of_key(&after, depth, limit).await?);
                 }
                 Step::Done => return Ok(lister.finish()),
             }

@@ -165,7 +165,7 @@ pub async fn versions(call: &mut Call, input: ListObjectVersionsInput) -> S3Resu
         match item {
             Item::Object(_, version) => order.push(add_version(&mut output, key, version, call.owner())),
             Item::Prefix(_) => {
-                output.common_prefixes.get_or_insert_default().push(CommonPrefix { prefix: key })
+                output.common_prefixes.get_or_insert_default().push(CommonPrefix { prefix: key });
             }
         }
     }
