@@ -123,9 +123,8 @@ impl Bucket {
         let (earlier, listed) = tokio::join!(earlier, listing.next_page());
         let listed = if_found(listed)?.flatten();
         let has_more = listed.is_some() && !listing.has_ended();
-        if !has_more {
-            listing.check_whole().s3()?;
-        }
+        // The next page has a listing of its own, which would not know that this one lacks collected names.
+        listing.check_whole().s3()?;
         let mut listed = listed.unwrap_or_default();
         // A page must not end between the two names of an object, which may move back to the first.
         if has_more && listed.len() > 1 {
