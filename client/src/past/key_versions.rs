@@ -188,6 +188,11 @@ impl KeyVersions {
 
     /// A version is usually among the first deaths of its key after its file was made. So it is found at once among a million others.
     async fn skip_to(&mut self, file: InodeId) -> Result<()> {
+        // The id comes from outside, and may be any number.
+        if !file.is_file() {
+            self.reader.skip_all();
+            return Ok(());
+        }
         let since = match self.client.stat_inode(file).await {
             Ok(metadata) => metadata.created_at,
             Err(error) if error.is_not_found() && !file.is_link() => {
