@@ -51,6 +51,10 @@ impl Deletion {
     }
 }
 
+fn is_expected(version: &KeyVersion, expected: Option<InodeId>) -> bool {
+    expected.is_none_or(|expected| expected.0 == version.entry.target)
+}
+
 impl Directory {
     /// Deletes the keys with these first names, each in one write with its marker. The results are in the order of the names.
     #[doc(hidden)]
@@ -131,6 +135,8 @@ impl Directory {
 impl Client {
     /// Ends one version of the key with the first name `name`. If it was the latest, the file below it comes back. History stays as it is.
     ///
+    /// The id `null` passes from one file to the next. With `expected`, a version whose entry has another target counts as missing.
+    ///
     /// # Errors
     /// `PermissionDenied`: the version is locked. `Exists`: it is an implied marker, and its file cannot come back. `NotFound` and
     /// `Changed`: other clients have removed the directory, or keep changing the key.
@@ -140,10 +146,11 @@ impl Client {
         place: &'a Place,
         name: &'a Bytes,
         id: VersionId,
+        expected: Option<InodeId>,
     ) -> BoxFuture<'a, Result<Dropped>> {
         Box::pin(async move {
             if place.versioned.is_none() {
-                return self.drop_only_version(place, name, id).await;
+                return self.drop_only_version(place, name, id, expected).await;
             }
             let what = String::from_utf8_lossy(name).into_owned();
             for _ in 0..TRIES_MAX {
@@ -151,7 +158,8 @@ impl Client {
                     Plan::Missing => return Ok(Dropped::Missing),
                     Plan::NeedsDirectory(version) => return Ok(Dropped::NeedsDirectory(version.directory)),
                     Plan::Blocked => return Err(ClientError::of(ShardError::Exists, &what)),
-                    Plan::Drop(plan) => plan,
+                    Plan::Drop(plan) if is_expected(&plan.version, expected) => plan,
+                    Plan::Drop(_) => return Ok(Dropped::Missing),
                 };
                 match self.carry_out(&plan, &what).await {
                     Ok(()) if plan.is_partial => {}
@@ -195,8 +203,15 @@ impl Client {
     }
 
     /// Without versioning, nothing comes back.
-    async fn drop_only_version(&self, place: &Place, name: &Bytes, id: VersionId) -> Result<Dropped> {
-        let Some(version) = self.find_version(place, name, Some(id)).await? else {
+    async fn drop_only_version(
+        &self,
+        place: &Place,
+        name: &Bytes,
+        id: VersionId,
+        expected: Option<InodeId>,
+    ) -> Result<Dropped> {
+        let found = self.find_version(place, name, Some(id)).await?;
+        let Some(version) = found.filter(|version| is_expected(version, expected)) else {
             return Ok(Dropped::Missing);
         };
         let directory = self.names_in(version.directory, "")?;

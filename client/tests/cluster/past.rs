@@ -9,7 +9,7 @@ use eggs_client::{
     MoreAttributes, NewAttributes, OtherName, Refusal, Replace, SmallFile, VersioningChange, Went, file_time,
     system_time,
 };
-use eggs_proto::{Device, SpecialFile, Time};
+use eggs_proto::{Device, InodeId, SpecialFile, Time};
 
 use super::{World, kind};
 
@@ -227,7 +227,7 @@ async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
     assert_eq!((top.id, top.kind), (marker, Kind::Marker));
     let oldest = client.find_version(&removed.place, &name, ids.last().copied()).await.unwrap().unwrap();
     assert_eq!(client.version_metadata(&oldest).await.unwrap().size, 3);
-    let refused = client.drop_version(&removed.place, &name, marker).await.unwrap();
+    let refused = client.drop_version(&removed.place, &name, marker, None).await.unwrap();
     assert_eq!(refused, Dropped::NeedsDirectory(directory.inode()));
 
     for (_, death) in removed.way_to(directory.inode()) {
@@ -236,12 +236,15 @@ async fn versions_of_a_key_are_found_and_dropped_also_in_a_removed_directory() {
     let place = bucket.key_place(&path).await.unwrap().place;
     // Each of these brings the next version back, or takes it away under the others.
     let all = Vec::from_iter([marker].into_iter().chain(ids[..VERSIONS - 1].iter().copied()));
-    let drops = Vec::from_iter(all.iter().map(|&id| client.drop_version(&place, &name, id)));
+    let drops = Vec::from_iter(all.iter().map(|&id| client.drop_version(&place, &name, id, None)));
     for dropped in futures_util::future::join_all(drops).await {
         assert!(matches!(dropped, Ok(Dropped::Done(_))), "{dropped:?}");
     }
+    let of_another_file =
+        client.drop_version(&place, &name, oldest.id, Some(InodeId(top.entry.target))).await;
+    assert_eq!(of_another_file.unwrap(), Dropped::Missing);
     assert_eq!(VersionId::Inode(client.resolve("/bucket/d/f").await.unwrap()), oldest.id);
-    assert_eq!(client.drop_version(&place, &name, marker).await.unwrap(), Dropped::Missing);
+    assert_eq!(client.drop_version(&place, &name, marker, None).await.unwrap(), Dropped::Missing);
     world.stop().await;
 }
 

@@ -181,7 +181,7 @@ async fn run(operation: &str, up: &Up, client: &Client, holder: &Client) -> Resu
         "DropVersion" => {
             let versioned = Some(Versioned { versioning: Default::default(), noncurrent_ns: u64::MAX });
             let place = Place { versioned, living: Some(held.inode()), removed: Vec::new() };
-            client.drop_version(&place, &"f".into(), VersionId::Null).await?;
+            client.drop_version(&place, &"f".into(), VersionId::Null, None).await?;
         }
         "LockVersion" => {
             let entry = pb::VersionEntry { name: "f".into(), died_at: 0, target: file.0 };

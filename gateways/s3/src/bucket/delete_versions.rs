@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use eggs_client::key_versions::{KeyVersion, VersionId};
-use eggs_client::{Directory, Dropped, NewAttributes, Reached};
+use eggs_client::{Directory, Dropped, InodeId, NewAttributes, Reached};
 use eggs_s3_core::key::Key;
 use futures_util::{StreamExt as _, stream};
 use s3s::{S3Error, S3Result, s3_error};
@@ -125,7 +125,15 @@ impl Bucket {
     }
 
     /// Drops one version. If it was the newest, the one below becomes the object (S3-11). It is no error if the version does not exist.
-    pub async fn delete_version(&self, callers: &Callers, key: &Key, id: VersionId) -> S3Result<Deleted> {
+    ///
+    /// If a put has replaced the `expected` version `null`, its object stays, as if the deletion had come just before it.
+    pub async fn delete_version(
+        &self,
+        callers: &Callers,
+        key: &Key,
+        id: VersionId,
+        expected: Option<InodeId>,
+    ) -> S3Result<Deleted> {
         // This can bring an old version back, so it takes the right to read them (S3-8).
         if self.is_unsigned()
             && let Version::Missing =
@@ -133,18 +141,23 @@ impl Bucket {
         {
             return Ok(Deleted::Version(id));
         }
-        let dropped = self.drop_version(key, id).await;
+        let dropped = self.drop_version(key, id, expected).await;
         let has_unlinked = matches!(&dropped, Ok(Some(version)) if version.is_living());
         self.prune(&key.directories, if has_unlinked { Prune::Emptied } else { Prune::Implied }).await;
         let was_marker = dropped?.is_some_and(|version| version.is_marker());
         Ok(if was_marker { Deleted::Marker(id) } else { Deleted::Version(id) })
     }
 
-    async fn drop_version(&self, key: &Key, id: VersionId) -> S3Result<Option<Box<KeyVersion>>> {
+    async fn drop_version(
+        &self,
+        key: &Key,
+        id: VersionId,
+        expected: Option<InodeId>,
+    ) -> S3Result<Option<Box<KeyVersion>>> {
         let Some(name) = &key.file else { return Ok(None) };
         for _ in 0..TRIES_MAX {
             let found = self.key_place(&key.directories).await?;
-            match self.caller.client.drop_version(&found.place, name, id).await {
+            match self.caller.client.drop_version(&found.place, name, id, expected).await {
                 Ok(Dropped::Missing) => return Ok(None),
                 Ok(Dropped::Done(version)) => return Ok(Some(version)),
                 Ok(Dropped::NeedsDirectory(removed)) => {

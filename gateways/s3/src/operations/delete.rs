@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use eggs_client::InodeId;
 use eggs_client::key_versions::VersionId;
 use eggs_s3_core::conditions::lists;
 use eggs_s3_core::key::{self, Key};
@@ -204,14 +205,18 @@ async fn by_id(
     id: VersionId,
     meant: &ObjectIdentifier,
 ) -> S3Result<Deleted> {
-    if has_conditions(meant) {
-        let version = bucket.look_up(callers, key, Some(id), false).await?;
-        check_conditions(meant, &version)?;
-        if matches!(version, Version::Missing) {
-            return Ok(Deleted::Version(id));
-        }
+    if !has_conditions(meant) {
+        return bucket.delete_version(callers, key, id, None).await;
     }
-    bucket.delete_version(callers, key, id).await
+    let version = bucket.look_up(callers, key, Some(id), false).await?;
+    check_conditions(meant, &version)?;
+    let checked = match version {
+        Version::Object(found) => found.version,
+        Version::Marker(marker) => Some(*marker),
+        Version::Missing => None,
+    };
+    let Some(checked) = checked else { return Ok(Deleted::Version(id)) };
+    bucket.delete_version(callers, key, id, Some(InodeId(checked.entry.target))).await
 }
 
 /// Deletes an object. `None`: the key has got another one since it was found.
