@@ -273,12 +273,36 @@ pub fn changed_with(
                 "the policy was changed too often within a day: try again tomorrow, or use --now".to_owned()
             );
         }
-        before.push(FormerKept { kept: Some(former), until: now.saturating_add(POLICY_DELAY).0 });
+        let until = now.saturating_add(POLICY_DELAY).0;
+        // What `prolong` has kept for longer does not delay `expire`.
+        for prolonged in before.iter_mut().filter(|other| other.until > until) {
+            prolonged.kept.get_or_insert_default().expire_ns = kept.expire_ns;
+        }
+        before.push(FormerKept { kept: Some(former), until });
     }
     let says_nothing = kept == Kept::default() && before.is_empty();
     let kept = (!says_nothing).then_some(kept);
     let retention = Retention { kept, before, share, tiers, quotas, versioning };
     Ok((retention != Retention::default()).then_some(retention))
+}
+
+/// Makes the former policies that still count hold `until` a later time. `expire` ends no history, so it waits only for its day.
+pub fn prolong(own: &mut Retention, until: u64, now: Time) {
+    let expire_ns = own.kept.and_then(|kept| kept.expire_ns);
+    let mut copies = Vec::new();
+    for former in own.before.iter_mut().filter(|former| now.0 < former.until && former.until < until) {
+        let kept = former.kept.unwrap_or_default();
+        if kept.expire_ns == expire_ns {
+            former.until = until;
+        } else {
+            copies.push(FormerKept { kept: Some(Kept { expire_ns, ..kept }), until });
+        }
+    }
+    for copy in copies {
+        if copy.kept != own.kept && !own.before.contains(&copy) {
+            own.before.push(copy);
+        }
+    }
 }
 
 /// The policy as 0.1.0's programs say it: `None` keeps everything there.
@@ -362,6 +386,23 @@ mod tests {
         assert_eq!(unset.kept, Some(Kept::default()));
         assert_eq!(unset.before, [waits(Kept::default()), waits(expire)]);
         assert!(validate(&Kept { object_lock_ns: Some(ALL_TIME), ..Kept::default() }).is_err());
+    }
+
+    #[test]
+    fn a_prolonged_retention_does_not_delay_expiry() {
+        let set = |own, kept: Kept, day| changed(own, &kept, &[], Time(day * DAY), false).unwrap();
+        let expire = |days| Kept { expire_ns: Some(days * DAY), ..Kept::default() };
+        let counting = |own: &Retention, day| {
+            let counting = own.before.iter().filter(|former| former.until > day * DAY);
+            Vec::from_iter(counting.filter_map(|former| former.kept))
+        };
+        let mut own = set(set(None, keep(DAY), 1), expire(30), 1).unwrap();
+        for _ in 0..2 {
+            prolong(&mut own, u64::MAX, Time(DAY));
+        }
+        assert_eq!(counting(&own, 1), [Kept::default(), keep(DAY), expire(30)]);
+        assert_eq!(counting(&own, 2), [expire(30)]);
+        assert_eq!(counting(&set(Some(own), expire(7), 5).unwrap(), 6), [expire(7)]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! What a user may have done by a handover. The janitor has the cluster secret, so these checks stand in for those of the servers (SE-2).
 
 use eggs_proto::access::{Caller, Role, granted};
-use eggs_proto::retention::{self, Word};
+use eggs_proto::retention::{self, ALL_TIME, Word};
 use eggs_proto::settings::{Setting, check_may_end};
 use eggs_proto::{InodeId, ServiceError, ShardError, pb};
 use futures_util::future::BoxFuture;
@@ -156,6 +156,12 @@ impl Handover {
         for above in [InodeId(self.new.parent), new.parent] {
             let Some(above) = if_found(self.client.directory_inode(above).await)? else { continue };
             let former = kept(above.policies());
+            let noncurrent_ns = former.noncurrent_ns.unwrap_or(ALL_TIME);
+            let has_versions =
+                pb::Versioning::of(above.policies()).or(pb::Versioning::of(&new.policies)).is_some();
+            if has_versions && handed.noncurrent_ns.is_some_and(|handed| handed < noncurrent_ns) {
+                until = until.max(self.client.now().0.saturating_add(noncurrent_ns));
+            }
             let former = |word: Word| word.of(&former).unwrap_or(word.unsaid());
             let keeps_less = |word: Word| word.of(&handed).is_some_and(|value| value < former(word));
             if keeps_less(Word::Keep) || keeps_less(Word::Versions) {

@@ -3,7 +3,7 @@
 //! The successor's own history must not end sooner because a writer has published it. So its former retention can be extended.
 
 use eggs_machine::Table;
-use eggs_proto::{InodeId, ServiceError, ShardError, pb};
+use eggs_proto::{InodeId, ServiceError, ShardError, pb, retention};
 
 use crate::context::{Answer, Context, done};
 use crate::schema;
@@ -15,10 +15,8 @@ pub(crate) fn apply<T: Table + ?Sized>(context: &mut Context<'_, '_, T>, op: &pb
     }
     let (directory, mut row) = context.directory(op.directory)?;
     row.successor = op.successor;
-    if let Some(retention) = row.policies.as_mut().and_then(|own| own.retention.as_mut()) {
-        for former in retention.before.iter_mut().filter(|former| former.until > context.time.0) {
-            former.until = former.until.max(op.former_retention_until);
-        }
+    if let Some(own) = row.policies.as_mut().and_then(|own| own.retention.as_mut()) {
+        retention::prolong(own, op.former_retention_until, context.time);
     }
     context.put(schema::directory_key(directory), &row)?;
     done()
