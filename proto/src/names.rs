@@ -5,6 +5,8 @@ use crate::limits::{MOUNT_TEXT_BYTES_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// The end of the name under which `publish` removes the old tree.
 pub const REPLACED: &[u8] = b".replaced-by-publish";
+/// Begins the name of the copy that a move to another area is making.
+pub const MOVING: &str = ".eggs-moving-";
 
 /// Ends the second name of an S3 key. The object `a` has that name while a directory has the name `a`.
 pub const BESIDE: &[u8] = b"\x01\xff";

@@ -22,7 +22,7 @@ fn is_refused<T>(placed: &Result<T>) -> bool {
 
 /// How the hidden names of the copies of `original` begin.
 fn copy_prefix(original: InodeId) -> String {
-    format!(".eggs-moving-{original}-")
+    format!("{}{original}-", eggs_proto::names::MOVING)
 }
 
 impl Trees {

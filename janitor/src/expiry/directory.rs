@@ -9,6 +9,7 @@ use eggs_client::{ClientError, Entry, ListOptions, Listing, Metadata};
 use eggs_janitor_core::expiry::{Verdict, judge};
 use eggs_janitor_core::glance::{Agenda, Glance};
 use eggs_janitor_core::places::Places;
+use eggs_proto::names::MOVING;
 use eggs_proto::retention::ALL_TIME;
 use eggs_proto::settings::FOLLOWER_KEY;
 use eggs_proto::{InodeId, Time, pb};
@@ -116,8 +117,8 @@ impl Round<'_> {
             }
             let entry = self.context.upkeep.entry_of_directory(here).await?;
             let Some(DirectoryEntry { parent, name, since, .. }) = entry else { break };
-            // An upload ends as a whole, or its object would lack parts.
-            if name == UPLOADS {
+            // An upload ends as a whole, or its object would lack parts. A move removes its source, so its copy must stay whole.
+            if name == UPLOADS || name.starts_with(MOVING.as_bytes()) {
                 return Ok(Standing::Spared);
             }
             placed_at = placed_at.max(since);

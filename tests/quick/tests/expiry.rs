@@ -10,7 +10,14 @@ const AGE: Duration = Duration::from_secs(2);
 /// Enough for the janitor to list only some names of the directory.
 const MANY: usize = 2100;
 /// Each is in a place where nothing may expire.
-const SPARED: [&str; 5] = ["/t/kept/f", "/t/copy/sub/f", "/t/.eggs-uploads/id/f", "/waits/f", "/t/leaves/f"];
+const SPARED: [&str; 6] = [
+    "/t/kept/f",
+    "/t/.eggs-moving-1-1/f",
+    "/t/copy/sub/f",
+    "/t/.eggs-uploads/id/f",
+    "/waits/f",
+    "/t/leaves/f",
+];
 
 async fn make_files(client: &Client) {
     for path in SPARED.into_iter().chain(["/t/f", "/t/plain/f", "/enters/sub/f"]) {
