@@ -54,7 +54,7 @@ pub struct Rule {
     pub noncurrent_days: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub abort_days: Option<u32>,
-    /// `ExpiredObjectDeleteMarker`. It sets no policy, because `noncurrent` ends a marker together with the version before it.
+    /// `ExpiredObjectDeleteMarker`. `noncurrent` ends a marker together with the version before it, so `true` needs that policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends_markers: Option<bool>,
 }
@@ -164,6 +164,12 @@ impl Configuration {
             rule.check()?;
         }
         let mut configuration = Configuration { rules, minimum_size };
+        if configuration.rules.iter().any(|rule| configuration.leaves_markers(rule)) {
+            refuse!(
+                NotImplemented,
+                "delete markers expire with old versions: ExpiredObjectDeleteMarker needs NoncurrentDays for its prefix"
+            );
+        }
         configuration.name_rules();
         if configuration.to_xattr().1.len() > NOTE_BYTES_MAX {
             refuse!(InvalidArgument, "the rules of a bucket have at most {NOTE_BYTES_MAX} bytes: use fewer");
@@ -194,6 +200,12 @@ impl Configuration {
         covering.filter_map(|rule| Some((nanoseconds(rule.days(word)?), rule))).min_by_key(|&(ns, _)| ns)
     }
 
+    /// Whether a rule says that delete markers end, and no rule ends them.
+    fn leaves_markers(&self, rule: &Rule) -> bool {
+        let is_asked = !rule.is_disabled && rule.ends_markers == Some(true);
+        is_asked && self.shortest(&rule.prefix, Lifetime::Noncurrent).is_none()
+    }
+
     fn shortest_abort_days(&self) -> Option<u32> {
         self.rules.iter().filter(|rule| !rule.is_disabled).filter_map(|rule| rule.abort_days).min()
     }
@@ -208,6 +220,22 @@ impl Configuration {
             }
         }
         Policies { words, uploads_ns: self.shortest_abort_days().map(nanoseconds) }
+    }
+
+    /// The policies after a put of these rules. A directory can have a longer time than one above it, which rules cannot say. It keeps
+    /// that time if a client puts back the rules that it was shown for it.
+    pub fn policies_after(&self, noted: Configuration, actual: &Policies) -> Policies {
+        let shown = noted.showing(actual).policies();
+        let mut wanted = self.policies();
+        for (place, ns) in &mut wanted.words {
+            let Some(&own) = actual.words.get(place) else { continue };
+            let (prefix, word) = place;
+            let mut rules = self.rules.iter().filter(|rule| rule.sets(*word) && rule.prefix == *prefix);
+            if shown.words.get(place) == Some(&*ns) && rules.all(|rule| rule.days(*word) == days(own)) {
+                *ns = own.max(*ns);
+            }
+        }
+        wanted
     }
 
     /// The rules that say what these policies do. Where they agree with the note, its rules stay exactly as they were put.
@@ -238,6 +266,11 @@ impl Configuration {
             rule.set_days(word, days(ns));
         }
         self.rules.extend(more.into_values());
+        for index in 0..self.rules.len() {
+            if self.leaves_markers(&self.rules[index]) {
+                self.rules[index].ends_markers = None;
+            }
+        }
         self.rules.retain(Rule::has_action);
         self.name_rules();
         self

@@ -103,8 +103,8 @@ impl Bucket {
 
     /// The note comes last. So if the gateway dies here, a repeated request still finds the directories of the former rules.
     async fn replace_lifecycle(&self, rules: &Configuration, progress: &mut Progress) -> S3Result<()> {
-        let (_, actual) = self.lifecycle().await?;
-        let wanted = rules.policies();
+        let (noted, actual) = self.lifecycle().await?;
+        let wanted = rules.policies_after(noted, &actual);
         for (prefix, words) in actual.changes_to(&wanted) {
             let (names, _) = key::split(&prefix).s3()?;
             progress.paths.push(names.clone());

@@ -47,6 +47,30 @@ fn a_put_leaves_what_no_rule_can_show() {
 }
 
 #[test]
+fn putting_back_what_was_shown_shortens_nothing() {
+    let actual = expiring(&[("", 30 * DAY_NS), ("a/", 90 * DAY_NS)]);
+    let after = |all, a| {
+        let rules = put(&[expire("all", "", all), expire("a", "a/", a)]);
+        rules.policies_after(Configuration::default(), &actual)
+    };
+    assert_eq!(after(30, 90), actual);
+    assert_eq!(after(30, 60), expiring(&[("", 30 * DAY_NS), ("a/", 30 * DAY_NS)]));
+    assert_eq!(after(20, 90), expiring(&[("", 20 * DAY_NS), ("a/", 20 * DAY_NS)]));
+}
+
+#[test]
+fn a_rule_for_markers_holds_only_with_one_for_old_versions() {
+    let markers = Rule { prefix: "a/half".to_owned(), ends_markers: Some(true), ..Rule::default() };
+    let versions =
+        |prefix: &str| Rule { prefix: prefix.to_owned(), noncurrent_days: Some(1), ..Rule::default() };
+    let refusal = Configuration::new(vec![markers.clone(), versions("a/half/")], None).unwrap_err();
+    assert_eq!(refusal.code, "NotImplemented");
+    let rules = put(&[markers, versions("a/")]);
+    assert_eq!(rules.clone().showing(&rules.policies()), rules);
+    assert!(rules.showing(&Policies::default()).rules.is_empty());
+}
+
+#[test]
 fn an_upload_ends_by_the_rule_for_its_key() {
     let rules = put(&[abort("tmp", 1), abort("big/", 3)]);
     assert_eq!(rules.policies(), Policies { uploads_ns: Some(DAY_NS), ..Policies::default() });

@@ -43,7 +43,7 @@ def test_rules_come_back_as_they_were_put(bucket, admin):
         expire("logs", "logs/old/", 60, NoncurrentVersionExpiration={"NoncurrentDays": 2}),
         {"ID": "all", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 30}},
         {"ID": "off", "Status": "Disabled", "Prefix": "half", "Expiration": {"Days": 1}},
-        {"ID": "markers", "Status": "Enabled", "Prefix": "", "Expiration": {"ExpiredObjectDeleteMarker": True}},
+        {"ID": "m", "Status": "Enabled", "Prefix": "logs/old/", "Expiration": {"ExpiredObjectDeleteMarker": True}},
     ]
     put(admin, *rules)
     assert rules_of(bucket) == rules
