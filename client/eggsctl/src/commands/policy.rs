@@ -1,7 +1,7 @@
 //! `policy`: how the files of a directory are stored and kept.
 
 use clap::{Args, Subcommand};
-use eggs_client::DirectoryPolicies;
+use eggs_client::{DirectoryPolicies, Policies};
 use eggs_proto::Time;
 use eggs_proto::retention::{ALL_TIME, Lifetime};
 use eggs_trees::policy::{self, Kinds, Line, PoliciesChanged, PolicyChange, Setting};
@@ -170,6 +170,9 @@ async fn get(context: &Context, trees: &Trees, typed: &ClusterPath, json: bool) 
         for former in &former {
             context.out.remark(format_args!("{path}: {}", still_holds(former)));
         }
+        for note in space_notes(&found.effective) {
+            context.out.remark(format_args!("{path}: {note}"));
+        }
     }
     if json && is_pattern {
         out.json_end()?;
@@ -234,10 +237,8 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
         }
         out.line(format_args!("note: {}", will_go(estimate)))?;
     }
-    if Lifetime::Expire.in_policies(&changed.policies.own).is_some_and(|age| age != ALL_TIME) {
-        out.line(format_args!(
-            "note: expired files become history, so their space returns only after `keep` and `noncurrent`"
-        ))?;
+    for note in space_notes(&changed.policies.own) {
+        out.line(format_args!("note: {note}"))?;
     }
     if changed.shortages.is_some() {
         out.line(format_args!(
@@ -245,6 +246,19 @@ fn print_notes(out: &Out, path: &ClusterPath, changed: &PoliciesChanged, former:
         ))?;
     }
     Ok(())
+}
+
+/// People expect `expire` and `noncurrent` to free space at once.
+fn space_notes(policies: &Policies) -> impl Iterator<Item = &'static str> {
+    let notes = [
+        (
+            Lifetime::Expire,
+            "expired files become history, so their space returns only after `keep` and `noncurrent`",
+        ),
+        (Lifetime::Noncurrent, "old versions are also history, so their space returns only after `keep`"),
+    ];
+    let ends = |word: Lifetime| word.in_policies(policies).is_some_and(|ns| ns != ALL_TIME);
+    notes.into_iter().filter(move |(word, _)| ends(*word)).map(|(_, note)| note)
 }
 
 fn still_holds(FormerPolicy { name, text, until, .. }: &FormerPolicy) -> String {
