@@ -84,24 +84,10 @@ impl Client {
         let op = change.to_wire(directory);
         let set = op.set.unwrap_or_default();
         retention::validate(&set).map_err(ClientError::Invalid)?;
-        let map = self.cluster_map().await?;
-        if map.level < LEVEL_NEEDS {
+        if self.cluster_map().await?.level < LEVEL_NEEDS {
             let why = "versioning, expiry and object locks must wait until all hosts have the new version";
             return Err(ClientError::Invalid(why.to_owned()));
         }
-        if change.versioning == VersioningChange::On || set.object_lock_ns.is_some() {
-            check_janitors(&map)?;
-        }
         self.change(directory, Op::SetRetention(op)).await
     }
-}
-
-/// The level does not keep out a janitor of 0.3.0, and that one would collect the versions in a subdirectory with its own `keep`.
-fn check_janitors(map: &pb::ClusterMapReply) -> Result<()> {
-    let mut janitors = map.janitor.iter().flat_map(|janitor| &janitor.members);
-    let Some(old) = janitors.find(|member| member.upkeep.is_none()) else { return Ok(()) };
-    Err(ClientError::Invalid(format!(
-        "versioning must wait until the janitor on {} has the new version",
-        old.host
-    )))
 }

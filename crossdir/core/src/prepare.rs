@@ -5,7 +5,9 @@
 use bytes::Bytes;
 use eggs_machine::Table;
 use eggs_proto::balance::Balance;
-use eggs_proto::limits::{LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX};
+use eggs_proto::limits::{
+    LEVEL_NEEDS, LEVEL_PAST, LEVEL_PLACEHOLDERS, MKDIR_NAMES_MAX, PATH_BYTES_MAX, PINS_MAX,
+};
 use eggs_proto::names::{self, NameError};
 use eggs_proto::xattrs::{self, XattrError};
 use eggs_proto::{CrossdirError, InodeId, ServiceError, SessionId, ShardId, pb};
@@ -67,7 +69,7 @@ pub fn prepare<T: Table + ?Sized>(
         }
         Op::PurgeInode(purge) => {
             check_purge(purge)?;
-            (Intent::PurgeInode(purge.clone()), ShardId(0))
+            (Intent::PurgeInode(purge_as_at(level, purge)), ShardId(0))
         }
         Op::ListTransactions(_) | Op::ResolveMove(_) | Op::ReadLog(_) => {
             return Err(CrossdirError::Malformed.with("not an operation"));
@@ -88,6 +90,16 @@ pub fn prepare<T: Table + ?Sized>(
         areas: Vec::new(),
     };
     Ok(pb::CrossdirCommand { command: Some(pb::crossdir_command::Command::Begin(begin)) })
+}
+
+/// The rows of older replicas cannot hold the flags of level 4, which mean nothing before it.
+fn purge_as_at(level: u32, op: &pb::PurgeInode) -> pb::PurgeInode {
+    let mut op = op.clone();
+    if let Some(removal) = op.removal.as_mut().filter(|_| level < LEVEL_NEEDS) {
+        removal.breaks_locks = false;
+        removal.knows_versions = false;
+    }
+    op
 }
 
 /// Refuses what the rows of older replicas cannot hold.

@@ -16,6 +16,10 @@ pub fn guard(op: &mut pb::PurgeInode, checked: pb::PurgeCheck) -> Result<(), pb:
     let pb::PurgeCheck { mut spared, pinned, .. } = checked;
     // An answer about locks has no instants while nothing is locked.
     if !pinned.is_empty() {
+        // The order of a janitor of 0.3.0 must not become a purge, which takes versions.
+        if op.removal.as_ref().is_some_and(|order| order.pins_read_at != 0 && !order.knows_versions) {
+            return Err(CrossdirError::UnsupportedVersion.with("the janitor needs the new version"));
+        }
         op.removal = Some(pb::Removal { pinned, ..pb::Removal::default() });
     }
     match spared.pop() {

@@ -2,7 +2,8 @@
 //!
 //! An entry is removed when policies and snapshots keep it no longer. Policies stop keeping it when its time is over
 //! (`keep`), or when enough newer versions of the name are there (`versions`). Snapshots keep it if it was visible at
-//! their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its dry run, `stat` and the simulation call the same function.
+//! their instants. Under `versioning`, a version also stays for `noncurrent`. The collector, its dry run,
+//! `stat` and the simulation call the same function.
 
 mod rest;
 mod resume;

@@ -59,6 +59,7 @@ impl<'a> Look<'a> {
             kept_since: rule.kept_since(round.now).0,
             grace_ns: round.grace_ns,
             breaks_locks: false,
+            knows_versions: true,
         };
         let (visit, gone, left) = (Visit::new(rule, round.now), Sum::default(), Left::default());
         Look { round, directory, order, visit, seen: 0, absent: 0, planned: None, gone, left }

@@ -334,6 +334,9 @@ pub struct Removal {
     /// A purge takes locked versions, too. Needs the cluster secret.
     #[prost(bool, tag = "520")]
     pub breaks_locks: bool,
+    /// The collector goes by the policy `versioning`. Without this, a shard of level 4 lets it take no file.
+    #[prost(bool, tag = "521")]
+    pub knows_versions: bool,
 }
 /// By span size, ascending: the first rule whose `max_size` is not less than the span's size is used;
 /// the last rule's `max_size` is also the size that longer files are cut into.

@@ -25,7 +25,7 @@ pub(crate) fn get<T: Table + ?Sized>(
         let directory = local_directory(shard, directory)?;
         let row: Option<pb::DirectoryRow> = schema::get(view, &schema::directory_key(directory))?;
         let Some(mut place) = row.map(|row| of(directory, row)) else { continue };
-        // A janitor of 0.3.0 does not know versions, and would collect them.
+        // A janitor of 0.3.0 does not know versions. It would try to collect them, and forget the former places that keep them.
         place.keeps_all |= place.retention.as_ref().is_some_and(|own| own.versioning.is_some());
         reply.directories.push(place);
     }

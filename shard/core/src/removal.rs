@@ -6,7 +6,7 @@
 
 use eggs_machine::table::after;
 use eggs_machine::{Table, TableError};
-use eggs_proto::limits::PINS_MAX;
+use eggs_proto::limits::{LEVEL_NEEDS, PINS_MAX};
 use eggs_proto::{InodeId, ServiceError, ShardError, Time, pb};
 
 use crate::context::{Context, Stop};
@@ -42,6 +42,11 @@ impl<T: Table + ?Sized> Context<'_, '_, T> {
             return Ok(true);
         }
         if row.owned && row.version.is_some_and(|state| state.is_locked(self.time)) {
+            return Ok(false);
+        }
+        // A janitor of 0.3.0 would take versions. Their policy is inherited, so this shard cannot tell them from other files.
+        let may_be_version = row.owned && InodeId(row.target).is_file() && self.meta().level >= LEVEL_NEEDS;
+        if may_be_version && !removal.knows_versions {
             return Ok(false);
         }
         // No snapshot that was made since can have it: snapshots are of instants within the grace.

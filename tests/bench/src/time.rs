@@ -258,7 +258,12 @@ async fn collect(setup: &Setup, report: &mut Report, cluster: &Cluster, client: 
             remove(&directory).await?;
             tokio::time::sleep(GRACE).await;
             let read_at = upkeep.pins().await?.read_at;
-            let order = pb::Removal { pins_read_at: read_at, kept_since: read_at, ..pb::Removal::default() };
+            let order = pb::Removal {
+                pins_read_at: read_at,
+                kept_since: read_at,
+                knows_versions: true,
+                ..pb::Removal::default()
+            };
             let (cpu, began) = (cluster.cpu()?, Instant::now());
             let gone = collect_all(&upkeep, &directory, &order, effort).await?;
             ensure!(gone == u64::from(COLLECTED), "{gone} entries were collected");

@@ -18,7 +18,13 @@ fn dead(shard: &Shard, directory: u64) -> Vec<pb::Entry> {
 
 /// An order of now. What died before `kept_since` is not kept at all.
 fn order(shard: &Shard, pinned: &[u64], kept_since: u64) -> pb::Removal {
-    pb::Removal { pinned: pinned.to_vec(), pins_read_at: shard.now, kept_since, ..Default::default() }
+    pb::Removal {
+        pinned: pinned.to_vec(),
+        pins_read_at: shard.now,
+        kept_since,
+        knows_versions: true,
+        ..Default::default()
+    }
 }
 
 fn collected(directory: u64, order: &pb::Removal, deaths: &[pb::Entry]) -> Op {
@@ -63,6 +69,20 @@ fn look_at(shard: &Shard, name: &'static str, at: u64) -> Result<u64, ShardError
     reply.stopped.map_or(Ok(reply.inode), |error| Err(code(&error)))
 }
 
+/// GC-18
+#[test]
+fn a_collector_that_does_not_know_versions_takes_no_file() {
+    let mut shard = Shard::raised();
+    shard.put(ROOT, "f", b"12345");
+    shard.ok(unlink(ROOT, "f"));
+    let deaths = dead(&shard, ROOT);
+    shard.now += 2 * HOUR;
+    let new = order(&shard, &[], shard.now);
+    let old = pb::Removal { knows_versions: false, ..new.clone() };
+    assert_eq!(collect(&mut shard, &old, &deaths).left, [0]);
+    assert!(collect(&mut shard, &new, &deaths).left.is_empty());
+}
+
 /// GC-3, GC-8
 #[test]
 fn an_entry_goes_with_its_file_and_the_past_says_so() {
@@ -94,7 +114,12 @@ fn an_order_takes_only_what_was_dead_for_the_grace_when_the_snapshots_were_read(
     shard.put(ROOT, "f", b"");
     shard.ok(unlink(ROOT, "f"));
     let (death, died_at) = (dead(&shard, ROOT), shard.now);
-    let read_at = |pins_read_at| pb::Removal { pins_read_at, kept_since: u64::MAX, ..Default::default() };
+    let read_at = |pins_read_at| pb::Removal {
+        pins_read_at,
+        kept_since: u64::MAX,
+        knows_versions: true,
+        ..Default::default()
+    };
     // What it says of times to come is not believed.
     assert_eq!(collect(&mut shard, &read_at(u64::MAX), &death).left, [0]);
     shard.now += 9 * HOUR;

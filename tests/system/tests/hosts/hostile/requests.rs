@@ -129,6 +129,7 @@ impl Requests {
     fn removal(&mut self) -> Option<pb::Removal> {
         self.some(|this| pb::Removal {
             breaks_locks: this.rng.random_ratio(1, 8),
+            knows_versions: this.rng.random_ratio(7, 8),
             pinned: this.many(Self::u64),
             pins_read_at: this.u64(),
             kept_since: this.u64(),
