@@ -69,6 +69,8 @@ enum Case {
     Retained,
     /// Only the policy `versioning` keeps it.
     Versioned,
+    /// The policy `expire` has ended its name, and `keep` keeps it.
+    Expired,
     Moved,
     LivingLink,
     DeletedLink,
@@ -85,19 +87,26 @@ enum Case {
     Guard,
     ObjectLock,
     LegalHold,
+    ExpiredWithLock,
+}
+
+impl Case {
+    fn expires(self) -> bool {
+        matches!(self, Case::Expired | Case::ExpiredWithLock)
+    }
 }
 
 fn cases(need: Need) -> &'static [Case] {
     match need {
         Need::Name => &[Case::Renamed],
-        Need::Retention => &[Case::Retained, Case::Versioned],
+        Need::Retention => &[Case::Retained, Case::Versioned, Case::Expired],
         Need::OldName => &[Case::Moved],
         Need::HardLink => &[Case::LivingLink, Case::DeletedLink],
         Need::Borrower => &[Case::Copied],
         Need::LockedSnapshot => &[Case::LockOfName, Case::LockOfOldName],
         Need::Snapshot => &[Case::SnapshotOfRoot, Case::SnapshotOfOldName],
         Need::InUse => &[Case::Reader, Case::ReaderWithHold, Case::ReaderWithSharedHold, Case::Guard],
-        Need::ObjectLock => &[Case::ObjectLock, Case::LegalHold],
+        Need::ObjectLock => &[Case::ObjectLock, Case::LegalHold, Case::ExpiredWithLock],
     }
 }
 
@@ -237,7 +246,7 @@ impl Programs {
     }
 }
 
-/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`.
+/// Makes a file on the shard of `data`, gives it the one need, and ends its name in `work`, unless that is left to expiry.
 async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, work: &str) -> Planted {
     let [old, new, other] = [format!("{data}/f"), format!("{work}/f"), format!("{work}/other")];
     if matches!(case, Case::LivingLink | Case::DeletedLink) {
@@ -274,14 +283,14 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
             assert!(!client.pieces(client.resolve(&other).await.unwrap()).await.unwrap().is_empty());
             planted.seen = Some((other, Time::ZERO));
         }
-        Case::Retained => keep(client, work, 1).await,
+        Case::Retained | Case::Expired => keep(client, work, 1).await,
         Case::Versioned => {
             client
                 .set_lifetimes(work, &LifetimeChange::new().versioning(VersioningChange::On))
                 .await
                 .unwrap();
         }
-        Case::ObjectLock => {
+        Case::ObjectLock | Case::ExpiredWithLock => {
             let until = client.now().saturating_add(Duration::from_secs(24 * 3600));
             lock_object(client, work, LockChange::default().until(until)).await;
         }
@@ -297,7 +306,9 @@ async fn plant(client: &Client, programs: &Programs, case: Case, data: &str, wor
         | Case::ReaderWithHold
         | Case::ReaderWithSharedHold => {}
     }
-    client.unlink(&new).await.unwrap();
+    if !case.expires() {
+        client.unlink(&new).await.unwrap();
+    }
     planted
 }
 
@@ -323,6 +334,10 @@ async fn plant_column(client: &Client, programs: &Programs, destroyer: Destroyer
                 waste.file("waste").await.unwrap();
             }
             client.unlink(format!("{work}/waste")).await.unwrap();
+            if case.expires() {
+                let expire = LifetimeChange::new().set(Lifetime::Expire, Duration::from_secs(1));
+                client.set_lifetimes(&work, &expire.at_once(true)).await.unwrap();
+            }
             let duty = if overrides_old_name(need, door) { Duty::Nothing } else { destroyer.owes(need) };
             cells.push(Cell { need, case, duty, door, work, planted });
         }
@@ -381,7 +396,7 @@ impl Cell {
     }
 
     async fn has_waste(&self, client: &Client) -> bool {
-        let is_retained = self.door == Door::Janitor && self.case == Case::Retained;
+        let is_retained = self.door == Door::Janitor && matches!(self.case, Case::Retained | Case::Expired);
         !is_retained && self.deaths(client).await.iter().any(|death| death.name == "waste")
     }
 
@@ -407,7 +422,8 @@ impl Cell {
 #[test]
 fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
     let folder = scratch();
-    let up = Up::start_to_collect(&folder.path().join("data"));
+    let options = ["--collect-interval=200ms", "--garbage-interval=1s", "--tier-interval=500ms"];
+    let up = Up::start_to_collect_with(&folder.path().join("data"), 6, &options);
     let ctl = up.ctl();
     let runtime = runtime();
     until_hard_links_are_allowed(&up);
@@ -419,6 +435,10 @@ fn no_destroyer_takes_what_is_needed_and_a_purge_takes_it_once_it_is_not() {
         for &door in doors(destroyer) {
             cells.extend(runtime.block_on(plant_column(&client, &programs, destroyer, door)));
         }
+    }
+    for cell in cells.iter().filter(|cell| cell.case.expires()) {
+        let path = format!("{}/f", cell.work);
+        until(&path, TOO_LONG, || runtime.block_on(client.death_of(&path, Time::ZERO)).ok());
     }
     let upkeep = eggs_client::upkeep::Upkeep::new(&client);
     for cell in cells.iter().filter(|cell| cell.need == Need::InUse) {
